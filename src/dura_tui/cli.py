@@ -12,9 +12,10 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import nullcontext
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, nullcontext
 from dataclasses import replace
+from importlib import import_module
 from typing import Final
 
 from dura.command_line import without_passwords
@@ -217,25 +218,43 @@ def _watch(options: argparse.Namespace) -> int:
 
 
 def _demo(options: argparse.Namespace, *, printed: bool) -> int:
-    from dura_tui.demo import DemoStore
+    from dura_tui.demo.process import DemoProcess
     from dura_tui.terminal.hangup import hang_up_interrupts
 
-    print("Making the demo store …", file=sys.stderr)
-    # A signal while the store is being made must not leave its folder behind.
+    # After a signal too, the store's folder must be gone when this process ends.
     for number in (*END_SIGNALS, *HANG_UP_SIGNALS):
         signal.signal(number, signal.default_int_handler)
-    demo = DemoStore()
-    with nullcontext() if printed else hang_up_interrupts(sys.stdin.fileno()):
-        demo.start()
-    try:
-        paths = [demo.path]
+    with closing(DemoProcess()) as demo:
+        with nullcontext() if printed else hang_up_interrupts(sys.stdin.fileno()), _progress() as show:
+            if not printed:
+                gc.disable()
+                import_module("dura_tui.app")
+            paths = [demo.wait_for_store(show)]
         code = _once(paths, options) if printed else _monitor(paths, options, last_act=demo.close)
-    finally:
-        demo.close()
     left = os.path.exists(paths[0])
     fate = "it could not be removed: another program may have it open" if left else "it has been removed"
     print(f"The demo store was {paths[0]}; {fate}.", file=sys.stderr)
     return code
+
+
+@contextmanager
+def _progress() -> Iterator[Callable[[int], None]]:
+    """Say that the demo store is being made. On a terminal, the function that is yielded shows a percentage in the same line."""
+    words, shown = "Making the demo store …", -1
+
+    def show(percent: int) -> None:
+        nonlocal shown
+        if percent != shown and is_terminal(sys.stderr):
+            shown = percent
+            print(f"\r{words} {percent}%", end="", file=sys.stderr, flush=True)
+
+    print(words, end="", file=sys.stderr, flush=True)
+    try:
+        show(0)
+        yield show
+        show(100)
+    finally:
+        print(file=sys.stderr)
 
 
 def _first_look(paths: Sequence[str], options: argparse.Namespace) -> FirstLook | None:

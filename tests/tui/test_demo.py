@@ -53,7 +53,7 @@ def tasks(monitor: Monitor, name: str) -> tuple[TaskRow, ...]:
 def test_the_past_fills_the_monitor_at_once(monitor: Monitor) -> None:
     first = monitor.snapshot(Want(events=50, awaited=50, throughput=True, workers=True))
     totals = first.totals()
-    assert totals["completed"] > 200
+    assert totals["completed"] > 150
     assert min(totals[state] for state in ("failed", "cancelled", "sleeping")) > 0
     assert first.events
     assert len(first.awaited) > 0

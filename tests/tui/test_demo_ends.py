@@ -18,6 +18,7 @@ from dura.system.signals import STOP_SIGNALS
 from dura_tui.demo import DemoStore, history, store
 from support.stores import rows
 from support.waiting import wait_until
+from tui.far_end import Terminal
 
 
 class Complaints(logging.Handler):
@@ -152,25 +153,30 @@ def test_folder_moved_by_somebody_else_disturbs_neither_terminal_nor_close(
 
 
 LONG_IN_THE_MAKING = """
-import sys
 from datetime import timedelta
-from dura_tui.cli import main
 from dura_tui.demo import history
 
 history.LENGTH = timedelta(days=365)
-sys.exit(main())
 """
+
+
+@pytest.fixture
+def slow_making(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    """The environment of a demo whose store is never finished. Python runs `sitecustomize` in each process."""
+    folder = tmp_path_factory.mktemp("site")
+    (folder / "sitecustomize.py").write_text(LONG_IN_THE_MAKING, "utf-8")
+    return {**os.environ, "TMPDIR": str(tmp_path), "PYTHONPATH": os.pathsep.join([str(folder), *sys.path])}
 
 
 @pytest.mark.crash
 @pytest.mark.posix(reason="Windows sends no signal to a single process")
 @pytest.mark.parametrize("number", STOP_SIGNALS)
 def test_demo_that_is_ended_while_it_is_being_made_leaves_nothing_behind(
-    tmp_path: Path, number: signal.Signals
+    tmp_path: Path, slow_making: dict[str, str], number: signal.Signals
 ) -> None:
     process = subprocess.Popen(
-        [sys.executable, "-c", LONG_IN_THE_MAKING, "--demo", "--once"],
-        env={**os.environ, "TMPDIR": str(tmp_path)},
+        [sys.executable, "-m", "dura_tui", "--demo", "--once"],
+        env=slow_making,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.PIPE,
         text=True,
@@ -185,11 +191,13 @@ def test_demo_that_is_ended_while_it_is_being_made_leaves_nothing_behind(
 
 @pytest.mark.crash
 @pytest.mark.posix(reason="Windows has no pseudo-terminals of POSIX")
-def test_demo_whose_terminal_goes_away_while_it_is_being_made_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_demo_whose_terminal_goes_away_while_it_is_being_made_leaves_nothing_behind(
+    tmp_path: Path, slow_making: dict[str, str]
+) -> None:
     ours, its = os.openpty()
     process = subprocess.Popen(
-        [sys.executable, "-c", LONG_IN_THE_MAKING, "--demo"],
-        env={**os.environ, "TMPDIR": str(tmp_path)},
+        [sys.executable, "-m", "dura_tui", "--demo"],
+        env=slow_making,
         stdin=its,
         stdout=its,
         stderr=its,
@@ -200,6 +208,18 @@ def test_demo_whose_terminal_goes_away_while_it_is_being_made_leaves_nothing_beh
     os.close(ours)
     process.wait(timeout=60)
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.crash
+def test_demo_shows_its_progress_and_leaves_nothing_behind_if_the_monitor_is_killed(
+    tmp_path: Path, slow_making: dict[str, str]
+) -> None:
+    terminal = Terminal("-m", "dura_tui", "--demo", environment=slow_making)
+    try:
+        wait_until(lambda: b" 0%" in terminal.output and any(tmp_path.glob("dura-demo-*/shop.db")))
+    finally:
+        terminal.end()
+    wait_until(lambda: not any(tmp_path.iterdir()))
 
 
 CONSOLE_CLOSED = """

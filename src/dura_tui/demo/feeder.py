@@ -34,7 +34,7 @@ class _Chore:
 
 
 class Feeder:
-    """Spawns the shop's tasks, about one a second. It goes by the engine's clock, wherever that stands."""
+    """Spawns the shop's tasks, about one in three seconds. It goes by the engine's clock, wherever that stands."""
 
     def __init__(self, dice: Random) -> None:
         """Set the chores, all due now."""
@@ -50,17 +50,17 @@ class Feeder:
                 lambda: shop.plan_delivery.spawn(self._next("ord")),
             )
         )
-        self.every(3, self._order)
-        self.every(40, lambda: self._order(by_transfer=True))
-        self.every(4, lambda: shop.sync_crm.spawn(self._someone()))
+        self.every(12, self._order)
+        self.every(60, lambda: self._order(by_transfer=True))
+        self.every(15, lambda: shop.sync_crm.spawn(self._someone()))
         self.every(900, lambda: shop.sync_crm.spawn(shop.WITHOUT_EMAIL))
-        self.every(75, lambda: shop.import_catalog.spawn(dice.choice(shop.SUPPLIERS)))
+        self.every(240, lambda: shop.import_catalog.spawn(dice.choice(shop.SUPPLIERS)))
         self.every(20, self._question)
-        self.every(90, lambda: shop.nightly_report.spawn(f"2026-02-{dice.randint(1, 28):02}"))
-        self.every(240, lambda: shop.take_stock.spawn("ABC"))
-        self.every(25, self._basket)
-        self.every(150, self._reviews)
-        self.every(8, lambda: shop.rebuild_search.spawn("en", self._product()))
+        self.every(180, lambda: shop.nightly_report.spawn(f"2026-02-{dice.randint(1, 28):02}"))
+        self.every(720, lambda: shop.take_stock.spawn("ABC"))
+        self.every(45, self._basket)
+        self.every(360, self._reviews)
+        self.every(14, lambda: shop.rebuild_search.spawn("en", self._product()))
         # No worker has a handler for it.
         app.engine.spawn_task(name="send_sms", queue="orders", params={"to": "+49 30 901820"})
 

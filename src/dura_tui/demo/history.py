@@ -6,22 +6,26 @@ the present. By then the store holds tasks of all kinds with plausible times, an
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from typing import Final
 
 from dura import process_task
 from dura.app.scheduler import Scheduler
 from dura.clock import system_clock
+from dura.workers.executor import Handler
 from dura.workers.recorder import Recorder
 from dura.workers.worker import default_worker_id
 from dura_tui.demo.feeder import Feeder
 from dura_tui.demo.shop import app, world
 
-LENGTH: Final = timedelta(minutes=11)
+LENGTH: Final = timedelta(minutes=10)
 """How far back the past goes."""
 
-_ANSWER_SECONDS: Final = 100
+_IDLE_SECONDS: Final = 3
+"""How far the clock moves when there is no work."""
+
+_ANSWER_EVERY: Final = timedelta(seconds=150)
 """How often a question is answered; the user answers those of the present."""
 
 _ANSWERS: Final = {"approval": True, "supplier": "Nordlicht", "delivery": {"day": "Monday"}}
@@ -33,7 +37,7 @@ _TROUBLE: Final = timedelta(minutes=2)
 _JAM: Final = timedelta(minutes=7)
 """How long before the present the printer stopped answering."""
 
-_INVOICES: Final = 60
+_INVOICES: Final = 20
 _LABELS: Final = 14
 
 
@@ -51,35 +55,48 @@ class CatchingUpClock:
         self.behind = max(self.behind - timedelta(seconds=seconds), timedelta(0))
 
 
-def play(clock: CatchingUpClock, feeder: Feeder, jam_printer: Callable[[], None], *, speed: float) -> None:
+def play(
+    clock: CatchingUpClock,
+    feeder: Feeder,
+    jam_printer: Callable[[], None],
+    progress: Callable[[float], object],
+    *,
+    speed: float,
+) -> None:
     """Run the shop until the clock has caught up. The work takes `speed` times less than it says, as if done by so many workers."""
+    scheduler, recorder, handlers = (
+        Scheduler(app.engine, app.name, app.schedules),
+        Recorder(app.engine),
+        app.handlers(),
+    )
+
+    def play_until(behind: timedelta) -> None:
+        answers_at = schedules_at = clock()
+        while clock.behind > behind:
+            progress(1 - clock.behind / LENGTH)
+            recorder.turn()
+            feeder.tick()
+            if clock() >= schedules_at:
+                schedules_at = clock() + timedelta(seconds=scheduler.spawn_due() or 0)
+            if clock() >= answers_at:
+                answers_at = clock() + _ANSWER_EVERY
+                _answer()
+            while clock.behind > behind and _work(handlers):
+                recorder.turn()
+            clock.advance(_IDLE_SECONDS)
+
     world.work = lambda seconds: clock.advance(seconds / speed)
     feeder.labels(_LABELS)
-    _play_until(_JAM, clock, feeder)
+    play_until(_JAM)
     jam_printer()
     feeder.labels(_LABELS)
-    _play_until(_TROUBLE, clock, feeder)
+    play_until(_TROUBLE)
     world.tax_office_answers = False
     feeder.invoices(_INVOICES)
     feeder.every(300, feeder.newsletter)
     feeder.chats()
-    _play_until(timedelta(0), clock, feeder)
+    play_until(timedelta(0))
     world.tax_office_answers = True
-
-
-def _play_until(behind: timedelta, clock: CatchingUpClock, feeder: Feeder) -> None:
-    seconds, scheduler = 0, Scheduler(app.engine, app.name, app.schedules)
-    recorder = Recorder(app.engine)
-    while clock.behind > behind:
-        recorder.turn()
-        feeder.tick()
-        scheduler.spawn_due()
-        if seconds % _ANSWER_SECONDS == 0:
-            _answer()
-        while clock.behind > behind and _work():
-            recorder.turn()
-        clock.advance(1)
-        seconds += 1
 
 
 def _answer() -> None:
@@ -88,9 +105,9 @@ def _answer() -> None:
         app.answer(question.task_id, _ANSWERS[question.step], question=question, by="mia@office")
 
 
-def _work() -> bool:
+def _work(handlers: Mapping[str, Handler]) -> bool:
     """Do what a worker of a pool does in one turn. Returns whether there was work."""
-    engine, handlers = app.engine, app.handlers()
+    engine = app.engine
     task = engine.claim_task(worker_id=default_worker_id("history"))
     if task is None:
         return False

@@ -302,8 +302,8 @@ def nightly_report(ctx: Context, day: str) -> str:
     return ctx.step("send", do, 0.6, title)
 
 
-app.schedule("release feed", 6, poll_feed, "releases")
-app.schedule("status feed", 13, poll_feed, "status")
+app.schedule("release feed", 30, poll_feed, "releases")
+app.schedule("status feed", 60, poll_feed, "status")
 app.schedule("nightly report", Cron("0 2 * * *", tz="Europe/Berlin"), nightly_report, "the day before")
 
 

@@ -6,7 +6,7 @@ import atexit
 import logging
 import subprocess
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import timedelta
 from logging.handlers import RotatingFileHandler
@@ -38,8 +38,18 @@ _PHOTOS: Final = 30
 class DemoStore:
     """A live store in a temporary folder, as a context manager. There can be one at a time. It is also closed when the process ends."""
 
-    def __init__(self) -> None:
-        """Prepare; nothing is made before `start`."""
+    def __init__(
+        self,
+        progress: Callable[[float], object] = lambda _: None,
+        ready: Callable[[str], object] = lambda _: None,
+    ) -> None:
+        """Prepare; nothing is made before `start`.
+
+        Args:
+            progress: Is called with the share of the past that has been played.
+            ready: Is called with the store's path once the workers run. Only the week's series are still to be written then.
+        """
+        self._progress, self._ready = progress, ready
         self.path = ""
         """The store's file; empty while there is none."""
         self._undo = ExitStack()
@@ -93,9 +103,12 @@ class DemoStore:
         world.dice = Random(_SEED)
         feeder = Feeder(Random(_SEED))
         history.play(
-            clock, feeder, lambda: self._undo.enter_context(warehouse.jammed(feeder)), speed=_WORKERS
+            clock,
+            feeder,
+            lambda: self._undo.enter_context(warehouse.jammed(feeder)),
+            self._progress,
+            speed=_WORKERS,
         )
-        week.add_series(engine, past_began, Random(_SEED))
         world.work = self._wait
         self._undo.enter_context(app.workers(_WORKERS))
         # A daemon, because the interpreter waits for any other thread before it calls what was registered for its end.
@@ -103,6 +116,8 @@ class DemoStore:
         self._undo.callback(self._end_second_server)
         feeding.start()
         self._undo.callback(feeding.join, _GRACE_SECONDS)
+        self._ready(self.path)
+        week.add_series(engine, past_began, Random(_SEED))
 
     def _wait(self, seconds: float) -> None:
         if self._stop.wait(seconds):
