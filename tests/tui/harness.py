@@ -324,8 +324,8 @@ async def go_to(pilot: Screen, number: str, key: str) -> None:
 
 
 def header(pilot: Screen) -> str:
-    """The line of the tabs, and that of the stores above it if there are several."""
-    return " ".join(text(pilot).splitlines()[1:3]) + " "
+    """The line of the tabs."""
+    return text(pilot).splitlines()[1] + "  "
 
 
 def rows_shown(pilot: Screen) -> int:

@@ -74,8 +74,8 @@ async def test_what_has_lost_its_key_is_in_the_palette(
     fill(engine)
     scheduled(engine)
     settings = parse("[keys]\ntasks = 'h'\nfreeze = 'j'\ndown = ['?', 'n']\nnext-store = 'y'", "c")
-    async with running(path, clock, size=(130, 24), settings=settings) as pilot:
-        await says(pilot, "h Tasks", "\n Schedules", "j freeze", "^p commands")
+    async with running(path, clock, size=(150, 24), settings=settings) as pilot:
+        await says(pilot, "h Tasks", "  Schedules", "j freeze", "^p commands")
         assert "? help" not in text(pilot)
         await pilot.press("h")
         await until(pilot, lambda: view(pilot).id == "tasks" and table(pilot).row_count > 1)

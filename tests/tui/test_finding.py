@@ -83,7 +83,7 @@ def out_of_time_in_walks() -> Callable[[ReadTransaction], bool]:
 async def test_every_list_of_runs_is_filtered_by_fields(
     path: Address, shop: Shop, clock: ManualClock
 ) -> None:
-    async with running(path, clock, size=(110, 30)) as pilot:
+    async with running(path, clock, size=(150, 30)) as pilot:
         await pilot.press("4")
         await type_filter(pilot, "-state:completed step:approval")
         await until(pilot, lambda: names(pilot) == ["charge_order"])

@@ -17,8 +17,10 @@ import pytest
 from textual.widgets import Input, TextArea
 
 from dura.presentation import cells
+from dura.records import Want
 from dura_tui.app import DuraApp
 from dura_tui.dialogs.plan import PlanDialog
+from dura_tui.reading.preload import FirstLook
 from dura_tui.settings.config import Settings
 from dura_tui.settings.view_specs import VIEW_SPECS
 from dura_tui.views.view import View
@@ -165,6 +167,7 @@ class Stage:
             not self.app.typing
             and not self.app.main.panes.is_following
             and read
+            and self.app.store.judged is not None
             and not any(dialog._abandon for dialog in self.app.screen_stack if isinstance(dialog, PlanDialog))
             and self.source.asked == self.app._want()
         )
@@ -210,7 +213,11 @@ async def walk(path: Path, scenes: Sequence[Scene], theme: str, size: tuple[int,
     scenes = scenes[: scenes.index(pictured(scenes, size)[-1]) + 1]
     source = Fixed(path)
     app = DuraApp(
-        SHOWN_PATH, clock=lambda: NOW, open_source=lambda: source, settings=Settings(refresh=60, theme=theme)
+        SHOWN_PATH,
+        clock=lambda: NOW,
+        open_source=lambda: Fixed(path),
+        first=FirstLook(source, Want(), None),
+        settings=Settings(refresh=60, theme=theme),
     )
     app.operator._address = str(path)  # Plans are read from the file itself.
     async with app.run_test(size=size) as pilot:

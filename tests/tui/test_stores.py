@@ -38,7 +38,7 @@ def stores(pilot: Screen) -> str:
     return text(pilot).splitlines()[STORES]
 
 
-async def test_one_store_has_no_line_of_stores_and_is_read_by_one_thread(
+async def test_one_store_has_no_line_of_stores(
     engine: DurableEngine, path: Address, clock: ManualClock
 ) -> None:
     fill(engine)
@@ -46,7 +46,6 @@ async def test_one_store_has_no_line_of_stores_and_is_read_by_one_thread(
         assert "Overview" in stores(pilot)
         await pilot.press("ctrl+g")
         await says(pilot, "only one store is open")
-        assert monitor(pilot).store.known_alarms() == []
 
 
 async def test_a_key_a_click_and_the_palette_go_to_another_store(

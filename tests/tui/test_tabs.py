@@ -47,7 +47,7 @@ def test_the_strip_fits_and_names_the_view_in_front_in_a_whole_word(width: int) 
 
 @pytest.mark.parametrize("active", VIEWS)
 def test_plain_counts_give_way_before_views_do_and_those_that_need_attention_stay(active: str) -> None:
-    line = strip(80, active)
+    line = strip(90, active)
     assert " 7 Failures (46.0k+) " in line
     assert " 8 Approvals (9999+) " in line
     assert all(view.label in strip(160, active) for view in VIEW_SPECS)

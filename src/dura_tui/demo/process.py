@@ -79,7 +79,7 @@ def main() -> None:
     def report(word: str, value: object) -> None:
         if closed.is_set():
             raise KeyboardInterrupt
-        print(word, json.dumps(value), flush=True)
+        os.write(sys.stdout.fileno(), f"{word} {json.dumps(value)}\n".encode())
 
     for number in STOP_SIGNALS:
         signal.signal(number, signal.default_int_handler)
