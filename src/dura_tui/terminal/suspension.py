@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, ClassVar, Final, cast
+from typing import ClassVar, Final, Protocol, cast
 
 from textual.actions import SkipAction
 from textual.app import App
@@ -13,11 +13,14 @@ from textual.message import Message
 from dura.system.terminal import has_job_control
 from dura_tui.store_uses import STORE_USES
 
-if TYPE_CHECKING:
-    from dura_tui.terminal.driver import Driver
-
 _PATIENCE_SECONDS: Final = 3.0
 """How long the monitor waits for the reads and actions that are under way."""
+
+
+class _Stopping(Protocol):
+    """This package's driver, which can only be imported where there is job control."""
+
+    def stop_process(self, *, whole_job: bool) -> None: ...
 
 
 class SuspendingApp(App[None]):
@@ -45,7 +48,7 @@ class SuspendingApp(App[None]):
     def _stop_process(self, *, whole_job: bool) -> None:
         with STORE_USES.paused(_PATIENCE_SECONDS) as is_idle:
             if is_idle:
-                cast("Driver", self._driver).stop_process(whole_job=whole_job)
+                cast("_Stopping", self._driver).stop_process(whole_job=whole_job)
             else:
                 self._refuse_to_stop("an action or a read is still under way")
 
