@@ -51,7 +51,7 @@ def test_the_driver_for_linux_has_the_methods_and_signal_handlers_that_ours_buil
     from dura_tui.terminal.driver import Driver
 
     assert DuraApp("shop.db").driver_class is Driver
-    replaced = {name for name in vars(Driver) if not name.startswith("_")} - {"stop_process"}
+    replaced = {name for name in vars(Driver) if not name.startswith("_")}
     called = {"suspend_application_mode", "resume_application_mode", "send_message", "SignalResume"}
     assert (replaced | called) - set(dir(LinuxDriver)) == set()
     for method, name in (

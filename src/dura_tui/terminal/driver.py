@@ -4,7 +4,7 @@ While a window is dragged, its size changes many times a second, and each layout
 size is reported to the app, a few times a second. Textual reads the size in the signal handler, which the next signal can
 interrupt, so that the first size of a burst is reported last. Here it is read after the handlers have returned.
 
-The app decides when the process stops, for Ctrl-Z and for SIGTSTP alike, and calls `stop_process`. Textual's own handler would stop it in the
+The app decides when the process stops, for Ctrl-Z and for SIGTSTP alike. Textual's own handler would stop it in the
 middle of a transaction. SIGCONT also follows a SIGSTOP, which cannot be caught, and systemd and shells send it right after SIGTERM. Textual
 would then prepare the terminal a second time, take raw mode for its original state, and leave it to the shell in raw mode.
 
@@ -23,6 +23,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from textual.app import App
 from textual.drivers.linux_driver import LinuxDriver
 from textual.events import Resize
 from textual.message import Message
@@ -46,8 +47,10 @@ _SIGTSTP, _SIGSTOP, _SIGCONT, _SIGWINCH = (
 class Driver(LinuxDriver):
     """Textual's driver with other signal handlers."""
 
-    def __init__(self, *arguments: Any, **options: Any) -> None:
-        super().__init__(*arguments, **options)
+    def __init__(self, app: App[Any], **options: Any) -> None:
+        super().__init__(app, **options)
+        if isinstance(app, SuspendingApp):
+            app.stop_process = self._stop_process
         self._prepared_in: asyncio.AbstractEventLoop | None = None
         """The app's event loop, while the terminal is prepared."""
         self._restarts = False
@@ -98,7 +101,7 @@ class Driver(LinuxDriver):
 
     # --- stopping and going on ---------------------------------------------------------------------------------------
 
-    def stop_process(self, *, whole_job: bool) -> None:
+    def _stop_process(self, whole_job: bool) -> None:
         """Give the terminal back and stop. Returns when the process goes on in the foreground, with the terminal prepared again."""
         if self._prepared_in is None:
             return  # The app is ending.
@@ -113,7 +116,7 @@ class Driver(LinuxDriver):
         if self._prepared_in is None:
             os.kill(os.getpid(), _SIGSTOP)
         else:
-            self._prepared_in.call_soon_threadsafe(self._app.post_message, SuspendingApp.StopSignalled())
+            self._prepared_in.call_soon_threadsafe(self.send_message, SuspendingApp.StopSignalled())
 
     def _on_continue(self, *_: Any) -> None:
         if self._prepared_in is not None and not self._restarts:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sys
-from typing import ClassVar, Final, Protocol, cast
+from collections.abc import Callable
+from typing import ClassVar, Final
 
 from textual.actions import SkipAction
 from textual.app import App
@@ -17,17 +18,14 @@ _PATIENCE_SECONDS: Final = 3.0
 """How long the monitor waits for the reads and actions that are under way."""
 
 
-class _Stopping(Protocol):
-    """This package's driver, which can only be imported where there is job control."""
-
-    def stop_process(self, *, whole_job: bool) -> None: ...
-
-
 class SuspendingApp(App[None]):
     """An app that Ctrl-Z and SIGTSTP suspend."""
 
     # Without priority, the key would not reach the app from a dialog.
     BINDINGS: ClassVar[list[BindingType]] = [Binding("ctrl+z", "suspend_process", show=False, priority=True)]
+
+    stop_process: Callable[[bool], None] | None = None
+    """Gives the terminal back and stops this process, or with True the whole job. Only this package's driver sets it."""
 
     class StopSignalled(Message):
         """The process has got SIGTSTP."""
@@ -36,19 +34,20 @@ class SuspendingApp(App[None]):
         """Suspend the shell's job, unless an editor has the keys, in which Ctrl-Z is undo."""
         if hasattr(self.focused, "action_undo"):
             raise SkipAction
-        if not self.is_headless and has_job_control(sys.stdin.fileno()):
-            self._stop_process(whole_job=True)
+        if self.stop_process is not None and has_job_control(sys.stdin.fileno()):
+            self._stop_when_idle(whole_job=True)
         else:
             self._refuse_to_stop("there is no shell with job control to bring the monitor back")
 
     def on_suspending_app_stop_signalled(self) -> None:
         """Stop only this process. Whoever has sent the signal can also continue it."""
-        self._stop_process(whole_job=False)
+        self._stop_when_idle(whole_job=False)
 
-    def _stop_process(self, *, whole_job: bool) -> None:
+    def _stop_when_idle(self, *, whole_job: bool) -> None:
+        assert self.stop_process is not None
         with STORE_USES.paused(_PATIENCE_SECONDS) as is_idle:
             if is_idle:
-                cast("_Stopping", self._driver).stop_process(whole_job=whole_job)
+                self.stop_process(whole_job)
             else:
                 self._refuse_to_stop("an action or a read is still under way")
 
