@@ -153,7 +153,8 @@ class MainScreen(Screen[None]):
 
     def draw_lines(self) -> None:
         """Draw the lines around the view, which are about the store that is shown."""
-        if self.store is not self.dura_app.store:
+        # The screen of a store that is shown for the first time may not be composed yet.
+        if self.store is not self.dura_app.store or not self.panes.is_attached:
             return
         if self.view.size:
             # The first layout has nothing to show yet. It only determines the widths.
