@@ -78,7 +78,7 @@ async def test_a_group_of_failures_opens_on_exactly_its_tasks(
                     await says(pilot, f"1 to {tasks}   filter state:failed")
 
 
-async def test_requeue_from_a_step_on_is_two_keys(
+async def test_requeue_from_a_step_on_is_three_keys(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     task_id = fail(engine, "KeyError", done=("fetch", "parse"))
@@ -88,7 +88,7 @@ async def test_requeue_from_a_step_on_is_two_keys(
         await says(pilot, "again from step parse  (2)")
         await pilot.press("9")
         assert len(pilot.app.screen_stack) == 2
-        await pilot.press("2")
+        await pilot.press("2", "y")
         await says(pilot, "requeued load")
     with Monitor(path, redaction=None) as monitor:
         detail = monitor.snapshot(Want(task_id=task_id)).task

@@ -103,7 +103,7 @@ async def test_the_setting_begins_in_utc_and_a_typed_time_is_in_the_zone_that_is
         await pilot.press("U", "enter")
         await says(pilot, "When?")
         pilot.app.screen.focused.insert_text_at_cursor("2026-07-01 9:30")  # type: ignore[union-attr]
-        await pilot.press("enter", "enter")
+        await pilot.press("enter", "y")
         await says(pilot, "✓ answered")
     [(payload,)] = rows(path, "SELECT payload FROM events")
     assert '"2026-07-01T09:30:00+02:00"' in payload
@@ -118,7 +118,7 @@ def test_a_watched_task_has_local_times_on_a_terminal_and_commands_stay_in_utc(
 ) -> None:
     live_in(BERLIN)
     shop = fill(engine)
-    for is_terminal, shown in ((False, "00:00:00  attempt"), (True, "01:00:00 CET  attempt")):
+    for is_terminal, shown in ((False, "00:00:00  run"), (True, "01:00:00 CET  run")):
         console = Console(file=(output := StringIO()), force_terminal=is_terminal, color_system=None)
         with Monitor(path, clock=clock) as monitor:
             watch(monitor, shop.failed, console, refresh=1, timeout=None)

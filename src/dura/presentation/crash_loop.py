@@ -60,7 +60,7 @@ def _occasions(lost: Sequence[PoolRow]) -> list[datetime]:
         if (
             not times
             or pool.lost_at - times[-1] >= _TOGETHER
-            or (pool.lost_at > times[-1] and (pool.started_at or times[-1]) >= times[-1] - _FINDING)
+            or (pool.lost_at > times[-1] and times[-1] - (pool.started_at or times[-1]) <= _FINDING)
         ):
             times.append(pool.lost_at)
     return times

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Final
 
 BLOCKED_SECONDS: Final = 5.0
@@ -117,9 +117,10 @@ def living(pools: Iterable[PoolRow]) -> list[PoolRow]:
 
 def lost_lately(pools: Iterable[PoolRow], now: datetime) -> list[PoolRow]:
     """One pool for each process that was lost within `LOST_SECONDS`, the earliest loss first."""
-    since = now - timedelta(seconds=LOST_SECONDS)
     lost = {
-        (pool.lost_at, pool.host, pool.pid): pool for pool in pools if pool.lost_at and pool.lost_at > since
+        (pool.lost_at, pool.host, pool.pid): pool
+        for pool in pools
+        if pool.lost_at and (now - pool.lost_at).total_seconds() < LOST_SECONDS
     }
     return [lost[key] for key in sorted(lost)]
 
