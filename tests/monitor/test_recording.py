@@ -224,16 +224,36 @@ def test_a_batch_that_drains_has_no_symptom(site):
 
 
 @pytest.mark.sqlite
-def test_a_batch_may_stand_still_twice_as_long_as_other_work(site):
+def test_a_batch_is_excused_only_while_it_shrinks(site):
     site.spawn(100)
-    for _ in range(5):
-        site.complete(3)
-        site.minute()
     shown = []
-    for _ in range(25):
+    for minute in range(40):
+        site.spawn(minute >= 20)
+        site.complete(3 if minute < 20 else 1)
         site.minute()
         shown.append(site.symptoms())
-    assert (shown[:20], shown[-1]) == ([[]] * 20, ["stuck"])
+    assert (shown[:24], shown[-1]) == ([[]] * 24, ["stuck"])
+
+
+@pytest.mark.sqlite
+def test_a_line_that_stays_for_days_does_not_become_usual(site):
+    for hour in range(60):
+        site.spawn(15 if hour == 6 else 1)
+        site.complete()
+        site.minute(3_600)
+        assert ("stuck" in site.symptoms()) == (hour >= 7) or hour == 6
+
+
+@pytest.mark.sqlite
+def test_unread_messages_are_stuck_by_their_age(site):
+    [task_id] = site.spawn()
+    claim(site.engine, timeout_secs=86_400)
+    for number in range(12):
+        site.engine.send_message(task_id=task_id, message=number)
+    for _ in range(12):
+        site.minute()
+    [problem] = problems(seen(site.engine, Want(symptoms=True)), site.clock())
+    assert plain(problem.text) == "mail is stuck: 12 messages wait to be read, the oldest 12m"
 
 
 @pytest.mark.sqlite

@@ -26,6 +26,14 @@ _SLOWER_ADVICE: Final = "see in the name's history when it became slower, and wh
 
 _OF_WAITING: Final = ("stuck", "growing", "overdue")
 
+_WAS: Final = {
+    "failing": "was failing",
+    "stuck": "was stuck",
+    "growing": "was falling behind",
+    "overdue": "was stuck",
+    "slower": "was slower",
+}
+
 _BEHIND: Final = {
     "worker": ("for a worker", "start more workers"),
     "key": ("for a key", "raise the limit, or let its holders finish sooner"),
@@ -42,9 +50,7 @@ def with_symptoms(others: Sequence[Problem], snapshot: Snapshot, now: datetime) 
     found: dict[str, Problem] = {}
     alarming = {each.kind.value for each in others if each.severity is not Severity.NOTICE}
     trouble = [each for each in snapshot.holdups if each.end.cause.value in alarming]
-    for symptom in sorted(
-        snapshot.symptoms, key=lambda each: (each.fading, [*_WORDS].index(each.kind), each.name)
-    ):
+    for symptom in sorted(snapshot.symptoms, key=_rank):
         if symptom.name not in found and not _is_explained(symptom, trouble, snapshot):
             found[symptom.name] = _problem(symptom, snapshot, now)
     # Tasks that are being retried come and go, while the alarm about those that have failed for good stays.
@@ -68,6 +74,12 @@ def with_symptoms(others: Sequence[Problem], snapshot: Snapshot, now: datetime) 
     return kept
 
 
+def _rank(symptom: Symptom) -> tuple[bool, int, bool, str]:
+    """A line that still moves is better described by its growth than by its oldest task."""
+    moves = symptom.kind == "stuck" and symptom.completed > 0
+    return symptom.fading, [*_WORDS].index("growing" if moves else symptom.kind), moves, symptom.name
+
+
 def _is_explained(symptom: Symptom, trouble: Sequence[Holdup], snapshot: Snapshot) -> bool:
     """Whether the tasks wait behind something that has an alarm of its own."""
     if symptom.kind not in _OF_WAITING or not trouble:
@@ -80,10 +92,12 @@ def _is_explained(symptom: Symptom, trouble: Sequence[Holdup], snapshot: Snapsho
 
 def _problem(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
     problem = _WORDS[symptom.kind](symptom, snapshot, now)
-    return (
-        replace(problem, text=(*problem.text, ("; it is getting better", FAINT)))
-        if symptom.fading
-        else problem
+    if not symptom.fading:
+        return problem
+    # The figures of a fading symptom are those of its last bad minute.
+    return replace(
+        problem,
+        text=(problem.text[0], (f" {_WAS[symptom.kind]}", "yellow"), ("; it is getting better", FAINT)),
     )
 
 
@@ -149,15 +163,13 @@ def _times(slower: Symptom) -> str:
 
 
 def _overdue(symptom: Symptom, *_: object) -> Problem:
-    """For example `order is stuck: 12 tasks have waited for over 25m, and none took over 5m before`."""
-    tasks = (
-        f"{bound(symptom.tasks, capped=symptom.capped)} {'task has' if symptom.tasks == 1 else 'tasks have'}"
-    )
+    """For example `order is stuck: 12 tasks wait, the oldest for 7h; usually a task ends in 20s`."""
+    tasks = f"{bound(symptom.tasks, capped=symptom.capped)} {'task has waited' if symptom.tasks == 1 else 'tasks wait, the oldest'}"
     return _warning(
         symptom,
         (" is stuck", "yellow"),
-        (f": {tasks} waited for over {_span(symptom.seconds)}", ""),
-        (f", and none took over {duration(symptom.usual_seconds or 0)} before", ""),
+        (f": {tasks} for {_span(symptom.seconds)}", ""),
+        (f"; usually a task ends in {duration(symptom.usual_seconds or 0)}", ""),
         kind=Kind.STUCK,
         weight=530,
         key=f"overdue {symptom.name}",
@@ -195,12 +207,13 @@ def _line(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
         else bound(symptom.tasks, capped=symptom.capped)
     )
     if symptom.kind == "stuck":
-        how, trend = " is stuck", f"the oldest {_span(symptom.seconds)}"
+        how, trend = " is stuck", f", the oldest {_span(symptom.seconds)}"
     else:
-        how, trend = " is falling behind", f"up by {number(symptom.growth)} in {_span(symptom.seconds)}"
+        how = " is falling behind"
+        trend = f", up by {number(symptom.growth)} in {_span(symptom.seconds)}" if symptom.growth else ""
     text: Cell = (
         (how, "yellow"),
-        (f": {many} {'waits' if symptom.tasks == 1 else 'wait'} {waits_for}, {trend}", ""),
+        (f": {many} {'waits' if symptom.tasks == 1 else 'wait'} {waits_for}{trend}", ""),
     )
     slower = (
         each for each in snapshot.symptoms if (each.name, each.kind, each.behind) == (name, "slower", "")

@@ -25,12 +25,12 @@ from dura.store.core.transaction import Transaction
 from dura.store.queries.health import measuring
 from dura.store.queries.health.judgements import UNTIL, Judgement, judgements, recorded_until
 from dura.store.queries.health.measuring import Present
-from dura.store.queries.health.rules import MOST_DURATIONS, WINDOW, Evidence, judge, needs_past, overdue_after
-from dura.store.queries.health.usual import LEARNT_AFTER, learning_edge, usual_of
+from dura.store.queries.health.rules import MOST_DURATIONS, Evidence, judge, needs_past
+from dura.store.queries.health.usual import WINDOW, Incident, learning_edge, usual_of
 from dura.store.queries.queues import counts
 from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction, moment_of
 from dura.store.upkeep import series
-from dura.store.upkeep.series import DAY, HOUR, MINUTE, Period, text_at
+from dura.store.upkeep.series import DAY, HOUR, HOURS_KEPT, MINUTE, Period, text_at
 
 _MOST_ENDS: Final = 1_000_000
 _MOST_OWED: Final = 20_000
@@ -174,9 +174,10 @@ def _changes(tx: ReadTransaction, seconds: float) -> dict[str, _Change]:
             before.usual,
             now,
             has_past=name in thorough,
+            lives=before.lives,
             store_drains=drains,
         )
-        after = before._replace(live=live, symptoms=judge(evidence, before.symptoms))
+        after = _remembered(before._replace(live=live, symptoms=judge(evidence, before.symptoms)), evidence)
         if period or after != before or after.symptoms:
             changes[name] = _Change(after, last, _with(last, period))
     # An idle store waits with learning and forgetting until something has to be written.
@@ -186,6 +187,21 @@ def _changes(tx: ReadTransaction, seconds: float) -> dict[str, _Change]:
             tx, name, judgement or judged[name], measured[name].period if name in measured else None
         )
     return changes
+
+
+def _remembered(judgement: Judgement, evidence: Evidence) -> Judgement:
+    """Note the lives that have just ended, and whether an incident goes on."""
+    now, present, incidents = evidence.now, evidence.present, judgement.incidents
+    # Only the symptoms of unfinished work have tasks.
+    stuck = {kind: each.symptom for kind, each in judgement.symptoms.items() if each.symptom.tasks}
+    if stuck.keys() - {"overdue"}:
+        began = now - max(present.waited, 3 * WINDOW)
+        goes_on = [each.began for each in incidents if each.ended >= began]
+        earlier = [each for each in incidents if now - HOURS_KEPT < each.ended < began]
+        judgement = judgement._replace(incidents=[*earlier, Incident(min([began, *goes_on]), now)])
+    if present.ends:
+        judgement = judgement._replace(lives=judgement.lives.learnt(present.ends, now, is_stuck=bool(stuck)))
+    return judgement
 
 
 def _measured(tx: ReadTransaction, seconds: float, judged: Mapping[str, Judgement]) -> dict[str, _Measured]:
@@ -199,6 +215,8 @@ def _measured(tx: ReadTransaction, seconds: float, judged: Mapping[str, Judgemen
     )
     for name, count in measuring.absorbed(tx, text_at(now - WINDOW), _MOST_SAMPLED).items():
         presents[name].absorbed = count
+    for name, lives in measuring.ended_lives(tx, since, tx.now, _MOST_SAMPLED).items():
+        presents[name].ends = lives
     found = {}
     for name in {*presents, *judged}:
         if type(name) is not str:
@@ -206,9 +224,9 @@ def _measured(tx: ReadTransaction, seconds: float, judged: Mapping[str, Judgemen
         present, before = presents[name], judged.get(name, Judgement())
         counted = {field: each[name] for field, each in ends.items()}
         period, live = _period(now, seconds, present, before.live, counted, times[name])
-        if present.states[State.SLEEPING] and (age := overdue_after(before.usual)) < math.inf:
-            present.overdue = measuring.still_waiting(tx, name, now - age - DAY, now - age)
-        if period or present.overdue or before.symptoms:
+        if present.states[State.SLEEPING] and (age := before.lives.late_after()) < math.inf:
+            measuring.add_waiters(tx, name, present, age)
+        if period or present.waiters or before.symptoms:
             found[name] = _Measured(present, period, live)
     return found
 
@@ -270,16 +288,7 @@ def _learnt(tx: ReadTransaction, name: str, judgement: Judgement, new: Period | 
     usual = judgement.usual
     edge = learning_edge(after, now, unwell_since)
     if unwell_since is None or edge > unwell_since:
-        usual = usual_of(after, edge)
-        first, last = (
-            max(edge - DAY, after[0].began),
-            min(usual.until - usual.life, now - max(overdue_after(usual), LEARNT_AFTER)),
-        )
-        if usual.completed and first < last:
-            covered = min(DAY, now - after[0].began) / (last - first)
-            usual = usual._replace(
-                lingering=measuring.still_waiting(tx, name, first, last) * max(covered, 1.0)
-            )
+        usual = usual_of(after, edge, judgement.incidents)
     pause = min(max((now - after[0].began) / 8, 2 * MINUTE), HOUR)
     return _Change(judgement._replace(usual=usual, learn_at=now + pause), before, after)
 

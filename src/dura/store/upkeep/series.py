@@ -46,6 +46,11 @@ class Durations(Counter[int]):
         for bucket, count in other.items():
             self[bucket] = self.get(bucket, 0) + count
 
+    def share_above(self, seconds: float) -> float:
+        """The part of the durations that is longer."""
+        above = sum(count for bucket, count in self.items() if _seconds_of(bucket) > seconds)
+        return above / max(self.total(), 1)
+
     def percentile(self, part: float) -> float | None:
         """The seconds below which a part of the durations lies; None if there are none."""
         left = part * self.total()
@@ -89,6 +94,11 @@ LATEST: Final = (
 def periods_of(rows: Iterable[Any]) -> list[Period]:
     """The rows of `LATEST`, the oldest first. Damaged ones are left out."""
     return [*filter(None, (_period_of(*row) for row in rows))][::-1]
+
+
+def durations_of(stored: Any) -> Durations:
+    """A histogram from its parsed JSON."""
+    return Durations({min(int(bucket), _LAST_BUCKET): max(int(count), 0) for bucket, count in stored.items()})
 
 
 def merged(periods: Sequence[Period]) -> Period:
@@ -159,8 +169,7 @@ def _period_of(began: str, ended: str, *rest: Any) -> Period | None:
 
 @lru_cache(_CACHED)
 def _read(text: str) -> Durations:
-    counts = json.loads(text).items()
-    return Durations({min(int(bucket), _LAST_BUCKET): max(int(count), 0) for bucket, count in counts})
+    return durations_of(json.loads(text))
 
 
 def _written(durations: Durations) -> str:

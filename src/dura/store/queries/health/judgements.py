@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from datetime import datetime
 from typing import Any, NamedTuple, get_args
@@ -13,9 +13,11 @@ from dura.errors import UNREADABLE, raised_by_dura
 from dura.records import Symptom
 from dura.records.health import Behind, SymptomKind
 from dura.reserved import StateNamespace
-from dura.store.queries.health.rules import Held
-from dura.store.queries.health.usual import PARTS, Usual
+from dura.store.queries.health.lives import Lives
+from dura.store.queries.health.rules import ENOUGH, Held
+from dura.store.queries.health.usual import PARTS, Incident, Usual
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
+from dura.store.upkeep.series import Durations, durations_of
 
 UNTIL = "until"
 """The key in `dura.recording`."""
@@ -30,11 +32,16 @@ class Judgement(NamedTuple):
     learn_at: float = 0.0
     """When the usual is learnt anew."""
     symptoms: Mapping[SymptomKind, Held] = {}
+    lives: Lives = Lives()
+    incidents: Sequence[Incident] = ()
 
     def stored(self) -> str:
         """As JSON."""
         held = [asdict(each.symptom) | {"better_since": each.better_since} for each in self.symptoms.values()]
-        return json.dumps(self._asdict() | {"usual": self.usual._asdict(), "symptoms": held}, default=to_text)
+        # A pool of version 2.2 needs `lingering`, and refuses other new keys in `usual`.
+        usual = self.usual._asdict() | {"lingering": 0.0}
+        parts = {"usual": usual, "symptoms": held, "lives": self.lives._asdict()}
+        return json.dumps(self._asdict() | parts, default=to_text)
 
 
 def recorded_until(tx: ReadTransaction) -> datetime | None:
@@ -64,6 +71,7 @@ def _judgement(name: str, stored: Any) -> Judgement:
         if isinstance(value, list) and value
         else value
         for field, value in stored["usual"].items()
+        if field in Usual._fields
     }
     for field, default in Usual._field_defaults.items():
         if not isinstance(default, tuple):
@@ -74,7 +82,30 @@ def _judgement(name: str, stored: Any) -> Judgement:
         Usual(**usual),
         float(stored["learn_at"]),
         {each.symptom.kind: each for each in held},
+        _lives(stored["lives"]) if "lives" in stored else _lives_like(Usual(**usual)),
+        [Incident(*map(float, each)) for each in stored.get("incidents", ())],
     )
+
+
+def _lives(stored: Any) -> Lives:
+    return Lives(
+        durations_of(stored["usual"]),
+        durations_of(stored["set_aside"]),
+        [*map(float, stored["late_on"])],
+        [*map(float, stored["timed_out_on"])],
+        float(stored["completed_at"]),
+        int(stored["timed_out"]),
+        float(stored["known_at"]),
+        bool(stored["plans_timeouts"]),
+    )
+
+
+def _lives_like(usual: Usual) -> Lives:
+    """An older pool keeps only the longest life."""
+    lives = Durations()
+    if usual.completed:
+        lives.add(usual.life, min(usual.completed, ENOUGH))
+    return Lives(lives, completed_at=usual.until)
 
 
 def _held(name: str, stored: Any) -> Held:

@@ -11,28 +11,44 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
+from dura.ids import made_at
 from dura.records import CountRow, FailingTasks
 from dura.records.health import Behind
-from dura.reserved import LIMIT_EVENT, RATE_EVENT, WaitKind, wait_target
-from dura.states import LIVE, SleepCause, State
+from dura.reserved import LIMIT_EVENT, POLL_EVENT, RATE_EVENT, WaitKind, wait_target
+from dura.states import LIVE, OutcomeKind, SleepCause, State
 from dura.store.core.counts import ERROR, MESSAGE
 from dura.store.core.statement import with_fragments
 from dura.store.lifecycle.outcome_sql import IS_NO_WRITE
+from dura.store.lifecycle.waking import IS_STEP_WAIT
+from dura.store.queries.health.lives import End
+from dura.store.queries.health.usual import LINE
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 from dura.store.queries.recent import latest_failures, latest_tasks, timed_tasks
 from dura.store.upkeep.series import DAY, Durations, text_at
 
-LINE: Final = 10
-"""How many tasks make a line. Fewer may wait for a key as long as its holder likes."""
-
 _OLDEST_OF_NAME: Final = 200
-MOST_OVERDUE: Final = 500
+_MOST_WAITERS: Final = 1_000
 _LAST: Final = chr(0x10FFFF)
 
 _NOT_OVERDUE: Final = frozenset({WaitKind.ANSWER, WaitKind.MESSAGE, WaitKind.LIMIT, WaitKind.RATE})
 """People take their time, and the lines for keys and rates are owed work."""
+
+_FIRST_RUN: Final = """
+    CASE WHEN t.restarts > 0 THEN (SELECT min(o.started_at) FROM runs o WHERE o.task_id = t.task_id) END,
+    CASE WHEN t.restarts > 0 THEN (SELECT min(o.attempt) FROM runs o WHERE o.task_id = t.task_id) END
+"""
+"""The start and the attempt of the oldest run that a restarted task `t` has kept."""
+
+
+class Waiter(NamedTuple):
+    """A task that waits for an event, another task, a poll or a timer."""
+
+    age: float
+    """Seconds since it last came further. Sleeps and timeouts are no progress, and neither are the restarts that follow them."""
+    is_timer: bool
+    has_timeout: bool
 
 
 @dataclass(slots=True)
@@ -45,13 +61,18 @@ class Present:
     counted: Counter[Behind] = field(default_factory=Counter)
     """The same, without the sleepers that were not read."""
     waited: float = 0.0
-    """The longest wait for a worker or, in a line, for a key; in seconds."""
+    """The longest wait for a worker or, in a line, for a key or to be read; in seconds."""
     waited_for: Behind = ""
     failing: FailingTasks | None = None
     absorbed: int = 0
     """Children that have failed for good lately. Their parents may have gone on, so that nothing else tells of them."""
-    overdue: int = 0
-    """Tasks that have waited for an event or another task for far longer than any took."""
+    waiters: Sequence[Waiter] = ()
+    """Those that are late."""
+    has_more_waiters: bool = False
+    arrivals: Sequence[tuple[float, int]] = ()
+    """How many seconds ago how many tasks arrived. It is only read if there are waiters."""
+    ends: Sequence[End] = ()
+    """The tasks that have ended since the previous recording."""
 
     @property
     def live(self) -> int:
@@ -94,11 +115,14 @@ def presents(
         _add_sleepers(tx, found, most)
     if "dura_messages_unread" in tx.indexes and any(each.live for each in found.values()):
         unread = """
-            SELECT t.task_name, count(*) FROM (SELECT task_id FROM dura_messages WHERE read_at IS NULL ORDER BY task_id DESC LIMIT ?) m
+            SELECT t.task_name, count(*), min(m.sent_at)
+            FROM (SELECT task_id, sent_at FROM dura_messages WHERE read_at IS NULL ORDER BY task_id DESC LIMIT ?) m
             CROSS JOIN tasks t ON t.task_id = m.task_id WHERE +t.state = 'running' OR +t.state = 'pending' GROUP BY 1
         """
-        for name, count in tx.rows(unread, (most,)):
+        for name, count, since in tx.rows(unread, (most,)):
             found[str(name)].add("message", count)
+            if count >= LINE:
+                found[str(name)].has_waited("message", _age(tx, since))
     return found
 
 
@@ -252,26 +276,74 @@ def times(tx: ReadTransaction, since: str, until: str, most: int) -> defaultdict
     return found
 
 
-def still_waiting(tx: ReadTransaction, name: str, spawned_from: float, spawned_until: float) -> int:
-    """Count the tasks that were spawned between two times, and still wait for an event, another task or a service.
+def ended_lives(tx: ReadTransaction, since: str, until: str, most: int) -> defaultdict[str, list[End]]:
+    """Return by name the latest `most` tasks that completed, and as many that were cancelled, from `since` to just before `until`."""
+    latest = latest_tasks(tx, "t.task_id, t.task_name, t.first_started_at, t.terminal_at, t.restarts")
+    sql = f"""
+        SELECT t.task_name, t.terminal_at, t.task_id, t.first_started_at, {_FIRST_RUN},
+               (SELECT 1 FROM checkpoints c WHERE c.task_id = t.task_id AND c.kind = '{OutcomeKind.TIMEOUT}' LIMIT 1)
+        FROM ({latest}) t WHERE t.terminal_at < :until AND t.first_started_at IS NOT NULL
+    """  # noqa: S608 - constants
+    found = defaultdict(list)
+    for state in (State.COMPLETED, State.CANCELLED):
+        values = {"state": state.value, "since": since, "until": until, "limit": most}
+        for name, ended, task_id, started, first, attempt, has_timed_out in tx.rows(sql, values):
+            life = _age_across_restarts(tx, task_id, first or started, attempt) - _age(tx, ended)
+            found[str(name)].append(End(life, bool(has_timed_out), state is State.COMPLETED))
+    return found
+
+
+def add_waiters(tx: ReadTransaction, name: str, present: Present, late_after: float) -> None:
+    """Find the tasks of a name that have waited for longer than some seconds. Of very many, the oldest and the newest are read.
 
     A wait for a message counts only if the task has an unread one: somebody has written, and got no reply.
     """
-    rows = tx.rows(
-        with_fragments(f"""
-        SELECT t.task_id, w.event_name, (SELECT 1 FROM dura_messages m WHERE m.task_id = t.task_id AND m.read_at IS NULL LIMIT 1)
-        FROM (SELECT task_id, last_attempt_run FROM tasks
-              WHERE task_name = ? AND @in_tasks_live AND enqueue_at >= ? AND enqueue_at < ? ORDER BY enqueue_at DESC LIMIT ?) t
-        CROSS JOIN runs r ON r.run_id = t.last_attempt_run LEFT JOIN waits w ON w.task_id = t.task_id
-        WHERE +r.state = 'sleeping' AND (r.sleep_cause = '{SleepCause.EVENT}' OR r.sleep_cause = '{SleepCause.BACKOFF}' AND r.started_at IS NOT NULL)
-        """),  # noqa: S608 - constants
-        (name, text_at(spawned_from), text_at(spawned_until), MOST_OVERDUE),
-    )
-    kinds: defaultdict[str, set[WaitKind]] = defaultdict(set)
-    for task_id, event, has_unread in rows:
-        kind = wait_target(str(event)).kind
-        kinds[task_id].add(WaitKind.EVENT if kind is WaitKind.MESSAGE and has_unread else kind)
-    return sum(each != {WaitKind.SLEEP} and each.isdisjoint(_NOT_OVERDUE) for each in kinds.values())
+    sql = f"""
+        SELECT t.task_id, w.event_name, CASE WHEN w.event_name = '{POLL_EVENT}' THEN w.gives_up_at ELSE w.timeout_at END,
+               t.first_started_at, {_FIRST_RUN},
+               (SELECT max(c.updated_at) FROM checkpoints c WHERE c.task_id = t.task_id AND {IS_NO_WRITE}),
+               (SELECT min(m.sent_at) FROM dura_messages m WHERE m.task_id = t.task_id AND m.read_at IS NULL)
+        FROM (SELECT task_id, last_attempt_run, first_started_at, restarts FROM tasks
+              WHERE task_name = ? AND @in_tasks_live AND enqueue_at <= ? ORDER BY enqueue_at DIRECTION LIMIT ?) t
+        CROSS JOIN runs r ON r.run_id = t.last_attempt_run LEFT JOIN waits w ON w.task_id = t.task_id AND {IS_STEP_WAIT}
+        WHERE +r.state = 'sleeping' AND r.started_at IS NOT NULL AND r.sleep_cause != '{SleepCause.DEFERRED}'
+    """  # noqa: S608 - constants
+    rows = tx.rows(with_fragments(sql.replace("DIRECTION", "ASC")), (name, tx.now, _MOST_WAITERS))
+    if present.live > _MOST_WAITERS:
+        until = text_at(max(tx.moment.timestamp() - late_after, 0.0))
+        newest = tx.rows(with_fragments(sql.replace("DIRECTION", "DESC")), (name, until, _MOST_WAITERS))
+        present.has_more_waiters = {row[0] for row in rows}.isdisjoint(row[0] for row in newest) and bool(
+            newest
+        )
+        rows += newest
+    by_task = defaultdict(list)
+    for row in rows:
+        by_task[row[0]].append(row)
+    found = filter(None, (_waiter(tx, each) for each in by_task.values()))
+    present.waiters = [each for each in found if each.age >= late_after]
+    if present.waiters:
+        arrivals = "SELECT ended_at, arrived FROM dura_series WHERE task_name = ? AND arrived > 0"
+        present.arrivals = [(_age(tx, at), n) for at, n in tx.rows(arrivals, (name,)) if isinstance(n, int)]
+
+
+def _waiter(tx: ReadTransaction, waits: Sequence[Any]) -> Waiter | None:
+    """Describe a task by the rows of its waits. Returns None if it may wait for as long as it likes."""
+    task_id, _, _, started, first, attempt, moved, unread = waits[0]
+    kinds = {wait_target(str(each[1])).kind for each in waits}
+    if kinds & _NOT_OVERDUE - ({WaitKind.MESSAGE} if unread else set()):
+        return None
+    is_timer, has_timeout = kinds == {WaitKind.SLEEP}, any(each[2] for each in waits)
+    if is_timer or (has_timeout and first):
+        age = _age_across_restarts(tx, task_id, first or started, attempt)
+    else:
+        age = _age(tx, moved or started)
+    return Waiter(min(age, _age(tx, unread)) if WaitKind.MESSAGE in kinds else age, is_timer, has_timeout)
+
+
+def _age_across_restarts(tx: ReadTransaction, task_id: Any, started: Any, attempt: Any) -> float:
+    """A task keeps only the runs of its latest rounds. When the first one has gone, only its id tells when it began."""
+    made = made_at(str(task_id)) if attempt not in (None, 1) else None
+    return max(_age(tx, started), (tx.moment - made).total_seconds() if made else 0.0)
 
 
 def _by_name(rows: Iterable[Any]) -> Counter[str]:

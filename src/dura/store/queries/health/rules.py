@@ -7,25 +7,21 @@ ends when the score has been below a half for five minutes, so that it does not 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from bisect import bisect_left
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
-from itertools import pairwise, takewhile
+from itertools import accumulate, combinations, dropwhile, pairwise, takewhile
 from statistics import NormalDist
 from typing import Any, Final, NamedTuple
 
 from dura.records import Symptom
 from dura.records.health import SymptomKind
 from dura.states import State
-from dura.store.queries.health.measuring import LINE, MOST_OVERDUE, Present
-from dura.store.queries.health.usual import PARTS, SAMPLE, Usual
-from dura.store.upkeep.series import DAY, HOUR, MINUTE, Durations, Period
-
-WINDOW: Final = 600.0
-"""How long "lately" is, and how long any work may wait."""
-
-TIMES: Final = 3.0
-"""How many times worse than usual is a symptom."""
+from dura.store.queries.health.lives import Lives, patience
+from dura.store.queries.health.measuring import Present
+from dura.store.queries.health.usual import LINE, PARTS, SAMPLE, TIMES, WINDOW, Usual
+from dura.store.upkeep.series import DAY, HOUR, MINUTE, MINUTES_KEPT, Durations, Period
 
 ENOUGH: Final = 10
 """How many tasks are evidence."""
@@ -73,6 +69,7 @@ class Evidence:
     window: float = WINDOW
     has_past: bool = True
     """If not, the periods are only those of the last window."""
+    lives: Lives = field(default_factory=Lives)
     store_drains: bool = False
     """Whether the work that is owed to all names has just become less."""
 
@@ -144,11 +141,6 @@ def needs_past(present: Present) -> bool:
     return present.failing is not None or present.owed.total() >= LINE or present.waited >= WINDOW
 
 
-def overdue_after(usual: Usual) -> float:
-    """The age from which a task that waits for an event is overdue, in seconds."""
-    return TIMES * usual.life + WINDOW if usual.completed >= TIMES else math.inf
-
-
 def _failing(evidence: Evidence) -> Iterator[_Scored]:
     """Tasks do nothing but fail, or far more attempts or children fail than usual."""
     present, usual, lately = evidence.present, evidence.usual, evidence.since(evidence.window)
@@ -211,28 +203,33 @@ def _beyond_chance(expected: float, least: float) -> float:
 
 
 def _stuck(evidence: Evidence) -> Iterator[_Scored]:
-    """Some work has waited far longer than usual, while its name stands still or later tasks overtake it."""
+    """Some work in the line has waited far longer than usual, and the line does not shrink."""
     present, usual = evidence.present, evidence.usual
     if not present.owed.total():
         return
-    patience = evidence.window + TIMES * usual.waited
-    line = [*takewhile(lambda each: each.owed, evidence.since(present.waited))]
-    quiet = [*takewhile(lambda each: not (each.completed or each.running), line)]
-    completed = sum(each.completed for each in line)
-    # A batch may have to let other work pass.
-    is_batch = _has_batch(takewhile(lambda each: each.owed, reversed(evidence.periods)), usual)
-    if len(quiet) == len(line):
-        is_stuck = not is_batch or (not evidence.store_drains and present.waited >= 2 * patience)
-    else:
-        stood = evidence.now - line[len(quiet)].ended
-        pace = (line[len(quiet)].ended - line[-1].began) / max(completed, 1)
-        is_overtaken = completed > TIMES * max(each.owed for each in line) + ENOUGH
-        is_stuck = stood >= (2 if is_batch else 1) * patience + TIMES * pace or (
-            is_overtaken and evidence.now - line[-1].began >= patience
-        )
-    score = present.waited / patience
+    allowed = patience(usual.waited) - WINDOW + evidence.window
+    score = present.waited / allowed
     facts = present.line(present.waited_for) | {"seconds": present.waited}
-    yield score if is_stuck else 0.0 if _shrinks(evidence, evidence.window) else min(score, _KEEPS), facts
+    facts["completed"] = sum(each.completed for each in evidence.since(evidence.window))
+    if score >= _CLEARED and not _drains(evidence):
+        yield min(score, _KEEPS) if evidence.store_drains else score, facts
+
+
+def _drains(evidence: Evidence) -> bool:
+    """Whether the line has become shorter in the last window. A line of long tasks gets the time that several of them need."""
+    line = [*takewhile(lambda each: each.owed, reversed(evidence.periods))]
+    moved = [*dropwhile(lambda each: not (each.completed or each.running), line)]
+    if not moved:
+        return False
+    completed = sum(each.completed for each in moved)
+    if not completed and evidence.present.waited_for != "message":
+        return moved[0] is line[0]  # Its first tasks are still running.
+    seconds = evidence.window + TIMES * (moved[0].ended - moved[-1].began) / max(completed, 1)
+    lately = [each.owed for each in line if each.ended > evidence.now - seconds]
+    # A line that only goes up and down is seldom shorter than in all of the older half of that time.
+    before = [each.owed for each in line[len(lately) // 2 : len(lately) + 1]]
+    peak = max(lately, default=0)
+    return line[0].owed < (peak if len(lately) == len(line) else max(min(before), _KEEPS * peak))
 
 
 def _growing(evidence: Evidence) -> Iterator[_Scored]:
@@ -278,16 +275,16 @@ def _shrinks(evidence: Evidence, width: float) -> bool:
     return max(latest) < min(before) or latest[0] < _KEEPS * min(before)
 
 
-def _has_batch(periods: Iterable[Period], usual: Usual) -> bool:
-    return any(each.most_arrived >= TIMES / 2 * usual.most_arrived + ENOUGH for each in periods)
-
-
-def _is_catching_up(periods: Sequence[Period], usual: Usual) -> bool:
-    """Whether tasks have waited because of a batch, or of a standstill that is over. The latest period comes first."""
-    was_held_up = max(each.waited_seconds for each in periods) >= WINDOW + TIMES * usual.waited
-    return _has_batch(periods, usual) or (
-        was_held_up and periods[0].owed <= _KEEPS * max(each.owed for each in periods)
+def _is_catching_up(periods: Sequence[Period], evidence: Evidence) -> bool:
+    """Whether tasks have waited because of a batch or a standstill, whose line shrinks or has gone. The latest period comes first."""
+    usual = evidence.usual
+    was_held_up = any(
+        each.most_arrived >= TIMES / 2 * usual.most_arrived + ENOUGH
+        or each.waited_seconds >= patience(usual.waited)
+        for each in periods
     )
+    has_gone = periods[0].owed <= min(usual.owed + LINE, _KEEPS * max(each.owed for each in periods))
+    return was_held_up and (has_gone or _drains(evidence))
 
 
 def _long_line(usual: Usual) -> float:
@@ -300,37 +297,41 @@ def _slower(evidence: Evidence) -> Iterator[_Scored]:
     if not evidence.has_past:
         return
     latest = evidence.since(min(evidence.now - usual.until, DAY))
-    for field, comparisons in _COMPARISONS.items():
-        limits, durations, count, minutes = getattr(usual, field), Durations(), 0, 0
+    for measure, comparisons in _COMPARISONS.items():
+        limits, durations, count, minutes = getattr(usual, measure), Durations(), 0, 0
         for each in comparisons if limits else ():
             while count < len(latest) and not (
                 minutes >= each.minutes
                 and durations.total() >= each.tasks
                 and latest[count].ended <= evidence.now - evidence.window
             ):
-                durations.add_all(sampled := getattr(latest[count], field))
+                durations.add_all(sampled := getattr(latest[count], measure))
                 count, minutes = count + 1, minutes + bool(sampled)
             # A few earlier tasks show how long they run, but not how long they may have to wait.
-            is_known = usual.completed >= (each.tasks / TIMES if field == "ran" else max(each.tasks, SAMPLE))
+            is_known = usual.completed >= (
+                each.tasks / TIMES if measure == "ran" else max(each.tasks, SAMPLE)
+            )
             # The slowest tasks can only be compared with enough earlier ones that were slow too.
             is_known &= each.part <= PARTS[0] or usual.completed * (1 - each.usual_part) >= ENOUGH
             if not is_known or minutes < each.minutes or durations.total() < each.tasks:
                 continue
-            limit = each.times * (_SLOWER_TIMES * limits[PARTS.index(each.usual_part)] + _FELT_SECONDS[field])
+            limit = each.times * (
+                _SLOWER_TIMES * limits[PARTS.index(each.usual_part)] + _FELT_SECONDS[measure]
+            )
             # Nobody feels some more seconds in a task that waits for minutes anyway.
             limit = max(limit, min(usual.least_life, WINDOW) / 2)
             # Tasks wait together, so that their waits are less evidence than their number.
-            independent = durations.total() / (1 if field == "ran" else TIMES)
+            independent = durations.total() / (1 if measure == "ran" else TIMES)
             limit = max(limit, _by_chance(limits, independent, usual.completed))
             # Half of the limit is hardly slower than usual, so the symptom has to end before that.
             score = 2 * (durations.percentile(each.part) or 0.0) / limit - 1
             shown = PARTS[0] if each.part <= PARTS[0] else each.usual_part
             facts = {"seconds": durations.percentile(shown), "usual_seconds": limits[PARTS.index(shown)]}
-            if field == "ran":
+            if measure == "ran":
                 yield score, facts
                 continue
             in_line = [*latest[:count], *takewhile(lambda period: period.owed, latest[count:])]
-            if score >= _CLEARED and not _is_catching_up(in_line, usual):
+            if score >= _CLEARED and not _is_catching_up(in_line, evidence):
                 # Waits are only named if the time to run does not explain it.
                 yield min(score, 1.0), facts | {"behind": "worker"}
 
@@ -346,13 +347,53 @@ def _by_chance(percentiles: Sequence[float], latest: float, earlier: int) -> flo
 
 
 def _overdue(evidence: Evidence) -> Iterator[_Scored]:
-    """More tasks than usual have waited for an event or another task far longer than any completed one took."""
-    present, usual = evidence.present, evidence.usual
-    least = math.ceil(SAMPLE / max(usual.completed, TIMES)) + (TIMES if usual.lingering else 0)
-    facts = {"tasks": present.overdue, "seconds": overdue_after(usual), "usual_seconds": usual.life}
-    facts["capped"] = present.overdue >= MOST_OVERDUE
-    if present.overdue:
-        yield present.overdue / (TIMES * usual.lingering + least), facts
+    """More tasks have reached some age than could if every percentile of the usual lives had used up its patience."""
+    present, lives = evidence.present, evidence.lives
+    if not (ages := _counted_ages(evidence)):
+        return
+    # Each band of ages is twice as wide as the one before. Any run of bands may hold the tasks of an incident.
+    first = lives.late_after()
+    edges = [first * 2**number for number in range(int(math.log2(max(ages[-1] / first, 1))) + 2)]
+    younger = [bisect_left(ages, edge) for edge in edges]
+    expected = [0.0, *accumulate(_still_alive(evidence, *band) for band in pairwise(edges))]
+    facts = {
+        "seconds": ages[-1],
+        "usual_seconds": lives.usual.percentile(0.5),
+        "capped": present.has_more_waiters,
+    }
+    least = math.ceil(SAMPLE / lives.usual.total())
+    timed_out = 0 if lives.plans_timeouts else lives.timed_out
+    for low, high in combinations(range(len(edges)), 2):
+        usual = expected[high] - expected[low]
+        allowed = usual + TIMES * math.sqrt(usual) + least
+        yield (younger[high] - younger[low] + timed_out) / allowed, facts | {"tasks": len(ages)}
+
+
+def _counted_ages(evidence: Evidence) -> list[float]:
+    """The ages of the late tasks, in ascending order. Timers count only if many have begun since the name last completed a task."""
+    lives, waiters = evidence.lives, evidence.present.waiters
+    timed = [each.age for each in waiters if each.has_timeout and not each.is_timer]
+    timers = [each.age for each in waiters if each.is_timer]
+    if (
+        lives.plans_timeouts
+        or len(timed) + lives.timed_out < TIMES
+        or lives.is_early(evidence.now - max(timed, default=0))
+    ):
+        timed, timers = [], timers + timed
+    timers = [age for age in timers if age < evidence.now - lives.completed_at]
+    endless = [each.age for each in waiters if not (each.has_timeout or each.is_timer)]
+    return sorted(endless + timed + (timers if len(timers) + lives.timed_out >= ENOUGH else []))
+
+
+def _still_alive(evidence: Evidence, youngest: float, oldest: float) -> float:
+    """How many tasks of these ages may be alive. A tail that is wide may also go on beyond the longest life that is known."""
+    usual = evidence.lives.usual
+    median, slow = (max(usual.percentile(part) or 0.0, 1.0) for part in (0.5, 0.9))
+    unseen = 1 / usual.total() if youngest < patience(slow * (slow / median) ** 2) else 0.0
+    # An arrival is known by the end of its period, and a task may have begun to wait some time after it.
+    since, until = youngest - (HOUR if youngest > MINUTES_KEPT else WINDOW), oldest + WINDOW
+    arrived = sum(count for age, count in evidence.present.arrivals if since < age < until)
+    return arrived * (usual.share_above((youngest - WINDOW) / TIMES) + unseen)
 
 
 _RULES: Final[dict[SymptomKind, Any]] = {
