@@ -33,7 +33,9 @@ class Case:
 
     @property
     def is_missed(self):
-        return self.judgement.outcome == HARMFUL and not any(self.looks.values())
+        since = self.workload.change_at + self.change.alarm_after
+        has_alarmed = any(found for at, found in self.looks.items() if at >= since)
+        return self.judgement.outcome == HARMFUL and not has_alarmed
 
     @property
     def is_false_alarm(self):
@@ -128,7 +130,7 @@ def cases_of(seed, folder=None, *, only="", with_looks=True, keep=None):
                         twin, looks = world, early | looks
                     if keep:
                         _copy(path, Path(keep, f"{seed}-{change.kind.replace(' ', '-')}.db"))
-                    judgement = judge(world, twin, workload.change_at)
+                    judgement = judge(world, twin, workload.change_at + change.judged_after)
                     yield Case(workload=workload, change=change, judgement=judgement, looks=looks)
             finally:
                 history.pools.kill()
@@ -142,7 +144,8 @@ def _looks_at_history(workload):
 def _run(path, workload, history, change, with_looks):
     with closing(Simulation(path, workload, history.world.copy(), history.pools)) as simulation:
         simulation.apply(change)
-        times = range(workload.change_at + _LOOK_EVERY, workload.end_at + 1, _LOOK_EVERY)
+        every = _LOOK_AT_HISTORY_EVERY if workload.is_long else _LOOK_EVERY
+        times = range(workload.change_at + every, workload.end_at + 1, every)
         looks = _watch(simulation, path, times if with_looks else ())
         simulation.run_until(workload.end_at)
         return simulation.world, looks

@@ -1,9 +1,10 @@
 """What can change in a workload. Only the judge decides whether a change was harmful."""
 
+import math
 from dataclasses import dataclass, field, replace
 from random import Random
 
-from health.workloads import MINUTE, Arrival, Job
+from health.workloads import DAY, HOUR, MINUTE, Arrival, Job
 
 BATCH = "import"
 """The name of the tasks of a one-off batch."""
@@ -15,7 +16,7 @@ _TASKS_BEFORE_SLOWING = 5
 
 @dataclass(frozen=True, kw_only=True)
 class Change:
-    """It applies to the tasks of the name `target` that arrive from then on."""
+    """It applies to the tasks of the name `target` that arrive from then on, or within its `episodes`."""
 
     kind: str
     strength: str = ""
@@ -28,6 +29,16 @@ class Change:
     """The label of a task that is retried for ever."""
     lost_pools: int = 0
     """One pool has a single worker, and the other has the rest. The larger one is killed first."""
+    crash_every: float = 0.0
+    """The larger pool is killed at this interval, and a new one takes its place."""
+    episodes: tuple[tuple[float, float], ...] = ((0, math.inf),)
+    """When it applies, in seconds from the change."""
+    events_catch_up: bool = False
+    """Whether the events that an episode has held back come at its end."""
+    judged_after: float = 0.0
+    """The judge looks at the tasks that arrive from so many seconds after the change."""
+    alarm_after: float = 0.0
+    """An earlier alarm does not count, since the harm goes on or has come back."""
     added: tuple[Arrival, ...] = field(default=(), repr=False)
     is_lasting: bool = True
 
@@ -41,12 +52,26 @@ UNCHANGED = Change(kind="twin")
 def changes_of(workload):
     """Three mild changes and four severe ones. A loss of workers comes last, since a killed pool cannot come back."""
     random = Random(f"changes {workload.seed}")
+    if workload.is_long:
+        return random.sample(list(_for_days(random, workload)), 2)
     chosen = random.sample(list(_mild(random, workload)), 3)
     # Few workloads allow the specific changes, so one of them is always taken.
     specific = list(_specific(random, workload))
     specific = random.sample(specific, min(len(specific), 1))
     chosen += specific + random.sample(list(_severe(random, workload)), 4 - len(specific))
-    return sorted(chosen, key=lambda change: change.lost_pools)
+    return sorted(chosen, key=lambda change: change.lost_pools or change.crash_every)
+
+
+def _for_days(random, workload):
+    job, length = workload.jobs[0], workload.end_at - workload.change_at
+    lost = {"target": job.name, "lost_events": random.choice((0.5, 1.0)), "alarm_after": length - 3 * HOUR}
+    strength = f"{lost['lost_events']:.0%}"
+    yield Change(kind="events stop for days", strength=strength, judged_after=length - DAY, **lost)
+    first, second = (0, random.choice((4, 14)) * HOUR), (length - 8 * HOUR, math.inf)
+    twice = {"episodes": (first, second), "judged_after": second[0], "events_catch_up": True}
+    yield Change(kind="events stop twice", strength=strength, **twice, **lost)
+    if job.timeout is None:
+        yield Change(kind="events are lost once", strength=strength, episodes=(first,), **lost)
 
 
 def _mild(random, workload):
@@ -79,8 +104,11 @@ def _severe(random, workload):
         factor = random.choice((4, 6, 10, 30))
         yield Change(kind="slower", strength=f"x{factor}", target=job.name, slowdown=factor)
 
-    pools = random.choice((1, 2))
-    yield Change(kind="workers lost", strength="all" if pools == 2 else "all but one", lost_pools=pools)
+    if pools := random.choice((0, 0, 1, 2)):
+        yield Change(kind="workers lost", strength="all" if pools == 2 else "all but one", lost_pools=pools)
+    else:
+        minutes = random.choice((2, 5, 10))
+        yield Change(kind="crash loop", strength=f"every {minutes}m", crash_every=minutes * MINUTE)
 
     first = min(_later(workload), key=lambda each: each.at)
     yield Change(kind="endless retries", target=first.job.name, endless=first.label)

@@ -1,8 +1,8 @@
 """Decides from the fate of the tasks whether a change did harm. It knows nothing about the monitor.
 
 A task is hurt if it fails, or takes more than three times as long as its twin plus five seconds, whether or not it has ended.
-A change is harmful if a task is stuck for good, or a tenth of the tasks of a name are hurt. It is harmless if less than 1 % of
-the tasks of every name are hurt. Tasks that a change adds have no twins, and are not judged.
+A change is harmful if a task is stuck for good, a tenth of the tasks of a name are hurt, or ten processes have died. It is harmless
+if less than 1 % of the tasks of every name are hurt. Tasks that a change adds have no twins, and are not judged.
 """
 
 from collections import Counter, defaultdict
@@ -31,7 +31,7 @@ def judge(world, twin, change_at):
         if arrival.at >= change_at and (fate := _fate(label, arrival.at, world, twin)):
             fates[arrival.job.name][fate] += 1
     hurt = max((1 - each["fine"] / each.total() for each in fates.values()), default=0)
-    if round(hurt, 9) >= 0.1 or any(each["stuck"] for each in fates.values()):
+    if round(hurt, 9) >= 0.1 or any(each["stuck"] for each in fates.values()) or world.deaths >= 10:
         outcome = HARMFUL
     elif round(hurt, 9) < 0.01 and not world.doomed:
         outcome = HARMLESS

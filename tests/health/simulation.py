@@ -16,14 +16,14 @@ from dura.store.operations import rates
 from dura.store.operations.checkpoints import Holder
 from dura.workers.recorder import Recorder
 from dura.workers.registration import Registration
-from dura.workers.takeover import end_leases_of_dead_pools
+from dura.workers.takeover import end_leases_of_dead_pools, prune_pools
 from dura.workers.worker import WorkerOptions
 from health.changes import BATCH, UNCHANGED
-from health.workloads import MINUTE
+from health.workloads import DAY, MINUTE
 
 START = datetime(2026, 1, 5, 9, tzinfo=UTC)
 
-_LEASE = 120
+_RESTART_SECONDS = 10
 _MAX_ATTEMPTS = 5
 _TIMED_OUT = "timed out"
 
@@ -46,6 +46,8 @@ class World:
     """The tasks that can never end."""
     completed_at: dict = field(default_factory=dict)
     failed: set = field(default_factory=set)
+    deaths: int = 0
+    """Of processes that were replaced."""
 
     def copy(self):
         return World(**{name: copy(value) for name, value in vars(self).items()})
@@ -56,13 +58,16 @@ class Pools:
 
     def __init__(self, engine, workload):
         handlers = dict.fromkeys([BATCH, *(job.name for job in workload.jobs)], lambda *_: None)
-        options = WorkerOptions(engine=engine, handlers=handlers)
-        self._living = []
+        self._handlers, self._living = handlers, []
         for size in (1, workload.workers - 1):
-            lock = engine.database.pool_lock()
-            workers = [f"host:1:worker_{number}{lock.suffix}" for number in range(size)]
-            Registration(options, workers, lock.suffix).start()
-            self._living.append((lock, workers))
+            self.start(engine, size)
+
+    def start(self, engine, size):
+        lock = engine.database.pool_lock()
+        workers = [f"host:1:worker_{number}{lock.suffix}" for number in range(size)]
+        Registration(WorkerOptions(engine=engine, handlers=self._handlers), workers, lock.suffix).start()
+        self._living.append((lock, workers))
+        return workers
 
     def workers(self):
         return [worker for _, workers in self._living for worker in workers]
@@ -81,6 +86,7 @@ class Simulation:
         self.pools = pools or Pools(self.engine, workload)
         self._workload = workload
         self._change = UNCHANGED
+        self._lease = 2 * workload.tick
         self._recorder = Recorder(self.engine)
         if world is None:
             self.world.idle = self.pools.workers()
@@ -92,16 +98,13 @@ class Simulation:
         return START + timedelta(seconds=self.world.now)
 
     def apply(self, change):
-        self._change, world = change, self.world
+        self._change = change
         for arrival in change.added:
             self._plan(arrival.at, "_spawn", arrival)
         if change.lost_pools:
-            self.pools.kill(change.lost_pools)
-            living = self.pools.workers()
-            world.idle = [worker for worker in world.idle if worker in living]
-            world.claims = {worker: task for worker, task in world.claims.items() if worker in living}
-            if living:
-                end_leases_of_dead_pools(self.engine)
+            self._kill(change.lost_pools)
+        if change.crash_every:
+            self._crash()
 
     def run_until(self, end):
         world = self.world
@@ -124,9 +127,28 @@ class Simulation:
         self.world.serial += 1
         heapq.heappush(self.world.agenda, (at, self.world.serial, method, arguments))
 
+    def _kill(self, pools):
+        world = self.world
+        self.pools.kill(pools)
+        living = self.pools.workers()
+        world.idle = [worker for worker in world.idle if worker in living]
+        world.claims = {worker: task for worker, task in world.claims.items() if worker in living}
+        if living:
+            end_leases_of_dead_pools(self.engine)
+
+    def _crash(self):
+        self._kill(1)
+        self.world.deaths += 1
+        self._plan(self.world.now + _RESTART_SECONDS, "_restart")
+        self._plan(self.world.now + self._change.crash_every, "_crash")
+
+    def _restart(self):
+        self.world.idle += self.pools.start(self.engine, self._workload.workers - 1)
+        prune_pools(self.engine.database, self.engine.database.now())
+
     def _tick(self):
         """What the main thread of a pool does."""
-        self._plan(self.world.now + MINUTE, "_tick")
+        self._plan(self.world.now + self._workload.tick, "_tick")
         if self.world.claims:
             self.engine.database.write(self._renew_leases)
         if self.world.idle or self.world.claims:
@@ -134,7 +156,7 @@ class Simulation:
 
     def _renew_leases(self, tx):
         for task in self.world.claims.values():
-            transitions.renew_lease(tx, task.run_id, task.claim_token, _LEASE)
+            transitions.renew_lease(tx, task.run_id, task.claim_token, self._lease)
 
     def _spawn(self, arrival):
         job = arrival.job
@@ -155,7 +177,9 @@ class Simulation:
 
     def _claim_what_is_due(self):
         world = self.world
-        while world.idle and (task := self.engine.claim_task(worker_id=world.idle[0], timeout_secs=_LEASE)):
+        while world.idle and (
+            task := self.engine.claim_task(worker_id=world.idle[0], timeout_secs=self._lease)
+        ):
             arrival = world.arrived[task.params]
             if self._may_work(task, arrival):
                 worker = world.idle.pop(0)
@@ -165,16 +189,23 @@ class Simulation:
                 self._plan(world.now + seconds, "_finish", worker)
 
     def _change_for(self, arrival):
-        applies = arrival.job.name == self._change.target and arrival.at >= self._workload.change_at
+        applies = arrival.job.name == self._change.target and self._episode_end(arrival) is not None
         return self._change if applies else UNCHANGED
+
+    def _episode_end(self, arrival):
+        """None if the task has arrived outside the episodes of the change."""
+        start = self._workload.change_at
+        return next(
+            (start + to for since, to in self._change.episodes if since <= arrival.at - start < to), None
+        )
 
     def _may_work(self, task, arrival):
         """Make the task's wait. Returns False if that has parked or failed the run."""
         job = arrival.job
         run = {"run_id": task.run_id, "task_id": task.task_id, "claim_token": task.claim_token}
-        if job.waits_for == "timer":
+        if job.waits_for == "timer" or (job.sleepers and arrival.draw("sleep").random() < job.sleepers):
             try:
-                self.engine.sleep(**run, step_name="cool off", seconds=job.wait)
+                self.engine.sleep(**run, step_name="cool off", seconds=job.wait or 7 * DAY)
             except WorkflowSuspended:
                 return False
         elif job.waits_for == "event":
@@ -186,9 +217,10 @@ class Simulation:
                 timeout_secs=job.timeout,
                 on_timeout=_TIMED_OUT,
             )
-            if outcome == _TIMED_OUT:
+            if outcome == _TIMED_OUT and not job.has_fallback:
                 self._fail(task, "TimeoutError", "no confirmation", retryable=False)
-            return not is_parked and outcome != _TIMED_OUT
+                return False
+            return not is_parked
         elif job.waits_for == "rate":
             start = partial(
                 rates.start_or_park,
@@ -205,9 +237,12 @@ class Simulation:
         if arrival.label in world.awaited:
             return
         world.awaited.add(arrival.label)
-        if arrival.draw("lost event").random() >= self._change_for(arrival).lost_events:
-            delay = job.wait * min(arrival.draw("event").lognormvariate(0, 0.6), 6)
-            self._plan(world.now + delay, "_emit", arrival.label)
+        change = self._change_for(arrival)
+        if arrival.draw("lost event").random() >= change.lost_events:
+            delay = job.wait * arrival.draw("event").lognormvariate(0, job.tail)
+            self._plan(world.now + min(delay, 0.8 * (job.timeout or math.inf)), "_emit", arrival.label)
+        elif change.events_catch_up and (end := self._episode_end(arrival)) < math.inf:
+            self._plan(max(end, world.now), "_emit", arrival.label)
         elif job.timeout is None:
             world.doomed.add(arrival.label)
 

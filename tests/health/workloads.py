@@ -1,10 +1,10 @@
 """Healthy workloads, by seed. Times are seconds since the store was created."""
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 
-MINUTE, HOUR = 60, 3600
+MINUTE, HOUR, DAY = 60, 3600, 86_400
 
 SHAPES = ("steady", "bursty", "periodic", "rare")
 NAMES = ("charge", "notify", "render")
@@ -12,6 +12,8 @@ NAMES = ("charge", "notify", "render")
 _HISTORIES = (0, 20 * MINUTE, 3 * HOUR, 3 * HOUR, 8 * HOUR, 8 * HOUR, 26 * HOUR, 50 * HOUR)
 _MOST_TASKS_IN_HISTORY = 700
 """A longer history has a lower rate, which keeps the simulation quick."""
+_ONE_LONG_IN = 7
+_TAILS = (0.6, 1.2, 1.8)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -36,8 +38,13 @@ class Job:
     """`event`, `timer`, `key` or `rate`."""
     wait: float = 0.0
     """The length of the timer, or the median time until the event."""
+    tail: float = 0.6
+    """The standard deviation of the logarithm of the time until the event."""
+    sleepers: float = 0.0
+    """The share of the tasks that first sleep for a week."""
     timeout: float | None = None
-    """Of the wait for the event. The task fails when it passes."""
+    """Of the wait for the event. The task fails when it passes, unless it has a fallback."""
+    has_fallback: bool = False
     keys: int = 1
     count: int = 1
     """How many tasks a key admits at once, or the rate admits in `per` seconds."""
@@ -55,7 +62,7 @@ class Job:
             words.append(f"flaky {self.flaky:.0%}")
         if self.waits_for:
             details = {
-                "event": f"{self.wait:.0f}s, timeout {self.timeout}",
+                "event": f"{self.wait:.0f}s, tail {self.tail}, timeout {self.timeout}",
                 "timer": f"{self.wait:.0f}s",
                 "key": f"{self.keys} x {self.count}",
                 "rate": f"{self.count} per {self.per:.0f}s",
@@ -85,6 +92,12 @@ class Workload:
     change_at: int
     end_at: int
     arrivals: tuple[Arrival, ...]
+    tick: int = MINUTE
+    """How often the pools record. A workload that goes on for days does so seldom, which keeps the simulation quick."""
+
+    @property
+    def is_long(self):
+        return self.end_at - self.change_at > DAY
 
     def __str__(self):
         jobs = "; ".join(map(str, self.jobs))
@@ -93,6 +106,8 @@ class Workload:
 
 def generate(seed):
     random = Random(f"workload {seed}")
+    if seed % _ONE_LONG_IN == _ONE_LONG_IN - 1:
+        return _for_days(seed, random)
     shape = SHAPES[seed % len(SHAPES)]
     history = random.choice(_HISTORIES)
     end_at = history + (8 if shape == "rare" else 3) * HOUR
@@ -101,6 +116,31 @@ def generate(seed):
     jobs = tuple(
         _job(random, name, each, history, len(shapes)) for name, each in zip(NAMES, shapes, strict=False)
     )
+    return _workload(seed, random, jobs, history, end_at)
+
+
+def _for_days(seed, random):
+    """Orders that wait for events, alone or beside a nightly batch or tasks that sleep for a week."""
+    history = random.choice((12, 26, 50)) * HOUR
+    timeout = random.choice((None, None, 2 * HOUR))
+    order = Job(
+        name="charge",
+        seconds=random.uniform(1, 20),
+        gap=random.uniform(15, 25) * MINUTE,
+        waits_for="event",
+        wait=random.uniform(0.3, 3) * MINUTE,
+        tail=random.choice(_TAILS),
+        timeout=timeout,
+        has_fallback=timeout is not None,
+    )
+    nightly = Job(name="render", seconds=random.uniform(60, 200), shape="periodic", gap=DAY / 50, group=50)
+    reminder = Job(name="notify", seconds=2, gap=HOUR, sleepers=0.3)
+    jobs = (order, *random.choice(((), (replace(nightly, priority=-1),), (reminder,))))
+    workload = _workload(seed, random, jobs, history, history + random.choice((40, 60)) * HOUR)
+    return replace(workload, tick=10 * MINUTE)
+
+
+def _workload(seed, random, jobs, history, end_at):
     arrivals = [
         Arrival(label=f"{seed}/{job.name}/{number}", job=job, at=at, key=random.randrange(job.keys))
         for job in jobs
@@ -135,7 +175,7 @@ def _job(random, name, shape, history, names):
         "gap": gap,
         "group": group,
         "seconds": math.exp(random.uniform(math.log(1), math.log(180))),
-        "spread": random.choice((0.1, 0.3, 0.6, 1.0)),
+        "spread": random.choice((0.1, 0.3, 0.6, 1.0, 1.4)),
         "flaky": random.choice((0, 0, 0, 0.03, 0.1, 0.25)),
         "backoff": random.choice((1, 5, 30)),
     }
@@ -147,7 +187,10 @@ def _waiting(random, job):
     match random.choice((None, None, "event", "event", "timer", "key", "rate")):
         case "event":
             wait = random.uniform(0.5, 8) * MINUTE
-            return {"waits_for": "event", "wait": wait, "timeout": random.choice((None, None, HOUR))}
+            timeout = random.choice((None, None, HOUR))
+            # A healthy task never reaches its timeout.
+            tail = 0.6 if timeout else random.choice(_TAILS)
+            return {"waits_for": "event", "wait": wait, "timeout": timeout, "tail": tail}
         case "timer":
             return {"waits_for": "timer", "wait": random.choice((1, 5, 20)) * MINUTE}
         case "key":
