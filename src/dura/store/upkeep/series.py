@@ -39,7 +39,7 @@ class Durations(Counter[int]):
 
     def add(self, seconds: float, count: int = 1) -> None:
         """Count a duration."""
-        self[round(math.log2(max(seconds, _SHORTEST) / _SHORTEST) * _PER_DOUBLING)] += count
+        self[round(_place_of(seconds))] += count
 
     def add_all(self, other: Durations) -> None:
         """Count the durations of another histogram too."""
@@ -48,8 +48,8 @@ class Durations(Counter[int]):
 
     def share_above(self, seconds: float) -> float:
         """The part of the durations that is longer."""
-        above = sum(count for bucket, count in self.items() if _seconds_of(bucket) > seconds)
-        return above / max(self.total(), 1)
+        place = _place_of(seconds)
+        return sum(count for bucket, count in self.items() if bucket > place) / max(self.total(), 1)
 
     def percentile(self, part: float) -> float | None:
         """The seconds below which a part of the durations lies; None if there are none."""
@@ -150,6 +150,10 @@ def seconds_at(stored: str) -> float:
 def text_at(seconds: float) -> str:
     """The opposite of `seconds_at`."""
     return to_text(datetime.fromtimestamp(seconds, UTC))
+
+
+def _place_of(seconds: float) -> float:
+    return math.log2(max(seconds, _SHORTEST) / _SHORTEST) * _PER_DOUBLING
 
 
 def _seconds_of(bucket: int) -> float:

@@ -212,7 +212,11 @@ def _stuck(evidence: Evidence) -> Iterator[_Scored]:
     facts = present.line(present.waited_for) | {"seconds": present.waited}
     facts["completed"] = sum(each.completed for each in evidence.since(evidence.window))
     if score >= _CLEARED and not _drains(evidence):
-        yield min(score, _KEEPS) if evidence.store_drains else score, facts
+        # A batch may be the end of a line of several names, which shrinks at its front.
+        is_batch = facts["tasks"] >= LINE and not any(
+            each.arrived for each in evidence.since(evidence.window)
+        )
+        yield min(score, _KEEPS) if is_batch and evidence.store_drains else score, facts
 
 
 def _drains(evidence: Evidence) -> bool:
@@ -392,8 +396,11 @@ def _still_alive(evidence: Evidence, youngest: float, oldest: float) -> float:
     unseen = 1 / usual.total() if youngest < patience(slow * (slow / median) ** 2) else 0.0
     # An arrival is known by the end of its period, and a task may have begun to wait some time after it.
     since, until = youngest - (HOUR if youngest > MINUTES_KEPT else WINDOW), oldest + WINDOW
-    arrived = sum(count for age, count in evidence.present.arrivals if since < age < until)
-    return arrived * (usual.share_above((youngest - WINDOW) / TIMES) + unseen)
+    return sum(
+        count * (usual.share_above((max(age - WINDOW, youngest) - WINDOW) / TIMES) + unseen)
+        for age, count in evidence.present.arrivals
+        if since < age < until
+    )
 
 
 _RULES: Final[dict[SymptomKind, Any]] = {
