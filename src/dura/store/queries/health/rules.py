@@ -233,7 +233,8 @@ def _drains(evidence: Evidence) -> bool:
     # A line that only goes up and down is seldom shorter than in all of the older half of that time.
     before = [each.owed for each in line[len(lately) // 2 : len(lately) + 1]]
     peak = max(lately, default=0)
-    return line[0].owed < (peak if len(lately) == len(line) else max(min(before), _KEEPS * peak))
+    is_new = len(line) <= 2 * len(lately)
+    return line[0].owed < (peak if is_new else max(min(before), _KEEPS * peak))
 
 
 def _growing(evidence: Evidence) -> Iterator[_Scored]:
