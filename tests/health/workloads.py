@@ -12,6 +12,8 @@ NAMES = ("charge", "notify", "render")
 _HISTORIES = (0, 20 * MINUTE, 3 * HOUR, 3 * HOUR, 8 * HOUR, 8 * HOUR, 26 * HOUR, 50 * HOUR)
 _MOST_TASKS_IN_HISTORY = 700
 """A longer history has a lower rate, which keeps the simulation quick."""
+_LONGEST_WITH_TAIL = 20
+"""The tail of longer tasks would occupy the workers for hours, and the store would not be healthy."""
 _ONE_LONG_IN = 7
 _TAILS = (0.6, 1.2, 1.8)
 
@@ -179,6 +181,8 @@ def _job(random, name, shape, history, names):
         "flaky": random.choice((0, 0, 0, 0.03, 0.1, 0.25)),
         "backoff": random.choice((1, 5, 30)),
     }
+    if usual["seconds"] > _LONGEST_WITH_TAIL:
+        usual["spread"] = min(usual["spread"], 1.0)
     return Job(**usual, **_waiting(random, Job(**usual)))
 
 
