@@ -24,6 +24,10 @@ class Shop:
         self.sandbox, self.app, self.numbers = sandbox, Dura("app.db"), count()
 
         @self.app.task
+        def approve(ctx: Context) -> None:
+            ctx.ask("approval", "Ship it?")
+
+        @self.app.task
         def order(ctx: Context, way: str, key: str) -> None:
             if way == "poll":
                 ctx.poll("paid", bool, False, every="2h")
@@ -31,6 +35,8 @@ class Shop:
                 ctx.sleep("a week", "7d")
             elif way == "ask":
                 ctx.ask("approval", "Ship it?")
+            elif way == "child":
+                approve.spawn().result()
             elif way == "restart":
                 ctx.wait_for_event(key, timeout="20m", default=None)
                 ctx.restart()
@@ -78,18 +84,20 @@ def test_one_late_event_hides_nothing_and_the_verdict_gives_the_true_wait(shop):
     shop.pay(late)
     shop.learn()
     shop.order(5)
-    assert shop.wait().startswith("order is stuck: 5 tasks wait, the oldest for 1h; usually a task ends in ")
-    assert "the oldest for 7h;" in shop.wait(6 * HOUR)
+    assert shop.wait().startswith(
+        "order is stuck: 5 tasks are late, the oldest has waited for 1h; usually a task ends in "
+    )
+    assert "the oldest has waited for 7h;" in shop.wait(6 * HOUR)
 
 
 def test_an_alarm_lasts_for_days_ends_with_the_trouble_and_comes_again(shop):
     shop.learn()
     lost = shop.order(40)
-    assert all("40 tasks wait" in shop.wait(DAY, paid=1) for _ in range(4))
+    assert all("40 tasks are late" in shop.wait(DAY, paid=1) for _ in range(4))
     shop.pay(lost)
     assert [shop.wait(paid=1), shop.wait(DAY, paid=1)] == ["", ""]
     shop.order(5)
-    assert "5 tasks wait" in shop.wait()
+    assert "5 tasks are late" in shop.wait()
 
 
 def test_events_that_are_late_every_day_become_usual(shop):
@@ -107,7 +115,7 @@ def test_timeouts_do_not_become_usual(shop):
     shop.learn()
     for _ in range(3):
         shop.order(10, "timeout")
-        assert "10 tasks wait" in shop.wait()
+        assert "10 tasks are late" in shop.wait()
         shop.wait(DAY)
 
 
@@ -122,7 +130,7 @@ def test_timeouts_that_a_name_has_had_from_the_beginning_are_timers(shop):
 def test_polls_and_restarts_do_not_renew_the_age_of_a_task(shop, way):
     shop.learn()
     shop.order(4, way)
-    assert "4 tasks wait, the oldest for 3h;" in shop.wait(3 * HOUR, paid=2)
+    assert "4 tasks are late, the oldest has waited for 3h;" in shop.wait(3 * HOUR, paid=2)
 
 
 def test_timers_alarm_only_when_the_name_has_stopped_completing(shop):
@@ -130,15 +138,15 @@ def test_timers_alarm_only_when_the_name_has_stopped_completing(shop):
     shop.order(10, "sleep")
     assert shop.wait(paid=1) == ""
     shop.order(10, "sleep")
-    assert "10 tasks wait" in shop.wait()
+    assert "10 tasks are late" in shop.wait()
 
 
 def test_approvals_overnight_and_delayed_tasks_raise_no_alarm(shop):
     shop.learn()
     shop.order(10, "ask")
-    delayed = shop.order(10, delay=14 * HOUR)
+    shop.order(10, "child")
+    shop.order(10, delay=14 * HOUR)
     assert shop.wait(14 * HOUR + 60) == ""
-    shop.pay(delayed)
 
 
 def test_what_an_older_pool_has_learnt_serves_until_lives_are_known(shop):
@@ -150,4 +158,4 @@ def test_what_an_older_pool_has_learnt_serves_until_lives_are_known(shop):
     )
     rows(path, f"UPDATE state SET value = '{older}' WHERE namespace = 'dura.health'")
     shop.order(10)
-    assert "10 tasks wait" in shop.wait()
+    assert "10 tasks are late" in shop.wait()

@@ -163,12 +163,13 @@ def _times(slower: Symptom) -> str:
 
 
 def _overdue(symptom: Symptom, *_: object) -> Problem:
-    """For example `order is stuck: 12 tasks wait, the oldest for 7h; usually a task ends in 20s`."""
-    tasks = f"{bound(symptom.tasks, capped=symptom.capped)} {'task has waited' if symptom.tasks == 1 else 'tasks wait, the oldest'}"
+    """For example `order is stuck: 12 tasks are late, the oldest has waited for 7h; usually a task ends in 20s`."""
+    many = bound(symptom.tasks, capped=symptom.capped)
+    tasks = "1 task" if many == "1" else f"{many} tasks are late, the oldest"
     return _warning(
         symptom,
         (" is stuck", "yellow"),
-        (f": {tasks} for {_span(symptom.seconds)}", ""),
+        (f": {tasks} has waited for {_span(symptom.seconds)}", ""),
         (f"; usually a task ends in {duration(symptom.usual_seconds or 0)}", ""),
         kind=Kind.STUCK,
         weight=530,
@@ -216,7 +217,9 @@ def _line(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
         (f": {many} {'waits' if symptom.tasks == 1 else 'wait'} {waits_for}{trend}", ""),
     )
     slower = (
-        each for each in snapshot.symptoms if (each.name, each.kind, each.behind) == (name, "slower", "")
+        each
+        for each in snapshot.symptoms
+        if (each.name, each.kind, each.behind) == (name, "slower", "") and not each.fading
     )
     if (cause := next(slower, None)) is not None:
         text, advice = (*text, (f"; {_times(cause)}", "")), _SLOWER_ADVICE

@@ -20,7 +20,7 @@ class Symptom:
     """The name of the tasks."""
     kind: SymptomKind
     """`failing` if they fail more than usual, `stuck` if tasks in the name's line do not move, `growing` if that line keeps growing,
-    `slower` if they take longer, or `overdue` if they have waited for an event, a poll or another task far longer than
+    `slower` if they take longer, or `overdue` if they have waited for an event or a poll far longer than
     the name's tasks usually live.
     """
     since: datetime | None = None

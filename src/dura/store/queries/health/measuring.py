@@ -32,8 +32,10 @@ _OLDEST_OF_NAME: Final = 200
 _MOST_WAITERS: Final = 1_000
 _LAST: Final = chr(0x10FFFF)
 
-_NOT_OVERDUE: Final = frozenset({WaitKind.ANSWER, WaitKind.MESSAGE, WaitKind.LIMIT, WaitKind.RATE})
-"""People take their time, and the lines for keys and rates are owed work."""
+_NOT_OVERDUE: Final = frozenset(
+    {WaitKind.ANSWER, WaitKind.MESSAGE, WaitKind.LIMIT, WaitKind.RATE, WaitKind.TASK, WaitKind.CHILDREN}
+)
+"""People take their time, the lines for keys and rates are owed work, and an awaited task is judged under its own name."""
 
 _FIRST_RUN: Final = """
     CASE WHEN t.restarts > 0 THEN (SELECT min(o.started_at) FROM runs o WHERE o.task_id = t.task_id) END,
@@ -43,7 +45,7 @@ _FIRST_RUN: Final = """
 
 
 class Waiter(NamedTuple):
-    """A task that waits for an event, another task, a poll or a timer."""
+    """A task that waits for an event, a poll or a timer."""
 
     age: float
     """Seconds since it last came further. Sleeps and timeouts are no progress, and neither are the restarts that follow them."""

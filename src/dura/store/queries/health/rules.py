@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from itertools import accumulate, combinations, dropwhile, pairwise, takewhile
 from statistics import NormalDist
@@ -55,6 +55,8 @@ _KEEPS: Final = 0.75
 
 _FADING_SECONDS: Final = 300.0
 
+_NO_LIVES: Final = Lives()
+
 
 @dataclass(frozen=True, slots=True)
 class Evidence:
@@ -69,7 +71,7 @@ class Evidence:
     window: float = WINDOW
     has_past: bool = True
     """If not, the periods are only those of the last window."""
-    lives: Lives = field(default_factory=Lives)
+    lives: Lives = _NO_LIVES
     store_drains: bool = False
     """Whether the work that is owed to all names has just become less."""
 
@@ -302,37 +304,33 @@ def _slower(evidence: Evidence) -> Iterator[_Scored]:
     if not evidence.has_past:
         return
     latest = evidence.since(min(evidence.now - usual.until, DAY))
-    for measure, comparisons in _COMPARISONS.items():
-        limits, durations, count, minutes = getattr(usual, measure), Durations(), 0, 0
+    for field, comparisons in _COMPARISONS.items():
+        limits, durations, count, minutes = getattr(usual, field), Durations(), 0, 0
         for each in comparisons if limits else ():
             while count < len(latest) and not (
                 minutes >= each.minutes
                 and durations.total() >= each.tasks
                 and latest[count].ended <= evidence.now - evidence.window
             ):
-                durations.add_all(sampled := getattr(latest[count], measure))
+                durations.add_all(sampled := getattr(latest[count], field))
                 count, minutes = count + 1, minutes + bool(sampled)
             # A few earlier tasks show how long they run, but not how long they may have to wait.
-            is_known = usual.completed >= (
-                each.tasks / TIMES if measure == "ran" else max(each.tasks, SAMPLE)
-            )
+            is_known = usual.completed >= (each.tasks / TIMES if field == "ran" else max(each.tasks, SAMPLE))
             # The slowest tasks can only be compared with enough earlier ones that were slow too.
             is_known &= each.part <= PARTS[0] or usual.completed * (1 - each.usual_part) >= ENOUGH
             if not is_known or minutes < each.minutes or durations.total() < each.tasks:
                 continue
-            limit = each.times * (
-                _SLOWER_TIMES * limits[PARTS.index(each.usual_part)] + _FELT_SECONDS[measure]
-            )
+            limit = each.times * (_SLOWER_TIMES * limits[PARTS.index(each.usual_part)] + _FELT_SECONDS[field])
             # Nobody feels some more seconds in a task that waits for minutes anyway.
             limit = max(limit, min(usual.least_life, WINDOW) / 2)
             # Tasks wait together, so that their waits are less evidence than their number.
-            independent = durations.total() / (1 if measure == "ran" else TIMES)
+            independent = durations.total() / (1 if field == "ran" else TIMES)
             limit = max(limit, _by_chance(limits, independent, usual.completed))
             # Half of the limit is hardly slower than usual, so the symptom has to end before that.
             score = 2 * (durations.percentile(each.part) or 0.0) / limit - 1
             shown = PARTS[0] if each.part <= PARTS[0] else each.usual_part
             facts = {"seconds": durations.percentile(shown), "usual_seconds": limits[PARTS.index(shown)]}
-            if measure == "ran":
+            if field == "ran":
                 yield score, facts
                 continue
             in_line = [*latest[:count], *takewhile(lambda period: period.owed, latest[count:])]
@@ -352,7 +350,7 @@ def _by_chance(percentiles: Sequence[float], latest: float, earlier: int) -> flo
 
 
 def _overdue(evidence: Evidence) -> Iterator[_Scored]:
-    """More tasks have reached some age than could if every percentile of the usual lives had used up its patience."""
+    """More tasks have reached some age than would if each usual life were several times as long."""
     present, lives = evidence.present, evidence.lives
     if not (ages := _counted_ages(evidence)):
         return
