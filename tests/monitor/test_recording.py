@@ -236,6 +236,19 @@ def test_a_batch_is_excused_only_while_it_shrinks(site):
 
 
 @pytest.mark.sqlite
+@pytest.mark.parametrize(("ahead", "is_stuck"), [(34, False), (90, True)])
+def test_new_tasks_may_wait_behind_another_name_only_if_its_line_is_about_to_end(site, ahead, is_stuck):
+    site.spawn(ahead, name="import")
+    shown = []
+    for _ in range(20):
+        site.spawn()
+        site.complete(2, seconds=1)
+        site.minute()
+        shown += site.symptoms()
+    assert ("stuck" in shown) == is_stuck
+
+
+@pytest.mark.sqlite
 def test_a_line_that_stays_for_days_does_not_become_usual(site):
     for hour in range(60):
         site.spawn(15 if hour == 6 else 1)
@@ -347,6 +360,20 @@ def test_waits_are_only_compared_with_enough_earlier_ones(site, earlier, is_slow
     assert ("slower" in shown) == is_slower
 
 
+@pytest.mark.sqlite
+@pytest.mark.parametrize(("burst", "is_slower"), [(1, True), (15, False)])
+def test_the_waits_of_a_few_bursts_do_not_show_what_is_usual(site, burst, is_slower):
+    shown = []
+    for tasks, waited in [*[(burst, 100), (burst, 200)] * (15 // burst), *[(0, 0)] * 240, *[(3, 600)] * 15]:
+        site.spawn(tasks)
+        site.clock.advance(waited)
+        site.complete(tasks)
+        site.minute()
+        shown += site.symptoms()
+    assert ("slower" in shown) == is_slower
+
+
+@pytest.mark.sqlite
 def test_a_name_is_compared_with_its_own_usual(site):
     for seconds in [2] * 60 + [30] * 20:
         site.spawn()

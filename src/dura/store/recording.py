@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import json
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from functools import partial
+from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
 from dura.clock import from_text, seconds_between, to_text
@@ -160,22 +161,23 @@ def _changes(tx: ReadTransaction, seconds: float) -> dict[str, _Change]:
         if is_thorough or judged[name].symptoms or needs_past(each.present)
     }
     latest = {name: _latest(tx, name, is_thorough=name in thorough) for name in measured}
-    owed_before = sum(
-        each[-1].owed for each in latest.values() if each and each[-1].ended >= now - seconds - 1
-    )
-    drains = sum(each.present.owed.total() for each in measured.values()) < owed_before
+    periods = {name: _with(latest[name], each.period) for name, each in measured.items()}
+    owed_to_all = Counter[float]()
+    for of_name in periods.values():
+        for each in takewhile(lambda each: each.ended > now - WINDOW, reversed(of_name)):
+            owed_to_all[each.ended] += each.owed
     changes = {}
     for name, (present, period, live) in measured.items():
         before, last = judged[name], latest[name][-1:]
         evidence = Evidence(
             name,
-            _with(latest[name], period),
+            periods[name],
             present,
             before.usual,
             now,
             has_past=name in thorough,
             lives=before.lives,
-            store_drains=drains,
+            owed_to_all=owed_to_all,
         )
         after = _remembered(before._replace(live=live, symptoms=judge(evidence, before.symptoms)), evidence)
         if period or after != before or after.symptoms:
@@ -209,21 +211,23 @@ def _measured(tx: ReadTransaction, seconds: float, judged: Mapping[str, Judgemen
     now, known = tx.moment.timestamp(), counts(tx)
     since = text_at(now - seconds)
     presents = measuring.presents(tx, known, measuring.failing_tasks(tx, known, _MOST_SAMPLED), _MOST_OWED)
-    ends, times = (
-        measuring.ends(tx, since, tx.now, _MOST_ENDS),
-        measuring.times(tx, since, tx.now, _MOST_SAMPLED),
-    )
+    ends = measuring.ends(tx, since, tx.now, _MOST_ENDS)
+    times = measuring.times(tx, since, tx.now, _MOST_SAMPLED) if ends["completed"] else {}
     for name, count in measuring.absorbed(tx, text_at(now - WINDOW), _MOST_SAMPLED).items():
         presents[name].absorbed = count
-    for name, lives in measuring.ended_lives(tx, since, tx.now, _MOST_SAMPLED).items():
-        presents[name].ends = lives
+    for ended in (State.COMPLETED, State.CANCELLED):
+        if ends[ended]:
+            for name, lives in measuring.ended_lives(tx, ended, since, tx.now, _MOST_SAMPLED).items():
+                presents[name].ends = [*presents[name].ends, *lives]
     found = {}
     for name in {*presents, *judged}:
         if type(name) is not str:
             continue  # It is not UTF-8.
         present, before = presents[name], judged.get(name, Judgement())
         counted = {field: each[name] for field, each in ends.items()}
-        period, live = _period(now, seconds, present, before.live, counted, times[name])
+        period, live = _period(
+            now, seconds, present, before.live, counted, times.get(name) or measuring.Times()
+        )
         if present.states[State.SLEEPING] and (age := before.lives.late_after()) < math.inf:
             measuring.add_waiters(tx, name, present, age)
         if period or present.waiters or before.symptoms:

@@ -13,7 +13,7 @@ A server divides both kinds into shards, which the views `task_counts` and `fail
 from __future__ import annotations
 
 import json
-from functools import cache
+from functools import cache, lru_cache
 from typing import Final
 
 from dura.errors import UNREADABLE, raised_by_dura
@@ -84,6 +84,7 @@ def counts(connection: Connection) -> list[tuple[str, str, str, int]]:
     return sorted((*counted, count) for counted, count in found if counted is not None and count > 0)
 
 
+@lru_cache(1_024)
 def parse_key(hexadecimal: str) -> tuple[str, str, str] | None:
     """The queue, name and state in a counter's key; None if it is not the key of a counter.
 

@@ -6,6 +6,7 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from datetime import datetime
+from functools import lru_cache
 from typing import Any, NamedTuple, get_args
 
 from dura.clock import to_text
@@ -59,13 +60,16 @@ def judgements(tx: ReadTransaction, *, unwell_only: bool = False) -> dict[str, J
     found = {}
     for name, value in tx.rows(sql):
         try:
-            found[str(name)] = _judgement(str(name), json.loads(value))
+            found[str(name)] = _judgement(str(name), value)
         except raised_by_dura(*UNREADABLE):
             found[str(name)] = Judgement()
     return found
 
 
-def _judgement(name: str, stored: Any) -> Judgement:
+@lru_cache(256)
+def _judgement(name: str, text: str) -> Judgement:
+    """The recorder reads those of idle names again every minute. Nobody changes a judgement or its parts."""
+    stored = json.loads(text)
     usual: dict[str, Any] = {
         field: [float(value[place]) for place in range(len(PARTS))]
         if isinstance(value, list) and value

@@ -278,8 +278,10 @@ def times(tx: ReadTransaction, since: str, until: str, most: int) -> defaultdict
     return found
 
 
-def ended_lives(tx: ReadTransaction, since: str, until: str, most: int) -> defaultdict[str, list[End]]:
-    """Return by name the latest `most` tasks that completed, and as many that were cancelled, from `since` to just before `until`."""
+def ended_lives(
+    tx: ReadTransaction, state: State, since: str, until: str, most: int
+) -> defaultdict[str, list[End]]:
+    """Return by name the latest `most` tasks that ended in a state, from `since` to just before `until`."""
     latest = latest_tasks(tx, "t.task_id, t.task_name, t.first_started_at, t.terminal_at, t.restarts")
     sql = f"""
         SELECT t.task_name, t.terminal_at, t.task_id, t.first_started_at, {_FIRST_RUN},
@@ -287,11 +289,10 @@ def ended_lives(tx: ReadTransaction, since: str, until: str, most: int) -> defau
         FROM ({latest}) t WHERE t.terminal_at < :until AND t.first_started_at IS NOT NULL
     """  # noqa: S608 - constants
     found = defaultdict(list)
-    for state in (State.COMPLETED, State.CANCELLED):
-        values = {"state": state.value, "since": since, "until": until, "limit": most}
-        for name, ended, task_id, started, first, attempt, has_timed_out in tx.rows(sql, values):
-            life = _age_across_restarts(tx, task_id, first or started, attempt) - _age(tx, ended)
-            found[str(name)].append(End(life, bool(has_timed_out), state is State.COMPLETED))
+    values = {"state": state.value, "since": since, "until": until, "limit": most}
+    for name, ended, task_id, started, first, attempt, has_timed_out in tx.rows(sql, values):
+        life = _age_across_restarts(tx, task_id, first or started, attempt) - _age(tx, ended)
+        found[str(name)].append(End(life, bool(has_timed_out), state is State.COMPLETED))
     return found
 
 

@@ -72,8 +72,8 @@ class Evidence:
     has_past: bool = True
     """If not, the periods are only those of the last window."""
     lives: Lives = _NO_LIVES
-    store_drains: bool = False
-    """Whether the work that is owed to all names has just become less."""
+    owed_to_all: Mapping[float, int] | None = None
+    """The work that was owed to all names together, by the ends of the periods of the last window."""
 
     def since(self, seconds: float) -> list[Period]:
         """The periods of the last seconds, the latest first."""
@@ -214,11 +214,19 @@ def _stuck(evidence: Evidence) -> Iterator[_Scored]:
     facts = present.line(present.waited_for) | {"seconds": present.waited}
     facts["completed"] = sum(each.completed for each in evidence.since(evidence.window))
     if score >= _CLEARED and not _drains(evidence):
-        # A batch may be the end of a line of several names, which shrinks at its front.
-        is_batch = facts["tasks"] >= LINE and not any(
-            each.arrived for each in evidence.since(evidence.window)
-        )
-        yield min(score, _KEEPS) if is_batch and evidence.store_drains else score, facts
+        yield min(score, _KEEPS) if _shared_line_drains(evidence) else score, facts
+
+
+def _shared_line_drains(evidence: Evidence) -> bool:
+    """Whether the line of all names shrinks at its front. If new tasks wait behind that front, it must be gone within a window."""
+    lately, owed_to_all = evidence.since(evidence.window), evidence.owed_to_all
+    if not (lately and owed_to_all) or owed_to_all[lately[0].ended] >= max(owed_to_all.values()):
+        return False
+    line = takewhile(lambda each: each.owed, reversed(evidence.periods))
+    if not any(each.arrived for each in lately) and any(each.owed >= LINE for each in line):
+        return True  # The rest of a batch may wait for its turn.
+    others = [owed_to_all[each.ended] - each.owed for each in lately]
+    return max(others) - others[0] > max(others[0], lately[0].owed)
 
 
 def _drains(evidence: Evidence) -> bool:
@@ -323,9 +331,9 @@ def _slower(evidence: Evidence) -> Iterator[_Scored]:
             limit = each.times * (_SLOWER_TIMES * limits[PARTS.index(each.usual_part)] + _FELT_SECONDS[field])
             # Nobody feels some more seconds in a task that waits for minutes anyway.
             limit = max(limit, min(usual.least_life, WINDOW) / 2)
-            # Tasks wait together, so that their waits are less evidence than their number.
-            independent = durations.total() / (1 if field == "ran" else TIMES)
-            limit = max(limit, _by_chance(limits, independent, usual.completed))
+            # Tasks wait together, so that their waits are less evidence than their number. Each usual burst counts once.
+            together, burst = (1, 1) if field == "ran" else (TIMES, max(usual.most_arrived, 1))
+            limit = max(limit, _by_chance(limits, durations.total() / together, usual.completed, burst))
             # Half of the limit is hardly slower than usual, so the symptom has to end before that.
             score = 2 * (durations.percentile(each.part) or 0.0) / limit - 1
             shown = PARTS[0] if each.part <= PARTS[0] else each.usual_part
@@ -339,13 +347,13 @@ def _slower(evidence: Evidence) -> Iterator[_Scored]:
                 yield min(score, 1.0), facts | {"behind": "worker"}
 
 
-def _by_chance(percentiles: Sequence[float], latest: float, earlier: int) -> float:
+def _by_chance(percentiles: Sequence[float], latest: float, earlier: int, burst: int) -> float:
     """How high the median of some latest durations can be by chance, if the logarithms of all are normally distributed."""
     median, slow = percentiles[0], percentiles[PARTS.index(0.9)]
     spread = math.log(slow / median) / _NORMAL.inv_cdf(0.9) if 0 < median < slow else 0.0
     # A few durations may be alike by chance too.
     spread = min(spread + 1 / (earlier - 1), _WIDEST_SPREAD)
-    error = spread * math.sqrt(math.pi / 2 * (1 / latest + 1 / earlier))
+    error = spread * math.sqrt(math.pi / 2 * (1 / latest + min(burst / earlier, 1)))
     return median * math.exp(-_NORMAL.inv_cdf(_UNLIKELY) * error)
 
 
