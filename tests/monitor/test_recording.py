@@ -215,6 +215,17 @@ def test_a_growing_line_alarms_without_flapping_until_it_shrinks(site):
 
 
 @pytest.mark.sqlite
+def test_more_and_more_tasks_that_have_only_just_become_due_are_no_growing_line(site):
+    for minute in range(40):
+        site.clock.advance(59)
+        tasks = site.spawn(minute)
+        site.minute(1)
+        assert site.symptoms() == []
+        for task_id in tasks:
+            site.engine.cancel_task(task_id)
+
+
+@pytest.mark.sqlite
 def test_a_batch_that_drains_has_no_symptom(site):
     for minute in range(75):
         site.spawn(100 if minute == 20 else 1)

@@ -254,6 +254,8 @@ def _growing(evidence: Evidence) -> Iterator[_Scored]:
     long_line = max(_long_line(evidence.usual), per_minute)
     if present.owed.total() < _CLEARED * long_line:
         return
+    if present.line()["behind"] == "worker" and present.waited < _FELT_SECONDS["took"]:
+        return  # Tasks that poll in step with the recorder are all due at this moment, and none of them has waited.
     # Work that comes in bursts shrinks after each. It only recovers if it gets below its length before the latest one.
     lengths = [each.owed for each in reversed(evidence.periods)]
     before_burst = next((before for after, before in pairwise(lengths) if after >= before + LINE), 0)
