@@ -8,6 +8,7 @@ Tune the rules on seeds below 1000 only. The test uses the others.
 # ruff: noqa: T201 - it is a command
 
 import argparse
+import logging
 from pathlib import Path
 
 from dura.store.queries.read_transaction import ReadTransaction
@@ -32,6 +33,7 @@ def main():
         args.keep.mkdir(parents=True, exist_ok=True)
     # As in the tests, a busy machine must not cut a look short.
     ReadTransaction.__init__.__defaults__ = (60.0,)
+    logging.disable()
     score = Score()
     for seed in _seeds(args.seeds):
         for case in cases_of(seed, only=args.only, with_looks=not args.no_verdict, keep=args.keep):

@@ -119,6 +119,16 @@ def test_timeouts_do_not_become_usual(shop):
         shop.wait(DAY)
 
 
+def test_a_task_that_completes_does_not_erase_the_timeouts_of_others(shop):
+    shop.learn()
+    for _ in range(3):
+        shop.order(2, "timeout")
+        shop.wait(6 * HOUR)
+    shop.order(1, "timeout")
+    shop.wait(paid=1)
+    assert shop.wait(paid=1).startswith("order is stuck: 1 task has waited for 2h")
+
+
 def test_timeouts_that_a_name_has_had_from_the_beginning_are_timers(shop):
     for _ in range(8):
         shop.order(3, "timeout")

@@ -78,7 +78,9 @@ def complete(engine: DurableEngine, worker: str = ALIVE) -> None:
 
 
 def test_a_store_without_problems_has_one_line(engine: DurableEngine, look: Look) -> None:
-    assert [plain(line) for line in verdict(look(), look().taken_at)] == ["○ no alarm  0 done  0 failures in 10m"]
+    assert [plain(line) for line in verdict(look(), look().taken_at)] == [
+        "○ no alarm  0 done  0 failures in 10m"
+    ]
     complete(engine)
     engine.spawn_task(name="job", params=None)
     assert lines(look()) == []

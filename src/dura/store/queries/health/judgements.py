@@ -98,7 +98,7 @@ def _lives(stored: Any) -> Lives:
         [*map(float, stored["late_on"])],
         [*map(float, stored["timed_out_on"])],
         float(stored["completed_at"]),
-        int(stored["timed_out"]),
+        float(stored["timed_out"]),
         float(stored["known_at"]),
         bool(stored["plans_timeouts"]),
     )

@@ -10,13 +10,16 @@ import math
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from dura.store.queries.health.usual import RECURRING, TIMES, WINDOW, days_among
+from dura.store.queries.health.usual import LINE, RECURRING, TIMES, WINDOW, days_among
 from dura.store.upkeep.series import DAY, HOURS_KEPT, Durations
 
 _FIRST_LIVES: Final = 15
 _HALF_LIFE: Final = 4 * DAY
 _LEAST_HALVED: Final = 400
 """A histogram with fewer lives forgets nothing."""
+
+_KEPT_TIMEOUTS: Final = 0.8
+"""The share of the timeouts that still count after a task has completed. A name that loses only some events keeps its alarm."""
 
 
 class End(NamedTuple):
@@ -39,8 +42,8 @@ class Lives(NamedTuple):
     """A time of each recent day on which a wait has timed out."""
     completed_at: float = 0.0
     """When a task last completed without a timeout."""
-    timed_out: int = 0
-    """How many tasks have ended after a timeout since then."""
+    timed_out: float = 0.0
+    """How many tasks have lately ended after a timeout. Each task that completes without one makes them count less."""
     known_at: float = 0.0
     """When the first lives were known; 0 before that."""
     plans_timeouts: bool = False
@@ -73,10 +76,10 @@ class Lives(NamedTuple):
         if timeouts := [each.life for each in ends if each.has_timed_out]:
             timed_out_on = days_among([*timed_out_on, now])
         completed_at, timed_out = self.completed_at, self.timed_out + len(timeouts)
-        if any(each.is_completed and not each.has_timed_out for each in ends):
+        if in_time := sum(each.is_completed and not each.has_timed_out for each in ends):
             if now // _HALF_LIFE != completed_at // _HALF_LIFE and usual.total() >= _LEAST_HALVED:
                 usual = Durations({bucket: count // 2 for bucket, count in usual.items() if count > 1})
-            completed_at, timed_out = now, 0
+            completed_at, timed_out = now, round(min(timed_out, LINE) * _KEPT_TIMEOUTS**in_time, 2)
         return Lives(
             usual,
             set_aside,

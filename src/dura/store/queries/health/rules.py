@@ -55,6 +55,9 @@ _KEEPS: Final = 0.75
 
 _FADING_SECONDS: Final = 300.0
 
+_LONGER_LIVES: Final = 2.0
+"""How many times as long as usual all lives may be without a symptom."""
+
 _NO_LIVES: Final = Lives()
 
 
@@ -360,7 +363,7 @@ def _by_chance(percentiles: Sequence[float], latest: float, earlier: int, burst:
 
 
 def _overdue(evidence: Evidence) -> Iterator[_Scored]:
-    """More tasks have reached some age than would if each usual life were several times as long."""
+    """More tasks have reached some age than would if each usual life were twice as long."""
     present, lives = evidence.present, evidence.lives
     if not (ages := _counted_ages(evidence)):
         return
@@ -406,7 +409,7 @@ def _still_alive(evidence: Evidence, youngest: float, oldest: float) -> float:
     # An arrival is known by the end of its period, and a task may have begun to wait some time after it.
     since, until = youngest - (HOUR if youngest > MINUTES_KEPT else WINDOW), oldest + WINDOW
     return sum(
-        count * (usual.share_above((max(age - WINDOW, youngest) - WINDOW) / TIMES) + unseen)
+        count * (usual.share_above((max(age - WINDOW, youngest) - WINDOW) / _LONGER_LIVES) + unseen)
         for age, count in evidence.present.arrivals
         if since < age < until
     )

@@ -29,11 +29,13 @@ SLOW_SECONDS: Final = 60.0
 _TIMES_THE_USUAL: Final = 3
 """A step hangs after this many times what nine tenths of the same steps took."""
 
-_MOST_TIMES_THE_USUAL: Final = 12
+_MOST_TIMES_THE_USUAL: Final = 30
 """The same for a step whose durations vary widely."""
 
-_DEVIATIONS: Final = 4.0
-"""How far the logarithm of such a step's duration may be above their mean, in standard deviations."""
+_DEVIATIONS: Final = 5.0
+"""How far the logarithm of such a step's duration may be above their mean, in standard deviations. Twenty durations often
+understate a long tail.
+"""
 
 _ASSUMED_SPREAD: Final = 1.0
 """The standard deviation that is assumed of a single duration. It counts less with each further one."""
