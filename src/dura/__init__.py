@@ -55,12 +55,12 @@ _LAZY: Final = {
     "app.children": ("Outcomes",),
     "app.context": ("Context",),
     "app.handle": ("Handle",),
-    "app.hooks": ("Hooks", "Spawning", "StepInfo"),
-    "app.limit": ("Debounce", "Limit", "Rate"),
+    "app.declaring.hooks": ("Hooks", "Spawning", "StepInfo"),
+    "app.declaring.limit": ("Debounce", "Limit", "Rate"),
     "app.notices": ("Notice",),
     "app.questions": ("Question",),
     "app.scheduling": ("ScheduleInfo",),
-    "app.steps": ("Step",),
+    "app.declaring.steps": ("Step",),
     "app.streams": ("Item",),
     "app.transactions": ("Transaction",),
     "engine": ("DurableEngine",),
@@ -90,14 +90,14 @@ if TYPE_CHECKING:
     from dura.app.async_context import AsyncContext
     from dura.app.children import Outcomes
     from dura.app.context import Context
+    from dura.app.declaring.hooks import Hooks, Spawning, StepInfo
+    from dura.app.declaring.limit import Debounce, Limit, Rate
+    from dura.app.declaring.steps import Step
     from dura.app.handle import Handle
     from dura.app.handler import current_context
-    from dura.app.hooks import Hooks, Spawning, StepInfo
-    from dura.app.limit import Debounce, Limit, Rate
     from dura.app.notices import Notice
     from dura.app.questions import Question
     from dura.app.scheduling import ScheduleInfo
-    from dura.app.steps import Step
     from dura.app.streams import Item
     from dura.app.transactions import Transaction
     from dura.engine import DurableEngine

@@ -13,7 +13,7 @@ from dura.actions.request import Outcome, Status, Target
 from dura.actions.tasks import Requeue
 from dura.engine import operators as calls
 from dura.monitor import Monitor
-from dura.presentation.error import error_lines
+from dura.presentation.task.error import error_lines
 from dura.records import AuditQuery, Want
 from dura.store.operations import operators
 from dura.testing import Sandbox

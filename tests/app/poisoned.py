@@ -11,7 +11,7 @@ from pathlib import Path
 from dura import AsyncContext, Context, Dura
 from dura.app.running import suspects
 from dura.store.lifecycle import holders
-from dura.workers import periodic
+from dura.workers.maintenance import periodic
 
 folder, app = Path(sys.argv[1]), Dura(sys.argv[2])
 periodic.TURN_SECONDS, suspects._LONGEST_PAUSE = 0.02, 0.2

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from dura import Context, Cron, Debounce, Dura, DurableEngine, Every, InvalidValue, Monitor
-from dura.app.scheduler import Scheduler
-from dura.presentation.verdict import problems, with_verdict
+from dura.app.maintenance.scheduler import Scheduler
+from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import Want
 from dura.store.operations.schedules import BATCH
 from dura.testing import Sandbox

@@ -9,7 +9,7 @@ import pytest
 from dura import AsyncContext, Context, Dura, RetryStrategy, Step
 from dura.current import current
 from dura.testing import UnsafeDeploy, check_deploy
-from dura.workers import slow_steps
+from dura.workers.maintenance import slow_steps
 from support.kinds import both_kinds, task_of
 from support.pools import hurry
 from support.stores import rows

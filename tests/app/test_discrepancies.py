@@ -10,8 +10,8 @@ import pytest
 from cli.shop import run_command
 from dura import AsyncContext, Context, Dura, GiveUp, Limit, Monitor, Step, current_context
 from dura.presentation.cells import plain
-from dura.presentation.detail import facts
-from dura.presentation.verdict import problems, with_verdict
+from dura.presentation.problems.verdict import problems, with_verdict
+from dura.presentation.task.detail import facts
 from dura.records import Want
 from dura.redaction import MARK, Redaction
 from dura.testing import check_deploy

@@ -12,13 +12,13 @@ import pytest
 from dura import AsyncContext, Dura, EventTimeout, PoolFailed, TaskFailed
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
-from dura.presentation.problem import Problem
-from dura.presentation.verdict import alarms, problems, with_verdict
-from dura.presentation.why import sentence
+from dura.presentation.problems.problem import Problem
+from dura.presentation.problems.verdict import alarms, problems, with_verdict
+from dura.presentation.task.why import sentence
 from dura.records import Snapshot, Want
 from dura.redaction import Redaction
 from dura.testing import Sandbox
-from dura.workers import serving_hooks
+from dura.workers.aio import serving_hooks
 from support.pools import hurry
 from support.stores import Address
 from support.waiting import wait_until

@@ -14,9 +14,9 @@ import pytest
 from dura import AsyncContext, Context, DeadlineExceeded, Dura, DurableEngine
 from dura.store.lifecycle.lookup import has_ended_in
 from dura.store.operations import deadlines
-from dura.workers import deadline_watch, hook_threads
-from dura.workers.deadline_watch import DeadlineWatch
-from dura.workers.registration import Registration
+from dura.workers.maintenance import deadline_watch, hook_threads
+from dura.workers.maintenance.deadline_watch import DeadlineWatch
+from dura.workers.maintenance.registration import Registration
 from dura.workers.worker import WorkerOptions
 from support.claims import claim
 from support.clocks import ManualClock

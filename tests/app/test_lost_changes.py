@@ -47,7 +47,7 @@ class Mailer:
 @pytest.fixture(autouse=True)
 def few_replays(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing here depends on chance."""
-    monkeypatch.setattr("dura.app.replay_check._REPLAYS", 1)
+    monkeypatch.setattr("dura.testing.replay_check._REPLAYS", 1)
 
 
 def complaint(sandbox: Sandbox, task: Any, *args: object) -> tuple[str, str]:

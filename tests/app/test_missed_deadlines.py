@@ -11,8 +11,8 @@ from dura import Context, DeadlineExceeded, Dura, DurableEngine, Handle, Limit, 
 from dura.cli import main
 from dura.store.operations import deadlines
 from dura.testing import Sandbox
-from dura.workers import deadline_watch
-from dura.workers.deadline_watch import DeadlineWatch
+from dura.workers.maintenance import deadline_watch
+from dura.workers.maintenance.deadline_watch import DeadlineWatch
 from support.claims import claim
 from support.clocks import ManualClock
 from support.pools import hurry

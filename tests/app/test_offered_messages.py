@@ -8,10 +8,10 @@ from typing import Literal
 import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, StoreBusy
-from dura.app.fingerprints import checksum_of
+from dura.app.declaring.fingerprints import checksum_of
 from dura.store.lifecycle import mailbox
 from dura.store.operations import offers
-from dura.workers.offering import Offering
+from dura.workers.maintenance.offering import Offering
 from support.kinds import both_kinds, task_of
 from support.waiting import wait_until
 

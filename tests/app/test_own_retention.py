@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from dura import Context, Dura, DurableEngine, InvalidValue
-from dura.app.cleaner import Cleaner
+from dura.app.maintenance.cleaner import Cleaner
 from dura.monitor import Monitor
 from dura.records import Want
 from dura.store.core.state import put

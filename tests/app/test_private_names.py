@@ -20,8 +20,8 @@ from dura.current import current
 from dura.stored_json import codec
 from dura.values import codec_of
 from dura.values.parts import parts_of
-from dura.workers.event_loop import new_loop, observer
-from dura.workers.loop_watch import LoopWatch
+from dura.workers.aio.event_loop import new_loop, observer
+from dura.workers.aio.loop_watch import LoopWatch
 
 pytestmark = pytest.mark.sqlite
 

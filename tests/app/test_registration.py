@@ -21,7 +21,7 @@ from dura.presentation.lists.workers import WORKERS
 from dura.presentation.table import CellContext
 from dura.records import PoolRow, Want
 from dura.store.operations import pools
-from dura.workers.registration import Registration
+from dura.workers.maintenance.registration import Registration
 from dura.workers.worker import WorkerOptions
 from support.clocks import ManualClock
 from support.pools import hurry, seen

@@ -7,10 +7,10 @@ from datetime import timedelta
 import pytest
 
 from dura import Context, Cron, Dura, DurableEngine, Every, GiveUp, InvalidValue, Monitor, RetryAfter
-from dura.app.scheduler import Scheduler
+from dura.app.maintenance.scheduler import Scheduler
 from dura.presentation.cells import plain
 from dura.presentation.lists.schedules import facts
-from dura.presentation.schedule_problems import schedule_problems
+from dura.presentation.problems.schedule_problems import schedule_problems
 from dura.records import Want
 
 MINUTELY = Every("1m", overlap="skip")

@@ -19,8 +19,9 @@ from dura.presentation.lists.runs import LEASES, SLEEPING
 from dura.presentation.table import CellContext, Table
 from dura.records import StepInProgress, Want
 from dura.testing import Sandbox
-from dura.workers import journal, slow_steps
+from dura.workers import journal
 from dura.workers.executor import run_handler
+from dura.workers.maintenance import slow_steps
 from dura.workers.stacks import stack_of
 from dura.workers.worker import WorkerOptions
 from support.claims import started

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from dura import AsyncContext, Step, Unfit
-from dura.presentation.why import advice
+from dura.presentation.task.why import advice
 from dura.records import Cause, Reason
 from support.kinds import both_kinds, task_of
 

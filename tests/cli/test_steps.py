@@ -11,7 +11,7 @@ from cli.shop import Command
 from dura import Context, DurableEngine, GiveUp, Monitor, RetryAfter, Step
 from dura.clock import system_clock
 from dura.presentation.cells import plain
-from dura.presentation.verdict import problems, with_verdict
+from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import TaskDetail, Want
 from dura_tui.command.watch import happenings
 from support import stalled

@@ -12,10 +12,10 @@ import pytest
 
 from deploys.rolling import Pool
 from dura import AsyncContext, Dura, DurableEngine
-from dura.app.fingerprints import fingerprint_of
+from dura.app.declaring.fingerprints import fingerprint_of
 from dura.clock import seconds_between
 from dura.store.operations.pools import SILENT_SECONDS
-from dura.workers.registration import Registration
+from dura.workers.maintenance.registration import Registration
 from dura.workers.worker import WorkerOptions
 from support.clocks import ManualClock
 from support.kinds import both_kinds, task_of

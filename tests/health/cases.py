@@ -11,7 +11,7 @@ from pathlib import Path
 
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
-from dura.presentation.verdict import alarms, problems, with_verdict
+from dura.presentation.problems.verdict import alarms, problems, with_verdict
 from dura.records import Want
 from health.changes import UNCHANGED, Change, changes_of
 from health.judge import HARMFUL, HARMLESS, Judgement, judge

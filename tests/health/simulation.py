@@ -14,9 +14,9 @@ from dura.store.lifecycle import transitions
 from dura.store.lifecycle.spawn import spawn
 from dura.store.operations import rates
 from dura.store.operations.checkpoints import Holder
-from dura.workers.recorder import Recorder
-from dura.workers.registration import Registration
-from dura.workers.takeover import end_leases_of_dead_pools, prune_pools
+from dura.workers.maintenance.recorder import Recorder
+from dura.workers.maintenance.registration import Registration
+from dura.workers.maintenance.takeover import end_leases_of_dead_pools, prune_pools
 from dura.workers.worker import WorkerOptions
 from health.changes import BATCH, UNCHANGED
 from health.workloads import DAY, MINUTE

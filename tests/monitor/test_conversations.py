@@ -7,8 +7,8 @@ import pytest
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
-from dura.presentation.conversation import Transcript, conversation_lines
-from dura.presentation.verdict import verdict, with_verdict
+from dura.presentation.problems.verdict import verdict, with_verdict
+from dura.presentation.task.conversation import Transcript, conversation_lines
 from dura.records import Cause, TaskDetail, Want
 from dura.redaction import BUILT_IN
 from dura.store.queries import conversation

@@ -11,8 +11,8 @@ import pytest
 from cli.shop import run_command
 from dura import DurableEngine, Monitor
 from dura.presentation.cells import plain
-from dura.presentation.detail import facts, summary
-from dura.presentation.verdict import problems, with_verdict
+from dura.presentation.problems.verdict import problems, with_verdict
+from dura.presentation.task.detail import facts, summary
 from dura.records import Want
 from dura.redaction import MARK, Redaction
 from sqlite.test_migrations import take_back

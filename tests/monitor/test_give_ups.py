@@ -6,7 +6,7 @@ import pytest
 
 from dura import Context, Dura, DurableEngine, GiveUp
 from dura.presentation.cells import plain
-from dura.presentation.verdict import problems, with_verdict
+from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import Want
 from dura.store.lifecycle.failure_reasons import of_class
 from dura.store.queries import open_failures

@@ -9,8 +9,8 @@ import pytest
 
 from dura.cli import main as dura
 from dura.presentation.cells import plain
-from dura.presentation.verdict import alarms, verdict
-from dura.presentation.why import sentence
+from dura.presentation.problems.verdict import alarms, verdict
+from dura.presentation.task.why import sentence
 from monitor import incidents
 from monitor.incidents import HEALTHY, INCIDENTS, Shop
 from support.pools import hurry

@@ -11,11 +11,11 @@ from dura import DurableEngine
 from dura.address import is_server
 from dura.presentation.cells import plain
 from dura.presentation.lists.workers import without_ended
-from dura.presentation.verdict import alarms, problems, with_verdict
+from dura.presentation.problems.verdict import alarms, problems, with_verdict
 from dura.records import Want
 from dura.records.pools import lost_lately
 from dura.store.operations import pools
-from dura.workers.registration import Registration
+from dura.workers.maintenance.registration import Registration
 from dura.workers.worker import WorkerOptions
 from support.clocks import ManualClock
 from support.pools import seen

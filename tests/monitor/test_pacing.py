@@ -25,10 +25,10 @@ from dura.cli import main as dura
 from dura.clock import system_clock
 from dura.filters import parse
 from dura.monitor import Monitor
-from dura.presentation import detail
 from dura.presentation.cells import plain
-from dura.presentation.verdict import problems, with_verdict
-from dura.presentation.why import advice, sentence
+from dura.presentation.problems.verdict import problems, with_verdict
+from dura.presentation.task import detail
+from dura.presentation.task.why import advice, sentence
 from dura.records import TaskQuery, Want
 from dura.redaction import MARK, Redaction
 from support.clocks import ManualClock

@@ -11,12 +11,12 @@ import pytest
 from dura import Context, Dura, RetryStrategy
 from dura.cli import main as dura
 from dura.presentation.cells import plain
-from dura.presentation.headline import headline
-from dura.presentation.verdict import alarms, problems, verdict, with_verdict
+from dura.presentation.problems.headline import headline
+from dura.presentation.problems.verdict import alarms, problems, verdict, with_verdict
 from dura.records import Want
 from dura.store.upkeep import series
-from dura.workers.recorder import Recorder
-from dura.workers.registration import Registration
+from dura.workers.maintenance.recorder import Recorder
+from dura.workers.maintenance.registration import Registration
 from dura.workers.worker import WorkerOptions
 from support.claims import claim
 from support.pools import seen

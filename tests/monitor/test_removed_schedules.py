@@ -6,7 +6,7 @@ import pytest
 
 from dura import Dura, Every
 from dura.presentation.cells import plain
-from dura.presentation.verdict import problems, with_verdict
+from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import AuditQuery, Want
 from support.pools import hurry, seen
 from support.waiting import wait_until

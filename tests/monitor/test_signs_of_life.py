@@ -8,7 +8,7 @@ import pytest
 
 from dura import AsyncContext, Context
 from dura.presentation.cells import plain
-from dura.presentation.why import sentence
+from dura.presentation.task.why import sentence
 from monitor.incidents import Shop
 from support.pools import hurry
 from support.waiting import wait_until

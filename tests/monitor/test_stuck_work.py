@@ -7,9 +7,9 @@ import pytest
 
 from dura import Context, Dura
 from dura.presentation.cells import plain
-from dura.presentation.verdict import problems
+from dura.presentation.problems.verdict import problems
 from dura.records import Want
-from dura.workers.recorder import Recorder
+from dura.workers.maintenance.recorder import Recorder
 from support.pools import seen
 from support.sandboxes import sandbox_on
 from support.stores import rows

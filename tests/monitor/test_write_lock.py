@@ -9,7 +9,7 @@ import pytest
 from dura import Monitor
 from dura.cli import main as dura
 from dura.presentation.cells import plain
-from dura.presentation.verdict import problems, with_verdict
+from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import Want
 from support.stores import lock_out
 from support.waiting import wait_until

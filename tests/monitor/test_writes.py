@@ -9,7 +9,7 @@ import pytest
 
 from dura import ActionRefused, Monitor
 from dura.presentation.cells import plain
-from dura.presentation.detail import facts
+from dura.presentation.task.detail import facts
 from dura.records import Want
 from dura.records.outcomes import Stored
 from dura.states import OutcomeKind

@@ -34,7 +34,7 @@ from dura import (
     StoreMoved,
 )
 from dura.address import is_server
-from dura.app.scheduler import Scheduler
+from dura.app.maintenance.scheduler import Scheduler
 from dura.current import CurrentClaim
 from dura.store.copying import Copy
 from dura.store.core.audit import Actor

@@ -11,8 +11,8 @@ import pytest
 
 from dura import DurableEngine, StoreBusy
 from dura.store.operations import events
-from dura.workers.async_runs import AsyncRuns
-from dura.workers.lease_keeper import LeaseKeeper
+from dura.workers.aio.async_runs import AsyncRuns
+from dura.workers.maintenance.lease_keeper import LeaseKeeper
 from dura.workers.worker import Worker, WorkerOptions
 from model.limits import spawn_limited
 from postgres.pools import HOUR, pool, reaches, spawn

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from dura.presentation.error import raised_at
+from dura.presentation.task.error import raised_at
 from dura.workers.executor import describe
 
 STEP = '  File "/v/lib/python3.11/site-packages/dura/app/context.py", line 131, in step\n    value = fn()\n'

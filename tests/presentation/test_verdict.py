@@ -19,8 +19,8 @@ from dura.cli import main as dura
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
 from dura.presentation.changes import AUDIT, Change, changes
-from dura.presentation.problem import Problem
-from dura.presentation.verdict import alarms, problems, verdict, with_verdict
+from dura.presentation.problems.problem import Problem
+from dura.presentation.problems.verdict import alarms, problems, verdict, with_verdict
 from dura.records import Snapshot, Want
 from dura.text.display import short_id
 from dura_tui.cli import main as dura_tui

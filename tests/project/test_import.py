@@ -78,7 +78,7 @@ def test_a_program_on_the_engine_loads_nothing_of_the_layer_for_applications(tmp
         "dura.values",
         "dura.forms",
         "dura.store.operations.questions",
-        "dura.workers.async_runs",
+        "dura.workers.aio.async_runs",
         "asyncio",
     }
     assert not loaded & layer

@@ -3,9 +3,9 @@
 import pytest
 
 from dura import InvalidValue
+from dura.app.declaring.steps import Undo
 from dura.app.replay.order import Order
 from dura.app.replay.state import ENDED, RUN, SKIP, Replay, Stop
-from dura.app.steps import Undo
 from dura.records.outcomes import CANCELLED, Ending, History, Owed, Stored, of_spawn, of_write
 
 CANCELLING = Ending(is_cancelled=True, reason={})

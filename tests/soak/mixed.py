@@ -33,8 +33,8 @@ if __name__ in ("__main__", "__mp_main__"):
     sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from dura import AsyncContext, Context, Dura, RetryStrategy, Step
-from dura.app import cleaner
-from dura.workers.periodic import Runner, Turn
+from dura.app.maintenance import cleaner
+from dura.workers.maintenance.periodic import Runner, Turn
 from soak.ledger import Ledger
 
 MAX_MEMORY: Final = 100 * 2**20

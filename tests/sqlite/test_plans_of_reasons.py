@@ -2,7 +2,7 @@
 
 from random import Random
 
-from dura.presentation.verdict import with_verdict
+from dura.presentation.problems.verdict import with_verdict
 from dura.records import Want
 from monitor import incidents, test_incidents, test_pacing
 from sqlite.test_plans_of_views import plans, scans, wanted

@@ -13,7 +13,7 @@ import pytest
 
 from dura import DurableEngine, StoreNotFound
 from dura.store.sqlite.liveness import PoolLock, living
-from dura.workers import takeover
+from dura.workers.maintenance import takeover
 from dura.workers.processes import partition
 from support.clocks import ManualClock
 from support.stores import files_beside, plain, rows

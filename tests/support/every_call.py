@@ -37,7 +37,7 @@ from dura.store.operations.checkpoints import Holder, Result, keep_all
 from dura.store.operations.claim import ClaimRequest
 from dura.store.operations.passing import Search
 from dura.store.operations.task_info import full_info
-from dura.workers import deadline_watch, takeover
+from dura.workers.maintenance import deadline_watch, takeover
 from model.limits import spawn_limited
 from support.clocks import ManualClock
 from support.scheduling import scheduled

@@ -6,7 +6,8 @@ import pytest
 
 from dura import DurableEngine, Monitor
 from dura.records import Snapshot, Want
-from dura.workers import periodic, threads
+from dura.workers import threads
+from dura.workers.maintenance import periodic
 
 
 def hurry(monkeypatch: pytest.MonkeyPatch) -> None:

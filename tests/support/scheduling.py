@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dura import Cron, DurableEngine, Every
-from dura.app.scheduler import Scheduler
+from dura.app.maintenance.scheduler import Scheduler
 from dura.engine.tasks import new_task
 from dura.ids import new_ids
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from dura import DurableEngine, ids
 from dura.store.operations import pools
-from dura.workers.backfill import Durations, Period, add_stopped_pool, change_series
+from dura.workers.maintenance.backfill import Durations, Period, add_stopped_pool, change_series
 
 HOUR = 3_600
 

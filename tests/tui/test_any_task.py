@@ -22,8 +22,8 @@ from rich.style import Style
 
 from dura import DurableEngine
 from dura.presentation import cells
-from dura.presentation.detail import facts, summary
 from dura.presentation.history_charts import charts
+from dura.presentation.task.detail import facts, summary
 from dura.records import (
     AuditQuery,
     AuditRow,

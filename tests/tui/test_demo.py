@@ -13,7 +13,7 @@ import pytest
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
-from dura.presentation.verdict import problems
+from dura.presentation.problems.verdict import problems
 from dura.records import History, HistoryQuery, TaskQuery, TaskRow, Want
 from dura.records.history import HistoryPeriod
 from dura.states import SleepCause

@@ -13,9 +13,9 @@ from dura.monitor import Monitor, Want
 from dura.records import Cause
 from dura.store.lifecycle.deaths import MOST_EXCUSED, deaths_of
 from dura.store.operations import pools
-from dura.workers.registration import Registration, register_stop
+from dura.workers.maintenance.registration import Registration, register_stop
+from dura.workers.maintenance.takeover import prune_pools
 from dura.workers.supervision import Supervision
-from dura.workers.takeover import prune_pools
 from dura.workers.worker import WorkerOptions
 from support.pools import hurry
 from support.stores import rows

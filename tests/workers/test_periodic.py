@@ -16,8 +16,8 @@ import pytest
 from dura import Dura, DurableEngine, run_workers
 from dura.errors import StoreBusy, StoreError
 from dura.store import recording
-from dura.workers import lease_keeper, periodic
-from dura.workers.periodic import JOBS, Runner, Turn
+from dura.workers.maintenance import lease_keeper, periodic
+from dura.workers.maintenance.periodic import JOBS, Runner, Turn
 from support.clocks import ManualClock
 from support.pools import hurry
 from support.stores import Address, rows

@@ -18,7 +18,7 @@ from dura.clock import FOREVER
 from dura.monitor import Monitor
 from dura.records import Want
 from dura.store.lifecycle.holders import LeaseHolder
-from dura.workers import takeover
+from dura.workers.maintenance import takeover
 from support.clocks import ManualClock
 from support.stores import Address, commits, plain, rows
 from support.waiting import (

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from dura.actions.request import By, Outcome, Request, Status, person
 from dura.errors import ActionRefused, StoreError, TaskNotFound
-from dura.presentation.attempts import run_number
+from dura.presentation.task.attempts import run_number
 from dura.presentation.text import at_with_zone, countdown
 from dura.states import TERMINAL, State
 from dura.store.lifecycle import lookup

@@ -17,19 +17,19 @@ from weakref import WeakValueDictionary, finalize
 
 from dura.address import without_password
 from dura.app.context import Context
-from dura.app.definition import Definition, WaitsForTasks
+from dura.app.declaring.definition import Definition, WaitsForTasks
+from dura.app.declaring.hooks import HookLists
+from dura.app.declaring.origin import Origin, origin_of
+from dura.app.declaring.retention import checked_retention
+from dura.app.declaring.retry_policy import GiveUpOn
+from dura.app.declaring.steps import ATTEMPTS
 from dura.app.emitting import noted
 from dura.app.endings import Endings
 from dura.app.handle import Handle
 from dura.app.handler import Handler
-from dura.app.hooks import HookLists
 from dura.app.notices import Notice, rule_for
-from dura.app.origin import Origin, origin_of
-from dura.app.retention import checked_retention
-from dura.app.retry_policy import GiveUpOn
 from dura.app.scheduling import Scheduling
 from dura.app.serving import Serving
-from dura.app.steps import ATTEMPTS
 from dura.app.task import Task, TaskOptions, as_task, main_module_of
 from dura.app.transactions import Transaction, Writer, begin
 from dura.app.writes import writing_run
@@ -49,8 +49,8 @@ from dura.values import as_payload
 
 if TYPE_CHECKING:
     from dura.app.async_context import AsyncContext
-    from dura.app.cleaner import Cleaner
-    from dura.app.limit import Debounce, Limit, Rate
+    from dura.app.declaring.limit import Debounce, Limit, Rate
+    from dura.app.maintenance.cleaner import Cleaner
     from dura.workers.worker import WorkerOptions
 
 logger = logger_of("dura.app")
@@ -569,7 +569,7 @@ class Dura(Scheduling, Serving):
         engine, rules = self.engine, self._retention_rules().values()
         if not (self.retention or self.failure_retention or any(rule.failure_retention for rule in rules)):
             return None
-        from dura.app.cleaner import Cleaner
+        from dura.app.maintenance.cleaner import Cleaner
 
         return Cleaner(engine, self.retention, self.failure_retention, app=self.name, task_names=self.tasks)
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar
 
 from dura.app.base_context import BaseContext, end_of_sleep, new_params
 from dura.app.children import Children, Outcomes
+from dura.app.declaring.steps import Step, StepCall, Undo
 from dura.app.messages import Misfit, set_aside
 from dura.app.questions import NO_DEFAULT, Question, read_event
 from dura.app.replay.placeholders import Placeholder
@@ -20,7 +21,6 @@ from dura.app.replay.state import SKIP, Stop
 from dura.app.running.async_calls import Calls
 from dura.app.running.run import TaskRun
 from dura.app.slips import refuse_if_new
-from dura.app.steps import Step, StepCall, Undo
 from dura.app.task import Task, as_task
 from dura.app.transactions import Transaction, as_step
 from dura.app.unawaited import needs_await

@@ -26,7 +26,7 @@ from dura.errors import StepFailed
 from dura.records import ClaimedTask
 from dura.store.core.settlement import Settlement
 from dura.stored_json.codec import encode
-from dura.workers.async_runs import Call
+from dura.workers.aio.async_runs import Call
 
 
 class AsyncHandler(Handler):

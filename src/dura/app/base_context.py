@@ -11,9 +11,10 @@ from types import MappingProxyType
 from typing import Any
 
 from dura.app import streams
-from dura.app.hooks import StepInfo
+from dura.app.declaring.hooks import StepInfo
+from dura.app.declaring.metadata import meta_in
+from dura.app.declaring.steps import NO_RESULT, NO_TYPE, Step, StepCall, Undo, demand_of, undo_options
 from dura.app.messages import read_message
-from dura.app.metadata import meta_in
 from dura.app.offers import offered
 from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
 from dura.app.replay.placeholders import read_value
@@ -23,7 +24,6 @@ from dura.app.running.discrepancies import FormerNames
 from dura.app.running.reasons import step_failure
 from dura.app.running.run import TaskRun, context_of_run
 from dura.app.slips import refuse, refuse_if_new, slip_in
-from dura.app.steps import NO_RESULT, NO_TYPE, Step, StepCall, Undo, demand_of, undo_options
 from dura.app.undo_variables import application_variables
 from dura.checks import check_label, check_name, check_wait_name, seconds_of, time_or_seconds, timeout_of
 from dura.clock import seconds_between

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from dura.app.hooks import AroundSpawn
+from dura.app.declaring.hooks import AroundSpawn
 from dura.app.replay.matching import match_items, plain
 from dura.app.replay.placeholders import read_value
 from dura.app.replay.state import SKIPPED

@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, overload
 
 from dura.app import messages
-from dura.app.definition import Definition
+from dura.app.declaring.definition import Definition
 from dura.app.endings import is_done
 from dura.app.replay.placeholders import read_value
 from dura.app.replay.spawns import Spawn

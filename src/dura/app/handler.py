@@ -10,11 +10,11 @@ from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import TYPE_CHECKING, Any, Final
 
 from dura.app.context import Context
-from dura.app.definition import Definition
-from dura.app.description import describe_task
+from dura.app.declaring.definition import Definition
+from dura.app.declaring.description import describe_task
+from dura.app.declaring.hooks import Around
+from dura.app.declaring.limit import Limit
 from dura.app.emitting import dump_result
-from dura.app.hooks import Around
-from dura.app.limit import Limit
 from dura.app.replay.placeholders import arguments_that_fit
 from dura.app.replay.state import Stop
 from dura.app.running.attempt import exhaust
@@ -322,7 +322,7 @@ def _await(run: TaskRun, awaitable: Awaitable[Any]) -> Any:
 
     from dura.app.running.async_attempt import Carried, without_exit
     from dura.app.running.opening import after_opening
-    from dura.workers.spare_loop import run_without_pool
+    from dura.workers.aio.spare_loop import run_without_pool
 
     loop = None if run.claim.pool is None else run.claim.pool.event_loop()
     has_hooks = bool(run.definition.app.hooks.serving)

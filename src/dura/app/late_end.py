@@ -6,7 +6,7 @@ import json
 from typing import Any, NoReturn, cast
 
 from dura.app.context import Context
-from dura.app.definition import Definition
+from dura.app.declaring.definition import Definition
 from dura.app.replay.state import Stop
 from dura.app.running.run import TaskRun
 from dura.current import ClaimEnd, CurrentClaim

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final, NoReturn
 
-from dura.app.fingerprints import checksum_of, members_of
+from dura.app.declaring.fingerprints import checksum_of, members_of
 from dura.app.questions import read_payload
 from dura.app.replay.state import Stop
 from dura.app.running.attempt import attempt_in

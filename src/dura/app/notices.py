@@ -6,7 +6,7 @@ import json
 from dataclasses import asdict, dataclass
 from typing import Any
 
-from dura.app.definition import Application
+from dura.app.declaring.definition import Application
 from dura.app.task import Task
 from dura.checks import timeout_of
 from dura.errors import InvalidValue, Unfit, shown

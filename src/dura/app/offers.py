@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import Any, Final
 
-from dura.app.fingerprints import checksum_of, members_of
+from dura.app.declaring.fingerprints import checksum_of, members_of
 from dura.app.messages import load_message
 from dura.app.replay.state import Stop
 from dura.app.running.run import TaskRun

@@ -10,9 +10,9 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, ParamSpec
 
-from dura.app.origin import Origin, origin_of
-from dura.app.pacer import Pacer
-from dura.app.retention import checked_retention
+from dura.app.declaring.origin import Origin, origin_of
+from dura.app.declaring.retention import checked_retention
+from dura.app.maintenance.pacer import Pacer
 from dura.app.task import Task, as_task
 from dura.checks import check_name, check_text
 from dura.engine import DurableEngine
@@ -21,8 +21,8 @@ from dura.stored_json.codec import decode
 from dura.text.durations import Duration
 
 if TYPE_CHECKING:
-    from dura.app.cleaner import Cleaner
-    from dura.app.scheduler import Scheduler
+    from dura.app.maintenance.cleaner import Cleaner
+    from dura.app.maintenance.scheduler import Scheduler
     from dura.app.transactions import Writer
     from dura.store.core.transaction import Transaction
     from dura.store.operations.schedules import Definition, Schedule
@@ -299,7 +299,7 @@ class Scheduling(ABC):
     def _with_scheduler(self, pool: Callable[..., None]) -> Callable[[], None]:
         """Register the schedules of the code. Returns a function that runs the pool with the application's periodic jobs."""
         from dura.store.upkeep.watching import has_added_schedules
-        from dura.workers.periodic import Runner
+        from dura.workers.maintenance.periodic import Runner
 
         engine, scheduler = self.engine, self._new_scheduler() if self.schedules else None
 
@@ -307,7 +307,7 @@ class Scheduling(ABC):
             nonlocal scheduler
             # Another process may add the first schedule at any time. Until then, nothing of schedules is loaded.
             if scheduler is None and (self.schedules or engine.database.read(has_added_schedules)):
-                from dura.app.scheduler import Scheduler
+                from dura.app.maintenance.scheduler import Scheduler
 
                 scheduler = Scheduler(engine, self.name, {}, self.tasks)
             if scheduler is None:
@@ -329,14 +329,14 @@ class Scheduling(ABC):
         return partial(pool, jobs)
 
     def _new_scheduler(self) -> Scheduler:
-        from dura.app.scheduler import Scheduler
+        from dura.app.maintenance.scheduler import Scheduler
 
         return Scheduler(self.engine, self.name, self.schedules, self.tasks)
 
     def _upkeep_now(self) -> float | None:
         """Do on this thread what a pool does in the background. Returns the seconds until there is more to do, if there will be."""
-        from dura.workers.offering import Offering
-        from dura.workers.periodic import run_in_sandbox
+        from dura.workers.maintenance.offering import Offering
+        from dura.workers.maintenance.periodic import run_in_sandbox
 
         engine, scheduler, offering = self.engine, self._sandbox_scheduler, None
         if (

@@ -13,9 +13,9 @@ from inspect import CO_VARKEYWORDS
 from types import FrameType, FunctionType, MethodType
 from typing import Any, Final, NoReturn
 
+from dura.app.declaring.steps import Step
 from dura.app.replay.state import WORKING
 from dura.app.running.run import TaskRun
-from dura.app.steps import Step
 from dura.errors import InvalidValue
 
 _OPTIONS: Final = frozenset(each.name for each in fields(Step)) - {"name"}
@@ -54,7 +54,7 @@ def refuse_if_new(run: TaskRun, slip: str, frame: FrameType | None = None) -> No
 def refuse(run: TaskRun, slip: str, frame: FrameType | None = None) -> NoReturn:
     """Fail the task, or the executing step. `frame` has made the call; the default is the application's innermost frame."""
     if frame is None:
-        from dura.app.own_code import OwnCode  # Takes long to load.
+        from dura.app.declaring.own_code import OwnCode  # Takes long to load.
 
         own = OwnCode(run.definition.fn)
         frame = sys._getframe()  # noqa: SLF001 - `inspect` reads source files

@@ -10,7 +10,7 @@ from functools import partial
 from time import monotonic
 from typing import Any, Final, Generic, TypeVar
 
-from dura.app.definition import Application
+from dura.app.declaring.definition import Application
 from dura.app.endings import is_done
 from dura.app.running.attempt import attempt_in
 from dura.app.running.run import TaskRun

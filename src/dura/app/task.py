@@ -10,10 +10,10 @@ from datetime import datetime, timedelta
 from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypeVar
 
-from dura.app.definition import Definition
+from dura.app.declaring.definition import Definition
+from dura.app.declaring.hooks import AroundSpawn
+from dura.app.declaring.metadata import check_meta, stored_meta
 from dura.app.handle import Handle
-from dura.app.hooks import AroundSpawn
-from dura.app.metadata import check_meta, stored_meta
 from dura.app.replay.spawns import Spawn, Spawns
 from dura.app.replay.state import Stop
 from dura.app.running.attempt import attempt_in, meta_of

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
 from dura.address import is_server
 from dura.app import messages
-from dura.app.definition import Application
+from dura.app.declaring.definition import Application
+from dura.app.declaring.hooks import AroundSpawn
+from dura.app.declaring.steps import StepCall
 from dura.app.emitting import dump_result, noted
 from dura.app.handle import Handle
-from dura.app.hooks import AroundSpawn
 from dura.app.running.attempt import meta_of
 from dura.app.running.run import TaskRun, run_in_context
-from dura.app.steps import StepCall
 from dura.app.task import Task, as_task
 from dura.app.writes import write_once, writing_run
 from dura.checks import check_name, check_optional_name, check_text, check_unreserved_name

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar, copy_context
 from typing import Any, Final
 
-from dura.app.steps import Undo
+from dura.app.declaring.steps import Undo
 
 _OWN: Final = "dura_"
 """Begins the names of dura's own variables. Their values belong to the replay, which has ended."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from dura.app.definition import Application
+from dura.app.declaring.definition import Application
 from dura.app.replay.causes import rebuilt, stored_form
 from dura.app.replay.state import RUN, SKIP, WORKING, Stop
 from dura.app.running.run import TaskRun, in_function

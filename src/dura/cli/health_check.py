@@ -16,8 +16,8 @@ from dura.cli.output import abandon_result, say, say_json
 from dura.command_line import without_passwords
 from dura.errors import EngineError
 from dura.presentation.cells import Cell, plain
-from dura.presentation.problem import Problem, Severity, worst
-from dura.presentation.verdict import alarms
+from dura.presentation.problems.problem import Problem, Severity, worst
+from dura.presentation.problems.verdict import alarms
 from dura.text.display import plural, printable
 
 

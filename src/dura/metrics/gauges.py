@@ -14,8 +14,8 @@ from itertools import product
 from typing import Final
 
 from dura.presentation.lists.workers import pool_of, presence_of
-from dura.presentation.problem import Kind, Problem, Severity
-from dura.presentation.verdict import problems, with_verdict
+from dura.presentation.problems.problem import Kind, Problem, Severity
+from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import QueueRow, Snapshot, Want
 from dura.states import State
 from dura.text.display import printable

@@ -10,7 +10,7 @@ from typing import Final
 
 from dura.filters import to_line
 from dura.presentation.cells import FAINT, Cell
-from dura.presentation.takeovers import takeovers
+from dura.presentation.problems.takeovers import takeovers
 from dura.presentation.text import worker_process
 from dura.records import AuditQuery, AuditRow, Condition, Snapshot, WorkerRow
 from dura.text.display import printable, short_id

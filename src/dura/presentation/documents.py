@@ -14,8 +14,8 @@ from typing import Any, Final
 
 from dura.clock import to_text
 from dura.presentation.cells import plain
-from dura.presentation.problem import Problem
-from dura.presentation.verdict import problems
+from dura.presentation.problems.problem import Problem
+from dura.presentation.problems.verdict import problems
 from dura.records import (
     Approval,
     AttemptRow,

@@ -16,8 +16,8 @@ from rich.console import Console
 from rich.text import Text
 
 from dura.presentation.cells import FAINT, Cell
+from dura.presentation.problems.verdict import verdict
 from dura.presentation.table import CellContext, Column, Table, widen
-from dura.presentation.verdict import verdict
 from dura.records import Snapshot
 
 _GAP: Final = "  "

@@ -15,11 +15,11 @@ from dura.engine import DurableEngine
 from dura.errors import StoreBusy, StoreError
 from dura.locks import RLock
 from dura.log import logger_of
+from dura.store.core.backend import PATIENCE
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import transitions
 from dura.stored_json.codec import encode
 from dura.system.forks import at_fork
-from dura.workers.takeover import PATIENCE
 
 logger = logger_of("dura.workers")
 

@@ -19,7 +19,7 @@ from dura.store.operations.claim import DEFAULT_LEASE_SECONDS
 from dura.system.signals import interruptible
 from dura.workers.executor import Handler
 from dura.workers.journal import write_journals
-from dura.workers.periodic import Runner
+from dura.workers.maintenance.periodic import Runner
 from dura.workers.signals import SignalCounter
 from dura.workers.threads import add_jobs, run_threads, supervise
 from dura.workers.worker import Worker, WorkerOptions, workers_of_pool

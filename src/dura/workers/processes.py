@@ -42,6 +42,7 @@ from dura.errors import EngineError, InvalidValue, PoolFailed, StoreError
 from dura.health import Heartbeat
 from dura.locks import Lock
 from dura.log import logger_of
+from dura.store.core.backend import PATIENCE
 from dura.store.core.credentials import Credentials, register_credentials, registered_for
 from dura.store.operations.attempts import note_death
 from dura.system import resident_memory
@@ -54,12 +55,11 @@ from dura.workers.exiting import begin_exit
 from dura.workers.gil_backoff import GilBackoff
 from dura.workers.log_setup import LogSetup
 from dura.workers.lost_hooks import HookNames, hook_names, warn_of_lost_hooks
+from dura.workers.maintenance.registration import register_stop
 from dura.workers.overtime import LONGEST_SECONDS, Overtime, OvertimeOver
-from dura.workers.registration import register_stop
 from dura.workers.signals import SignalCounter, catch
 from dura.workers.stop_signal import end_own_programs
 from dura.workers.supervision import Abandoned, NextTimeout, Supervision
-from dura.workers.takeover import PATIENCE
 from dura.workers.threads import give_back, names_of_runs, run_threads
 from dura.workers.worker import WorkerOptions, process_prefix, workers_of_pool
 

@@ -18,6 +18,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 if TYPE_CHECKING:
     import asyncio
 
+STACK_SECONDS: Final = 5.0
+"""From this age on, the stack of a step is stored, and so is that of code outside of steps."""
+
+_LONGEST_PAUSE: Final = 600.0
+
 _INNERMOST: Final = 12
 _MOST_FRAMES: Final = 24
 """Of a deeper stack, the innermost calls are kept, and the nearest ones of the application."""
@@ -41,6 +46,11 @@ class Frame(NamedTuple):
     function: str
     code: str
     own: bool
+
+
+def next_stack_age(age: float) -> float:
+    """Return the age at which to read a stack again that was read at this age. The pauses double, up to ten minutes."""
+    return max(age + min(age, _LONGEST_PAUSE), STACK_SECONDS)
 
 
 def stack_of(thread: int, task: asyncio.Task[Any] | None, packages: Collection[str]) -> list[Frame]:
@@ -114,7 +124,7 @@ def _unwrapped(link: object) -> tuple[FrameType | None, object]:
         return link.ag_frame, link.ag_await
     if type(link).__name__ in _WRAPPERS:
         return None, next(iter(gc.get_referents(link)), None)
-    return None, (link.coroutine if type(link).__module__ == "dura.workers.hosting" else None)  # type: ignore[attr-defined]
+    return None, (link.coroutine if type(link).__module__ == "dura.workers.aio.hosting" else None)  # type: ignore[attr-defined]
 
 
 def _awaited_tasks(task: asyncio.Task[Any], in_asyncio: object) -> list[asyncio.Task[Any]]:

@@ -27,22 +27,22 @@ from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.core.backend import PoolLock
 from dura.store.lifecycle.deaths import note_shared
-from dura.workers.deadline_watch import DeadlineWatch
 from dura.workers.executor import GIVE_BACK_SECONDS, give_back_runs
 from dura.workers.exiting import abandon_threads
 from dura.workers.journal import RunLog, write_journals
-from dura.workers.offering import Offering
-from dura.workers.periodic import Runner
-from dura.workers.recorder import Recorder
-from dura.workers.registration import STOP_SECONDS, Registration
+from dura.workers.maintenance.deadline_watch import DeadlineWatch
+from dura.workers.maintenance.offering import Offering
+from dura.workers.maintenance.periodic import Runner
+from dura.workers.maintenance.recorder import Recorder
+from dura.workers.maintenance.registration import STOP_SECONDS, Registration
+from dura.workers.maintenance.slot_keeper import SlotKeeper
+from dura.workers.maintenance.slow_steps import SlowSteps
+from dura.workers.maintenance.takeover import end_leases_of_dead_pools
 from dura.workers.signals import SignalCounter
-from dura.workers.slot_keeper import SlotKeeper
-from dura.workers.slow_steps import SlowSteps
-from dura.workers.takeover import end_leases_of_dead_pools
 from dura.workers.worker import Worker, WorkerOptions
 
 if TYPE_CHECKING:
-    from dura.workers.async_runs import AsyncRuns
+    from dura.workers.aio.async_runs import AsyncRuns
 
 logger = logger_of("dura.workers")
 
@@ -85,8 +85,8 @@ def run_threads(
 
     if options.concurrency is not None:
         # Imported only here, since most programs do not need asyncio.
-        from dura.workers.async_runs import AsyncRuns
-        from dura.workers.lease_keeper import LeaseKeeper
+        from dura.workers.aio.async_runs import AsyncRuns
+        from dura.workers.maintenance.lease_keeper import LeaseKeeper
 
         async_runs = AsyncRuns(options)
         keeper = LeaseKeeper(engine, workers, async_runs, options.executing, options.claim_timeout_secs)

@@ -8,17 +8,17 @@ from typing import Any, Final
 
 from dura.filters import parse, why_nothing
 from dura.presentation.documents import problem_document, status_document
-from dura.presentation.headline import headline
 from dura.presentation.lists.events import EVENTS
 from dura.presentation.lists.failures import FAILURE_GROUPS
 from dura.presentation.lists.runs import APPROVALS, LEASES, SLEEPING
 from dura.presentation.lists.state import NAMESPACES
 from dura.presentation.lists.tasks import AGE_ORDERS
 from dura.presentation.printing import Page
-from dura.presentation.problem import Problem, Severity
+from dura.presentation.problems.headline import headline
+from dura.presentation.problems.problem import Problem, Severity
+from dura.presentation.problems.verdict import signed, verdict, with_verdict
 from dura.presentation.summary import summary
 from dura.presentation.table import Table, together, want_all
-from dura.presentation.verdict import signed, verdict, with_verdict
 from dura.records import TASK_SORTS, Snapshot, Want
 from dura_tui.settings.bookmark import InvalidBookmark
 from dura_tui.settings.view_specs import VIEW_FILTERS, VIEWS

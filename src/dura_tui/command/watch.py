@@ -20,17 +20,18 @@ from rich.text import Text
 
 from dura.errors import StoreBusy
 from dura.monitor import Monitor
-from dura.presentation import cells, pacing
-from dura.presentation.attempts import run_name
+from dura.presentation import cells
 from dura.presentation.cells import FAINT, Cell, cell
-from dura.presentation.conversation import Transcript
-from dura.presentation.detail import awaited_event, summary
-from dura.presentation.journal import added, latest_log, log_lines, progress_line
 from dura.presentation.lists.tasks import MAX_CANDIDATES, MIN_ID_PART, ambiguous_id
 from dura.presentation.printing import to_text
-from dura.presentation.steps import failure_of_step, outcome, retry_wait
+from dura.presentation.task import pacing
+from dura.presentation.task.attempts import run_name
+from dura.presentation.task.conversation import Transcript
+from dura.presentation.task.detail import awaited_event, summary
+from dura.presentation.task.journal import added, latest_log, log_lines, progress_line
+from dura.presentation.task.steps import failure_of_step, outcome, retry_wait
+from dura.presentation.task.waiting import Awaited, awaited_by
 from dura.presentation.text import at, failure, took, topic_of, who_lost, whole_duration
-from dura.presentation.waiting import Awaited, awaited_by
 from dura.records import Progress, TaskDetail, Want
 from dura.states import TERMINAL, State
 from dura.system.terminal import stop_deferred

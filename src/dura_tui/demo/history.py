@@ -11,10 +11,10 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from dura import process_task
-from dura.app.scheduler import Scheduler
+from dura.app.maintenance.scheduler import Scheduler
 from dura.clock import system_clock
 from dura.workers.executor import Handler
-from dura.workers.recorder import Recorder
+from dura.workers.maintenance.recorder import Recorder
 from dura.workers.worker import default_worker_id
 from dura_tui.demo.feeder import Feeder
 from dura_tui.demo.shop import app, world

@@ -16,7 +16,7 @@ from dura.forms import describe
 from dura.forms.payloads import describe_payload, payload_objection
 from dura.forms.results import fit_result
 from dura.presentation.cells import FAINT, Cell, cell
-from dura.presentation.steps import givable_steps
+from dura.presentation.task.steps import givable_steps
 from dura.records import Snapshot, Want
 from dura.states import State
 from dura_tui import format as fmt

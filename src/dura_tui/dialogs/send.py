@@ -12,8 +12,8 @@ from textual.widget import Widget
 
 from dura.actions.events import Send
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
-from dura.presentation.conversation import awaited_topics, likely_topics
 from dura.presentation.printing import to_text
+from dura.presentation.task.conversation import awaited_topics, likely_topics
 from dura.records import Snapshot, TaskDetail, Want
 from dura.stored_json.typed_json import InvalidJson, read_json
 from dura_tui import format as fmt

@@ -12,7 +12,7 @@ from dura.actions.request import Outcome
 from dura.records import Snapshot, Want
 
 if TYPE_CHECKING:
-    from dura.presentation.problem import Problem
+    from dura.presentation.problems.problem import Problem
     from dura_tui.actions.bulk import Tally
 
 

@@ -12,7 +12,7 @@ from typing import Final, Protocol, Self
 from dura.errors import StoreBusy
 from dura.monitor import Monitor
 from dura.presentation.changes import AUDIT
-from dura.presentation.verdict import with_verdict
+from dura.presentation.problems.verdict import with_verdict
 from dura.records import Snapshot, Want
 from dura.redaction import Redaction
 

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Final
 
 from dura.presentation.cells import cell
-from dura.presentation.problem import Kind, Problem, Severity
+from dura.presentation.problems.problem import Kind, Problem, Severity
 from dura.presentation.summary import failures_per_minute
 from dura.records import Snapshot
 from dura.text.durations import parse_duration

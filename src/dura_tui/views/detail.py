@@ -13,24 +13,24 @@ from textual.events import DescendantFocus
 from textual.widget import Widget
 from textual.widgets import Static
 
-from dura.presentation.attempts import has_rounds, run_name
 from dura.presentation.cells import EMPTY, Cell, cell, plain
-from dura.presentation.conversation import awaited_topics, conversation_lines
-from dura.presentation.detail import END_OF_CHAIN, FACTS, facts, summary, why_lines
-from dura.presentation.error import (
+from dura.presentation.printing import lines, to_text
+from dura.presentation.table import Column
+from dura.presentation.task.attempts import has_rounds, run_name
+from dura.presentation.task.conversation import awaited_topics, conversation_lines
+from dura.presentation.task.detail import END_OF_CHAIN, FACTS, facts, summary, why_lines
+from dura.presentation.task.error import (
     attempt_lines,
     call_lines,
     failed_attempt,
     leading_call,
     traceback_lines,
 )
-from dura.presentation.fact import Fact
-from dura.presentation.family import family_progress
-from dura.presentation.journal import log_lines, log_of, progress_line
-from dura.presentation.printing import lines, to_text
-from dura.presentation.steps import givable_steps
-from dura.presentation.table import Column
-from dura.presentation.why import stack_lines
+from dura.presentation.task.fact import Fact
+from dura.presentation.task.family import family_progress
+from dura.presentation.task.journal import log_lines, log_of, progress_line
+from dura.presentation.task.steps import givable_steps
+from dura.presentation.task.why import stack_lines
 from dura.records import Condition, Conversation, Progress, TaskDetail, TaskQuery, Want
 from dura.states import State
 from dura.text.display import printable, prose_lines

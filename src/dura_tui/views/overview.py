@@ -14,14 +14,14 @@ from textual.widget import Widget
 from dura.presentation import summary
 from dura.presentation.cells import FAINT, GLYPHS, STYLES, Cell, cell
 from dura.presentation.changes import Change, changes
-from dura.presentation.headline import headline_parts
 from dura.presentation.lists.queues import NAMES, NameTotal
 from dura.presentation.lists.workers import WORKERS
 from dura.presentation.printing import to_text
-from dura.presentation.problem import Problem, Severity
+from dura.presentation.problems.headline import headline_parts
+from dura.presentation.problems.problem import Problem, Severity
+from dura.presentation.problems.verdict import alarms, problems
 from dura.presentation.table import CellContext, Column
 from dura.presentation.text import ago, at_least, compact
-from dura.presentation.verdict import alarms, problems
 from dura.records import Snapshot, Want, WorkerRow
 from dura.records.requests import Period
 from dura.states import State

@@ -10,7 +10,7 @@ from rich.console import Console
 from rich.text import Text
 
 from dura.presentation.cells import FAINT, plain
-from dura.presentation.problem import Kind, Problem
+from dura.presentation.problems.problem import Kind, Problem
 from dura.records import Approval, Condition, Lease, Snapshot
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import Target

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from dura.filters import to_line
-from dura.presentation.attempts import run_number
+from dura.presentation.task.attempts import run_number
 from dura.records import Condition, FailureGroup, FailureKey, Snapshot, TaskQuery, TaskRow, Want
 from dura.states import State
 from dura.text.display import plural, printable

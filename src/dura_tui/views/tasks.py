@@ -8,8 +8,8 @@ from typing import Final
 from dura.presentation.cells import FAINT, plain
 from dura.presentation.lists.tasks import AGE_ORDERS, TASKS, tasks_with
 from dura.presentation.parameters import Differences
-from dura.presentation.steps import retry_wait
 from dura.presentation.table import CellContext
+from dura.presentation.task.steps import retry_wait
 from dura.records import Condition, TaskPage, TaskQuery, TaskRow, Want
 from dura.states import State
 from dura.text.display import printable

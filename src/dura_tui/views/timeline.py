@@ -16,12 +16,13 @@ from itertools import groupby, pairwise
 from typing import Final
 
 from dura.ids import made_at
-from dura.presentation import calls, cells
-from dura.presentation.attempts import has_rounds, run_name
+from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
-from dura.presentation.fact import step_key
-from dura.presentation.periods import has_waited, periods
-from dura.presentation.steps import mark, outcome_name, retry_history
+from dura.presentation.task import calls
+from dura.presentation.task.attempts import has_rounds, run_name
+from dura.presentation.task.fact import step_key
+from dura.presentation.task.periods import has_waited, periods
+from dura.presentation.task.steps import mark, outcome_name, retry_history
 from dura.presentation.text import ago, countdown, is_timer, took, topic_of, who_lost
 from dura.records import AttemptRow, CheckpointRow, FailedCall, StepInProgress, StepRetry, TaskDetail, Waiter
 from dura.records.steps import INSTANTS

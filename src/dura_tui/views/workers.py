@@ -15,8 +15,8 @@ from dura.presentation.lists.workers import (
     pool_words,
     presence_of,
 )
-from dura.presentation.steps import in_progress
 from dura.presentation.table import CellContext
+from dura.presentation.task.steps import in_progress
 from dura.presentation.text import at_least, rate, who_lost
 from dura.records import Lease, LostRun, Snapshot, WorkerRow
 from dura.text.display import plural, printable

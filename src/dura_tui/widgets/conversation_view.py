@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dura.presentation.cells import Cell, plain
-from dura.presentation.conversation import INDENT
+from dura.presentation.task.conversation import INDENT
 from dura_tui.widgets.log_view import TailView
 from dura_tui.widgets.text_view import wrap
 

@@ -7,7 +7,7 @@ from typing import Final
 from rich.text import Text
 
 from dura.presentation.cells import FAINT, cell
-from dura.presentation.journal import added, log_lines
+from dura.presentation.task.journal import added, log_lines
 from dura_tui.widgets.text_view import TextView
 
 _MOST_LINES: Final = 5_000

@@ -42,7 +42,7 @@ class Receipt(BaseModel):
 
 @pytest.fixture
 def app(dura_sandbox, monkeypatch):
-    monkeypatch.setattr("dura.app.replay_check._REPLAYS", 1)
+    monkeypatch.setattr("dura.testing.replay_check._REPLAYS", 1)
     return Dura("shop.db")
 
 

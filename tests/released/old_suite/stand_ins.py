@@ -31,7 +31,7 @@ def let_locks_last_long() -> None:
 
 
 def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dura.workers.periodic.TURN_SECONDS", 0.01)
+    monkeypatch.setattr("dura.workers.maintenance.periodic.TURN_SECONDS", 0.01)
     monkeypatch.setattr("dura.workers.threads._STOP_CHECK_SECONDS", 0.01)
 
 

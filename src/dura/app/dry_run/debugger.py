@@ -14,16 +14,16 @@ from types import FrameType, TracebackType
 from typing import Any, cast
 
 from dura.app.application import Dura
+from dura.app.declaring.own_code import OwnCode
+from dura.app.declaring.steps import StepCall, Undo
 from dura.app.dry_run.isolation import read_only_engine, reading_only
 from dura.app.dry_run.judging import Allowed
 from dura.app.dry_run.runner import DryPolicy, Runner
 from dura.app.dry_run.store import DryStore
 from dura.app.dry_run.survey import Survey
 from dura.app.dry_run.trace import Trace
-from dura.app.own_code import OwnCode
 from dura.app.replay.state import RUN
 from dura.app.running.reasons import in_one_line
-from dura.app.steps import StepCall, Undo
 from dura.errors import StepFailed
 from dura.records.dry_run import DeployReport, FindingKind
 from dura.records.outcomes import FAILURES, failure_in

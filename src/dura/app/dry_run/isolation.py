@@ -15,7 +15,7 @@ from dura import filters
 from dura.address import is_server
 from dura.app import application
 from dura.app.application import Dura
-from dura.app.definition import WaitsForTasks
+from dura.app.declaring.definition import WaitsForTasks
 from dura.checks import check_path, check_text
 from dura.clock import Clock
 from dura.engine import DurableEngine

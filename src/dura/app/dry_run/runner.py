@@ -28,7 +28,7 @@ from dura.errors import Unfit
 from dura.records import ClaimedTask
 from dura.records.dry_run import FindingKind
 from dura.stored_json.codec import decode
-from dura.workers.event_loop import EventLoop
+from dura.workers.aio.event_loop import EventLoop
 from dura.workers.journal import drop_journal
 
 R = TypeVar("R")

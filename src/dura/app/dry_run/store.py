@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 from weakref import proxy
 
+from dura.app.declaring.steps import StepCall
 from dura.app.dry_run.trace import Incident, Trace
 from dura.app.replay.state import SKIPPED, Stop
 from dura.app.running.abandoned import Abandoned
@@ -17,7 +18,6 @@ from dura.app.running.claimed import Owner
 from dura.app.running.doubting import Doubts
 from dura.app.running.outbox import Outbox
 from dura.app.running.store import RunStore
-from dura.app.steps import StepCall
 from dura.clock import FOREVER
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine

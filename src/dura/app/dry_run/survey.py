@@ -20,7 +20,8 @@ from threading import Event, Thread
 from typing import Final
 
 from dura.app.application import Dura
-from dura.app.definition import Definition
+from dura.app.declaring.definition import Definition
+from dura.app.declaring.own_code import OwnCode
 from dura.app.dry_run.isolation import read_only_engine, reading_only, task_ids
 from dura.app.dry_run.judging import (
     Allowed,
@@ -34,7 +35,6 @@ from dura.app.dry_run.removed_patches import RemovedPatches
 from dura.app.dry_run.runner import DryPolicy, Runner
 from dura.app.dry_run.trace import Incident, Trace
 from dura.app.dry_run.wording import allowed_by, sentences
-from dura.app.own_code import OwnCode
 from dura.app.running.reasons import in_one_line
 from dura.checks import check_text, seconds_of
 from dura.clock import Clock, monotonic

@@ -17,12 +17,12 @@ from traceback import walk_stack, walk_tb
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple
 
-from dura.app.definition import Definition
+from dura.app.declaring.definition import Definition
+from dura.app.declaring.own_code import OwnCode
+from dura.app.declaring.steps import StepCall, Undo
 from dura.app.dry_run.unreached import Unreached
-from dura.app.own_code import OwnCode
 from dura.app.replay.state import Stop, patch_name
 from dura.app.running.run import TaskRun
-from dura.app.steps import StepCall, Undo
 from dura.clock import monotonic
 from dura.errors import Unfit
 from dura.records.dry_run import FindingKind

@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from dura.app.declaring.retry_policy import GiveUpOn
 from dura.app.replay.failures import is_for_good
 from dura.app.replay.state import COLLECTING_UNDOS, ENDED, Replay, Stop
-from dura.app.retry_policy import GiveUpOn
 from dura.states import OutcomeKind
 
 IsOwn = Callable[[Any], bool]

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from dura.app.declaring.retry_policy import GiveUpOn, gives_up
 from dura.app.replay.withheld import is_refusal
-from dura.app.retry_policy import GiveUpOn, gives_up
 from dura.errors import (
     EventTimeout,
     GiveUp,

@@ -12,7 +12,7 @@ from inspect import BoundArguments, Parameter
 from types import FrameType, FunctionType, ModuleType
 from typing import Any, Final, NoReturn, TypeVar
 
-from dura.app.steps import Undo
+from dura.app.declaring.steps import Undo
 from dura.errors import Unfit
 from dura.values.functions import Parameters
 

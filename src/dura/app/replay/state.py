@@ -16,10 +16,10 @@ from enum import Enum, auto
 from itertools import dropwhile
 from typing import Final
 
+from dura.app.declaring.steps import Undo, called_twice
 from dura.app.replay.handlers import Handlers
 from dura.app.replay.placeholders import Placeholder
 from dura.app.replay.requeued import Requeued
-from dura.app.steps import Undo, called_twice
 from dura.errors import Unfit
 from dura.records.outcomes import FAILED_CALLS, Attempts, Ending, History, Owed, Stored, write_in
 from dura.reserved import RATE_STEP

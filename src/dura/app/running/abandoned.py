@@ -12,8 +12,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
+from dura.app.declaring.steps import StepCall
 from dura.app.running.claimed import ClaimedStore
-from dura.app.steps import StepCall
 from dura.clock import add_seconds, monotonic
 from dura.errors import EngineError
 from dura.log import logger_of

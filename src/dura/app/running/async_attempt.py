@@ -12,19 +12,19 @@ from inspect import CO_COROUTINE, iscoroutine, iscoroutinefunction
 from types import FunctionType
 from typing import Any, TypeVar
 
+from dura.app.declaring.steps import StepCall
 from dura.app.replay.state import Stop
 from dura.app.running.attempt import Attempt
 from dura.app.running.retrying import Retry, cancelled_step_failed
 from dura.app.running.run import TaskRun, current_attempt
-from dura.app.steps import StepCall
 from dura.clock import monotonic
 from dura.records.outcomes import Stored
 from dura.store.operations.events import Wait
 from dura.system.programs import end_with_descendants
 from dura.workers import django_connections
-from dura.workers.async_runs import Call
-from dura.workers.event_loop import started_programs
-from dura.workers.hosting import cancel_step, exposed
+from dura.workers.aio.async_runs import Call
+from dura.workers.aio.event_loop import started_programs
+from dura.workers.aio.hosting import cancel_step, exposed
 
 R = TypeVar("R")
 

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, Final, NoReturn, TypeVar
 from weakref import proxy
 
+from dura.app.declaring.steps import StepCall
 from dura.app.replay.order import Order
 from dura.app.replay.spawns import Spawn
 from dura.app.replay.state import RUN, SKIPPED, WORKING, Stop
@@ -24,15 +25,14 @@ from dura.app.running.async_timers import Activity
 from dura.app.running.async_work import OpenCall, Work
 from dura.app.running.attempt import attempt_in
 from dura.app.running.run import TaskRun
-from dura.app.steps import StepCall
 from dura.clock import monotonic
 from dura.log import logger_of
 from dura.records.outcomes import CANCELLED, Stored
 from dura.states import OutcomeKind
 from dura.store.operations.events import Wait
-from dura.workers.async_runs import Call
-from dura.workers.event_loop import observer
-from dura.workers.hosting import Guest, Host
+from dura.workers.aio.async_runs import Call
+from dura.workers.aio.event_loop import observer
+from dura.workers.aio.hosting import Guest, Host
 
 R = TypeVar("R")
 

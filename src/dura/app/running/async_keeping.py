@@ -11,8 +11,8 @@ from dura.records.outcomes import Entry, Stored
 from dura.store.core.transaction import claims_version
 from dura.store.core.write_queue import WriteRequest
 from dura.store.operations.checkpoints import keep_all
-from dura.workers.async_runs import Call
-from dura.workers.store_calls import StoreCalls
+from dura.workers.aio.async_runs import Call
+from dura.workers.aio.store_calls import StoreCalls
 
 
 def keep(store: RunStore, call: Call, entry: Entry) -> Awaitable[Stored]:

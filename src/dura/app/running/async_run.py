@@ -26,9 +26,9 @@ from dura.app.running.async_calls import Calls
 from dura.app.running.run import TaskRun
 from dura.clock import monotonic
 from dura.log import logger_of
-from dura.workers.async_runs import Call
-from dura.workers.event_loop import observer
-from dura.workers.hosting import Host
+from dura.workers.aio.async_runs import Call
+from dura.workers.aio.event_loop import observer
+from dura.workers.aio.hosting import Host
 
 R = TypeVar("R")
 

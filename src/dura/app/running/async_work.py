@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
+from dura.app.declaring.steps import StepCall
 from dura.app.replay.state import Stop
 from dura.app.running.async_attempt import AsyncAttempt
 from dura.app.running.async_gathering import mark_gathered
@@ -21,16 +22,15 @@ from dura.app.running.async_keeping import keep
 from dura.app.running.async_timers import Activity
 from dura.app.running.retrying import Retry, pending_retry
 from dura.app.running.run import TaskRun
-from dura.app.steps import StepCall
 from dura.clock import FOREVER, monotonic, seconds_between
 from dura.current import Listening
 from dura.records.outcomes import CANCELLED, TIMED_OUT, Entry, Stored
 from dura.reserved import SLEEP_EVENT, WaitKind
 from dura.states import OutcomeKind
 from dura.store.operations.events import Look, Wait, ends_by_time
-from dura.workers.async_runs import Call
-from dura.workers.event_loop import observer
-from dura.workers.hosting import Guest, Host
+from dura.workers.aio.async_runs import Call
+from dura.workers.aio.event_loop import observer
+from dura.workers.aio.hosting import Guest, Host
 
 _LOOK_SECONDS: Final = 1.0
 """How often to check whether waits are over while steps execute. The pool reports messages and events sooner (`listen`)."""

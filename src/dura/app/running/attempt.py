@@ -9,15 +9,15 @@ from threading import TIMEOUT_MAX, Timer, get_ident
 from types import AsyncGeneratorType, GeneratorType
 from typing import TYPE_CHECKING, Any
 
+from dura.app.declaring.hooks import Around, StepInfo
+from dura.app.declaring.steps import NO_RESULT, StepCall
 from dura.app.emitting import dump_result
-from dura.app.hooks import Around, StepInfo
 from dura.app.replay.spawns import Spawns
 from dura.app.replay.state import ENDED, Stop
 from dura.app.replay.withheld import stop_at_texts
 from dura.app.running.rate_limiting import admit_step
 from dura.app.running.retrying import Retry, forgive, pending_retry, step_failed
 from dura.app.running.run import TaskRun, current_attempt, real_time
-from dura.app.steps import NO_RESULT, StepCall
 from dura.errors import NotStorable, StepTimeout
 from dura.locks import Lock
 from dura.records.outcomes import Entry, Stored

@@ -10,9 +10,9 @@ from functools import partial
 from types import NoneType
 from typing import Any, Final
 
+from dura.app.declaring.steps import StepCall
 from dura.app.running.claimed import ClaimedStore
 from dura.app.running.reasons import in_one_line, outcome_of_failure
-from dura.app.steps import StepCall
 from dura.errors import GiveUp, Unfit
 from dura.forms import describe
 from dura.ids import new_id

@@ -12,9 +12,9 @@ from dura.current import is_dry_run
 from dura.errors import PoolFailed
 from dura.log import logger_of
 from dura.store.core.settlement import Settlement
-from dura.workers.event_loop import ObservedLoop
-from dura.workers.serving_hooks import ServingHooks
-from dura.workers.spare_loop import shared_loop
+from dura.workers.aio.event_loop import ObservedLoop
+from dura.workers.aio.serving_hooks import ServingHooks
+from dura.workers.aio.spare_loop import shared_loop
 
 logger = logger_of("dura.app")
 

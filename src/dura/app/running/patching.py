@@ -15,7 +15,7 @@ from itertools import takewhile
 from typing import Final
 
 from dura.address import is_server
-from dura.app.definition import Definition
+from dura.app.declaring.definition import Definition
 from dura.app.running.store import RunStore
 from dura.clock import add_seconds, seconds_between
 from dura.current import ClaimEnd

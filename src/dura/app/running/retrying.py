@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from dura.app.declaring.steps import StepCall
 from dura.app.replay.failures import Next, Verdict, classify, members
 from dura.app.replay.state import Stop
 from dura.app.running.reasons import failure, in_one_line, note_wrong_loop, outcome_of_failure, trace
 from dura.app.running.run import TaskRun
 from dura.app.running.store import BETWEEN_STEPS
-from dura.app.steps import StepCall
 from dura.errors import GiveUp, RetryAfter
 from dura.log import logger_of
 from dura.records.outcomes import Stored

@@ -13,7 +13,8 @@ from threading import Thread, current_thread, get_ident, main_thread
 from typing import Any, Final, NoReturn, Protocol, TypeVar
 from weakref import ref
 
-from dura.app.definition import Definition
+from dura.app.declaring.definition import Definition
+from dura.app.declaring.steps import Undo
 from dura.app.replay.exits import Exit, Exits
 from dura.app.replay.matching import plain
 from dura.app.replay.placeholders import Placeholder, UnfitValues
@@ -27,7 +28,6 @@ from dura.app.running.policy import Policy
 from dura.app.running.reasons import failure, failure_of, in_one_line, root_cause
 from dura.app.running.staying import keeps_others_waiting, stay_or_park
 from dura.app.running.store import RunStore
-from dura.app.steps import Undo
 from dura.checks import check_wait_name
 from dura.clock import seconds_between, system_clock
 from dura.current import ClaimEnd, CurrentClaim

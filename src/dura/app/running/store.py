@@ -16,6 +16,7 @@ from time import monotonic
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, cast
 from weakref import proxy
 
+from dura.app.declaring.steps import StepCall, retry_delay
 from dura.app.replay.state import Replay, Stop
 from dura.app.running.abandoned import Abandoned
 from dura.app.running.claimed import LOST, ClaimedStore, Owner
@@ -23,7 +24,6 @@ from dura.app.running.discrepancies import report
 from dura.app.running.doubting import Doubts
 from dura.app.running.outbox import Outbox
 from dura.app.running.reasons import error_of_call, in_one_line, outcome_of_failure
-from dura.app.steps import StepCall, retry_delay
 from dura.clock import FOREVER, add_seconds
 from dura.current import ClaimEnd, CurrentClaim
 from dura.engine import DurableEngine

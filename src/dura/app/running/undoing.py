@@ -8,12 +8,12 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from dura.app.declaring.steps import ATTEMPTS, Undo
 from dura.app.replay.failures import decisive
 from dura.app.replay.withheld import GUESSES
 from dura.app.running.reasons import UndoFailed, in_one_line
 from dura.app.running.retrying import function_failed
 from dura.app.running.run import TaskRun
-from dura.app.steps import ATTEMPTS, Undo
 from dura.errors import DeadlineExceeded, StepFailed, Unfit
 from dura.log import logger_of
 from dura.store.core.settlement import Settlement

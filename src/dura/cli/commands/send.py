@@ -20,8 +20,8 @@ from dura.cli.output import note, say, say_json, show_progress
 from dura.errors import StoreBusy
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
-from dura.presentation.conversation import Transcript, awaited_lines, awaited_topics, likely_topics
 from dura.presentation.documents import document
+from dura.presentation.task.conversation import Transcript, awaited_lines, awaited_topics, likely_topics
 from dura.records import MessageState, SentMessage, Snapshot, TaskDetail, Want
 from dura.redaction import MARK, holds_mark
 from dura.states import TERMINAL, State

@@ -63,7 +63,7 @@ def stack(args: Namespace) -> Exit:
         say_json(document(task_id=target.task_id, name=target.name, in_progress=steps))
         return Exit.DONE
     from dura.presentation.printing import Page
-    from dura.presentation.why import stack_lines
+    from dura.presentation.task.why import stack_lines
 
     page = Page()
     for step in steps:

@@ -14,15 +14,15 @@ from dura.cli.health_check import health_of, report
 from dura.cli.output import abandon_result, note, say_json
 from dura.cli.showing import read_snapshot
 from dura.presentation.documents import status_document
-from dura.presentation.headline import headline
 from dura.presentation.lists.events import EVENTS
 from dura.presentation.lists.failures import FAILED_ATTEMPTS
 from dura.presentation.lists.queues import COUNTS
 from dura.presentation.lists.runs import LEASES, SLEEPING
 from dura.presentation.lists.workers import without_ended
+from dura.presentation.problems.headline import headline
+from dura.presentation.problems.verdict import problems, with_verdict
 from dura.presentation.summary import summary
 from dura.presentation.table import Table
-from dura.presentation.verdict import problems, with_verdict
 from dura.records import Snapshot, Want
 from dura.text.shell import quoted_path
 

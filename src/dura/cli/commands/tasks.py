@@ -13,18 +13,18 @@ from dura.cli.opening import open_monitor
 from dura.cli.output import JSON_WIDTH, note, say_json, value_lines
 from dura.cli.showing import note_missing, print_list, show_list
 from dura.filters import why_nothing
-from dura.presentation import calls, detail
-from dura.presentation.attempts import run_name
 from dura.presentation.cells import FAINT
-from dura.presentation.conversation import conversation_lines
-from dura.presentation.discrepancies import labelled_arguments
 from dura.presentation.documents import document
-from dura.presentation.error import error_lines
-from dura.presentation.family import family_progress
-from dura.presentation.journal import latest_log, log_lines, progress_line
 from dura.presentation.lists.runs import LEASES, SLEEPING
 from dura.presentation.lists.tasks import TASKS
-from dura.presentation.steps import named_step
+from dura.presentation.task import calls, detail
+from dura.presentation.task.attempts import run_name
+from dura.presentation.task.conversation import conversation_lines
+from dura.presentation.task.discrepancies import labelled_arguments
+from dura.presentation.task.error import error_lines
+from dura.presentation.task.family import family_progress
+from dura.presentation.task.journal import latest_log, log_lines, progress_line
+from dura.presentation.task.steps import named_step
 from dura.presentation.text import at_with_zone, failure_lines
 from dura.records import TASK_SORTS, FailedCall, Snapshot, TaskDetail, TaskQuery, Want
 from dura.states import State

@@ -10,9 +10,9 @@ from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import find_task
 from dura.cli.opening import open_monitor
 from dura.cli.output import note, say_json
-from dura.presentation import why as words
 from dura.presentation.cells import FAINT, plain
 from dura.presentation.documents import document
+from dura.presentation.task import why as words
 from dura.presentation.text import ago
 from dura.records import Cause, Want
 from dura.states import State

@@ -7,8 +7,8 @@ from typing import Final
 
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
-from dura.presentation.steps import answer_in
 from dura.presentation.table import CellContext, Column, Table, free_text, latest_first
+from dura.presentation.task.steps import answer_in
 from dura.presentation.text import ago, json_line, value_line
 from dura.records import AwaitedEvent, EventRow, Waiter, Want
 from dura.text.display import folded, plural, printable

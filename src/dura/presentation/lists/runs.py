@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from dura.presentation import cells, pacing
-from dura.presentation.attempts import run_number
+from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
-from dura.presentation.journal import percent
 from dura.presentation.parameters import differences_in
-from dura.presentation.steps import in_progress, retry_wait
 from dura.presentation.table import (
     CellContext,
     Column,
@@ -21,6 +18,11 @@ from dura.presentation.table import (
     task_id,
     text,
 )
+from dura.presentation.task import pacing
+from dura.presentation.task.attempts import run_number
+from dura.presentation.task.journal import percent
+from dura.presentation.task.steps import in_progress, retry_wait
+from dura.presentation.task.waiting import Awaited, awaited_by
 from dura.presentation.text import (
     awaited,
     countdown,
@@ -30,7 +32,6 @@ from dura.presentation.text import (
     worker_name,
     worker_process,
 )
-from dura.presentation.waiting import Awaited, awaited_by
 from dura.records import Approval, Condition, Lease, Sleeper, Snapshot, Want
 from dura.text.display import folded, plural, printable
 

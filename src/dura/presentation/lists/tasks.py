@@ -9,12 +9,12 @@ from typing import Final
 
 from dura.presentation import cells
 from dura.presentation.cells import FAINT, Cell, cell
-from dura.presentation.journal import in_list
 from dura.presentation.parameters import Differences, differences_in, is_told_by
-from dura.presentation.steps import retry_wait
 from dura.presentation.table import CellContext, Column, Table, age, count, task_id, text
+from dura.presentation.task.journal import in_list
+from dura.presentation.task.steps import retry_wait
+from dura.presentation.task.waiting import Awaited, awaited_by
 from dura.presentation.text import NOTHING, compact, roughly_ago
-from dura.presentation.waiting import Awaited, awaited_by
 from dura.records import Snapshot, TaskQuery, TaskRow, Want
 from dura.reserved import is_schedule_key
 from dura.states import State

@@ -8,8 +8,8 @@ from typing import Final
 
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
-from dura.presentation.steps import in_progress
 from dura.presentation.table import CellContext, Column, Table, count, latest_first, per_minute
+from dura.presentation.task.steps import in_progress
 from dura.presentation.text import ago, worker_process
 from dura.records import Lease, LostRun, PoolRow, Snapshot, Want, WorkerRow
 from dura.text.display import number, plural, printable

@@ -35,6 +35,9 @@ R = TypeVar("R")
 logger = logger_of("dura")
 
 
+PATIENCE: Final = 0.5
+"""How many seconds a write of a pool's periodic job waits for the lock. The pool cannot stop meanwhile, and the job will try again."""
+
 lent_connection: Final[ContextVar[object]] = ContextVar("dura_lent_connection", default=None)
 """A connection of the application, with which a store can be opened while there may be no room for another one."""
 

@@ -5,7 +5,7 @@ slot (see `limits`). The task of a schedule gets such a row too, also at its dea
 The row belongs to the function's call and not to the task, which may be requeued or removed meanwhile.
 
 The worker frees the slot when the function has returned. Any pool frees it when the worker's process has ended, or when the row is ten
-seconds old. A supervised process renews its rows, since it can be replaced (`workers/slot_keeper.py`).
+seconds old. A supervised process renews its rows, since it can be replaced (`workers/maintenance/slot_keeper.py`).
 
 Only the workers of pools hold slots in this way. A program that claims runs itself never says when it has stopped.
 """

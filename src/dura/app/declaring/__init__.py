@@ -1,0 +1,1 @@
+"""What an application declares: its tasks and steps, their options, and its hooks."""

@@ -1,0 +1,205 @@
+"""The definition of a task: its function, and what the pool needs to know to call it."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import Future
+from datetime import timedelta
+from functools import cached_property
+from os.path import realpath
+from typing import TYPE_CHECKING, Any, Protocol
+
+from dura.address import is_server
+from dura.app.declaring.fingerprints import fingerprint_of
+from dura.app.declaring.function_kinds import kind_of, result_of
+from dura.app.declaring.hooks import HookLists
+from dura.app.declaring.key_format import check_parameters, formatted, shape_of
+from dura.app.declaring.limit import Debounce, Limit, Rate
+from dura.app.declaring.retention import checked_retention
+from dura.app.declaring.retry_policy import GiveUpOn, check_policy
+from dura.app.declaring.steps import ATTEMPTS
+from dura.checks import check_integer, check_name, timeout_of
+from dura.engine.late_starts import LateStarts
+from dura.errors import InvalidValue, shown
+from dura.retry import MOST_CRASHES, RetryStrategy
+from dura.text.durations import Duration
+from dura.values import Codec, Parameters, parameters
+from dura.values.annotations import signature_of
+
+if TYPE_CHECKING:
+    from dura.engine import DurableEngine
+
+
+class WaitsForTasks(Protocol):
+    """Reports when tasks have ended: `Endings`, or in tests something that does not wait."""
+
+    def future(self, task_id: str, after: int | None = None, /) -> Future[None]:
+        """A future that is done once the task has ended, or has published an item `after` this number."""
+
+
+class Application(Protocol):
+    """What tasks need of their `Dura`."""
+
+    path: str
+    name: str
+    module: str
+    queue_limits: dict[str, int | None]
+    hooks: HookLists
+
+    @property
+    def retention(self) -> timedelta | None:
+        """How long its tasks are kept, unless they have a retention of their own."""
+
+    @property
+    def engine(self) -> DurableEngine:
+        """Its store."""
+
+    @property
+    def endings(self) -> WaitsForTasks:
+        """Reports when tasks have ended."""
+
+    def _adding(self, name: str, when: Any, task: Any, args: Any, kwargs: Any) -> Callable[[Any], object]:
+        """The operation that adds a schedule."""
+
+    def _added_name(self, name: str) -> str:
+        """Refuse the name of a schedule of the code."""
+
+    def joined(self) -> Any:
+        """The `Writer` of a framework's open transaction, or None."""
+
+    def importer(self, name: str) -> tuple[Any, ...]:
+        """How another process finds the handler of a task."""
+
+
+class Definition:
+    """A function that runs durably."""
+
+    def __init__(
+        self,
+        app: Application,
+        fn: Callable[..., Any],
+        *,
+        name: str | None = None,
+        attempts: int = ATTEMPTS,
+        crashes: int | None = None,
+        was: str | None = None,
+        limit: Limit | None = None,
+        rate: Rate | None = None,
+        debounce: Debounce | None = None,
+        retry: RetryStrategy | None = None,
+        give_up_on: GiveUpOn = (),
+        deadline: Duration | None = None,
+        queue: str = "default",
+        priority: int = 0,
+        retention: Duration | None = None,
+        failure_retention: Duration | None = None,
+        others: Iterable[Definition] = (),
+    ) -> None:
+        _check_function(fn, name)
+        self.app = app
+        self.fn = fn
+        self._fingerprint: str | None = None
+        self.name = check_name(name or fn.__name__, "a task's name")
+        self.attempts = check_integer(attempts, "attempts", least=1)
+        """How often the code between its steps may fail."""
+        self.crashes = None if crashes is None else check_integer(crashes, "crashes", least=1)
+        """How many deaths of its process may be blamed on it; None: only the store's limit applies."""
+        if self.crashes is not None and self.crashes > MOST_CRASHES:
+            raise InvalidValue(f"crashes must be at most {MOST_CRASHES}, not {shown(crashes)}")
+        self.was = was
+        """The task's former name."""
+        self.takes_context, self.is_async = kind_of(fn)
+        self.deadline = deadline
+        without = "leaves it to the application"
+        self.retention = checked_retention(retention, "retention", without)
+        self.failure_retention = checked_retention(failure_retention, "failure_retention", without)
+        self.queue, self.priority = queue, priority
+        check_policy(retry, give_up_on)
+        self.retry, self.give_up_on = retry, give_up_on
+        self.limit, self.rate, self.debounce = limit, rate, debounce
+        self._check_key(limit, Limit, f'Limit("{self.name}", 10)')
+        self._check_key(rate, Rate, f'Rate("{self.name}", 10, per=1)')
+        self._check_key(debounce, Debounce, f'Debounce("{self.name}", 10)')
+        if limit is not None or rate is not None:
+            for other in others:
+                self._check_shared_keys(other)
+        self.late_starts = LateStarts()
+        if debounce is not None:
+            self.late_starts.check(self.name, "debounce", debounce.seconds()[0], timeout_of(deadline))
+
+    def is_in(self, engine: DurableEngine) -> bool:
+        """Whether its tasks are kept in this store, through whichever engine."""
+        own = self.app.engine
+        if own is engine or own.db_path == engine.db_path:
+            return True
+        return not is_server(own.db_path) and realpath(own.db_path) == realpath(engine.db_path)
+
+    def limit_key(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str | None:
+        """The key of its limit for these arguments; None if it has no limit."""
+        return None if self.limit is None else self.key_of(self.limit, args, kwargs)
+
+    def key_of(self, option: Limit | Rate | Debounce, args: Sequence[Any], kwargs: dict[str, Any]) -> str:
+        """The key of one of its options for these arguments."""
+        what = type(option).__name__.lower()
+        return formatted(option.key, what, self.name, self.parameters.signature, args, kwargs)
+
+    def fingerprint(self, known: dict[int, Any] | None = None) -> str:
+        """See `fingerprint_of`. The first answer is kept, so that a pool's runs store the one that the pool has registered."""
+        self._fingerprint = self._fingerprint or fingerprint_of(self.fn, {} if known is None else known)
+        return self._fingerprint
+
+    @cached_property
+    def parameters(self) -> Parameters:
+        """Of the function, without the context."""
+        return parameters(self.fn, skip_first=self.takes_context)
+
+    @cached_property
+    def returns(self) -> Codec:
+        """The type of its result."""
+        return result_of(self.fn)
+
+    def _check_key(self, option: Limit | Rate | Debounce | None, kind: type, example: str) -> None:
+        if option is None:
+            return
+        what = kind.__name__.lower()
+        if not isinstance(option, kind):
+            raise InvalidValue(
+                f"the {what} of {self.name} must be a {kind.__name__}, such as {example}, not {type(option).__name__}"
+            )
+        known = list(signature_of(self.fn).parameters)[self.takes_context :]
+        check_parameters(option.key, what, self.name, known)
+
+    def _check_shared_keys(self, other: Definition) -> None:
+        """Refuse other numbers for keys that another task has too."""
+        limit, theirs = self.limit, other.limit
+        if limit and theirs and theirs.count != limit.count and shape_of(theirs.key) == shape_of(limit.key):
+            raise InvalidValue(
+                f"{other.name} allows {theirs.count} of {theirs.key!r} at a time, but {self.name} allows "
+                f"{limit.count} of {limit.key!r}. Tasks share these keys: give them the same count, or different keys."
+            )
+        rate, their_rate = self.rate, other.rate
+        if (
+            rate
+            and their_rate
+            and rate.demand("") != their_rate.demand("")
+            and shape_of(rate.key) == shape_of(their_rate.key)
+        ):
+            raise InvalidValue(
+                f"{other.name} has {their_rate}, but {self.name} has {rate}. Tasks share these keys: give them the same "
+                "numbers, or different keys."
+            )
+
+
+def _check_function(fn: Callable[..., Any], name: str | None) -> None:
+    """Refuse a function that cannot be a task, when its module is imported."""
+    if isinstance(fn, type) or not callable(fn):
+        raise InvalidValue(f"a task must be a function, not {shown(fn)}")
+    parts = getattr(fn, "__qualname__", "").split(".")
+    if inspect.ismethod(fn) or (len(parts) > 1 and parts[-2] != "<locals>"):
+        raise InvalidValue(
+            f"{'.'.join(parts)} is a method, and cannot be a task: a worker has no object to call it on. Use a function, and "
+            "make the object inside it."
+        )
+    if name is None and getattr(fn, "__name__", "<lambda>") == "<lambda>":
+        raise InvalidValue("this function has no name; pass one: app.task(name=...)(function)")

@@ -1,0 +1,138 @@
+"""Short descriptions of a type and of a function, by which another process can tell whether it has the same code."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from types import CodeType, FunctionType, MethodType, ModuleType, UnionType
+from typing import Annotated, Any, Literal, Union, get_args, get_origin
+from zlib import crc32
+
+from dura.errors import InvalidValue
+from dura.values import codec_of
+
+
+def members_of(kind: Any) -> set[str]:
+    """The names of the alternatives of a union or a `Literal`. Any other type is its own only member."""
+    origin, parts = get_origin(kind), get_args(kind)
+    if origin is Literal:
+        return set(map(repr, parts))
+    if origin is Annotated:
+        return members_of(parts[0])
+    if origin in (Union, UnionType):
+        return {member for part in parts for member in members_of(part)}
+    if hasattr(type(kind), "__value__"):  # type Command = Renew | Cancel
+        with suppress(NameError):
+            return members_of(kind.__value__)
+    return {codec_of(kind).wanted}
+
+
+def checksum_of(function: Callable[..., Any]) -> int:
+    """A checksum of the names, texts and unions that a function uses, itself or through other functions of its package."""
+    return crc32(ascii(sorted(set(_used(inspect.unwrap(function), set())))).encode())
+
+
+def fingerprint_of(function: Callable[..., Any], known: dict[int, Any]) -> str:
+    """A checksum of the application's code that a function reaches through its globals and closures. Values of variables do not count.
+
+    Unlike `checksum_of`, whose formula released stores rely on, it follows classes and other packages, and notices moved calls.
+    `known` is a cache for calls that follow each other at once.
+    """
+    from dura.app.declaring.own_code import is_library  # Takes long to load.
+
+    package = str(getattr(function, "__module__", "")).partition(".")[0]
+    checksums, seen, left = set(), {id(function)}, [function]
+    while left:
+        value = left.pop()
+        # The application may be an installed package itself.
+        if (
+            type(value) is FunctionType
+            and is_library(value.__code__.co_filename)
+            and _package(value) != package
+        ):
+            reached = _enclosed(value)  # A library's decorator leads back to the application.
+        else:
+            if id(value) not in known:
+                known[id(value)] = (value, _checksum(value), _reached_from(value))
+            _, checksum, reached = known[id(value)]
+            checksums.add(checksum)
+        left += [each for each in reached if id(each) not in seen]
+        seen.update(map(id, reached))
+    return f"{crc32(ascii(sorted(checksums - {0})).encode()):08x}"
+
+
+def _checksum(value: Any) -> int:
+    """That of a function's instructions, without its file and its lines; 0 for any other value."""
+    if type(value) is not FunctionType:
+        return 0
+    parts = [
+        (code.co_code, code.co_names, [each for each in code.co_consts if type(each) is str])
+        for code in _with_nested(value.__code__)
+    ]
+    return crc32(ascii(parts).encode())
+
+
+def _reached_from(value: Any) -> list[Any]:
+    """The values through which a call of this one may get to more code. No code of the application runs for that."""
+    kind = type(value)
+    if kind is FunctionType:
+        names = {name for code in _with_nested(value.__code__) for name in code.co_names}
+        found = [*map(value.__globals__.get, names), *_enclosed(value)]
+        modules = set()
+        for each in found:  # The list grows, for `package.module.function`.
+            if type(each) is ModuleType and each not in modules:
+                modules.add(each)
+                found += map(vars(each).get, names)
+        return [each for each in found if each is not None and type(each) is not ModuleType]
+    if kind in (MethodType, classmethod, staticmethod):
+        return [value.__func__, getattr(value, "__self__", None)]
+    if kind is partial:
+        return [value.func]
+    if issubclass(kind, type):
+        methods = (FunctionType, classmethod, staticmethod)
+        return [*value.__bases__, *(each for each in list(vars(value).values()) if type(each) in methods)]
+    return [kind, inspect.getattr_static(value, "__wrapped__", None)]
+
+
+def _enclosed(function: FunctionType) -> list[Any]:
+    """What a function wraps, and the values of its closure."""
+    values = [vars(function).get("__wrapped__")]
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # It is empty.
+            values.append(cell.cell_contents)
+    return values
+
+
+def _used(function: Any, seen: set[Any]) -> Iterator[str]:
+    # `isinstance` would evaluate a lazy object of the application.
+    if type(function) is not FunctionType or function in seen:
+        return
+    seen.add(function)
+    codes = list(_with_nested(function.__code__))
+    names = {name for code in codes for name in code.co_names}
+    yield from names
+    yield from (repr(each) for code in codes for each in code.co_consts if type(each) in (str, int, tuple))
+    values = [function.__globals__.get(name) for name in names]
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # It is empty.
+            values.append(cell.cell_contents)
+    values += [vars(each).get(name) for each in values if type(each) is ModuleType for name in names]
+    for value in values:
+        if type(value) is FunctionType and _package(value) == _package(function):
+            yield from _used(value, seen)
+        elif type(value) is UnionType or type(value).__module__ == "typing":
+            with suppress(InvalidValue):  # No message has this type.
+                yield repr(sorted(members_of(value)))
+
+
+def _with_nested(code: CodeType) -> Iterator[CodeType]:
+    yield code
+    for each in code.co_consts:
+        if isinstance(each, CodeType):
+            yield from _with_nested(each)
+
+
+def _package(function: FunctionType) -> str:
+    return str(function.__module__).partition(".")[0]

@@ -1,0 +1,40 @@
+"""Tells the application's own code from dura's and from that of libraries, to name a line that the user has written."""
+
+from __future__ import annotations
+
+import os
+import sysconfig
+from collections.abc import Callable
+from inspect import unwrap
+from pathlib import Path
+from types import FrameType
+from typing import Any, Final
+
+_LIBRARIES: Final = (
+    "<",
+    os.path.normcase(f"{Path(__file__).parents[2]}{os.sep}"),
+    *(os.path.normcase(sysconfig.get_path(each)) for each in ("stdlib", "purelib", "platlib")),
+)
+
+
+def is_library(file: str) -> bool:
+    """Whether a source file belongs to dura, to Python or to an installed package."""
+    return os.path.normcase(file).startswith(_LIBRARIES)
+
+
+class OwnCode:
+    """Recognises the frames of the application that a task's function belongs to. It may be an installed package itself."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        function = unwrap(function)
+        self.code = getattr(function, "__code__", None)
+        self._file = getattr(self.code, "co_filename", None)
+        package = str(getattr(function, "__module__", "")).partition(".")[0]
+        self._package = None if package in ("dura", "functools") else package
+
+    def has(self, frame: FrameType) -> bool:
+        """Whether a frame executes the application's code."""
+        file = frame.f_code.co_filename
+        if file == self._file or not is_library(file):
+            return True
+        return str(frame.f_globals.get("__name__")).partition(".")[0] == self._package

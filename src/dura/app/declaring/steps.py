@@ -1,0 +1,254 @@
+"""Steps as functions call them: their options, and the pauses between their attempts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextvars import ContextVar
+from dataclasses import KW_ONLY, dataclass, replace
+from inspect import isasyncgen, iscoroutine
+from types import NoneType
+from typing import Any, Final, NamedTuple
+
+from dura.app.declaring.key_format import check_parameters, formatted
+from dura.app.declaring.limit import Rate
+from dura.app.declaring.retry_policy import GiveUpOn, check_policy
+from dura.checks import check_integer, check_name, seconds_of, timeout_of
+from dura.errors import InvalidValue, shown
+from dura.retry import RetryStrategy
+from dura.store.operations.rates import Demand
+from dura.stored_json.codec import encode
+from dura.text.durations import Duration
+from dura.values import Codec, codec_of
+from dura.values.annotations import signature_of
+
+ATTEMPTS: Final = 5
+"""The default number of attempts of a step, and of the code between steps."""
+
+_FIRST_DELAY: Final = 1.0
+_DELAY_FACTOR: Final = 4.0
+_LONGEST_DELAY: Final = 300.0
+"""Seconds between attempts: 1, 4, 16, 64. So a service may be down for a minute and a half."""
+
+NO_TYPE: Final[Any] = object()
+"""Stands for a type that is not given, since None is a type too."""
+
+
+class _Discarding(Codec):
+    __slots__ = ()
+
+    def dump(self, value: Any, where: str = "", what: str = "result") -> None:
+        if iscoroutine(value) or isasyncgen(value):  # It has done nothing yet, and is refused.
+            codec_of(None).dump(value, where, what)
+
+
+NO_RESULT: Final[Codec] = _Discarding("None", frozenset({NoneType}), lambda _: None, lambda _: None)
+"""In place of a type: whatever the function returns is ignored."""
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A step's name and its options: `ctx.step(Step("charge", attempts=10), charge_card, order)`.
+
+    A step with `once=True` is in doubt when its call has ended with a crash, a timeout or an exception, or
+    was cut off when its worker stopped. The task then asks people what to do, and they give one of these
+    answers:
+
+    - `{"result": ...}` makes the step return this value, which must fit the step's type.
+    - `done` makes a step that returns nothing count as finished.
+    - `again` calls the function once more. If that call ends in doubt too, the task asks a new question.
+    - `fail` makes the step raise `StepFailed`, whose cause is a `GiveUp`.
+
+    `GiveUp`, `RetryAfter` and the exceptions in `give_up_on` do not put the step in doubt. So use them in
+    such a step only when the error proves that the call had no effect.
+
+    Args:
+        name: The step's name, which must be unique within the task.
+        attempts: How many attempts the step has; by default, five. An exception or a timeout uses up an
+            attempt, but a crash or a `RetryAfter` does not. When the last attempt fails, `ctx.step` raises
+            `StepFailed`.
+        timeout: The longest time that one attempt may take, as a duration. By default, there is no limit. An
+            attempt that overruns it fails with `StepTimeout`. An async function is then interrupted. The
+            thread of an ordinary function keeps running until it returns or a supervisor replaces the
+            process, and its result is ignored.
+        returns: The type of the result. The default is the function's annotation, so give the type if the
+            function declares none, as with a lambda or `uuid4`.
+        was: The step's former name. Tasks that have finished the step under that name do not repeat it. For a
+            step inside a scope, leave the scope out. For a step in a loop, compute `was` as you compute the
+            name: `Step(f"pay {month}", was=f"charge {month}")`.
+        discard_result: If true, dura stores only that the step has finished, and `ctx.step` returns None. You
+            cannot combine this option with `returns`.
+        retry: A `RetryStrategy`, which sets the pauses between the step's attempts. By default, the pauses
+            are 1, 4, 16 and 64 seconds, and further pauses grow to five minutes.
+        give_up_on: The exceptions that fail the step without a further attempt. Give a class, a tuple of
+            classes, or a function that takes the exception and returns true to give up. To retry only certain
+            errors, give up on all others.
+        rate: A `Rate`, which limits how often the step's function is called.
+        cost: How much of the rate each attempt uses, for example the number of its tokens. It is an integer
+            from 1 to the rate's `count`.
+        once: If true, dura asks people what to do instead of calling the function again. Use it for a service
+            that has no idempotency keys. Such a step costs one more commit than other steps.
+
+    Raises:
+        InvalidValue: An option is invalid.
+    """
+
+    name: str
+    attempts: int = ATTEMPTS
+    timeout: Duration | None = None
+    returns: Any = NO_TYPE
+    was: str | None = None
+    discard_result: bool = False
+    _: KW_ONLY
+    retry: RetryStrategy | None = None
+    give_up_on: GiveUpOn = ()
+    rate: Rate | None = None
+    cost: int = 1
+    once: bool = False
+
+    def __post_init__(self) -> None:
+        check_name(self.name, "a step's name")
+        check_integer(self.attempts, "attempts", least=1)
+        if self.timeout is not None and seconds_of(self.timeout, "timeout") <= 0:
+            raise InvalidValue(f"timeout must be > 0 seconds, not {shown(self.timeout)}")
+        if self.was is not None:
+            check_name(self.was, "was")
+        if not isinstance(self.discard_result, bool):
+            raise InvalidValue(f"discard_result must be True or False, not {shown(self.discard_result)}")
+        if not isinstance(self.once, bool):
+            raise InvalidValue(f"once must be True or False, not {shown(self.once)}")
+        if self.discard_result and self.returns is not NO_TYPE:
+            raise InvalidValue(f"step {self.name!r} discards its result, so leave out returns=")
+        if self.retry is not None or self.give_up_on != ():
+            check_policy(self.retry, self.give_up_on)
+        if self.rate is not None or self.cost != 1:
+            self._check_rate()
+
+    def _check_rate(self) -> None:
+        if not isinstance(self.rate, Rate):
+            raise InvalidValue(
+                f'step {self.name!r} needs a Rate, such as rate=Rate("api", 10, per=1), not {shown(self.rate)}'
+            )
+        if check_integer(self.cost, "cost", least=1) > self.rate.count:
+            raise InvalidValue(
+                f"step {self.name!r} costs {self.cost}, and its rate allows {self.rate.count} in a period, so it could never "
+                "begin. Divide it into smaller steps."
+            )
+
+
+@dataclass(slots=True)
+class StepCall:
+    """A function's call of a step. The names include the scope."""
+
+    name: str
+    was: str | None
+    first_name: str
+    """The name that its attempts, its spawns and its key belong to, so that they survive a renaming."""
+    options: Step | None
+    timeout: float | None
+    codec: Codec
+    fn: Callable[..., Any]
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+    scope: str = ""
+    """What the names begin with."""
+    poll: dict[str, Any] | None = None
+    """The fields of `Wait`, for a step that asks again and again."""
+    demand: Demand | None = None
+    """What each call needs of the step's rate."""
+    is_exit: bool = False
+    """Whether it is the step of an `on_exit`, whose name was taken when the block was entered."""
+    is_transaction: bool = False
+    """Whether its function stores the outcome itself, so that the outcome exists before the call has ended."""
+
+    @property
+    def attempts(self) -> int:
+        """How many attempts the step has."""
+        return ATTEMPTS if self.options is None else self.options.attempts
+
+    @property
+    def is_once(self) -> bool:
+        """Whether its function must not be called again unasked."""
+        return self.options is not None and self.options.once
+
+    @property
+    def names(self) -> list[str]:
+        """All names that are known of the step, the first one in front."""
+        return list(dict.fromkeys((self.first_name, self.was or self.name, self.name)))
+
+    def result_form(self) -> str | None:
+        """The form (JSON) against which a result that is given by hand can be checked; None if its type is unknown or has no form."""
+        try:
+            form = self.codec.schema()
+            return encode(form, "the form of a result") if form else None
+        except Exception:  # noqa: BLE001 - the classes of the application make it
+            return None
+
+
+class Undo(NamedTuple):
+    """A step that runs if the task fails or is cancelled."""
+
+    step: str
+    fn: Callable[..., Any]
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+    variables: dict[ContextVar[Any], Any] | None = None
+    """The application's context variables at its registration; None in a run that undoes nothing."""
+    options: Step | None = None
+    """See `undo_options`."""
+
+    def as_step(self) -> Step:
+        """The step that is called when the task is undone."""
+        return self.options or Step(self.step, discard_result=True)
+
+    def as_exit(self) -> StepCall:
+        """The call with which a block of `on_exit` ends."""
+        name, options = self.step, self.options
+        timeout = None if options is None else timeout_of(options.timeout)
+        return StepCall(
+            name, None, name, options, timeout, NO_RESULT, self.fn, self.args, self.kwargs, is_exit=True
+        )
+
+
+def undo_options(step: Step, name: str) -> Step:
+    """The options of an undo step, under its name with the scope.
+
+    Raises:
+        InvalidValue: An undo step cannot have one of them.
+    """
+    given = {"once": step.once, "rate": step.rate, "was": step.was, "returns": step.returns is not NO_TYPE}
+    if refused := [option for option, value in given.items() if value]:
+        raise InvalidValue(
+            f"undo step {name!r} cannot have {' or '.join(refused)}, so leave that out. An undo step takes attempts, "
+            "retry, timeout and give_up_on."
+        )
+    return replace(step, name=name, discard_result=True)
+
+
+def called_twice(what: str, name: str, task_id: str) -> InvalidValue:
+    """The error for a name that a function uses again."""
+    advice = "Give each one its own name; in a loop, put the item into the name, or use ctx.scope(item)."
+    if what == "event":
+        advice = (
+            "An event happens only once. For a series, send messages with handle.send(...), and receive them with "
+            'ctx.receive(f"message {n}"); or give each event its own name.'
+        )
+    return InvalidValue(f"{what} {name!r} was called twice in task {task_id}. {advice}")
+
+
+def demand_of(
+    step: Step, fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> Demand | None:
+    """What a call of a step's function needs of its rate; None if it has none."""
+    if step.rate is None:
+        return None
+    key, named = step.rate.key, f"step {step.name!r}"
+    if "{" in key or "}" in key:
+        signature = signature_of(fn)
+        check_parameters(key, "rate", named, list(signature.parameters))
+        key = formatted(key, "rate", named, signature, args, kwargs)
+    return step.rate.demand(key, step.cost)
+
+
+def retry_delay(made: int) -> float:
+    """Seconds until the next attempt, after `made` failed ones."""
+    return min(_FIRST_DELAY * _DELAY_FACTOR ** min(made - 1, 10), _LONGEST_DELAY)

@@ -1,0 +1,1 @@
+"""The periodic jobs that an application adds to its pools: schedules, rates and cleanup."""

@@ -1,0 +1,172 @@
+"""The cleaner: applies the retentions of an application and of tasks. Every pool of an application with any of them has one.
+
+It looks for work without writing. If there is some, it takes a lease on the cleanup, so that the other pools leave it alone. The lease
+only saves work: two cleanups at once do no harm.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from datetime import timedelta
+from functools import partial
+from inspect import signature
+from typing import Final
+
+from dura.app.declaring.retention import LONGEST
+from dura.clock import add_seconds
+from dura.engine import DurableEngine
+from dura.engine.cleaning import PoolCleanup, clean_up, pool_cleanup
+from dura.engine.maintenance import MaintenanceCalls
+from dura.errors import StoreError
+from dura.log import logger_of
+from dura.states import State
+from dura.store.core.audit import Actor
+from dura.store.core.backend import PATIENCE
+from dura.store.operations import pools
+from dura.store.upkeep import retention
+from dura.store.upkeep.retention_rules import Cutoffs, cutoff_of, stored_rules
+
+logger = logger_of("dura.app")
+
+_SHORTEST_WAIT: Final = 1.0
+_LONGEST_WAIT: Final = 600.0
+"""Seconds between two looks. Within these bounds, it is a tenth of the shortest retention."""
+
+_LEASE_SECONDS: Final = 60.0
+
+_NAMED: Final = 10
+
+
+class Cleaner:
+    """Removes the tasks of a store that have outlived their own retention, or else `ttl`, or `failure_ttl` if they have failed.
+
+    It warns if that cuts short the stay of tasks that belong to another application than `app`, and are not among its `task_names`.
+    """
+
+    def __init__(
+        self,
+        engine: DurableEngine,
+        ttl: timedelta | None,
+        failure_ttl: timedelta | None = None,
+        *,
+        app: str = "",
+        task_names: Collection[str] = (),
+    ) -> None:
+        self._engine = engine
+        self._ttl, self._failure_ttl = ttl, failure_ttl or ttl
+        self._app, self._task_names = app, task_names
+        self._warned_of: set[str] = set()
+
+    def turn(self, stopped: Callable[[], bool]) -> float:
+        """Clean up, unless there is nothing to remove or another pool is at it. Returns the seconds until the next turn."""
+        database = self._engine.database
+        if self._failure_ttl is not None:
+            self._warn_of_other_applications()
+        until = database.read(retention.leased_until)
+        now = database.now()
+        # A lease that ends even later is from before the clock was set back.
+        is_leased = now < until <= add_seconds(now, 2 * _LEASE_SECONDS)
+        if not is_leased and self.has_work(stopped):
+            self._clean(until, stopped)
+        ttls = [self._ttl, self._failure_ttl]
+        for rule in database.read(stored_rules).values():
+            ttls += rule.retention, rule.failure_retention
+        return max(min([_LONGEST_WAIT, *(ttl.total_seconds() / 10 for ttl in ttls if ttl)]), _SHORTEST_WAIT)
+
+    def has_work(self, stopped: Callable[[], bool] = bool) -> bool:
+        """Whether a cleanup has something to do. It only reads, in short queries."""
+        database = self._engine.database
+        cutoffs, now = self._cutoffs(), database.now()
+        plan = database.read(partial(retention.plan, cutoffs=cutoffs, now=now))
+        place: retention.Place | None = retention.START
+        while place is not None:
+            found, place = database.read(partial(retention.finds_tasks, plan=plan, after=place))
+            if found or stopped():
+                return found
+        return database.read(partial(retention.finds_others, cutoff=cutoffs.usual, now=now))
+
+    def clean(self, stopped: Callable[[], bool] | None = None) -> int:
+        """Clean up without a lease. Returns how many tasks were removed."""
+        database, cutoffs = self._engine.database, self._cutoffs()
+        if getattr(self._engine.cleanup, "__func__", None) is MaintenanceCalls.cleanup:
+            return clean_up(database, cutoffs, Actor(), stopped=stopped)
+        cleanup = PoolCleanup(path=database.path, cutoffs=cutoffs, stopped=stopped or bool)
+        before = pool_cleanup.set(cleanup)
+        try:
+            self._call_override(cleanup.stopped)
+        except StoreError:
+            raise
+        except (Exception, SystemExit):
+            # The pool must not remove the tasks itself: the override may have failed to archive them.
+            logger.exception(
+                "the cleanup of %s has failed, and will be tried again", type(self._engine).__name__
+            )
+        finally:
+            pool_cleanup.reset(before)
+        return cleanup.removed
+
+    def _call_override(self, stopped: Callable[[], bool]) -> None:
+        """Call the engine's `cleanup` with the arguments that it takes."""
+        cleanup, ttl = self._engine.cleanup, self._ttl or LONGEST
+        calls = [
+            partial(cleanup, ttl, stopped=stopped),
+            partial(cleanup, ttl=ttl, stopped=stopped),
+            partial(cleanup, ttl),
+            partial(cleanup, ttl=ttl),
+        ]
+        next(filter(_fits, calls), cleanup)()
+
+    def _warn_of_other_applications(self) -> None:
+        rules = self._engine.database.read(stored_rules)
+        ttls = {State.COMPLETED: self._ttl, State.FAILED: self._failure_ttl}
+        covered = defaultdict(list)
+        for name, owner in sorted(self._engine.database.read(pools.owners).items()):
+            if owner.app == self._app or name in self._task_names or name in self._warned_of:
+                continue
+            if any(
+                ttl.total_seconds() < (owner.retention or math.inf)
+                for ended_as, ttl in ttls.items()
+                if ttl and not (name in rules and rules[name].of(ended_as))
+            ):
+                covered[owner.app].append(name)
+        for other, names in covered.items():
+            self._warned_of.update(names)
+            logger.warning(
+                "the retention of the application %r also removes the ended tasks of the application %r, which would keep them longer, "
+                "and so frees their keys: %s. Give those tasks a retention of their own, or give each application its own store.",
+                self._app,
+                other,
+                ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED} more" if names[_NAMED:] else ""),
+            )
+
+    def _cutoffs(self) -> Cutoffs:
+        rules, now = self._engine.database.read(stored_rules), self._engine.database.now()
+        return Cutoffs.of_pool(rules, now, cutoff_of(self._ttl, now), cutoff_of(self._failure_ttl, now))
+
+    def _clean(self, seen: str, stopped: Callable[[], bool]) -> None:
+        database, held, renew_at = self._engine.database, seen, 0.0
+        is_lost = False
+
+        def must_stop() -> bool:
+            nonlocal held, renew_at, is_lost
+            if not stopped() and (not renew_at or database.stopwatch() >= renew_at):
+                lease = partial(retention.lease, seen=held, seconds=_LEASE_SECONDS)
+                held = database.write(lease, patience=PATIENCE) or ""
+                is_lost, renew_at = not held, database.stopwatch() + _LEASE_SECONDS / 3
+            return is_lost or stopped()
+
+        removed = self.clean(must_stop)
+        if held and renew_at:
+            database.write(partial(retention.lease, seen=held, seconds=0), patience=PATIENCE)
+        if removed:
+            logger.info("removed %d tasks that have outlived their retention", removed)
+
+
+def _fits(call: partial[int]) -> bool:
+    with suppress(TypeError, ValueError):
+        signature(call.func).bind(*call.args, **call.keywords)
+        return True
+    return False

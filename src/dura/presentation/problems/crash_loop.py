@@ -1,0 +1,66 @@
+"""Worker processes that die again and again, as a problem."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from datetime import datetime, timedelta
+from typing import Final
+
+from dura.presentation.problems.problem import Kind, Problem, Severity, bound
+from dura.presentation.text import ago
+from dura.records import Cause, PoolRow, Snapshot
+from dura.records.pools import MOST_LOST, lost_lately
+from dura.text.display import printable
+
+_OCCASIONS: Final = 3
+"""On how many occasions processes must have died."""
+
+_TOGETHER: Final = timedelta(minutes=1)
+"""Processes that ran side by side and are lost within this time have died on one occasion, as when their host fails."""
+
+_FINDING: Final = timedelta(seconds=10)
+"""How long a successor may have run when it finds its predecessor dead."""
+
+_LEAST_QUIET: Final = timedelta(minutes=5)
+_QUIET_GAPS: Final = 3
+"""A loop has ended when no process has died for this many of its average gaps, and for `_LEAST_QUIET`."""
+
+
+def crash_loop(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
+    """For example `worker processes keep dying: 6 lost in 12m, the last web1:90 2m ago`."""
+    lost = lost_lately(snapshot.pools, now)
+    times = _occasions(lost)
+    # The line about a task that kills its workers says more.
+    if len(times) < _OCCASIONS or any(each.end.cause is Cause.CRASHES for each in snapshot.holdups):
+        return
+    gap = (times[-1] - times[0]) / (len(times) - 1)
+    if now - times[-1] >= max(_LEAST_QUIET, _QUIET_GAPS * gap):
+        return
+    many, last = bound(len(lost), capped=len(lost) >= MOST_LOST), lost[-1]
+    yield Problem(
+        kind=Kind.CRASHES,
+        severity=Severity.WARNING,
+        weight=750,
+        key="crash loop",
+        text=(
+            ("worker processes keep dying", "bold red"),
+            (f": {many} lost in {ago(times[0], now)}", ""),
+            (f", the last {ago(last.lost_at, now)} ago ({printable(last.host)}:{last.pid})", ""),
+        ),
+        view="workers",
+        advice="see in their log or the system's what ends them, such as a lack of memory",
+    )
+
+
+def _occasions(lost: Sequence[PoolRow]) -> list[datetime]:
+    """The times at which processes were lost. Processes that died together count once."""
+    times: list[datetime] = []
+    for pool in lost:
+        assert pool.lost_at is not None
+        if (
+            not times
+            or pool.lost_at - times[-1] >= _TOGETHER
+            or (pool.lost_at > times[-1] and times[-1] - (pool.started_at or times[-1]) <= _FINDING)
+        ):
+            times.append(pool.lost_at)
+    return times

@@ -1,0 +1,160 @@
+"""Failed tasks that nobody has dealt with, as problems."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from datetime import datetime
+from typing import Final
+
+from dura.presentation.cells import Cell
+from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter, seconds_since
+from dura.presentation.text import ago
+from dura.records import OpenFailures, Snapshot
+from dura.text.display import printable
+
+_RECENT_SECONDS: Final = 900.0
+"""How long after the last failure a burst has a line of its own."""
+
+_GOES_ON_SECONDS: Final = 60.0
+"""How long after the last failure a burst may still be going on."""
+
+_MOST_NAMES: Final = 2
+
+_REQUEUE: Final = "requeue them, or acknowledge the failures"
+
+
+def failure_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
+    """A line for each error that tasks fail with now, one for all that failed earlier, and a notice for all that gave up as usual."""
+    if usual := [each for each in snapshot.open_failures if each.usual]:
+        yield _gave_up(usual, now)
+    earlier, seen = [], set()
+    for each in (each for each in snapshot.open_failures if not each.usual):
+        is_recent = seconds_since(each.latest_at, now) < _RECENT_SECONDS
+        if each.error_type not in seen and (is_recent or each.error_type == "UndoFailed"):
+            yield _failure(each, snapshot, now)
+        else:
+            earlier.append(each)
+        seen.add(each.error_type)
+    if earlier:
+        yield _failed_earlier(earlier, now)
+
+
+def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime) -> Problem:
+    """For example `import_catalog: 3,000 failed in 4m, all KeyError: 'unit_price_net'`."""
+    # Of more than were read, the counters know the number.
+    for group in snapshot.failure_groups.groups if failures.capped and snapshot.failure_groups else ():
+        if group.key == failures.error_type and group.burst.tasks > failures.tasks:
+            burst = group.burst
+            alike = failures.alike and burst.alike
+            failures = replace(
+                failures, tasks=burst.tasks, capped=burst.capped, first_at=burst.since, alike=alike
+            )
+    tasks, capped, error = failures.tasks, failures.capped, _error(failures)
+    kind, severity, weight = Kind.FAILED, Severity.WARNING, 350 if tasks == 1 else 500 + min(tasks, 300)
+    if failures.error_type == "TaskFailed":
+        weight = 340  # After the failures of the tasks that have caused it.
+    if failures.error_type == "UndoFailed":
+        kind, severity, weight = Kind.UNDO_FAILED, Severity.CRITICAL, 900
+        whose = f" of {bound(tasks, capped=capped)} tasks" if tasks > 1 else ""
+        text: Cell = ((f"finished steps{whose} could not be undone, ", "bold red"), (error, ""))
+    elif tasks == 1:
+        text = ((f"1 failed {ago(failures.latest_at, now)} ago, ", "red"), (error, ""))
+    else:
+        text = ((f"{bound(tasks, capped=capped)} failed{_when(failures, now)}, ", "red"), (error, ""))
+    return Problem(
+        kind=kind,
+        severity=severity,
+        weight=weight,
+        key=failures.error_type,
+        text=((f"{_names(failures.names)}: ", "bold"), *text),
+        view="failures",
+        filter=_error_filter(failures),
+        tasks=tasks,
+        advice="correct the cause, and requeue them to undo the rest"
+        if kind is Kind.UNDO_FAILED
+        else _REQUEUE,
+        actions=("requeue",) if kind is Kind.UNDO_FAILED else ("requeue", "acknowledge"),
+        subject=failures.error_type if _error_filter(failures) else "",
+    )
+
+
+def _error(failures: OpenFailures) -> str:
+    """What the tasks failed with. A message that not all of them have is marked as the latest."""
+    error, named = printable(failures.latest_error) or "no error was given", printable(failures.error_type)
+    if failures.tasks == 1:
+        return error
+    if failures.alike:
+        return f"all {error}"
+    return f"all {named} (the latest: {error.removeprefix(f'{named}: ')})"
+
+
+def _failed_earlier(groups: Sequence[OpenFailures], now: datetime) -> Problem:
+    """For example `billing: 12 tasks failed earlier, the last 5h ago, ValueError, TimeoutError`."""
+    latest = max((each.latest_at for each in groups if each.latest_at is not None), default=None)
+    kinds, tasks = sorted({each.error_type for each in groups}), sum(each.tasks for each in groups)
+    many = f"{bound(tasks, capped=groups[0].capped)} {'task' if tasks == 1 else 'tasks'}"
+    return Problem(
+        kind=Kind.FAILED,
+        severity=Severity.WARNING,
+        weight=150,
+        key="earlier",
+        text=(
+            (f"{_names_in(groups)}: {many}", "bold"),
+            (f" failed earlier, the last {ago(latest, now)} ago, ", "yellow"),
+            (_names(kinds), ""),
+        ),
+        view="failures",
+        filter=_error_filter(groups[0]) if len(kinds) == 1 else "",
+        tasks=tasks,
+        advice=_REQUEUE,
+        actions=("requeue", "acknowledge"),
+        subject=kinds[0] if len(kinds) == 1 and _error_filter(groups[0]) else "",
+    )
+
+
+def _gave_up(groups: Sequence[OpenFailures], now: datetime) -> Problem:
+    """For example `charge: 9 tasks gave up, no more than usual; the last 2m ago, GiveUp: card declined`."""
+    latest, tasks = groups[0], sum(each.tasks for each in groups)
+    many = f"{bound(tasks, capped=latest.capped)} {'task' if tasks == 1 else 'tasks'}"
+    return Problem(
+        kind=Kind.FAILED,
+        severity=Severity.NOTICE,
+        weight=110,
+        key="gave up",
+        text=(
+            (f"{_names_in(groups)}: ", "bold"),
+            (f"{many} gave up, no more than usual; the last {ago(latest.latest_at, now)} ago, ", ""),
+            (printable(latest.latest_error), ""),
+        ),
+        view="failures",
+        filter=_error_filter(latest) if len({each.error_type for each in groups}) == 1 else "",
+        tasks=tasks,
+    )
+
+
+def _error_filter(failures: OpenFailures) -> str:
+    # Attempts without a type are in a group whose name is not in the store.
+    known = failures.latest_error.startswith(failures.error_type)
+    return field_filter("error", failures.error_type) if known else ""
+
+
+def _when(failures: OpenFailures, now: datetime) -> str:
+    """How long a burst of failures has lasted, and when it ended unless it goes on."""
+    since, latest = failures.first_at, failures.latest_at
+    if since is None or latest is None:
+        return ""
+    goes_on = seconds_since(latest, now) < _GOES_ON_SECONDS
+    lasted = ago(since, now if goes_on else latest)
+    ended = "" if goes_on else f", the last {ago(latest, now)} ago"
+    return f" in {'1s' if lasted == '0s' else lasted}{ended}"
+
+
+def _names_in(groups: Sequence[OpenFailures]) -> str:
+    return _names(sorted({name for each in groups for name in each.names}))
+
+
+def _names(names: Sequence[str]) -> str:
+    more = len(names) - _MOST_NAMES
+    shown = ", ".join(map(printable, names[:_MOST_NAMES]))
+    return f"{shown} and {more} more" if more > 0 else shown

@@ -1,0 +1,84 @@
+"""The first line for a store without alarms. It claims nothing more, and gives the figures with which an operator can disagree."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+from math import ceil
+from typing import Final
+
+from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.problems.problem import bound
+from dura.presentation.summary import settled
+from dura.presentation.text import ago, compact
+from dura.records import Cause, FailingTasks, Snapshot
+from dura.records.pools import LOST_SECONDS, MOST_LOST, living, lost_lately
+from dura.records.rows import strangers
+from dura.states import State
+from dura.text.display import printable
+from dura.text.durations import duration
+
+_LATELY_SECONDS: Final = 600.0
+
+_JUDGED: Final = ("counts", "holdups", "open_failures", "failing", "symptoms")
+"""The parts of a snapshot in which a problem could hide."""
+
+_OLDEST_NAMES: Final = 2
+"""The first may only be a long sleep, which would hide every other name."""
+
+
+def headline(snapshot: Snapshot, now: datetime) -> Cell:
+    """For example `○ no alarm  58 done  1 failure in 10m (usually 60 and 0)  oldest unfinished: order 7h`."""
+    first, *others = headline_parts(snapshot, now)
+    return (*first, *(piece for part in others for piece in (("  ", ""), *part)))
+
+
+def headline_parts(snapshot: Snapshot, now: datetime) -> Iterator[Cell]:
+    """The parts of the headline, between which a line may break. The first begins with a sign and a space."""
+    if any(part in snapshot.truncated for part in _JUDGED):
+        yield cell("? no alarm, but not all tasks could be read", "yellow")
+    elif snapshot.recording_lags:
+        yield cell("? no alarm, but the pools do not record; their log says why", "yellow")
+    else:
+        yield (("○ ", FAINT), ("no alarm", ""))
+    if has_no_worker(snapshot) and not any(each.end.cause is Cause.NO_POOL for each in snapshot.holdups):
+        yield cell("no worker is running", "yellow")
+    if lost := len(lost_lately(snapshot.pools, now)):
+        many = f"{bound(lost, capped=lost >= MOST_LOST)} {'process' if lost == 1 else 'processes'}"
+        yield cell(f"{many} lost in {duration(LOST_SECONDS)}", "yellow")
+    if snapshot.throughput is not None:
+        usual = " and ".join(compact(round(each)) for each in snapshot.usual_throughput or ())
+        yield (*settled(snapshot.throughput), (usual and f" (usually {usual})", FAINT))
+    if oldest := snapshot.unfinished_since[:_OLDEST_NAMES]:
+        ages = ", ".join(f"{printable(name)} {ago(since, now)}" for name, since in oldest)
+        yield (("oldest unfinished: ", FAINT), (ages, ""))
+
+
+def only_failing(snapshot: Snapshot) -> list[FailingTasks]:
+    """The failing tasks of the names that have never completed; of all names, if nothing has completed lately."""
+    proven = (
+        {row.name for row in snapshot.counts if row.state == State.COMPLETED}
+        if _lately(snapshot)[0]
+        else set()
+    )
+    return [each for each in snapshot.failing if each.name not in proven]
+
+
+def has_no_worker(snapshot: Snapshot) -> bool:
+    """Whether the store has had pools, and has none now."""
+    return (
+        bool(snapshot.pools)
+        and not living(snapshot.pools)
+        and not strangers(snapshot.workers, snapshot.pools)
+    )
+
+
+def _lately(snapshot: Snapshot) -> tuple[int, int]:
+    """The completed tasks and the failed attempts of the last ten minutes, or of the buckets that cover them."""
+    if (throughput := snapshot.throughput) is None:
+        return 0, 0
+    # Whole hours end with one that has only begun.
+    buckets = ceil(_LATELY_SECONDS / throughput.bucket_seconds) + (
+        throughput.bucket_seconds > _LATELY_SECONDS
+    )
+    return sum(filter(None, throughput.completed[-buckets:])), sum(filter(None, throughput.failed[-buckets:]))

@@ -1,0 +1,46 @@
+"""Pools whose `serving` hooks cannot open, as a problem."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+
+from dura.presentation.problems.problem import Kind, Problem, Severity, text_filter
+from dura.presentation.task import why
+from dura.presentation.text import ago
+from dura.records import Cause, Snapshot
+from dura.text.display import number, plural, printable
+
+
+def serving_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
+    """For example `web1:90 has run no async tasks for 2m, 20 waiting: the hook Clients.serving has failed to open: OSError: …`.
+
+    There is one line for all such pools, which usually fail for the same reason.
+    """
+    if not (failing := [pool for pool in snapshot.pools if pool.serving_error is not None]):
+        return
+    pool, others = failing[-1], len(failing) - 1
+    process = f"{pool.host}:{pool.pid}"
+    tasks = sum(
+        each.tasks + each.waiting for each in snapshot.holdups if each.end.cause is Cause.SERVING_FAILED
+    )
+    who = f" and {plural(others, 'other pool')} have" if others else " has"
+    waiting = f", {number(tasks)} waiting" if tasks else ""
+    yield Problem(
+        kind=Kind.SERVING_FAILED,
+        severity=Severity.CRITICAL if tasks else Severity.WARNING,
+        weight=840,
+        key="serving",
+        text=(
+            (printable(process), "bold"),
+            (f"{who} run no async tasks", "bold red" if tasks else "yellow"),
+            (
+                f" for {ago(pool.serving_failed_at, now)}{waiting}: {why.one_line(pool.serving_error or '')}",
+                "",
+            ),
+        ),
+        view="workers",
+        filter="" if others else text_filter(process),
+        tasks=tasks,
+        advice=why.SERVING_ADVICE,
+    )

@@ -1,0 +1,266 @@
+"""Symptoms as problems. The symptom raises the alarm, and the chain of a waiting task explains it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from datetime import datetime
+from typing import Any, Final
+
+from dura.presentation.cells import FAINT, Cell
+from dura.presentation.problems.headline import only_failing
+from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter, text_filter
+from dura.presentation.task import why
+from dura.presentation.text import ago
+from dura.records import Cause, Holdup, Reason, Snapshot, Symptom
+from dura.states import LIVE
+from dura.text.display import number, plural, printable
+from dura.text.durations import duration
+
+MANY_RETRIES: Final = 10
+"""How many tasks of a name may wait to be tried again before there is a notice."""
+
+_FOR_WORKERS: Final = (Cause.READY, Cause.WORKERS_BUSY, Cause.QUEUE_LIMIT)
+
+_SLOWER_ADVICE: Final = "see in the name's history when it became slower, and what changed then"
+
+_OF_WAITING: Final = ("stuck", "growing", "overdue")
+
+_WAS: Final = {
+    "failing": "was failing",
+    "stuck": "was stuck",
+    "growing": "was falling behind",
+    "overdue": "was stuck",
+    "slower": "was slower",
+}
+
+_BEHIND: Final = {
+    "worker": ("for a worker", "start more workers"),
+    "key": ("for a key", "raise the limit, or let its holders finish sooner"),
+    "rate": ("for a rate limit", "raise the rate, or spawn fewer tasks"),
+    "retry": ("to be tried again", "correct the cause, then wake them"),
+    "message": ("to be read", "send fewer messages, or let the tasks read them sooner"),
+    "": ("", ""),
+}
+"""What a line waits for, and what helps."""
+
+
+def with_symptoms(others: Sequence[Problem], snapshot: Snapshot, now: datetime) -> list[Problem]:
+    """Add a problem for each name that has symptoms or failing tasks. It replaces the notice about the same line."""
+    found: dict[str, Problem] = {}
+    alarming = {each.kind.value for each in others if each.severity is not Severity.NOTICE}
+    trouble = [each for each in snapshot.holdups if each.end.cause.value in alarming]
+    for symptom in sorted(snapshot.symptoms, key=_rank):
+        if symptom.name not in found and not _is_explained(symptom, trouble, snapshot):
+            found[symptom.name] = _problem(symptom, snapshot, now)
+    # Tasks that are being retried come and go, while the alarm about those that have failed for good stays.
+    for name in {
+        name for each in snapshot.open_failures if not each.usual for name in each.names
+    } & found.keys():
+        if found[name].kind in (Kind.RETRYING, Kind.FAILED) and found[name].tasks < MANY_RETRIES:
+            found[name] = replace(found[name], severity=Severity.NOTICE)
+    unproven = only_failing(snapshot)
+    for failing in snapshot.failing:
+        if failing.name not in found and (failing.tasks >= MANY_RETRIES or failing in unproven):
+            symptom = Symptom(name=failing.name, kind="failing", tasks=failing.tasks)
+            found[failing.name] = replace(_problem(symptom, snapshot, now), severity=Severity.NOTICE)
+    keys = {each.key for each in found.values()}
+    kept = [each for each in others if each.severity is not Severity.NOTICE or each.key not in keys]
+    # Several names may wait in one queue, and each problem needs a key of its own.
+    taken: set[str] = set()
+    for name, problem in found.items():
+        kept.append(replace(problem, key=f"{problem.key} {name}") if problem.key in taken else problem)
+        taken.add(problem.key)
+    return kept
+
+
+def _rank(symptom: Symptom) -> tuple[bool, int, bool, str]:
+    """A line that still moves is better described by its growth than by its oldest task."""
+    moves = symptom.kind == "stuck" and symptom.completed > 0
+    return symptom.fading, [*_WORDS].index("growing" if moves else symptom.kind), moves, symptom.name
+
+
+def _is_explained(symptom: Symptom, trouble: Sequence[Holdup], snapshot: Snapshot) -> bool:
+    """Whether the tasks wait behind something that has an alarm of its own."""
+    if symptom.kind not in _OF_WAITING or not trouble:
+        return False
+    if symptom.behind in ("worker", "key"):
+        # The lines that lead to the same trouble are one holdup, with the chain of only one of them.
+        return all(each in trouble for each in _explaining(symptom, snapshot))
+    return any(reason.name == symptom.name for each in trouble for reason in each.chain)
+
+
+def _problem(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
+    problem = _WORDS[symptom.kind](symptom, snapshot, now)
+    if not symptom.fading:
+        return problem
+    # The figures of a fading symptom are those of its last bad minute.
+    return replace(
+        problem,
+        text=(problem.text[0], (f" {_WAS[symptom.kind]}", "yellow"), ("; it is getting better", FAINT)),
+    )
+
+
+def _warning(symptom: Symptom, *text: tuple[str, str], **facts: Any) -> Problem:
+    """A problem about the tasks of a name. `facts` are its other fields."""
+    usual: dict[str, Any] = {
+        "filter": field_filter("name", symptom.name),
+        "tasks": symptom.tasks or symptom.failed,
+    }
+    return Problem(
+        severity=Severity.WARNING, text=((printable(symptom.name), "bold"), *text), **usual | facts
+    )
+
+
+def _failing(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
+    """For example `book: 40 tasks are failing, the first for 15m, TimeoutError: the ledger timed out`."""
+    failing = next((each for each in snapshot.failing if each.name == symptom.name), None)
+    facts: dict[str, Any] = {"kind": Kind.RETRYING, "weight": 580, "key": f"retrying {symptom.name}"}
+    error = (f", {printable(failing.error)}" if failing and failing.error else "", "")
+    if symptom.tasks and failing is not None:
+        tasks = bound(failing.tasks, capped=failing.capped)
+        lasted = f"for {'at least ' * failing.capped}{ago(failing.since, now)}"
+        if lasted.endswith(" 0s"):
+            words = f"{tasks} {'task is' if tasks == '1' else 'tasks are'} failing"
+        else:
+            words = (
+                f"1 task has been failing {lasted}"
+                if tasks == "1"
+                else f"{tasks} tasks are failing, the first {lasted}"
+            )
+        text = ((f": {words}", "yellow"), error)
+        advice, facts["actions"] = "correct the cause, then wake them", ("wake",)
+        return _warning(symptom, *text, view="sleeping", advice=advice, tasks=failing.tasks, **facts)
+    facts |= {"view": "failures", "advice": "correct the cause of the failures"}
+    if symptom.tasks:
+        return _warning(symptom, (": its tasks have failed again and again", "yellow"), **facts)
+    if symptom.for_good:
+        facts |= {"kind": Kind.FAILED, "weight": 320, "key": f"failing {symptom.name}"}
+    failed = f": {plural(symptom.failed, 'task' if symptom.for_good else 'attempt')} failed in {_span(symptom.seconds)}"
+    return _warning(
+        symptom, (failed, "yellow"), (f", while {number(symptom.completed)} completed", ""), error, **facts
+    )
+
+
+def _slower(symptom: Symptom, *_: object) -> Problem:
+    """For example `render has become slower: tasks run for 40s, usually 9s`."""
+    return _warning(
+        symptom,
+        (" has become slower", "yellow"),
+        (f": {_times(symptom)}", ""),
+        kind=Kind.SLOWER,
+        weight=330,
+        key=f"slower {symptom.name}",
+        view="tasks",
+        advice=_SLOWER_ADVICE,
+    )
+
+
+def _times(slower: Symptom) -> str:
+    seconds, usual = duration(slower.seconds or 0), duration(slower.usual_seconds or 0)
+    times = f"take {seconds} with their waits and retries" if slower.behind else f"run for {seconds}"
+    return f"tasks {times}, usually {usual}"
+
+
+def _overdue(symptom: Symptom, *_: object) -> Problem:
+    """For example `order is stuck: 12 tasks are late, the oldest has waited for 7h; usually a task ends in 20s`."""
+    many = bound(symptom.tasks, capped=symptom.capped)
+    tasks = "1 task" if many == "1" else f"{many} tasks are late, the oldest"
+    return _warning(
+        symptom,
+        (" is stuck", "yellow"),
+        (f": {tasks} has waited for {_span(symptom.seconds)}", ""),
+        (f"; usually a task ends in {duration(symptom.usual_seconds or 0)}", ""),
+        kind=Kind.STUCK,
+        weight=530,
+        key=f"overdue {symptom.name}",
+        view="sleeping",
+        advice="see with `dura why` what they wait for; then emit or send it, or cancel them",
+    )
+
+
+def _line(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
+    """For example `deploy is stuck: 40 wait for key deploy:prod, the oldest 2h; deploy 7f3a has waited for 2h for an answer`."""
+    name, behind, holdups = symptom.name, symptom.behind, _explaining(symptom, snapshot)
+    waits_for, advice = _BEHIND[behind]
+    facts: dict[str, Any] = {"kind": Kind.BACKLOG, "weight": 400, "key": f"line {name}", "view": "sleeping"}
+    if behind == "key":
+        facts |= {"kind": Kind.KEY_BACKLOG, "weight": 560}
+    elif behind == "retry":
+        facts |= {"kind": Kind.RETRYING, "key": f"retrying {name}", "actions": ("wake",)}
+    elif behind == "worker" and (queues := _queues(name, snapshot)):
+        facts |= {"key": f"queue {queues[0]}", "view": "queues", "filter": text_filter(queues[0])}
+    elif behind == "message":
+        facts["view"] = "tasks"
+    chain: Sequence[Reason] = holdups[0].chain if holdups else ()
+    if chain and behind == "key":
+        waits_for = f"for {'key' if len(holdups) == 1 else 'keys such as'} {printable(chain[0].subject)}"
+        facts |= {"key": f"key {chain[0].subject}", "task_id": chain[-1].task_id}
+        advice, facts["actions"] = why.advice(chain[-1]) or advice, why.actions(chain[-1])
+    elif chain and chain[0].cause is Cause.QUEUE_LIMIT:
+        waits_for, advice = (
+            f"for the limit of queue {printable(chain[0].queue)}",
+            "raise the limit of the queue",
+        )
+    many = (
+        plural(symptom.tasks, "message")
+        if behind == "message"
+        else bound(symptom.tasks, capped=symptom.capped)
+    )
+    if symptom.kind == "stuck":
+        how, trend = " is stuck", f", the oldest {_span(symptom.seconds)}"
+    else:
+        how = " is falling behind"
+        trend = f", up by {number(symptom.growth)} in {_span(symptom.seconds)}" if symptom.growth else ""
+    text: Cell = (
+        (how, "yellow"),
+        (f": {many} {'waits' if symptom.tasks == 1 else 'wait'} {waits_for}{trend}", ""),
+    )
+    slower = (
+        each
+        for each in snapshot.symptoms
+        if (each.name, each.kind, each.behind) == (name, "slower", "") and not each.fading
+    )
+    if (cause := next(slower, None)) is not None:
+        text, advice = (*text, (f"; {_times(cause)}", "")), _SLOWER_ADVICE
+        facts["actions"] = ()
+    elif not why.is_plain(chain[1:]) or (chain[1:] and symptom.kind == "stuck"):
+        text += (("; ", ""), *why.sentence(chain[1:], now))
+    return _warning(symptom, *text, advice=advice, **facts)
+
+
+_WORDS: Final[dict[str, Callable[[Symptom, Snapshot, datetime], Problem]]] = {
+    "failing": _failing, "stuck": _line, "growing": _line, "overdue": _overdue, "slower": _slower,
+}  # fmt: skip
+"""A name gets one line, for the first of these symptoms that it has."""
+
+
+def _explaining(symptom: Symptom, snapshot: Snapshot) -> list[Holdup]:
+    """The lines in which the tasks with a symptom wait, the longest first."""
+    if symptom.behind == "key":
+        found = [
+            each
+            for each in snapshot.holdups
+            if (each.chain[0].cause, each.chain[0].name) == (Cause.KEY, symptom.name)
+        ]
+    else:
+        queues = _queues(symptom.name, snapshot) if symptom.behind == "worker" else []
+        found = [
+            each
+            for each in snapshot.holdups
+            if each.chain[0].cause in _FOR_WORKERS and each.chain[0].queue in queues
+        ]
+    return sorted(found, key=lambda each: -each.tasks - each.waiting)
+
+
+def _queues(name: str, snapshot: Snapshot) -> list[str]:
+    """The queues in which a name has live tasks, the fullest first."""
+    rows = sorted(
+        (row for row in snapshot.counts if row.name == name and row.state in LIVE), key=lambda row: -row.count
+    )
+    return [row.queue for row in rows]
+
+
+def _span(seconds: float | None) -> str:
+    seconds = seconds or 0.0
+    return duration(seconds - seconds % 60 if seconds >= 60 else seconds).removesuffix(" 00s")

@@ -1,0 +1,280 @@
+"""What is wrong with a store, in words, the worst first. Each problem says which view shows more, and what helps.
+
+Alarms come from certain facts, such as a hang at the end of a chain (`holdups`), and from the `symptoms` of each task name.
+Nothing is guessed: a count that may be too low says "at least", and the verdict says what a store cannot tell.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from datetime import datetime
+from typing import Final
+
+from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.problems.crash_loop import crash_loop
+from dura.presentation.problems.discrepancy_problems import discrepancy_problems
+from dura.presentation.problems.failure_problems import failure_problems
+from dura.presentation.problems.headline import has_no_worker, headline
+from dura.presentation.problems.holdups import blocked_loop, holdup_problems
+from dura.presentation.problems.no_worker import no_worker, with_consequences_merged
+from dura.presentation.problems.problem import (
+    Kind,
+    Problem,
+    Severity,
+    bound,
+    field_filter,
+    seconds_since,
+    text_filter,
+)
+from dura.presentation.problems.schedule_problems import schedule_problems
+from dura.presentation.problems.serving_problems import serving_problems
+from dura.presentation.problems.symptoms import MANY_RETRIES, with_symptoms
+from dura.presentation.problems.takeovers import takeovers
+from dura.presentation.problems.write_problems import write_problems
+from dura.presentation.task.steps import tasks_waiting
+from dura.presentation.text import ago, worker_process
+from dura.records import Cause, Snapshot, Want
+from dura.records.pools import BLOCKED_SECONDS, living
+from dura.text.display import printable, size
+from dura.text.durations import duration
+
+QUESTIONS: Final = 50
+"""How many open questions are read."""
+
+_TAKEOVER_SECONDS: Final = 60.0
+"""How long a takeover is mentioned."""
+
+_SOON_SECONDS: Final = 600.0
+"""A question that expires within this time is urgent."""
+
+_LARGE_LOG: Final = 256_000_000
+"""Size of a write-ahead log, in bytes, from which on it is a problem, if it is also larger than the file: some reader keeps it from
+shrinking."""
+
+_SIGNS: Final = {
+    Severity.CRITICAL: ("! ", "bold red"),
+    Severity.WARNING: ("! ", "yellow"),
+    Severity.NOTICE: ("· ", FAINT),
+}
+
+
+def with_verdict(want: Want) -> Want:
+    """Add what has to be read to judge a store."""
+    return replace(
+        want,
+        holdups=True,
+        open_failures=True,
+        other_arguments=True,
+        schedules=True,
+        failure_groups="error",
+        questions=QUESTIONS,
+        throughput=True,
+        retrying=True,
+        symptoms=True,
+    )
+
+
+def problems(snapshot: Snapshot, now: datetime, *, merged: bool = True) -> list[Problem]:
+    """What an operator should know, the worst first. Notices are no alarm.
+
+    Args:
+        snapshot: What was read; parts of `with_verdict` that it does not hold are not judged.
+        now: The engine's time.
+        merged: Whether the problems that a missing worker causes are one. JSON and metrics keep them apart, since a program
+            may look for any of their kinds.
+    """
+    if snapshot.moved is not None:
+        # Nothing else can be helped here.
+        text = cell(printable(f"this store {snapshot.moved}"), "bold red")
+        return [
+            Problem(
+                kind=Kind.MOVED,
+                severity=Severity.CRITICAL,
+                weight=1000,
+                key="moved",
+                text=text,
+                view="overview",
+            )
+        ]
+    found = [
+        *holdup_problems(snapshot, now),
+        *crash_loop(snapshot, now),
+        *write_problems(snapshot),
+        *failure_problems(snapshot, now),
+        *_pauses(snapshot, now),
+        *schedule_problems(snapshot, now),
+        *_pools(snapshot, now),
+        *serving_problems(snapshot, now),
+        *_retries(snapshot),
+        *_questions(snapshot, now),
+        *discrepancy_problems(snapshot, now),
+        *_store(snapshot),
+    ]
+    found = with_symptoms(found, snapshot, now)
+    if merged:
+        found = with_consequences_merged(found, snapshot, now)
+    order = list(Severity)
+    return sorted(
+        found, key=lambda problem: (-order.index(problem.severity), -problem.weight, -problem.tasks)
+    )
+
+
+def alarms(found: Sequence[Problem]) -> list[Problem]:
+    """The warnings and the critical problems."""
+    return [problem for problem in found if problem.severity is not Severity.NOTICE]
+
+
+def signed(problem: Problem) -> Cell:
+    """The text of a problem, after the sign of its severity."""
+    return (_SIGNS[problem.severity], *problem.text)
+
+
+def verdict(snapshot: Snapshot, now: datetime) -> list[Cell]:
+    """Lines for each problem and what helps, after the headline if there is no alarm."""
+    found = problems(snapshot, now)
+    lines = [] if alarms(found) else [headline(snapshot, now)]
+    for problem in found:
+        lines.append(signed(problem))
+        if problem.advice and problem.severity is not Severity.NOTICE:
+            lines.append(cell(f"  → {problem.advice}", FAINT))
+    return lines
+
+
+# --- what holds up no task yet ----------------------------------------------------------------------------------------
+
+
+def _pauses(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
+    """A notice for each paused queue in which nothing waits."""
+    holding = {each.end.queue for each in snapshot.holdups if each.end.cause is Cause.PAUSED}
+    for paused in snapshot.paused:
+        if paused.queue not in holding:
+            since = f" for {ago(paused.at, now)}" if paused.at is not None else ""
+            by = f" by {printable(paused.by)}" if paused.by else ""
+            yield Problem(
+                kind=Kind.PAUSED,
+                severity=Severity.NOTICE,
+                weight=450,
+                key=f"paused {paused.queue}",
+                text=((printable(paused.queue), "bold"), (f" is paused{since}{by}", "yellow")),
+                view="queues",
+                filter=text_filter(paused.queue),
+                advice="resume the queue",
+                actions=("resume",),
+                subject=paused.queue,
+            )
+
+
+def _pools(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
+    """That a loop is blocked or the last pool has died, unless a holdup says so; and which workers have just lost runs to others."""
+    causes = {each.end.cause for each in snapshot.holdups}
+    told = {
+        worker_process(each.end.subject) for each in snapshot.holdups if each.end.cause is Cause.BLOCKED_LOOP
+    }
+    for pool in living(snapshot.pools):
+        process, blocked = f"{pool.host}:{pool.pid}", pool.blocked
+        if (
+            blocked
+            and seconds_since(blocked.since, snapshot.taken_at) >= BLOCKED_SECONDS
+            and process not in told
+        ):
+            yield Problem(
+                kind=Kind.BLOCKED_LOOP,
+                severity=Severity.CRITICAL,
+                weight=820,
+                key=f"loop {process}",
+                text=blocked_loop(process, blocked.since, blocked.stack, now),
+                view="workers",
+                filter=text_filter(process),
+                advice="restart its worker",
+            )
+    is_told = causes & {Cause.NO_POOL, Cause.WORKER_DIED}
+    if has_no_worker(snapshot) and snapshot.pools[0].presence == "gone" and not is_told:
+        yield no_worker(snapshot, now)
+    for lost in takeovers(snapshot, now, _TAKEOVER_SECONDS) if Cause.WORKER_DIED not in causes else ():
+        if lost.gone:
+            yield Problem(
+                kind=Kind.WORKER_DIED,
+                severity=Severity.NOTICE,
+                weight=460,
+                key=f"worker {lost.process}",
+                text=(*lost.text, (f" {ago(lost.at, now)} ago", "")),
+                view="workers",
+                filter=text_filter(lost.process),
+                subject=lost.process,
+            )
+
+
+def _retries(snapshot: Snapshot) -> Iterator[Problem]:
+    """A notice for each step that has asked many tasks to wait."""
+    for each in snapshot.retrying:
+        if each.tasks >= MANY_RETRIES:
+            yield Problem(
+                kind=Kind.RETRYING,
+                severity=Severity.NOTICE,
+                weight=120,
+                key=f"waiting {each.name} {each.retry.step_name}",
+                text=tasks_waiting(each),
+                view="sleeping",
+                filter=field_filter("name", each.name),
+                tasks=each.tasks,
+            )
+
+
+def _questions(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
+    asked = snapshot.questions
+    if not asked:
+        return
+    expires = min((each.timeout_at for each in asked if each.timeout_at is not None), default=None)
+    since = min(
+        (each.question.asked_at for each in asked if each.question and each.question.asked_at), default=None
+    )
+    soon = expires is not None and (expires - now).total_seconds() < _SOON_SECONDS
+    oldest = f", {'' if len(asked) == 1 else 'the oldest '}for {ago(since, now)}" if since else ""
+    left = max((expires - now).total_seconds(), 0.0) if expires else 0.0
+    when = f"; {'it' if len(asked) == 1 else 'one'} expires in {duration(left)}" if expires else ""
+    many = (
+        "1 question waits"
+        if len(asked) == 1
+        else f"{bound(len(asked), capped=len(asked) == QUESTIONS)} questions wait"
+    )
+    yield Problem(
+        kind=Kind.QUESTIONS,
+        severity=Severity.NOTICE,
+        weight=550 if soon else 200,
+        key="questions",
+        text=((many, "bold"), (f" for an answer{oldest}{when}", "yellow" if soon else "")),
+        view="approvals",
+        tasks=len(asked),
+        advice="answer them",
+        actions=("answer",),
+    )
+
+
+def _store(snapshot: Snapshot) -> Iterator[Problem]:
+    file = snapshot.file
+    if file.wal_size > max(_LARGE_LOG, file.size):
+        yield Problem(
+            kind=Kind.LARGE_LOG,
+            severity=Severity.WARNING,
+            weight=250,
+            key="log",
+            text=cell(
+                f"the write-ahead log has grown to {size(file.wal_size)}: some program reads without an end",
+                "yellow",
+            ),
+            view="overview",
+            advice="end the program that keeps a transaction open",
+        )
+    if not snapshot.records_pools:
+        yield Problem(
+            kind=Kind.UNKNOWN,
+            severity=Severity.NOTICE,
+            weight=0,
+            key="older",
+            text=cell(
+                "an older dura wrote this store: idle pools and steps in progress are not known", FAINT
+            ),
+            view="workers",
+            advice="upgrade the workers, which upgrades the store",
+        )

@@ -1,0 +1,70 @@
+"""What keeps a store from being written, as problems."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from dura.presentation.problems.problem import Kind, Problem, Severity
+from dura.records import Snapshot, WriteFault
+from dura.text.display import printable
+from dura.text.durations import duration
+
+_OF_DISK: Final = {
+    "full": ("the disk is full", "free some space on the store's disk"),
+    "read_only": ("the file is read-only", "let the worker write to the file and its folder, and restart it"),
+    "disk_error": (
+        "the disk reports errors",
+        "check that the store's disk is mounted and has room, and read the system's log",
+    ),
+}
+
+
+def write_problems(snapshot: Snapshot) -> Iterator[Problem]:
+    """For example `the store cannot be written: process 4711 (sqlite3) holds the write lock; the last write was 2m ago`."""
+    for fault in snapshot.write_faults:
+        if not fault.confirmed:
+            continue
+        if fault.cause in _OF_DISK:
+            what, advice = _OF_DISK[fault.cause]
+            what = f"{what}, says the worker with process id {fault.pid}"
+        else:
+            what, advice = _of_file(fault) if snapshot.file.server is None else _of_server(fault)
+        is_partial = fault.cause == "rows_locked"
+        yield Problem(
+            kind=Kind.WRITE_LOCK,
+            severity=Severity.WARNING if is_partial else Severity.CRITICAL,
+            weight=950,
+            key=f"write {fault.cause}",
+            text=(
+                ("some writes are blocked", "yellow")
+                if is_partial
+                else ("the store cannot be written", "bold red"),
+                (f": {what}", ""),
+            ),
+            view="workers",
+            advice=advice,
+        )
+
+
+def _of_file(lock: WriteFault) -> tuple[str, str]:
+    since = "" if lock.seconds is None else f"; the last write was {duration(lock.seconds)} ago"
+    return (
+        f"{_holder(lock, 'process')} holds the write lock{since}",
+        "let it commit or roll back its transaction, or end the process",
+    )
+
+
+def _of_server(lock: WriteFault) -> tuple[str, str]:
+    since = "" if lock.seconds is None else f", in a transaction that began {duration(lock.seconds)} ago"
+    end = f", or end it with SELECT pg_terminate_backend({lock.pid})" if lock.pid else ""
+    return (
+        f"{_holder(lock, 'session')} holds a lock{since}",
+        f"let it commit or roll back its transaction{end}",
+    )
+
+
+def _holder(lock: WriteFault, noun: str) -> str:
+    if lock.pid is None:
+        return f"an unknown {noun}"
+    return f"{noun} {lock.pid}" + (f" ({printable(lock.command)})" if lock.command else "")

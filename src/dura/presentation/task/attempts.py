@@ -1,0 +1,165 @@
+"""The runs of a task in words. They are grouped by round if the task has restarted itself."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+from itertools import groupby
+
+from dura.presentation import cells
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.task.fact import Fact, section
+from dura.presentation.task.steps import named_step
+from dura.presentation.text import at, failure, who_lost, worker_process
+from dura.records import AttemptRow, TaskDetail
+from dura.states import State
+from dura.text.display import plural, printable
+from dura.text.durations import duration
+
+
+def has_rounds(detail: TaskDetail) -> bool:
+    """Whether a task has restarted itself."""
+    return bool(detail.attempts) and detail.attempts[-1].round > 1
+
+
+def run_name(attempt: AttemptRow, detail: TaskDetail) -> str:
+    """`run 2`; for a task that has restarted, `round 7`, or `round 7, run 2` if that round has several."""
+    if not has_rounds(detail):
+        return f"run {attempt.attempt}"
+    is_alone = not any(each.round == attempt.round and each.attempt_in_round > 1 for each in detail.attempts)
+    return f"round {attempt.round}" + ("" if is_alone else f", run {attempt.attempt_in_round}")
+
+
+def run_number(attempt: int, round_number: int) -> str:
+    """`run 2`, or `round 7` for a task that has restarted: lists do not know the runs of a round."""
+    return f"round {round_number}" if round_number > 1 else f"run {attempt}"
+
+
+def position(detail: TaskDetail) -> Cell:
+    """Where a task is: `run 2/5`, or `round 7   run 2/5`. The first run of a round is not named."""
+    task = detail.task
+    if not has_rounds(detail):
+        return (("run ", FAINT), *cells.attempts(task.attempts, task.max_attempts))
+    last = detail.attempts[-1]
+    in_round = (("round ", FAINT), (f"{last.round:,}", ""))
+    if last.attempt_in_round == 1:
+        return in_round
+    return (*in_round, ("   run ", FAINT), *cells.attempts(last.attempt_in_round, limit_in_round(detail)))
+
+
+def limit_in_round(detail: TaskDetail) -> int | None:
+    """How many runs the current round may have. The task's limit also counts the runs of earlier rounds."""
+    limit, last = detail.task.max_attempts, detail.attempts[-1]
+    return None if limit is None else max(limit - last.attempt + last.attempt_in_round, 1)
+
+
+def state_of(attempt: AttemptRow, detail: TaskDetail) -> str:
+    """The state of a run. One that has completed before the task did has restarted it."""
+    has_restarted = attempt.state == State.COMPLETED and attempt.run_id != detail.task.run_id
+    return "restarted" if has_restarted else printable(attempt.state)
+
+
+def attempt_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
+    """A heading, then the runs with the newest first. A round with several runs has them below it."""
+    if not has_rounds(detail):
+        yield section("RUNS")
+        for attempt, first in _stretches(detail.attempts, detail):
+            numbers = _numbers(first.attempt, attempt.attempt)
+            words = ((f"{numbers} ", "bold"), (state_of(attempt, detail), _style(attempt)))
+            yield from _run(attempt, _labelled(attempt, words), EMPTY, detail, now, first)
+        return
+    yield section("ROUNDS")
+    for number, group in groupby(reversed(detail.attempts), key=lambda attempt: attempt.round):
+        runs = list(group)
+        label = _labelled(runs[0], cell(f"round {number}"))
+        state = cell(f"{state_of(runs[0], detail)}  ", _style(runs[0]))
+        if runs[0].attempt_in_round == 1:
+            yield from _run(runs[0], label, state, detail, now, runs[0])
+            continue
+        many = (*state, (plural(runs[0].attempt_in_round, "run"), FAINT))
+        yield Fact(f"round\0{runs[-1].run_id}", (label, many, EMPTY, EMPTY, EMPTY), run_id=runs[0].run_id)
+        for attempt, first in _stretches(runs[::-1], detail):
+            numbers = _numbers(first.attempt_in_round, attempt.attempt_in_round)
+            label = (
+                ("  ", ""),
+                *_labelled(attempt, cell(f"{'run' if first is attempt else 'runs'} {numbers}")),
+            )
+            yield from _run(attempt, label, EMPTY, detail, now, first)
+
+
+def _stretches(runs: Sequence[AttemptRow], detail: TaskDetail) -> Iterator[tuple[AttemptRow, AttemptRow]]:
+    """The last and the first run of each line, newest first.
+
+    Runs in a row share a line if all that happened in them is listed under the same steps.
+    """
+
+    def alike(run: AttemptRow) -> object:
+        is_eventful = run.loss or run.reclaims or run.deferrals
+        return run.run_id if is_eventful else _listed_under(run, detail) or run.run_id
+
+    for _, group in groupby(reversed(runs), key=alike):
+        stretch = list(group)
+        yield stretch[0], stretch[-1]
+
+
+def _numbers(first: int, last: int) -> str:
+    return str(last) if first == last else f"{first} to {last}"
+
+
+def _listed_under(run: AttemptRow, detail: TaskDetail) -> list[str]:
+    """The steps with failed calls in a run, if the run's own error is among them. Otherwise the list is empty."""
+    steps = list(dict.fromkeys(call.step_name for call in detail.failed_calls if call.run_id == run.run_id))
+    return steps if named_step(run.failure_reason or "") in steps else []
+
+
+def _style(attempt: AttemptRow) -> str:
+    return cells.STYLES.get(attempt.state, "")
+
+
+def _labelled(attempt: AttemptRow, label: Cell) -> Cell:
+    return ((f"  {cells.GLYPHS.get(attempt.state, '·')} ", _style(attempt)), *label)
+
+
+def _run(
+    attempt: AttemptRow, label: Cell, state: Cell, detail: TaskDetail, now: datetime, first: AttemptRow
+) -> Iterator[Fact]:
+    """The line of a run. It also stands for the runs before it, back to `first`."""
+    # The next line tells of the last time that it was reclaimed.
+    reclaims = 0 if attempt.loss and attempt.reclaims == 1 else attempt.reclaims
+    counts = {"reclaimed": reclaims, "deferred": attempt.deferrals}
+    remarks = ", ".join(
+        f"{what} {'once' if count == 1 else f'{count:,} times'}" for what, count in counts.items() if count
+    )
+    ended = attempt.ended_at or (now if attempt.state == State.RUNNING else None)
+    lasted = duration((ended - first.started_at).total_seconds()) if ended and first.started_at else ""
+    shown = (
+        label,
+        (*state, *(cell(f"{remarks}  ", "yellow") if remarks else EMPTY), *_story(attempt, detail)),
+        EMPTY,
+        cell(lasted),
+        cell(at(first.started_at or first.available_at, now), FAINT),
+    )
+    name, reason = run_name(attempt, detail), attempt.failure_reason
+    title = f"why {name} failed" if reason is not None else f"log of {name}" if attempt.log else ""
+    yield Fact(attempt.run_id, shown, title, failure=reason, run_id=attempt.run_id)
+    if (loss := attempt.loss) is not None:
+        lost = (
+            cell("    lost by", "yellow"),
+            cell(who_lost(loss)),
+            EMPTY,
+            EMPTY,
+            cell(at(loss.at, now), FAINT),
+        )
+        yield Fact(f"loss\0{attempt.run_id}", lost, run_id=attempt.run_id)
+
+
+def _story(attempt: AttemptRow, detail: TaskDetail) -> Cell:
+    """Why a run has failed, or else its worker. An error that is listed under its step is not repeated."""
+    if attempt.failure_reason is None:
+        return (
+            cell(f"on {printable(worker_process(attempt.worker_id))}", FAINT) if attempt.worker_id else EMPTY
+        )
+    steps = [printable(step) for step in _listed_under(attempt, detail)]
+    if not steps:
+        return cell(failure(attempt.failure_reason), "red")
+    return cell(f"in {'step' if len(steps) == 1 else 'steps'} {', '.join(steps)}", FAINT)

@@ -1,0 +1,462 @@
+"""Everything about one task: three lines that sum it up, then a list of its steps, attempts and data."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from datetime import datetime
+from typing import Final
+
+from dura.presentation import cells
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.table import Column, Table
+from dura.presentation.task import calls, pacing, why
+from dura.presentation.task.attempts import attempt_facts, has_rounds, position
+from dura.presentation.task.discrepancies import discrepancy_facts
+from dura.presentation.task.error import leading_call, step_under_way
+from dura.presentation.task.fact import Fact, section, step_key
+from dura.presentation.task.family import about, branches, whose
+from dura.presentation.task.periods import periods
+from dura.presentation.task.steps import (
+    abandonment,
+    failure_of_step,
+    mark,
+    next_attempt,
+    outcome,
+    outcome_name,
+    retry_history,
+    retry_wait,
+)
+from dura.presentation.task.waiting import Awaited, awaited_by
+from dura.presentation.text import (
+    ago,
+    at,
+    awaited,
+    countdown,
+    counted,
+    details,
+    is_poll,
+    is_timer,
+    json_line,
+    stored_size,
+    took,
+    undoing,
+    unfit,
+    what_remains,
+    who_paused,
+    worker_process,
+)
+from dura.records import (
+    AbandonedStep,
+    CheckpointRow,
+    FailedCall,
+    KeyLimit,
+    PausedQueue,
+    StepInProgress,
+    StepRetry,
+    TaskDetail,
+    TaskRow,
+    Waiter,
+)
+from dura.records.steps import INSTANTS
+from dura.reserved import RATE_STEP
+from dura.retry import MOST_CRASHES
+from dura.states import OutcomeKind, State
+from dura.text.display import folded, plural, printable, short_id, size
+from dura.text.durations import duration
+
+END_OF_CHAIN: Final = "why"
+"""The key of the line that leads to the task which holds this one up."""
+
+# --- the summary -----------------------------------------------------------------------------------------------------
+
+
+def summary(detail: TaskDetail, now: datetime) -> tuple[Cell, Cell, Cell]:
+    """What the task is; how far it is and what moves it next; since when."""
+    return _identity(detail), _progress(detail, now), _times(detail, now)
+
+
+def _identity(detail: TaskDetail) -> Cell:
+    task = detail.task
+    queue = (("   queue ", FAINT), (printable(task.queue), "")) if task.queue != "default" else ()
+    priority = (("   priority ", FAINT), (str(task.priority), "")) if task.priority else ()
+    name = (("   ", ""), (printable(task.name), "bold"), (f" {short_id(task.task_id)}", FAINT))
+    return (*cells.state(task.state), *name, *whose(detail), *queue, *priority)
+
+
+def _progress(detail: TaskDetail, now: datetime) -> Cell:
+    task = detail.task
+    steps = cell(str(task.steps_done))
+    if task.steps_total is not None:
+        steps = cells.progress(task, width=10)
+    return (*position(detail), ("   steps ", FAINT), *steps, ("   ", ""), *_next(detail, now))
+
+
+def _next(detail: TaskDetail, now: datetime) -> Cell:
+    task = detail.task
+    if task.ending is not None:
+        return (*cell(undoing(task.ending), "yellow"), ("   ", ""), *_next_run(detail, now))
+    return _next_run(detail, now)
+
+
+def _next_run(detail: TaskDetail, now: datetime) -> Cell:
+    task = detail.task
+    match awaited_by(task):
+        case Awaited.NOTHING:
+            return cell(f"ended {ago(task.ended_at, now)} ago", FAINT)
+        case Awaited.WORKER:
+            if detail.paused is None and (limit := detail.queue_limit) and limit.reached:
+                return cell(f"its queue is at its limit of {limit.concurrency}")
+            return cell("waits for a worker", FAINT) if detail.paused is None else _paused(detail.paused, now)
+        case Awaited.FUNCTION if detail.worker_gone and detail.attempts:
+            return _worker_died(detail, now)
+        case Awaited.FUNCTION:
+            worker = printable(worker_process(detail.attempts[-1].worker_id or "")) if detail.attempts else ""
+            return (
+                ("lease ends in " if task.due_at and task.due_at > now else "lease ", FAINT),
+                *cells.lease_countdown(task.due_at, now),
+                (f" on {worker}" if worker else "", FAINT),
+            )
+        case Awaited.LIMIT:
+            return (("waits for ", FAINT), (awaited_event(detail), "cyan"))
+        case Awaited.SEVERAL | Awaited.MESSAGE:
+            until = (("   at most ", FAINT), *cells.due_countdown(task.due_at, now)) if task.due_at else ()
+            return (("waits for ", FAINT), (awaited_event(detail), "cyan"), *until)
+        case Awaited.POLL:
+            return (("next poll ", FAINT), *cells.due_countdown(task.due_at, now))
+        case kind:
+            return _sleep(kind, detail, now)
+
+
+def _sleep(kind: Awaited, detail: TaskDetail, now: datetime) -> Cell:
+    task = detail.task
+    due = (*cells.due_countdown(task.due_at, now), (" ", "")) if task.due_at else ()
+    if kind in (Awaited.RETRY, Awaited.STEP_RETRY) and task.due_at and task.due_at > now:
+        due = (("ends in ", FAINT), *due)
+    what = EMPTY
+    match kind:
+        case Awaited.EVENT | Awaited.RATE if task.wake_event:
+            what = (("for ", FAINT), (awaited_event(detail), "cyan"))
+        case Awaited.STEP_RETRY if task.next_retry:
+            # Below the summary, the step has its next attempt and its error.
+            call = leading_call(detail)
+            is_told = call is not None and call.step_name == task.next_retry.step_name
+            step = (("for ", FAINT), (printable(f"step {task.next_retry.step_name}"), "cyan"))
+            what = step if is_told else retry_wait(task.next_retry)
+        case Awaited.HANDLER if detail.attempts and detail.attempts[-1].unfit:
+            what = cell(unfit(detail.attempts[-1].unfit), "yellow")
+    cause = cells.cause(task.sleep_cause, task.wake_event, debounced=kind is Awaited.DEBOUNCE)
+    return (*cause, (" ", ""), *due, *what)
+
+
+def awaited_event(detail: TaskDetail) -> str:
+    """Describe the event that a sleeping task waits for."""
+    task = detail.task
+    asked = next((wait.question for wait in detail.waits if wait.event_name == task.wake_event), None)
+    return awaited(task.wake_event or "", asked, task.remaining)
+
+
+def _worker_died(detail: TaskDetail, now: datetime) -> Cell:
+    expires_at = detail.task.due_at
+    when = f"within {countdown(expires_at, now)}" if expires_at is not None and expires_at > now else "now"
+    crashes = sum(each.reclaims - each.excused for each in detail.attempts[-1:])
+    fails = detail.max_reclaims is not None and crashes >= detail.max_reclaims
+    return (
+        ("its worker has died", "bold yellow"),
+        (f": {'the task fails' if fails else 'another can take over'} {when}", ""),
+    )
+
+
+def _paused(queue: PausedQueue, now: datetime) -> Cell:
+    return cell(f"waits, since its queue is paused: {who_paused(queue, now)}", "yellow")
+
+
+def _times(detail: TaskDetail, now: datetime) -> Cell:
+    task = detail.task
+    # A restart begins the task's times anew.
+    pieces = [
+        ("restarted " if has_rounds(detail) else "enqueued ", FAINT),
+        (f"{ago(task.enqueued_at, now)} ago", ""),
+    ]
+    if task.started_at:
+        pieces += [("   started ", FAINT), (f"{ago(task.started_at, now)} ago", "")]
+    last = detail.attempts[-1] if detail.attempts else None
+    if recorded := next((step for step in detail.in_progress if step.step_name), None):
+        pieces += [
+            ("   in step ", ""),
+            (printable(recorded.step_name), "bold"),
+            (f" for {ago(recorded.since, now)}", ""),
+        ]
+    elif task.state == State.RUNNING and task.ending is None and last and (step := step_under_way(detail)):
+        pieces += [("   ", ""), *step, (f" for {ago(_at_it_since(detail), now)}", "")]
+    if task.ended_at and last and last.started_at:
+        # From the first attempt to the last, a task may have lain for a week before somebody requeued it.
+        what = "took" if last.attempt == 1 else "last run took"
+        if has_rounds(detail) and last.attempt_in_round == 1:
+            what = "last round took"
+        pieces += [(f"   {what} ", FAINT), (duration((task.ended_at - last.started_at).total_seconds()), "")]
+    if detail.conversation and (unread := detail.conversation.unread):
+        pieces += [
+            (f"   {plural(unread, 'message')} {'never read' if task.ended_at else 'unread'}", "yellow")
+        ]
+    if noted := len(detail.discrepancies):
+        pieces += [(f"   {noted} {'discrepancy' if noted == 1 else 'discrepancies'}", "yellow")]
+    if task.idempotency_key:
+        pieces += [("   key ", FAINT), (printable(task.idempotency_key), "")]
+    if task.debounce is not None:
+        pieces += [("   debounced ", FAINT), (plural(task.debounce.spawns, "spawn"), "")]
+    return (*pieces, *_limit(detail.limit))
+
+
+def _limit(limit: KeyLimit | None) -> Cell:
+    """A task's limit; while it waits, which tasks it waits for."""
+    if limit is None:
+        return EMPTY
+    if limit.ahead is None or not limit.holders:
+        return (("   limit ", FAINT), (f"{limit.count} of {printable(limit.key)}", ""))
+    others = f" and {limit.count - 1} more" if limit.count > 1 else ""
+    turn = f"{counted(limit.ahead, limit.ahead_capped)} ahead in line" if limit.ahead else "next in line"
+    return (("   limit taken by ", FAINT), (f"{short_id(limit.holders[0])}{others}   {turn}", ""))
+
+
+def _at_it_since(detail: TaskDetail) -> datetime | None:
+    """Since when a worker has been at the present step: the start, a takeover, or the end of the step before."""
+    last = detail.attempts[-1]
+    begins = [last.started_at, last.loss.at if last.loss else None]
+    begins += [checkpoint.finished_at for checkpoint in detail.checkpoints if checkpoint.kind not in INSTANTS]
+    return max((moment for moment in begins if moment is not None), default=None)
+
+
+# --- the facts -------------------------------------------------------------------------------------------------------
+
+
+def facts(detail: TaskDetail, now: datetime, *, with_values: bool = True) -> list[Fact]:
+    """Steps in order (done, waiting, ahead) with their calls, the family, runs with the newest first, data.
+
+    Without `with_values`, the data lack the parameters, the result and the metadata.
+    """
+    data = list(_data(detail, with_values))
+    steps = list(_steps_with_calls(detail, now)) or [_fact("no steps", "none finished", FAINT)]
+    return [
+        *_end_of_chain(detail),
+        section("STEPS"),
+        *steps,
+        *discrepancy_facts(detail, now),
+        *_relatives(detail, now),
+        *attempt_facts(detail, now),
+        *([section("DATA"), *data] if data else ()),
+    ]
+
+
+def _steps_with_calls(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
+    failed = calls.by_step(detail)
+    lines: dict[str, list[Fact]] = {}
+    for name, fact in _steps(detail, failed, now):
+        lines.setdefault(name, []).append(fact)
+    for name in (*failed, *detail.steps):
+        if name not in lines:
+            lines[name] = [_unfinished(name, failed.get(name, ()))]
+    for name, (first, *others) in lines.items():
+        shown = calls.with_calls(replace(first, key=step_key(name)), name, failed.get(name, ()), detail, now)
+        yield from (replace(fact, step=name) for fact in (*shown, *others))
+
+
+def _steps(
+    detail: TaskDetail, failed: dict[str, list[FailedCall]], now: datetime
+) -> Iterator[tuple[str, Fact]]:
+    """The lines of the steps that have begun, each with the name of its step."""
+    unreached = detail.attempts[-1].unreached if detail.attempts else ()
+    for step, (start, end) in zip(detail.checkpoints, periods(detail.checkpoints), strict=True):
+        seconds = (end - start).total_seconds() if start and end else None
+        yield step.name, _checkpoint(step, now, step.name in unreached, seconds)
+    for wait in detail.waits:
+        if (wait.waiting or wait.question) and wait.step_name != RATE_STEP:
+            yield wait.step_name, _wait(wait, now)
+    unfinished = {
+        retry.step_name: _retry(retry, failed.get(retry.step_name, ()), now) for retry in detail.retries
+    }
+    unfinished |= {step.step_name: _in_progress(step, now) for step in detail.in_progress}
+    # Parallel steps keep their places while they take turns.
+    for name in dict.fromkeys((*failed, *unfinished)):
+        if name in unfinished:
+            yield name, unfinished[name]
+    for abandoned in detail.abandoned:
+        yield abandoned.step_name, _abandoned(abandoned, now)
+
+
+def _unfinished(name: str, failed: Sequence[FailedCall]) -> Fact:
+    """A step that is still ahead, or that the task has left after its failures."""
+    if not failed:
+        return _fact(step_key(name), f"· {printable(name)}", FAINT)
+    return Fact(
+        step_key(name), ((("  ✗ ", "red"), (printable(name), "")), cell("not finished", FAINT), *[EMPTY] * 3)
+    )
+
+
+def why_lines(detail: TaskDetail, now: datetime, path: str) -> list[Cell]:
+    """The chain of a task, the line of code at its end, and what helps. Empty if the summary says it all."""
+    if why.is_plain(detail.why):
+        return []
+    end = detail.why[-1]
+    lines = [why.sentence(detail.why, now)]
+    if end.stack:
+        lines.append((("  at ", FAINT), *why.where(end.stack)))
+    if advice := why.task_advice(detail, path):
+        lines.append(cell(f"  → {advice}", FAINT))
+    return lines
+
+
+def _end_of_chain(detail: TaskDetail) -> Iterator[Fact]:
+    """The line that leads to the last task of the chain; in a circle, to the next one."""
+    others = [each for each in detail.why if each.task_id != detail.task.task_id]
+    if others:
+        end = others[0] if detail.why[-1].task_id == detail.task.task_id else others[-1]
+        yield Fact(
+            END_OF_CHAIN, (cell("HELD UP BY", "bold cyan"), why.who(end), *[EMPTY] * 3), leads_to=end.task_id
+        )
+
+
+def _in_progress(step: StepInProgress, now: datetime) -> Fact:
+    name = printable(step.step_name or "between steps")
+    tries = cell(f"attempt {step.attempt} of {step.attempts}  ", FAINT) if step.attempts else EMPTY
+    shown = (
+        (("  ▶ ", "blue"), (name, "bold")),
+        (*tries, *why.where(step.stack)),
+        EMPTY,
+        cell(ago(step.since, now)),
+        cell(at(step.since, now), FAINT),
+    )
+    title = f"where {name} was {ago(step.stack_at, now)} ago" if step.stack else ""
+    return Fact(f"step\0{step.step_name}\0now", shown, title, stack=step.stack)
+
+
+def _fact(key: str, label: str, style: str = "") -> Fact:
+    return Fact(key, (cell(f"  {label}", style), *[EMPTY] * 4))
+
+
+def _checkpoint(checkpoint: CheckpointRow, now: datetime, unreached: bool, seconds: float | None) -> Fact:
+    name = outcome_name(checkpoint)
+    failed, what, (glyph, style) = failure_of_step(checkpoint), outcome(checkpoint), mark(checkpoint)
+    shown = (
+        ((f"  {glyph} ", style), (name, "" if checkpoint.is_step else FAINT)),
+        (("no longer called by the code  ", "yellow"), *what) if unreached else what,
+        cell(size(checkpoint.size), FAINT) if checkpoint.is_step else EMPTY,
+        cell(took(seconds, checkpoint.seconds_exact))
+        if checkpoint.is_step and not checkpoint.given_by
+        else EMPTY,
+        cell(at(checkpoint.finished_at, now), FAINT),
+    )
+    key = step_key(checkpoint.name)
+    if checkpoint.kind in (OutcomeKind.CANCELLED, OutcomeKind.TIMER):
+        return Fact(key, shown, run_id=checkpoint.run_id)
+    value = checkpoint.value if failed is None else None
+    return Fact(key, shown, f"step {name}", value, failed, run_id=checkpoint.run_id)
+
+
+def _retry(retry: StepRetry, failed: Sequence[FailedCall], now: datetime) -> Fact:
+    name = printable(retry.step_name or "between steps")
+    due = f"in {countdown(retry.due_at, now)}" if retry.due_at and retry.due_at > now else "due"
+    what = retry_history(retry)
+    if failed and not retry.pauses:
+        # The calls below it have the errors.
+        what = cell(f"{next_attempt(retry) or 'another attempt'} is next", "yellow")
+    shown = ((("  ↻ ", "magenta"), (name, "")), what, EMPTY, EMPTY, cell(due))
+    return Fact(
+        f"retry\0{retry.step_name}", shown, f"why {name} waits", json.dumps(retry.reason, ensure_ascii=False)
+    )
+
+
+def _abandoned(step: AbandonedStep, now: datetime) -> Fact:
+    name = (("  ! ", "yellow"), (printable(step.step_name), ""))
+    return Fact(
+        f"abandoned\0{step.step_name}", (name, abandonment(step), EMPTY, EMPTY, cell(at(step.at, now), FAINT))
+    )
+
+
+def _wait(wait: Waiter, now: datetime) -> Fact:
+    what: Cell = (("waits for ", "magenta"), (awaited(wait.event_name, remaining=wait.remaining), "cyan"))
+    if is_timer(wait.event_name):
+        what = cell(
+            "polls until it has an answer" if is_poll(wait.event_name) else "sleeps on its own timer",
+            "magenta",
+        )
+    elif wait.rate is not None:
+        what = (("waits for rate limit ", "magenta"), *pacing.rate_limit(wait.rate))
+    elif wait.question is not None:
+        what = (("asks ", "magenta"), (folded(wait.question.text), "bold"))
+    name = (("  ◐ ", "magenta"), (printable(wait.step_name), ""))
+    shown = (name, what, EMPTY, EMPTY, cells.due_countdown(wait.timeout_at, now))
+    key, question = step_key(wait.step_name), wait.question
+    told = details(question) if question else None
+    title = "" if question is None else f"question of {printable(wait.step_name)}"
+    return Fact(key, shown, title, told, question=question)
+
+
+def _relatives(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
+    parent, family = detail.parent, detail.family
+    if (reported := detail.reported) is not None and (parent is None or parent.task_id != reported.task_id):
+        yield section("NOTICE OF")
+        error = reported.error if reported.state == State.FAILED else None
+        yield _relative(reported, "", cell(printable(error or reported.state), "red" if error else ""), now)
+    if parent is not None:
+        yield section("PARENT")
+        waits = f", waits for {what_remains(parent.remaining)}" if parent.remaining else ""
+        yield _relative(parent, "", cell(printable(f"{parent.state}{waits}")), now)
+    if family is not None:
+        yield section("CHILDREN")
+        for branch, member in zip(branches(family.tree), family.tree, strict=True):
+            yield _relative(member.task, branch, about(member, family.tree), now)
+        if (more := family.children - sum(member.depth == 1 for member in family.tree)) > 0:
+            task_id = detail.task.task_id
+            how = cell(f"the filter parent:{short_id(task_id)} lists all", FAINT)
+            yield Fact("children", (cell(f"  and {more:,} more"), how, *[EMPTY] * 3), children_of=task_id)
+
+
+def _relative(task: TaskRow, branch: str, what: Cell, now: datetime) -> Fact:
+    glyph = (f"{cells.GLYPHS.get(task.state, '·')} ", cells.STYLES.get(task.state, ""))
+    lasted = (
+        duration((task.ended_at - task.started_at).total_seconds())
+        if task.ended_at and task.started_at
+        else ""
+    )
+    shown = (
+        ((f"  {branch}", FAINT), glyph, (printable(task.name), "")),
+        ((f"{short_id(task.task_id)} ", FAINT), *what),
+        EMPTY,
+        cell(lasted),
+        cell(at(task.ended_at or task.started_at, now), FAINT),
+    )
+    return Fact(f"task\0{task.task_id}", shown, relative=task)
+
+
+def _data(detail: TaskDetail, with_values: bool) -> Iterator[Fact]:
+    limit = None if detail.max_reclaims in (None, MOST_CRASHES) else str(detail.max_reclaims)
+    values = (("params", detail.params), ("result", detail.result), ("meta", detail.meta))
+    for name, value in (*(values if with_values else ()), ("retry", detail.retry), ("max reclaims", limit)):
+        if value is not None:
+            shown = (cell(f"  {name}"), cell(json_line(value)), cell(stored_size(value), FAINT), EMPTY, EMPTY)
+            yield Fact(f"data\0{name}", shown, name, value)
+
+
+FACTS: Final[Table[Fact]] = Table(
+    title="Facts",
+    records=lambda snapshot: facts(snapshot.task, snapshot.taken_at) if snapshot.task else [],
+    key=lambda fact: fact.key,
+    empty="Nothing is known of it.",
+    columns=(
+        Column("WHAT", 22, lambda fact, _: fact.cells[0]),
+        Column("VALUE", 0, lambda fact, _: fact.cells[1], fills=True),
+        Column("SIZE", 7, lambda fact, _: fact.cells[2], min_width=90, right=True),
+        Column("TOOK", 7, lambda fact, _: fact.cells[3], right=True),
+        Column("AT", 11, lambda fact, _: fact.cells[4], min_width=54, right=True, zoned=True),
+    ),
+)
+
+PRINTED_FACTS: Final = replace(
+    FACTS,
+    records=lambda snapshot: (
+        facts(snapshot.task, snapshot.taken_at, with_values=False) if snapshot.task else []
+    ),
+)
+"""The list for `dura task`, which prints the parameters, the result and the metadata in full below it."""

@@ -1,0 +1,55 @@
+"""Discrepancies as lines on a task's page."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+from typing import NamedTuple
+
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.parameters import Differences
+from dura.presentation.task.fact import Fact, section
+from dura.presentation.text import at, json_line, stored_size
+from dura.records import Discrepancy, TaskDetail
+from dura.records.discrepancies import DiscrepancyKind, words_of
+from dura.text.display import printable, short_id
+
+
+class _Arguments(NamedTuple):
+    name: str
+    params: str | None
+
+
+def discrepancy_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
+    """For each discrepancy: what has happened, the input that was used, and the input that was not."""
+    if detail.discrepancies:
+        yield section("DISCREPANCIES")
+    for each in detail.discrepancies:
+        name, key = printable(each.step_name), f"discrepancy\0{each.kind}\0{each.step_name}"
+        what = words_of(each.kind).what
+        if each.kind == DiscrepancyKind.SPAWN:
+            what = f"got earlier task {printable(short_id(each.child_id or ''))}"
+        subject = (("  ≠ ", "yellow"), (name or "the task", ""))
+        shown = (subject, cell(what, "yellow"), EMPTY, EMPTY, cell(at(each.at, now), FAINT))
+        yield Fact(key, shown, leads_to="" if each.used is None else each.child_id or "")
+        for label, params in labelled_arguments(each):
+            size = cell(stored_size(params), FAINT)
+            cells = (cell(f"    {label}", FAINT), _difference(each, params), size, EMPTY, EMPTY)
+            yield Fact(f"{key}\0{label}", cells, f"arguments of {name}, {label}", params)
+
+
+def labelled_arguments(found: Discrepancy) -> list[tuple[str, str]]:
+    """The arguments (JSON) that were used and those that were not, as far as they are known."""
+    unused = "not answered" if found.kind == DiscrepancyKind.ANSWER else "not used"
+    return [
+        (label, params)
+        for label, params in (("used", found.used), (unused, found.unused))
+        if params is not None
+    ]
+
+
+def _difference(found: Discrepancy, params: str) -> Cell:
+    """The arguments that differ, since the line may be too short for all."""
+    differences = Differences(_Arguments("", each) for each in (found.used, found.unused))
+    own = _Arguments("", params)
+    return (differences.tell_apart(own) and differences.cell(own, labelled=True)) or cell(json_line(params))

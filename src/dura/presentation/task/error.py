@@ -1,0 +1,225 @@
+"""The error that a task failed with: what it is, the line of the application's own code that raised it, the step, the attempts."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Final
+
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.task import calls
+from dura.presentation.task.attempts import has_rounds, limit_in_round
+from dura.presentation.task.steps import failure_of_step, named_step
+from dura.presentation.text import ago
+from dura.records import AttemptRow, FailedCall, TaskDetail
+from dura.states import SleepCause, State
+from dura.stored_json import jsontext
+from dura.text.display import plural, printable, printable_lines
+
+_BEGIN: Final = "Traceback (most recent call last):"
+_FRAME: Final = re.compile(r'\s*File "?(?P<path>[^"\n]+?)"?, line (?P<line>\d+)(?:, in (?P<function>.+))?\s*')
+_MARGIN: Final = re.compile(r"^\s*\|")
+"""The prefix of lines that belong to an exception in a group."""
+_MARKS: Final = re.compile(r"[\s~^]*")
+
+_OURS: Final = re.compile(
+    r"[\\/]dura[\\/](?:app|workers|engine|values|store)[\\/]|[\\/]dura[\\/]testing\.py$"
+)
+_PACKAGE: Final = re.compile(r".*[\\/](?:site|dist)-packages[\\/][^\\/]+")
+_STANDARD: Final = re.compile(
+    r"<|.*[\\/]lib(?:64)?[\\/]python\d[^\\/]*[\\/](?!(?:site|dist)-packages)|.*\\(?-i:Lib)\\(?!site-packages)",
+    re.IGNORECASE,
+)
+_PARTS_SHOWN: Final = 3
+"""The number of folders and files that are shown of a path, counted from its end."""
+
+_LONGEST_MESSAGE: Final = 400
+
+
+@dataclass(frozen=True, slots=True)
+class Frame:
+    """A line of a traceback."""
+
+    path: str
+    line: int
+    function: str
+    code: str
+
+
+@dataclass(slots=True)
+class _Raised:
+    """One of the exceptions in a traceback: others may have caused it, or were raised while it was handled."""
+
+    kind: str = ""
+    frames: list[Frame] = field(default_factory=list)
+
+
+def raised_at(reason: str) -> Frame | None:
+    """The line of the application's own code that raised the error of a failure reason; None if that is not known."""
+    found = jsontext.failure(reason)
+    errors = _errors(found.traceback)
+    if not errors:
+        return None
+    kind = found.headline.partition(":")[0]
+    frames = next((error.frames for error in reversed(errors) if error.kind == kind), errors[-1].frames)
+    frames = [frame for frame in frames if not _OURS.search(frame.path)]
+    own = [frame for frame in frames if not _STANDARD.match(frame.path)]
+    if not own:
+        return None
+    # An application can be installed like a library. Its function is called first.
+    home = _PACKAGE.match(own[0].path)
+    for frame in reversed(own):
+        package = _PACKAGE.match(frame.path)
+        if package is None or (home is not None and package[0] == home[0]):
+            return frame
+    return own[0]
+
+
+def _errors(traceback: str) -> list[_Raised]:
+    errors: list[_Raised] = []
+    lines = [_MARGIN.sub("", line) for line in traceback.splitlines()]
+    for place, line in enumerate(lines):
+        if line.strip().endswith(_BEGIN):
+            errors.append(_Raised())
+        elif (frame := _FRAME.fullmatch(line)) is not None:
+            if not errors:
+                errors.append(_Raised())
+            after = lines[place + 1] if place + 1 < len(lines) else ""
+            is_code = after.startswith(" ") and not _FRAME.fullmatch(after) and not _MARKS.fullmatch(after)
+            code = after.strip() if is_code else ""
+            errors[-1].frames.append(Frame(frame["path"], int(frame["line"]), frame["function"] or "", code))
+        elif errors and errors[-1].frames and not errors[-1].kind and line[:1].strip():
+            errors[-1].kind = line.partition(":")[0].rpartition(".")[2].strip()
+    return errors
+
+
+def failed_attempt(detail: TaskDetail) -> AttemptRow | None:
+    """The attempt whose error is shown first in a task's detail: the last one, if the task has failed or will be tried again."""
+    task = detail.task
+    # A run that has begun sleeps for a reason of its own, whatever failed before it.
+    has_begun = bool(detail.attempts and detail.attempts[-1].started_at)
+    follows_failure = task.sleep_cause == SleepCause.BACKOFF and not has_begun
+    if not (task.state == State.FAILED or task.ending == State.FAILED or follows_failure):
+        return None
+    return next((attempt for attempt in reversed(detail.attempts) if attempt.failure_reason), None)
+
+
+def leading_call(detail: TaskDetail) -> FailedCall | None:
+    """The call whose error is shown first: the one that has failed the last attempt, or the latest of a step that is retried."""
+    if (attempt := failed_attempt(detail)) is not None:
+        step = named_step(attempt.failure_reason or "")
+        own = (call for call in reversed(detail.failed_calls) if call.run_id == attempt.run_id)
+        return next((call for call in own if call.step_name == step), None)
+    # The error stays while the step is called again, so that the page does not jump with each call.
+    reasons = {retry.step_name: retry.reason for retry in detail.retries if retry.failures}
+    # A `RetryAfter` may have followed the failure.
+    retried = (call for call in detail.failed_calls[::-1] if call.step_name in reasons)
+    return next((call for call in retried if reasons[call.step_name].startswith(call.error_type)), None)
+
+
+def error_lines(detail: TaskDetail, now: datetime) -> list[Cell]:
+    """Type and message; the line that raised it; where, how often and when. Empty unless the task has failed or is retried."""
+    attempt, call = failed_attempt(detail), leading_call(detail)
+    if call is not None and any(retry.step_name == call.step_name for retry in detail.retries):
+        return call_lines(call, now)
+    return [] if attempt is None else attempt_lines(attempt, detail, now)
+
+
+def call_lines(call: FailedCall, now: datetime) -> list[Cell]:
+    """`error_lines` for one call of a step."""
+    which = f"   attempt {call.number}"
+    when = (f"   {ago(call.ended_at, now)} ago", FAINT)
+    return [*_raised(calls.reason_of(call)), (("  ", ""), *_in_step(call.step_name), (which, ""), when)]
+
+
+def attempt_lines(attempt: AttemptRow, detail: TaskDetail, now: datetime) -> list[Cell]:
+    """`error_lines` for one failed run."""
+    reason, is_last = attempt.failure_reason or "", attempt is failed_attempt(detail)
+    step, tries = _step(detail, reason)
+    if not is_last:
+        # The steps that the task has now say nothing about an earlier run.
+        name = named_step(reason)
+        step, tries = (EMPTY if name is None else _in_step(name)), 0
+    times = f"run {attempt.attempt_in_round if has_rounds(detail) else attempt.attempt}"
+    if tries:
+        times = f"after {plural(tries, 'attempt')}"
+    elif has_rounds(detail) and attempt.round != detail.attempts[-1].round:
+        times = f"round {attempt.round}, {times}"
+    elif (limit := limit_in_round(detail) if has_rounds(detail) else detail.task.max_attempts) is not None:
+        times += f" of {limit}"
+    when = (f"   {ago(attempt.ended_at, now)} ago", FAINT)
+    return [*_raised(reason), (("  ", ""), *step, (f"   {times}" if step else times, ""), when)]
+
+
+def _raised(reason: str) -> list[Cell]:
+    headline = jsontext.failure(reason).headline or reason
+    kind, colon, message = printable(" ".join(headline.split())[:_LONGEST_MESSAGE]).partition(": ")
+    lines: list[Cell] = [(("✗ ", "bold red"), (kind, "bold red"), (colon + message, "red"))]
+    if frame := raised_at(reason):
+        lines.append(_frame(frame))
+    return lines
+
+
+def traceback_lines(reason: str) -> list[Cell]:
+    """The traceback of a failure reason, with its error in red at the end. Empty if it has none."""
+    found = jsontext.failure(reason)
+    if not found.traceback.strip():
+        return []
+    text = printable_lines(found.traceback.rstrip("\n"))
+    lines: list[Cell] = []
+    for line in text:
+        if _FRAME.fullmatch(line):
+            lines.append(cell(line, "cyan"))
+        elif line.endswith(_BEGIN) or _MARKS.fullmatch(line):
+            lines.append(cell(line, FAINT))
+        else:
+            lines.append(cell(line, "" if line.startswith(" ") else "red"))
+    if found.headline.partition(": ")[2] not in found.traceback:
+        lines += [cell(line, "red") for line in printable_lines(found.headline)]
+    return lines
+
+
+def _frame(frame: Frame) -> Cell:
+    parts = re.split(r"[\\/]", frame.path)
+    path = "/".join(parts[-_PARTS_SHOWN:]) if len(parts) > _PARTS_SHOWN + 1 else frame.path
+    where = f" in {frame.function}" if frame.function else ""
+    return (
+        ("  ", ""),
+        (printable(f"{path}:{frame.line}"), "cyan"),
+        (printable(where), FAINT),
+        (f"   {printable(frame.code)}", "bold"),
+    )
+
+
+def _step(detail: TaskDetail, reason: str) -> tuple[Cell, int]:
+    """The step that failed, and how often it was tried, if it has attempts of its own."""
+    name = named_step(reason)
+    if name is not None:
+        failed = next((failure_of_step(step) for step in detail.checkpoints if step.name == name), None)
+        tries = next((part.text for part in jsontext.parts(failed or "") if part.name == "attempts"), "")
+        return _in_step(name), int(tries) if tries.isdecimal() else 0
+    if detail.task.undo is not None or detail.task.ending is not None:
+        # Its latest steps are undo steps, which ran after the error.
+        is_done = detail.task.undo is not None and detail.task.undo.done
+        return cell("its steps were undone" if is_done else "it has steps left to undo"), 0
+    return step_under_way(detail) or cell("before its first step"), 0
+
+
+def failed_step(detail: TaskDetail) -> str | None:
+    """The step in which the last attempt failed, if its error names one."""
+    reason = detail.attempts[-1].failure_reason if detail.attempts else None
+    return None if reason is None else named_step(reason)
+
+
+def step_under_way(detail: TaskDetail) -> Cell:
+    """Where a task is, or has failed: `in step load` if its steps are declared, else `after step fetch`; empty if nothing is known."""
+    finished = [step.name for step in detail.checkpoints if step.is_step]
+    following = next((name for name in detail.steps if name not in finished), None)
+    if following is not None:
+        return _in_step(following)
+    return (("after step ", ""), (printable(finished[-1]), "bold")) if finished else EMPTY
+
+
+def _in_step(name: str) -> Cell:
+    return (("in step ", ""), (printable(name), "bold"))

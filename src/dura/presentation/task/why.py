@@ -1,0 +1,325 @@
+"""Why a task is not finished, in words."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final
+
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.task import pacing
+from dura.presentation.task.steps import givable_steps
+from dura.presentation.text import ago, countdown, worker_process
+from dura.records import Cause, Reason, ResultForm, StackFrame, TaskDetail
+from dura.records.conversation import MOST_UNREAD
+from dura.records.reasons import UNFIT_PAYLOAD
+from dura.states import State
+from dura.text.display import number, plural, printable, short_id
+from dura.text.durations import duration
+from dura.text.shell import quoted, quoted_path
+
+SERVING_ADVICE: Final = "correct the cause; the worker tries the hook again by itself"
+
+_MOST_LINKS: Final = 8
+"""Of a longer chain, the middle is left out."""
+
+_LONGEST_NOTE: Final = 120
+
+_MOVING: Final = frozenset(
+    {Cause.RUNNING, Cause.READY, Cause.TIMER, Cause.RETRY, Cause.EVENT, Cause.QUESTION, Cause.MESSAGE}
+)
+
+_ADVICE: Final = {
+    Cause.DEADLOCK: "cancel one task of the circle",
+    Cause.HUNG: "restart its worker, or release the task if another worker is free",
+    Cause.BLOCKED_LOOP: "restart its worker; await the call, or make it a step, which runs on a thread",
+    Cause.CRASHES: "cancel the task, and read the log of its worker",
+    Cause.WORKER_DIED: "start a worker, or release the task to another one",
+    Cause.LEASE_EXPIRED: "start a worker, or restart those that hang",
+    Cause.NO_POOL: "start a worker that serves its queue",
+    Cause.NOT_TAKEN: "restart the workers; check their lanes, and who holds the write lock",
+    Cause.CANNOT_RUN: "start a worker with code that fits, or cancel the tasks",
+    Cause.SERVING_FAILED: SERVING_ADVICE,
+    Cause.PAUSED: "resume the queue",
+    Cause.QUESTION: "answer the question",
+    Cause.EVENT: "emit the event",
+    Cause.DEBOUNCE: "wake the task to start it now",
+}
+
+_ACTIONS: Final = {
+    Cause.DEADLOCK: ("cancel",),
+    Cause.HUNG: ("release",),
+    Cause.CRASHES: ("cancel",),
+    Cause.CANNOT_RUN: ("cancel",),
+    Cause.QUESTION: ("answer",),
+    Cause.MESSAGE: ("send",),
+    Cause.EVENT: ("emit",),
+    Cause.DEBOUNCE: ("wake",),
+}
+
+
+def sentence(chain: Sequence[Reason], now: datetime) -> Cell:
+    """For example `order 17 waits for key deploy:prod, held by release 9, which has been in step upload for 2h (usually 3s)`."""
+    if not chain:
+        return EMPTY
+    skipped = max(len(chain) - _MOST_LINKS, 0)
+    pieces = [*who(chain[0]), (" ", "")]
+    for index, reason in enumerate(chain[:-1]):
+        if skipped and _MOST_LINKS // 2 <= index < _MOST_LINKS // 2 + skipped:
+            if index == _MOST_LINKS // 2:
+                pieces += [
+                    (f"waits, through {plural(skipped - 1, 'other')}, for ", ""),
+                    *who(chain[index + skipped]),
+                ]
+                pieces.append((", which ", ""))
+            continue
+        following = chain[index + 1]
+        pieces += [*_lateness(reason), *_link(reason), (" ", ""), *who(following)]
+        pieces.append((": " if following.cause is Cause.DEADLOCK else ", which ", ""))
+    return (*pieces, *_lateness(chain[-1]), *predicate(chain[-1], now))
+
+
+def is_plain(chain: Sequence[Reason]) -> bool:
+    """Whether a chain says no more than the state of its task does."""
+    return not chain or (
+        len(chain) == 1 and chain[0].cause in _MOVING and not (chain[0].stack or chain[0].count)
+    )
+
+
+def who(reason: Reason) -> Cell:
+    """The task that a reason is about."""
+    return (
+        (printable(reason.name), "bold"),
+        (f" {short_id(reason.task_id)}" if reason.task_id else "", FAINT),
+    )
+
+
+def advice(reason: Reason) -> str:
+    """The action that helps against the end of a chain; empty if there is only waiting."""
+    if reason.rate is not None and reason.rate.missed_deadline is not None:
+        return "raise the rate, spawn fewer tasks at once, or give them a later deadline"
+    if _lacks_undo_step(reason):
+        return "start a worker with code that fits"  # Cancelling changes nothing while it is undone.
+    if _has_unfit_payload(reason):
+        return "replace the payload with the command that `dura why` prints for that task, or start a worker with code that fits"
+    if reason.cause is Cause.CANNOT_RUN and reason.note:
+        return "start a worker with code that fits, or cancel only the tasks that do not fit"
+    if reason.cause is Cause.MESSAGE:
+        return _sending_advice(reason)
+    return _ADVICE.get(reason.cause, "")
+
+
+def actions(reason: Reason) -> tuple[str, ...]:
+    """The monitor's actions on the task at the end of a chain that follow its `advice`."""
+    is_full = reason.cause is Cause.MESSAGE and (reason.count or 0) >= MOST_UNREAD
+    if is_full or _lacks_undo_step(reason) or _has_unfit_payload(reason):
+        return ()
+    return _ACTIONS.get(reason.cause, ())
+
+
+def _lacks_undo_step(reason: Reason) -> bool:
+    return reason.cause is Cause.CANNOT_RUN and reason.note.startswith("the undo step")
+
+
+def _has_unfit_payload(reason: Reason) -> bool:
+    note = reason.note.removeprefix("for example, ")
+    return reason.cause is Cause.CANNOT_RUN and note.startswith(UNFIT_PAYLOAD)
+
+
+def task_advice(detail: TaskDetail, path: str) -> str:
+    """`advice` for one task of the store at `path`, also for one that has failed in a step."""
+    if detail.unfit_payload is not None:
+        return _replacing_advice(detail.task.task_id, detail.unfit_payload, path)
+    chain, steps = detail.why, givable_steps(detail)
+    if steps and detail.task.state == State.FAILED:
+        return printable(f"requeue it, or give step {steps[0]!r} its result with `dura set-result`")
+    is_given = any(step.given_by and step.name in steps for step in detail.checkpoints)
+    if is_given and chain and chain[0].cause is Cause.CANNOT_RUN and chain[0].note:
+        return "correct the result with `dura set-result`, or start a worker with code that fits"
+    return advice(chain[-1]) if chain else ""
+
+
+def _replacing_advice(task_id: str, payload: ResultForm, path: str) -> str:
+    from dura.forms.payloads import describe_payload  # Most commands need no forms.
+
+    step = quoted(payload.step_name)
+    words = f"--value JSON -- {step}" if payload.step_name.startswith("-") else f"{step} --value JSON"
+    return printable(
+        f"replace the payload with `dura set-result {quoted_path(path)} {task_id} {words}`, "
+        f"where JSON is {describe_payload(payload.form)}; or start a worker with code that fits"
+    )
+
+
+def _sending_advice(reason: Reason) -> str:
+    if (reason.count or 0) >= MOST_UNREAD:
+        return "its mailbox is full, so nothing can be sent: correct the sender's topic, cancel the task, and spawn a new one"
+    topic = "" if reason.subject == "default" else f" --topic {quoted(reason.subject)}"
+    return f"send it one, with `dura send{topic}` or from the monitor"
+
+
+def _lateness(reason: Reason) -> Cell:
+    is_said = reason.is_late and reason.cause is not Cause.DEADLOCK
+    return cell("has missed its deadline, has yet to undo its steps, and ", "yellow") if is_said else ()
+
+
+def _link(reason: Reason) -> Cell:
+    """What a task waits for, so that the name of the next task can follow."""
+    subject, count = (printable(reason.subject), "cyan"), reason.count or 1
+    held = (", held by" if count == 1 else f", whose {number(count)} slots are held, one by", "")
+    match reason.cause:
+        case Cause.KEY:
+            return (("waits for key ", ""), subject, held)
+        case Cause.QUEUE_LIMIT:
+            return (("waits for the limit of queue ", ""), (printable(reason.queue), "cyan"), held)
+        case Cause.WORKERS_BUSY:
+            busy = "the only one is busy with" if count == 1 else f"all {number(count)} are busy, one with"
+            return cell(f"waits for a worker: {busy}")
+        case Cause.LOOP:
+            return cell("waits for its event loop, held by")
+        case Cause.CHILDREN:
+            return cell("waits for its child")
+        case _:
+            return cell("waits for")
+
+
+def predicate(reason: Reason, now: datetime) -> Cell:
+    """The end of a chain, after the name of its task."""
+    subject, process = printable(reason.subject), printable(worker_process(reason.subject))
+    since = f" for {ago(reason.since, now)}" if reason.since else ""
+    left = countdown(reason.until, now) if reason.until and reason.until > now else ""
+    at_most, note = f", for at most {left} more" if left else "", one_line(reason.note)
+    match reason.cause:
+        case Cause.RUNNING | Cause.HUNG:
+            return _working(reason, now)
+        case Cause.READY:
+            return cell("is due, and waits for the next free worker")
+        case Cause.TIMER:
+            return cell(f"sleeps{f' in step {subject}' if subject else ''} for another {left or '0s'}")
+        case Cause.RATE if reason.rate is not None:
+            return pacing.waits_for_turn(reason.rate, now)
+        case Cause.RATE:
+            return (("waits for rate limit ", ""), (subject, "cyan"), (at_most, ""))
+        case Cause.DEBOUNCE:
+            assert reason.debounce is not None
+            return pacing.is_debounced(reason.debounce, reason.until, now)
+        case Cause.RETRY:
+            what = f"calls step {subject} again" if subject else "is tried again"
+            return cell(f"{what} in {left or '0s'}{f', after {note}' if note else ''}")
+        case Cause.ABANDONED:
+            process = printable(worker_process(reason.note))
+            return cell(
+                f"waits until its abandoned step {subject} has returned, or process {process} has ended{at_most}"
+            )
+        case Cause.EVENT:
+            return (("waits for event ", ""), (subject, "cyan"), (at_most, ""))
+        case Cause.MESSAGE:
+            topic = "" if reason.subject == "default" else f" on {subject}"
+            unread = f"; it has {number(reason.count)} unread on {note}" if reason.count else ""
+            return (("waits for ", ""), (f"a message{topic}", "cyan"), (f"{at_most}{unread}", ""))
+        case Cause.QUESTION:
+            return ((f"has waited{since} for an answer to ", ""), (f"“{note}”", "cyan"), (at_most, ""))
+        case Cause.PAUSED:
+            by = f" by {subject}" if subject else ""
+            return cell(f"waits in queue {printable(reason.queue)}, paused{since}{by}", "yellow")
+        case Cause.BLOCKED_LOOP if note:
+            return cell(f"waits for the event loop of {process}, blocked{since} by {note}", "bold red")
+        case Cause.BLOCKED_LOOP:
+            return cell(f"has blocked the event loop of {process}{since}", "bold red")
+        case Cause.CRASHES:
+            return cell(f"has lost its worker {reason.count} times, and may be what kills them", "bold red")
+        case Cause.WORKER_DIED:
+            when = f"within {left}" if left else "now"
+            return cell(f"has lost its worker {process}; another can take over {when}", "yellow")
+        case Cause.LEASE_EXPIRED:
+            return cell(f"has had an expired lease{since}, and no worker takes over", "bold red")
+        case Cause.NO_POOL:
+            return cell(f"is due, but no worker serves queue {printable(reason.queue)}", "bold red")
+        case Cause.NOT_TAKEN:
+            return cell(f"has been due{since}: {not_taken(reason)}", "bold red")
+        case Cause.CANNOT_RUN:
+            return cell(f"cannot be run by any worker: {cannot_run(reason)}", "bold red")
+        case Cause.SERVING_FAILED:
+            return cell(f"is due, but worker {subject} cannot run it: {note}", "bold red")
+        case Cause.DEADLOCK:
+            return cell(f"a deadlock{f', until a timeout in {left}' if left else ''}", "bold red")
+        case Cause.KEY if reason.note:
+            return (
+                *_link(reason),
+                (f" the cancelled task {short_id(note)}, whose function has not returned yet", ""),
+            )
+        case Cause.KEY | Cause.QUEUE_LIMIT | Cause.WORKERS_BUSY | Cause.LOOP | Cause.CHILDREN | Cause.TASK:
+            return (*_link(reason), (" a task that was not read", FAINT))
+        case Cause.UNKNOWN:
+            return cell("waits for more than was read", FAINT)
+
+
+def _working(reason: Reason, now: datetime) -> Cell:
+    hung = "bold red" if reason.cause is Cause.HUNG else ""
+    if reason.since is None:
+        return cell("is running")
+    lasted = (f" for {ago(reason.since, now)}", hung)
+    if reason.step and reason.step.step_name:
+        step = (printable(reason.step.step_name), "bold")
+        if reason.step.since is not None and ago(reason.step.since, now) != ago(reason.since, now):
+            lasted = (f" for {ago(reason.step.since, now)}, without progress{lasted[0]}", hung)
+        return (("has been in step ", hung), step, lasted, (attempt_of(reason), ""), (usually(reason), ""))
+    return (("has shown no progress" if hung else "has been running", hung), lasted, (usually(reason), ""))
+
+
+def attempt_of(reason: Reason) -> str:
+    """For example `, attempt 3 of 12`; empty for the first."""
+    step = reason.step
+    return (
+        f", attempt {step.attempt} of {step.attempts}"
+        if step and step.attempts and (step.attempt or 1) > 1
+        else ""
+    )
+
+
+def usually(reason: Reason) -> str:
+    """For example ` (usually 3s)`."""
+    return "" if reason.usual_seconds is None else f" (usually {duration(reason.usual_seconds)})"
+
+
+def not_taken(reason: Reason) -> str:
+    """That no worker takes tasks, though some could."""
+    return (
+        f"{plural(reason.count, 'worker')} without a task, but none takes them"
+        if reason.count
+        else "no worker takes them"
+    )
+
+
+def cannot_run(reason: Reason) -> str:
+    """Why no worker can run a task."""
+    return one_line(reason.note).replace(f"{reason.name} has", "it has", 1) or "none knows this name"
+
+
+def one_line(text: str) -> str:
+    """A note on one line, of bounded length."""
+    line = " ".join(text.split())
+    return printable(line if len(line) <= _LONGEST_NOTE else f"{line[:_LONGEST_NOTE]}…")
+
+
+# --- stacks -----------------------------------------------------------------------------------------------------------
+
+
+def where(stack: Sequence[StackFrame]) -> Cell:
+    """The innermost line of the application's own code, for example `gateway.py:36, sock.recv(4096)`; empty if there is none."""
+    frame = next((each for each in reversed(stack) if each.own), stack[-1] if stack else None)
+    if frame is None:
+        return EMPTY
+    file = re.split(r"[\\/]", frame.path)[-1]
+    return ((printable(f"{file}:{frame.line}"), "cyan"), (f", {printable(frame.code or frame.function)}", ""))
+
+
+def stack_lines(stack: Sequence[StackFrame]) -> list[Cell]:
+    """A stack as Python prints it, the innermost call last. The frames of libraries are faint."""
+    lines: list[Cell] = []
+    for frame in stack:
+        place = printable(f"{frame.path}:{frame.line}")
+        lines.append(((place, "cyan" if frame.own else FAINT), (f" in {printable(frame.function)}", FAINT)))
+        if frame.code:
+            lines.append(cell(f"    {printable(frame.code)}", "bold" if frame.own else FAINT))
+    return lines

@@ -1,0 +1,639 @@
+"""Tools that test tasks without workers and without waiting.
+
+A test that takes the pytest fixture `dura_sandbox` runs in a `Sandbox`:
+
+```python
+def test_an_order_is_receipted_a_day_after_its_approval(dura_sandbox):
+    placed = order.spawn("o1", ["a"])
+    dura_sandbox.drain()
+    app.answer(placed, True)
+    dura_sandbox.advance(days=1)
+    assert placed.result() == "ch_o1"
+```
+
+When dura is installed, pytest loads its plugin `dura.pytest_plugin`, which provides the fixture. You need the
+line `pytest_plugins = ["dura.testing"]` in `conftest.py` only if pytest's automatic loading of plugins is
+off, for example through `PYTEST_DISABLE_PLUGIN_AUTOLOAD`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sys
+import tempfile
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future
+from contextlib import ExitStack, suppress
+from contextvars import copy_context
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, ParamSpec, Self, TypeVar
+
+from dura.address import is_server, without_password
+from dura.app import application
+from dura.app.application import Dura
+from dura.app.handle import Handle
+from dura.app.running.run import run_in_context, watching_failures
+from dura.app.task import Task, as_task
+from dura.checks import check_path
+from dura.current import CurrentClaim, current
+from dura.engine import DurableEngine
+from dura.errors import EngineError, EventTimeout, InvalidValue, TaskFailed
+from dura.records.dry_run import DeployReport
+from dura.redaction import Redaction
+from dura.states import TERMINAL
+from dura.store.core.frameworks import driver_connection, is_a
+from dura.store.core.held_writes import HeldWrites, Markers
+from dura.store.core.settlement import Settlement
+from dura.store.core.transaction import Transaction
+from dura.store.sqlite.markers import FileMarkers
+from dura.testing.immediate import Immediate, postponing
+from dura.testing.live_failures import LiveFailures
+from dura.testing.replay_check import ReplayCheck
+from dura.testing.replay_check import ReplayDiverged as ReplayDiverged
+from dura.text.durations import Duration, in_seconds
+from dura.workers import django_connections
+from dura.workers.aio.spare_loop import SpareLoop, run_without_pool, shared_loop
+from dura.workers.executor import run_handler, settle
+from dura.workers.journal import RunLog, write_journals
+from dura.workers.maintenance.deadline_watch import end_late_tasks, seconds_to_deadline
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_MOST_RUNS: Final = 100_000
+"""The most runs that one `drain` executes, in case a task spawns itself for ever."""
+
+_MOST_MOVES: Final = 500
+"""How often `check_replay` moves the clock, in case a task polls or restarts for ever."""
+
+_NEVER_SECONDS: Final = 1000 * 365 * 86_400.0
+
+_CLOSE_SECONDS: Final = 5.0
+
+_entered: Final[list[Sandbox]] = []
+"""The last one has the stores."""
+
+
+class Sandbox:
+    """A context manager in which every `Dura` uses a temporary store, and a clock that only you move.
+
+    Tasks that are not async run on the test's thread. Async tasks run on other threads, and get a new event
+    loop each time their function starts. An async client belongs to one loop, so open such clients inside
+    steps, or in a `serving` hook. With such a hook, the tasks share one loop. Progress and logs are stored when
+    a task ends or waits, and not while it is running, so a test of progress needs real workers.
+
+    **Results.** `handle.result()` drains the sandbox, and never waits:
+
+    - If the task has failed, it raises `TaskFailed`, with your own exception as the cause.
+    - If the task needs time, an answer, a message or an event, it raises `EventTimeout` at once.
+    - If the task or one of its children waits for another attempt, it raises `EventTimeout`, which names the
+      step or the function, and has its last exception as the cause.
+
+    These causes are for the test's code. Code inside a task gets the same causes as it does with real
+    workers. `handle.stream()` drains too. If the task has to wait, it yields the items so far, and then
+    raises `EventTimeout`.
+
+    **Immediate mode.** While `immediate` is true, these rules apply:
+
+    - `spawn`, `aspawn` and Django's `enqueue` return when the task has ended or has to wait. The result of
+      `enqueue` already has the final status.
+    - A task that another task spawns runs when the first task has ended or has to wait, and before the test's
+      own call returns.
+    - After an exception, further attempts follow without pauses. The exception is logged, and only `result()`
+      raises it.
+    - If the test answers a question, emits an event, sends a message or calls `cancel`, the task continues
+      before the call returns.
+    - A task that meets a delay, a sleep, `RetryAfter`, a rate or debouncing waits for `advance`, because the
+      clock does not move by itself.
+    - A task that is spawned in a transaction runs after the commit, and never after a rollback. The sandbox
+      notices the commits of `app.transaction()`, of Django's `atomic()` and of SQLAlchemy. Call `drain` after
+      a commit that you make directly on a connection of `sqlite3` or psycopg.
+
+    **Transactions.** A task that is spawned through `app.using(connection)` can run after the commit. With a
+    SQLAlchemy `Session` that is bound to the test's open `Connection`, it can run after `session.commit()`.
+    To follow your transaction, the sandbox attaches a temporary file to an SQLite connection. On PostgreSQL,
+    it uses a temporary table and one more connection. The sandbox accepts a connection to any database, so a
+    test cannot tell you that your real store is in another database than the connection.
+
+    **freezegun.** It changes the time that your own code reads, and not the sandbox's clock. Set `now` if
+    the two must agree. Timeouts of steps and asyncio's timers keep running in real time.
+
+    **Django.** A `TestCase`, or a test with pytest-django's `db`, never commits. A task can therefore run
+    when your outermost `atomic()` block has ended, or at once if you spawn it outside of such a block.
+    Callbacks of `transaction.on_commit` still need `captureOnCommitCallbacks(execute=True)`.
+
+    A task that is not async sees the test's rows, because it uses the test's connection. So does an async
+    task that uses the async ORM or `sync_to_async`. A task sees only committed rows if it uses the ORM in
+    `asyncio.to_thread`, or if an async test calls `drain` or `spawn`. Test these two cases with
+    `TransactionTestCase` or `django_db(transaction=True)`.
+
+    Args:
+        now: The time at which the clock starts. The default is 1 January 2026, 09:00 UTC.
+        immediate: If true, each task runs as soon as it is spawned and committed.
+
+    Attributes:
+        now: The present time of all stores in the sandbox.
+        immediate: Whether the sandbox is in immediate mode. A test may change it.
+        run_schedules: While this is true, which is the default, the schedules of the applications that the
+            test has used spawn their tasks.
+    """
+
+    def __init__(
+        self, now: datetime = datetime(2026, 1, 1, 9, tzinfo=UTC), *, immediate: bool = False
+    ) -> None:
+        self.immediate = immediate
+        self.now = now
+        self.run_schedules = True
+        self._folder = tempfile.TemporaryDirectory(prefix="dura-test-")
+        self._apps: dict[str, list[Dura]] = {}
+        """By their paths. Those with the same path share a store, as versions of a program do."""
+        self._engines: dict[str, DurableEngine] = {}
+        self._held: dict[DurableEngine, HeldWrites] = {}
+        self._joined: set[Any] = set()
+        """The application's own connections to the sandbox's files."""
+        self._server_markers: Markers | None = None
+        self._stack = ExitStack()
+        self._run_log = RunLog()
+        self._failures = LiveFailures()
+        self._loop = SpareLoop()
+        self._checks: dict[str, ReplayCheck] | None = None
+        """By run, once `check_replay` was called. A task that fails or restarts gets a new run, and may then go another way."""
+
+    def __enter__(self) -> Self:
+        self._stack.callback(self._remove_folder)
+        self._replace(application, "open_store", self._open_store)
+        self._replace(application, "write_on", self._write_on)
+        # An application may have opened its real store already. It gets that back afterwards.
+        self._replace(Dura, "_engine", _Shadow("_engine", lambda _: None))
+        self._replace(Dura, "_endings", _Shadow("_endings", partial(_Endings, self, self._failures)))
+        self._replace(Handle, "_outcome", self._with_live_cause(Handle._outcome))  # noqa: SLF001
+        _entered.append(self)
+        self._stack.callback(_entered.remove, self)
+        immediate = Immediate(lambda: self.immediate and _entered[-1:] == [self], self._drain_unasked)
+        for owner, name, wrapper in immediate.replacements():
+            self._replace(owner, name, wrapper)
+        self._stack.enter_context(django_connections.exempting_this_thread())
+        # An open connection would keep Django from dropping its test database.
+        self._stack.callback(django_connections.close_for_async, _CLOSE_SECONDS)
+        logging.getLogger().addHandler(self._run_log)
+        self._stack.callback(logging.getLogger().removeHandler, self._run_log)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with self._stack:
+            if self._loop.has_hooks:  # They close first, since they may use a store.
+                _on_thread(list(self._engines.values()), self._loop.close)
+
+    def _remove_folder(self) -> None:
+        # Windows cannot remove a file to which the test still has a connection of its own.
+        with suppress(PermissionError):
+            self._folder.cleanup()
+
+    def _replace(self, owner: object, name: str, value: object) -> None:
+        if name in vars(owner):
+            self._stack.callback(setattr, owner, name, vars(owner)[name])
+        else:
+            self._stack.callback(delattr, owner, name)
+        setattr(owner, name, value)
+
+    def _with_live_cause(self, outcome: Callable[[Handle[R]], R]) -> Callable[[Handle[R]], R]:
+        def call(handle: Handle[R]) -> R:
+            try:
+                return outcome(handle)
+            except TaskFailed as failed:
+                if run_in_context() is None:
+                    self._failures.restore_cause(failed)
+                raise
+
+        return call
+
+    def _open_store(self, app: Dura) -> DurableEngine:
+        others = self._apps.setdefault(app.path, [])
+        if app not in others:
+            others.append(app)
+        if app.path not in self._engines:
+            engine = DurableEngine(self._new_address(app), clock=lambda: self.now, synchronous="NORMAL")
+            self._engines[app.path] = engine
+            self._stack.callback(_close, engine)
+        return self._engines[app.path]
+
+    def _new_address(self, app: Dura) -> str:
+        name = "store.db" if is_server(shown := without_password(app.path)) else Path(shown).name
+        return str(Path(self._folder.name, f"{list(self._apps).index(app.path)}-{name}"))
+
+    def _write_on(self, app: Dura, connection: object) -> Callable[[Callable[[Transaction], Any]], Any]:
+        return partial(self._write, app.engine, connection)
+
+    def _write(self, engine: DurableEngine, connection: object, operation: Callable[[Transaction], R]) -> R:
+        """Join the connection's transaction if it is to the sandbox's store; otherwise let the store follow that transaction."""
+        try:
+            engine.database.write_on(connection, lambda _: None)
+        except InvalidValue:
+            if (markers := self._markers_for(driver_connection(connection))) is None:
+                raise
+            if engine not in self._held:
+                self._held[engine] = HeldWrites(engine.database)
+            return self._held[engine].write(connection, markers, operation)
+        if is_a(driver := driver_connection(connection), "sqlite3", "Connection"):
+            self._joined.add(driver)
+        return engine.database.write_on(connection, operation)
+
+    def _markers_for(self, driver: object) -> Markers | None:
+        if not is_a(driver, "psycopg", "Connection"):
+            return FileMarkers() if is_a(driver, "sqlite3", "Connection") else None
+        if self._server_markers is None:
+            from dura.store.postgres.markers import ServerMarkers
+
+            self._server_markers = ServerMarkers(self._stack)
+        return self._server_markers
+
+    def add(self, app: Dura) -> None:
+        """Start the schedules of an application that the test has not used yet.
+
+        A second `Dura` on the same path shares the store, and stands for a new version of the program.
+        """
+        _ = app.engine
+        self._spawn_scheduled()
+
+    def drain(self) -> int:
+        """Run tasks until none is due, without moving the clock.
+
+        An exception of a task is stored, as a worker would store it, and only `handle.result()` raises it.
+
+        The clock stands still while a step is executing. If a step hangs, this call therefore waits until the
+        step returns, or, in an async task, until a timeout ends it. The task's deadline does not end it, so
+        test such deadlines with real workers.
+
+        Returns:
+            How many times the call has taken up a task, so each replay counts too.
+
+        Raises:
+            EngineError: There is still work after 100,000 runs, as when a task spawns itself for ever.
+        """
+        runs = 0
+        with postponing():
+            self._spawn_scheduled()
+            self._loop.left_runs.wake()
+            while any(self._run_one(apps) for apps in list(self._apps.values())):
+                runs += 1
+                if runs > _MOST_RUNS:
+                    raise EngineError(
+                        f"there is still work after {_MOST_RUNS} runs: does a task spawn itself for ever?"
+                    )
+        return runs
+
+    def _drain_unasked(self) -> int:
+        """`drain` in immediate mode, unless an open transaction holds the write lock."""
+        engines = list(self._engines.values())
+        if any(each.database.in_transaction() for each in engines) or any(
+            map(_is_writing, list(self._joined))
+        ):
+            return 0
+        # Ordinary tasks can neither use Django's ORM nor start an event loop on a thread that has one.
+        return _on_thread(engines, self.drain) if _has_event_loop() else self.drain()
+
+    def advance(self, duration: Duration | None = None, /, **units: float) -> int:
+        """Move the clock forward, and run each task that becomes due on the way, at its due time.
+
+        Args:
+            duration: A number of seconds, a `timedelta`, or text such as `"15m"`.
+            **units: The keywords of a `timedelta`, as in `advance(days=1)`.
+
+        Returns:
+            How many times the call has taken up a task, as for `drain`.
+        """
+        if not isinstance(duration, timedelta):
+            duration = timedelta(seconds=in_seconds(duration or 0))
+        until = self.now + duration + timedelta(**units)
+        runs = self.drain()
+        # A task that waits without end is due in the year 9999. Adding that time to `now` could overflow.
+        while (due := self._next_due()) is not None and due <= (until - self.now).total_seconds():
+            self.now += timedelta(seconds=max(due, 0))
+            runs += self.drain()
+        self.now = max(self.now, until)
+        return runs + self.drain()
+
+    def check_replay(self, task: Task[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """Spawn `task`, interrupt it after every step, and check that its replays go the same way.
+
+        The call moves the clock, at most 500 times, until the task ends, asks a question, or waits without a
+        timeout. The check then stays on for all tasks with a context, so you can answer the question and
+        continue with `drain` or `advance`.
+
+        The check finds these mistakes:
+
+        - A replay makes other calls, passes other arguments, or returns something else.
+        - The function reads the wall clock between steps, itself or through a library's function such as
+          Django's `timezone.now()`. What `logging` and other libraries read for themselves does not count.
+        - A step changes a list or another object that the task's function has made, assigns to one of the
+          function's variables with `nonlocal`, or sets a context variable. The message names the step and the
+          variable. A step may change objects that outlive the function, such as a global variable or a fake
+          client of your test. It may also fill an empty attribute that the code tests before it assigns it,
+          as a client does that logs in at its first use.
+
+        It misses these mistakes:
+
+        - Mistakes in branches that your test does not take.
+        - Changes inside the objects of libraries, and context variables that a library sets.
+        - Code that depends on the order of a set. All replays of the check happen in one process, where a set
+          keeps its order.
+
+        Args:
+            task: The task to check.
+            *args: The task's arguments.
+            **kwargs: The task's keyword arguments.
+
+        Returns:
+            The task's handle.
+
+        Raises:
+            ReplayDiverged: The check has found a mistake. The error names the file and the line.
+        """
+        task = as_task(task, "check_replay")
+        self._checks = self._checks or {}
+        handle, engine = task.spawn(*args, **kwargs), task.definition.app.engine
+        self.drain()
+        for _ in range(_MOST_MOVES):
+            due = engine.seconds_until_due()
+            if due is None or due > _NEVER_SECONDS or handle.status() in TERMINAL or engine.open_questions():
+                break
+            self.advance(seconds=max(due, 0))
+        return handle
+
+    def _next_due(self) -> float | None:
+        found = [
+            due for apps in self._apps.values() if (due := apps[0].engine.seconds_until_due()) is not None
+        ]
+        found += [left for each in self._engines.values() if (left := seconds_to_deadline(each)) is not None]
+        return min(found + self._spawn_scheduled(), default=None)
+
+    def _spawn_scheduled(self) -> list[float]:
+        """Spawn the tasks of schedules that are due. Returns the seconds until each application's next due time."""
+        if not self.run_schedules:
+            return []
+        deployed = {(path, app.name): app for path, apps in self._apps.items() for app in apps}.values()
+        return [left for app in deployed if (left := app._upkeep_now()) is not None]  # noqa: SLF001
+
+    def _run_one(self, apps: list[Dura]) -> bool:
+        engine = apps[0].engine
+        task = engine.claim_task(worker_id="test")
+        if task is None and seconds_to_deadline(engine) is not None:
+            for each in apps:
+                each.register_rules()  # A task that misses its deadline here causes a notice too.
+        handlers = {} if task else {name: one for each in apps for name, one in each.handlers().items()}
+        while task is None and end_late_tasks(engine, engine.database.now(), handlers):
+            task = engine.claim_task(worker_id="test")
+        if task is None:
+            return False
+        # The latest version of a program is the one that is deployed.
+        app = next((app for app in reversed(apps) if task.name in app.tasks), None)
+        if app is None:
+            engine.defer_run(run_id=task.run_id, claim_token=task.claim_token)
+            return True
+        app.register_rules()
+        handler = app.handlers()[task.name]
+        definition, claim = handler.definition, CurrentClaim(engine, task)
+        execute = partial(_run_async if definition.is_async else run_handler, claim, handler)
+        if self._checks is not None and definition.takes_context and not claim.notes.ending:
+            claim.pool = claim.policy = check = self._checks.setdefault(task.run_id, ReplayCheck())
+            execute = partial(check.watch, task, definition, execute)
+        execute = partial(self._in_sandbox, claim, execute)
+        # On a thread of its own, since the test may have an event loop itself.
+        settle(claim, _on_thread([engine], execute) if definition.is_async else execute())
+        write_journals(engine)
+        return True
+
+    def _in_sandbox(self, claim: CurrentClaim, execute: Callable[[], R]) -> R:
+        before, loop = watching_failures.set(self._failures.watcher(claim)), shared_loop.set(self._loop)
+        try:
+            return execute()
+        finally:
+            shared_loop.reset(loop)
+            watching_failures.reset(before)
+
+
+class UnsafeDeploy(AssertionError):  # noqa: N818 - a failed test
+    """`check_deploy` has found that a stored task could repeat an effect or get stuck, or could not decide.
+
+    Attributes:
+        report: The `DeployReport`, which has the findings.
+    """
+
+    def __init__(self, report: DeployReport) -> None:
+        from dura.presentation.dry_run import report_lines
+
+        super().__init__("\n".join(report_lines(report)))
+        self.report = report
+
+
+def check_deploy(
+    app: Dura,
+    *,
+    store: str | Path | None = None,
+    filter: str = "",  # noqa: A002
+    allow: Iterable[str] = (),
+    timeout: Duration = 10.0,
+) -> DeployReport:
+    """Replay a store's unfinished tasks against the code of `app`, as `dura replay` does.
+
+    The check calls no step and writes nothing. Unlike the command, this function leaves the rest of the
+    process alone. It therefore cannot stop the code between steps from writing through a thread or a
+    `DurableEngine` of its own.
+
+    These kinds of findings are unsafe. To accept a finding, pass the name that its entry mentions to `allow`.
+
+    - `renamed`: A new step or spawn would be made in the place of one that the task has finished or begun.
+      Allow the new step.
+    - `inserted`: A new call would be made before something that the task has recorded. Allow the new step, or
+      `restart`.
+    - `past_rounds`: One line, as in a loop, would make several new calls before something that the task has
+      recorded. Allow the new steps.
+    - `removed_patch`: The code no longer calls a `ctx.patched` that is false for the task. The task has stored
+      that answer, or it began before another task stored the patch as its first call. Allow the patch.
+    - `asked_again`: A question would be asked again, because it has changed or has another name. Allow the
+      question.
+    - `waits_again`: A sleep or another wait would begin again, because it has another name. Allow the new
+      wait.
+    - `stranded`: The task waits for an event or a message that the code does not wait for. Allow the old
+      wait.
+    - `lost_undo`: The task has registered an undo step, but the new code does not register it before the
+      place that the task has reached. Allow the undo step.
+    - `unknown_name`: The application has no task of this name. Allow the task.
+    - `unfit`: Parameters, a stored result or the result of a child do not fit. For a child, allow its spawn.
+    - `unfit_message`: An unread message would be set aside. Allow the receive.
+
+    These kinds are undecided:
+
+    - `needs_result`, `raises`, `writes` and `hangs`: The replay ends early, because the function needs the
+      result of a new call, raises an exception, writes through `app.engine` or a transaction, or exceeds the
+      timeout. Allow the task. Beyond the place that the task has reached, only a hang or an unintended
+      exception counts as undecided. After three tasks of one name have hung, the other tasks of that name
+      count as undecided without being replayed.
+    - `unreadable`: The task's rows are damaged.
+
+    These kinds are safe:
+
+    - `removed`: A recorded call is not made any more.
+    - `other_arguments`: A spawn now has other arguments, but would get the task that it spawned with the old
+      ones.
+
+    Args:
+        app: The application whose code is checked.
+        store: The file or address of the store. The default is the application's store, which in a `Sandbox`
+            is the sandbox's store.
+        filter: A filter that chooses the tasks to replay. By default, all unfinished tasks are replayed.
+        allow: The whole names of the steps, patches or tasks whose findings you accept. `*` stands for any
+            text.
+        timeout: How long a function may take between two calls of the context before its task counts as
+            undecided, as a duration. The default is 10 seconds.
+
+    Returns:
+        The report, if the deploy is safe.
+
+    Raises:
+        UnsafeDeploy: An effect could repeat, a task could get stuck, or the check cannot decide.
+        StoreError: The store does not exist, or cannot be read.
+    """
+    from dura.app.dry_run.survey import replay_tasks
+
+    clock = None
+    if store is None and _entered:
+        # Opening it through the application would make that the deployed version.
+        database = (_entered[-1]._engines.get(app.path) or app.engine).database  # noqa: SLF001
+        store, clock = database.address, database.options["clock"]
+    report = replay_tasks(
+        app, check_path(app.path if store is None else store, "store"), filter=filter, allow=allow, timeout=timeout,
+        redaction=Redaction.from_environment(), clock=clock,
+    )  # fmt: skip
+    if not report.is_safe:
+        raise UnsafeDeploy(report)
+    return report
+
+
+def _close(engine: DurableEngine) -> None:
+    """Close a store, after the threads that still have it open have ended."""
+    for wait in engine.database.at_pool_end:
+        wait()
+    engine.close()
+
+
+def _run_async(claim: CurrentClaim, handler: Any) -> Settlement | None:
+    async def call(function: Callable[..., R], *args: Any) -> R:
+        return function(*args)
+
+    async def run() -> Any:
+        django_connections.renew_for_async()
+        return await handler.run(claim.engine, claim, call)
+
+    current.set(claim)
+    settlement: Settlement | None = run_without_pool(run())
+    return settlement
+
+
+def _on_thread(engines: list[DurableEngine], execute: Callable[[], R]) -> R:
+    outcome: Future[R] = Future()
+
+    def work() -> None:
+        try:
+            outcome.set_result(execute())
+        except BaseException as error:  # noqa: BLE001 - it is raised in the test
+            outcome.set_exception(error)
+        finally:
+            for engine in engines:
+                engine.close()
+            django_connections.close()
+
+    def start_and_join(target: Callable[[], None]) -> None:
+        thread = threading.Thread(target=target)
+        thread.start()
+        thread.join()
+
+    async def work_in_context() -> None:
+        await asyncio.to_thread(start_and_join, partial(copy_context().run, work))
+
+    if django_connections.in_atomic_block() and not _has_event_loop():
+        # The async ORM then queries on this thread, whose connection alone sees the rows of a `TestCase`.
+        sys.modules["asgiref.sync"].async_to_sync(work_in_context)()
+    else:
+        start_and_join(work)
+    return outcome.result()
+
+
+def _has_event_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
+
+
+def _is_writing(driver: Any) -> bool:
+    with suppress(driver.ProgrammingError):  # It is closed.
+        return bool(driver.in_transaction)
+    return False
+
+
+class _Shadow:
+    """Hides an attribute of all applications, and keeps other values for it."""
+
+    def __init__(self, name: str, default: Callable[[Dura], object]) -> None:
+        self._name = name
+        self._default = default
+        self._values: dict[Dura, object] = {}
+
+    def __get__(self, app: Dura | None, _: type) -> object:
+        return self if app is None else self._values.get(app) or self._default(app)
+
+    def __set__(self, app: Dura, value: object) -> None:
+        vars(app).setdefault(self._name, None)
+        self._values[app] = value
+
+
+class _Endings:
+    """Runs what is due instead of waiting for workers."""
+
+    def __init__(self, sandbox: Sandbox, failures: LiveFailures, app: Dura) -> None:
+        self._sandbox = sandbox
+        self._failures = failures
+        self._app = app
+
+    def future(self, task_id: str, after: int | None = None) -> Future[None]:  # noqa: ARG002
+        """A future that is done if the task has ended, and fails if it needs more time. Readers of a stream take its items first."""
+        engine = self._app.engine
+        self._sandbox.drain()
+        future: Future[None] = Future()
+        task = engine.get_task(task_id)
+        if task.state in ("completed", "failed", "cancelled"):
+            future.set_result(None)
+        elif (retrying := self._failures.retrying(engine, task_id)) is not None:
+            what, error = retrying
+            late = EventTimeout(
+                f"task {task_id} has not ended, it is {task.state}. {what}\nMove the clock with advance() to try again."
+            )
+            late.__cause__ = error if run_in_context() is None else None
+            future.set_exception(late)
+        else:
+            future.set_exception(
+                EventTimeout(
+                    f"task {task_id} has not ended, it is {task.state}. Move the clock with advance(), answer its question, or "
+                    "send or emit what it waits for. If it does not fit the code, the log says why."
+                )
+            )
+        return future
+
+
+try:
+    import pytest
+except ImportError:  # `Sandbox` works without pytest.
+    pass
+else:
+    # For `pytest_plugins = ["dura.testing"]`. Without that line, the fixture comes from `dura.pytest_plugin`.
+    @pytest.fixture
+    def dura_sandbox() -> Iterator[Sandbox]:
+        """Stores for one test, and a clock that the test moves."""
+        with Sandbox() as sandbox:
+            yield sandbox

@@ -1,0 +1,103 @@
+"""For `check_replay`: recognises state that code makes when it is missing, such as the token of a client that logs in at its first use.
+
+A replay lacks such state too, but the next step that needs it makes it again.
+"""
+
+from __future__ import annotations
+
+import dis
+from collections.abc import Iterable, Iterator
+from functools import cached_property, lru_cache
+from inspect import unwrap
+from types import CellType, CodeType, FunctionType
+from typing import NamedTuple
+
+from dura.testing.object_graph import UNSET, Parts, Reached
+
+
+class _Uses(NamedTuple):
+    """The names of attributes and closure variables in one function."""
+
+    read: frozenset[str]
+    tested: frozenset[str]
+    assigned: frozenset[str]
+    """Without those that it updates, as with `+=`."""
+
+
+def lazily_filled(reached: Reached, now: Parts, around: Iterable[Reached]) -> set[str]:
+    """The labels of an object's parts that a step has filled at their first use, or along with such a part.
+
+    A part is lazy if it was empty, and a function tests it and then assigns it, itself or through a method that it calls. The
+    dicts which that code uses count too, since a login often adds a header.
+
+    Args:
+        reached: The object, with the parts that it had before the step.
+        now: Its parts after the step.
+        around: All that the step can reach.
+    """
+    before, kind = reached.parts, type(reached.value)
+    if kind is CellType:
+        labels = {reached.labels[-1][1:]: ""}
+    else:
+        labels = {label[1:]: label for label in now if label.startswith(".")}
+    filled = {
+        name
+        for name, label in labels.items()
+        if now[label] is not before.get(label, UNSET) and _is_empty(before.get(label))
+    }
+    if not filled:
+        return set()
+    found = {name for name in filled if kind is not CellType and _is_cache(kind, name, before)}
+    dicts = {
+        name for name, label in labels.items() if type(now[label]) is dict and now[label] is before.get(label)
+    }
+    functions = [*_methods(kind), *(each.value for each in around)]
+    uses = [(each.__name__, _uses(each.__code__)) for each in functions if type(each) is FunctionType]
+    for _, tester in uses:
+        for maker in (each for name, each in uses if each is tester or name in tester.read):
+            if tester.tested & maker.assigned & filled:
+                found |= (maker.assigned & filled) | (maker.read & dicts)
+    return {labels[name] for name in found}
+
+
+def _is_cache(kind: type, name: str, before: Parts) -> bool:
+    is_hidden = name.startswith("_") or isinstance(getattr(kind, name, None), cached_property)
+    return is_hidden and before.get(f".{name}") is None
+
+
+def _is_empty(value: object) -> bool:
+    return value is None or value is UNSET or (type(value) in (bool, int, float, str, bytes) and not value)
+
+
+def _methods(kind: type) -> Iterator[object]:
+    for base in kind.__mro__:
+        for member in vars(base).values():
+            function = member.fget if type(member) is property else member
+            if type(function) is FunctionType:
+                yield unwrap(function)
+
+
+@lru_cache(1024)
+def _uses(code: CodeType) -> _Uses:
+    read: set[str] = set()
+    tested: set[str] = set()
+    assigned: set[str] = set()
+    pending: set[str] = set()
+    """What the present statement has read."""
+    is_update = False
+    for each in dis.get_instructions(code):
+        if each.opname in ("LOAD_ATTR", "LOAD_METHOD", "LOAD_DEREF") or (
+            each.opname == "LOAD_CONST" and type(each.argval) is str  # For `hasattr`.
+        ):
+            read.add(each.argval)
+            pending.add(each.argval)
+        elif each.opname == "BINARY_OP":
+            is_update = each.argrepr.endswith("=")
+        elif "JUMP" in each.opname and "_IF_" in each.opname:
+            tested |= pending
+            pending = set()
+        elif each.opname in ("STORE_ATTR", "STORE_DEREF", "POP_TOP", "RETURN_VALUE"):
+            if each.opname.startswith("STORE") and not is_update and each.argval not in pending:
+                assigned.add(each.argval)
+            pending, is_update = set(), False
+    return _Uses(frozenset(read), frozenset(tested), frozenset(assigned))

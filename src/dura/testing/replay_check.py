@@ -1,0 +1,239 @@
+"""For `dura.testing`: interrupts a task after every step, and compares each replay of its function with the runs before it.
+
+What counts are the function's calls, their arguments and its result. The lines between them only show where two runs parted.
+`LostChanges` looks for what steps change outside their results.
+"""
+
+from __future__ import annotations
+
+import json
+import linecache
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from copy import deepcopy
+from inspect import CO_COROUTINE, unwrap
+from itertools import takewhile
+from threading import get_ident
+from types import FrameType
+from typing import Any, Final, NamedTuple
+
+from dura.app.declaring.definition import Definition
+from dura.app.declaring.own_code import is_library
+from dura.app.declaring.steps import StepCall, Undo
+from dura.app.running.policy import Policy
+from dura.app.running.run import current_attempt, run_in_context
+from dura.clock import monotonic
+from dura.current import Supervised
+from dura.errors import InvalidValue
+from dura.records import ClaimedTask
+from dura.reserved import RATE_STEP
+from dura.store.core.settlement import Settlement
+from dura.testing.clock_reads import reader_of_clock
+from dura.testing.lost_changes import Line, LostChange, LostChanges
+from dura.testing.shared_tracer import SharedTracer
+from dura.values import as_json
+
+_REPLAYS: Final = 20
+"""Replays before each of the first steps, and at the end. So a coin that is tossed between steps goes unnoticed once in a million tests."""
+
+_FIRST_CALLS: Final = 10
+
+_DRAIN_SECONDS: Final = 1.0
+"""After this time, other steps may begin beside one that does not end. It may be waiting for them."""
+
+_ADVICE: Final = "The code between steps runs again after each wait and each crash. Put what depends on chance, the clock or a global into a step."
+
+_ADVICE_ON_CHANGES: Final = "A replay does not call a finished step again. Return the value from the step, and assign it in the task's function."
+
+
+class ReplayDiverged(AssertionError):  # noqa: N818 - a failed test
+    """`Sandbox.check_replay` has found that a replay of a task's function went another way than before.
+
+    Attributes:
+        filename: The file in which the replay went another way.
+        lineno: The number of the line in that file.
+    """
+
+    def __init__(self, task: str, line: Line, what: str, advice: str = _ADVICE) -> None:
+        self.filename, self.lineno = line
+        source = linecache.getline(*line).strip()
+        super().__init__(
+            f"a replay of {task} went another way at {line[0]}:{line[1]}\n    {source}\n{what}\n{advice}"
+        )
+
+
+class _Event(NamedTuple):
+    what: str
+    values: object
+    lines: list[Line]
+    """The lines since the event before."""
+
+
+class ReplayCheck(Policy):
+    """Checks the replays of one run. To them, it is a pool that drains."""
+
+    supervision: Supervised | None = None
+
+    def __init__(self) -> None:
+        self._longest: list[_Event] = []
+        self._events: list[_Event] = []
+        self._lines: list[Line] = []
+        self._clock_read: Line | None = None
+        self._stopped: tuple[Line, Exception] | None = None
+        self._own_file = ""
+        self._replays, self._ends, self._thread = 0, _REPLAYS, 0
+        self._step_at = 0.0
+        self._changes = LostChanges(self._is_own)
+
+    def is_stopping(self) -> bool:
+        """Let one step begin in a run that is not a mere replay."""
+        if self._replays or monotonic() < self._step_at:
+            return True
+        self._step_at = monotonic() + _DRAIN_SECONDS
+        return False
+
+    def seconds_to_stay(self) -> float:
+        """No run stays at a wait."""
+        return 0.0
+
+    def stay(self, seconds: float, is_over: Callable[[], bool]) -> None:
+        """Return at once."""
+
+    def is_full(self) -> bool:
+        """No run stays at a wait."""
+        return True
+
+    def event_loop(self) -> None:
+        """It has no loop."""
+
+    def watch(
+        self, task: ClaimedTask, definition: Definition, execute: Callable[[], Settlement | None]
+    ) -> Settlement | None:
+        """Execute a run on this thread. Returns what becomes of it.
+
+        Raises:
+            ReplayDiverged: It went another way than the runs before it.
+        """
+        self._events, self._lines, self._step_at, self._thread = [], [], 0.0, get_ident()
+        self._own_file = getattr(getattr(unwrap(definition.fn), "__code__", None), "co_filename", "")
+        profiler = sys.getprofile()
+        hooks = definition.app.hooks
+        hooks.stepping += (self._changes.stepping,)
+        self._changes.begin_run()
+        sys.setprofile(self._profile)
+        try:
+            with SharedTracer(self._is_between_steps, self._note_line):
+                settlement = execute()
+        finally:
+            sys.setprofile(profiler)
+            hooks.stepping = tuple(each for each in hooks.stepping if each != self._changes.stepping)
+        has_returned = settlement is not None and settlement.result is not None
+        if settlement is not None and has_returned:
+            self._events.append(_Event("returned", json.loads(settlement.result or ""), self._lines))
+        self._changes.end_run(has_returned=has_returned)
+        self._compare(task.name)
+        self._replays = self._replays - 1 if self._replays else _REPLAYS * (len(self._events) <= _FIRST_CALLS)
+        if has_returned and self._ends:
+            self._ends -= 1
+            return Settlement.of(task, interrupted=True)
+        return settlement
+
+    def note_call(self, name: str, what: str, arguments: object) -> None:  # noqa: ARG002
+        """Note a call, with the lines that have led to it."""
+        if get_ident() == self._thread:  # Other threads have no fixed order.
+            self._events.append(_Event(f"called {name!r}", _comparable(arguments), self._lines))
+            self._lines = self._lines[-1:]
+            self._changes.note_call(arguments, (self._lines or [(self._own_file, 0)])[0])
+
+    def note_missing(self, error: Exception) -> None:
+        """Note the line at which the replay has stopped."""
+        self._stopped = (self._lines or [(self._own_file, 0)])[-1], error
+
+    def is_free(self, step: str) -> bool:
+        """Under a rate, the task pays for its first call only, and a step only in a run that lets it begin."""
+        return bool(self._longest if step == RATE_STEP else self._replays)
+
+    def _compare(self, name: str) -> None:
+        if self._clock_read is not None:
+            raise ReplayDiverged(
+                name, self._clock_read, "It reads the clock, which shows another time in each run."
+            )
+        if self._stopped is not None:
+            raise ReplayDiverged(
+                name,
+                self._stopped[0],
+                "The first run had the real exception.",
+                f"In a replay, {self._stopped[1]}",
+            )
+        lost = self._changes.found
+        for before, now in zip(self._longest, self._events, strict=False):
+            if before[:2] != now[:2]:
+                shared = [
+                    one
+                    for one, _ in takewhile(
+                        lambda pair: pair[0] == pair[1], zip(before.lines, now.lines, strict=False)
+                    )
+                ]
+                line = (shared or now.lines or [(self._own_file, 0)])[-1]
+                what = f"Before, it {_in_words(before)}. Now it {_in_words(now)}."
+                if lost is None:
+                    raise ReplayDiverged(name, line, what)
+                raise ReplayDiverged(name, line, f"{what}\n{_loss_in_words(lost)}", _ADVICE_ON_CHANGES)
+        if lost is not None:
+            raise ReplayDiverged(name, lost.line, _loss_in_words(lost), _ADVICE_ON_CHANGES)
+        self._longest = max(self._longest, self._events, key=len)
+
+    def _is_own(self, file: str) -> bool:
+        return file == self._own_file or not is_library(file)
+
+    def _is_between_steps(self, frame: FrameType) -> bool:
+        if not self._is_own(frame.f_code.co_filename):
+            return False
+        return run_in_context() is not None and current_attempt.get() is None
+
+    def _note_line(self, frame: FrameType) -> None:
+        self._lines.append((frame.f_code.co_filename, frame.f_lineno))
+
+    def _profile(self, frame: FrameType, event: str, called: Any) -> None:
+        self._changes.profile(frame, event, called)
+        if event == "call" and frame.f_code.co_flags & CO_COROUTINE and self._is_between_steps(frame):
+            self._changes.keep(frame)  # A coroutine is not on the stack when its branches call steps.
+        reader = reader_of_clock(frame, event, called, self._is_own)
+        if reader is not None and self._is_between_steps(reader):
+            self._clock_read = self._clock_read or (reader.f_code.co_filename, reader.f_lineno)
+
+
+def _comparable(arguments: object) -> object:
+    """A copy of a call's arguments. Those that are not data, such as clients, count by their types."""
+    if isinstance(arguments, StepCall | Undo):
+        arguments = [*arguments.args, *arguments.kwargs.values(), *_captured(arguments.fn)]
+    return (list(map(_copy, arguments)) or None) if isinstance(arguments, list) else arguments
+
+
+def _captured(function: Any) -> list[object]:
+    """The texts and numbers that a lambda takes from the code around it."""
+    values = []
+    for cell in (getattr(function, "__name__", "") == "<lambda>" and function.__closure__) or ():
+        with suppress(ValueError):  # It has no value yet.
+            values.append(cell.cell_contents)
+    return [value for value in values if isinstance(value, str | int | float)]
+
+
+def _copy(value: object) -> object:
+    with suppress(InvalidValue):
+        return deepcopy(as_json(value))
+    return f"<{type(value).__name__}>"
+
+
+def _loss_in_words(lost: LostChange) -> str:
+    return (
+        f"Step {lost.step!r} (line {lost.line[1]}) changes {lost.variable} outside its result. After the step, it was "
+        f"{lost.after_step:.200}. In the replay, it is {lost.in_replay:.200}."
+    )
+
+
+def _in_words(event: _Event) -> str:
+    if event.what == "returned":
+        return f"returned {event.values!r:.200}"
+    return event.what if event.values is None else f"{event.what} with {event.values!r:.200}"

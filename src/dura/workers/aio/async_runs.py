@@ -1,0 +1,259 @@
+"""Async handlers: many runs at the same time on one event loop, which has a thread of its own.
+
+A worker claims a run and hands it over, and a run that completes claims the next async one itself (`succession`). Everything that waits
+for the store happens on other threads (`store_calls`), so that a commit never stops the loop. The pool's main thread looks after the
+leases (`lease_keeper`), so that a handler that blocks the loop does not lose those of all others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Awaitable, Callable
+from contextvars import copy_context
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final, Protocol, cast
+
+from dura.current import CurrentClaim, Listening, Pool, current
+from dura.engine import DurableEngine
+from dura.errors import StoreError
+from dura.locks import Lock
+from dura.log import logger_of
+from dura.records import ClaimedTask
+from dura.store.core.settlement import Settlement
+from dura.store.core.write_queue import WriteRequest
+from dura.store.operations.claim import ClaimRequest
+from dura.store.operations.passing import Search
+from dura.workers import django_connections
+from dura.workers.aio.event_loop import ObservedLoop, new_loop
+from dura.workers.aio.loop_watch import LoopWatch
+from dura.workers.aio.serving_hooks import CLOSE_SECONDS
+from dura.workers.aio.store_calls import StoreCalls
+from dura.workers.aio.succession import Succession
+from dura.workers.executor import (
+    GIVE_BACK_SECONDS,
+    RETRY_SECONDS,
+    Settling,
+    failed,
+    give_back_runs,
+    report_end,
+)
+from dura.workers.slots import Slots
+from dura.workers.worker import Worker, WorkerOptions
+
+logger = logger_of("dura.workers")
+
+Call = Callable[..., Awaitable[Any]]
+"""Calls a function that waits for the store, on another thread."""
+
+_CANCEL_SECONDS: Final = 1.5
+"""How long cancelled handlers may take to end."""
+
+_LEFT_SECONDS: Final = 1.0
+"""How long asyncio tasks that handlers have left behind may take to end, and then the threads that wait for the store."""
+
+
+class AsyncHandler(Protocol):
+    """Executes a run on the event loop."""
+
+    def is_limited(self, queue: str) -> bool:
+        """Whether the queue has a limit."""
+
+    async def run(self, engine: DurableEngine, claim: CurrentClaim, call: Call) -> Settlement | None:
+        """Execute it. Returns what becomes of it; None if its claim has ended."""
+
+
+class AsyncRuns:
+    """The runs of a pool that are executed on its event loop."""
+
+    def __init__(self, options: WorkerOptions) -> None:
+        ordinary = set(options.runnable_names) - options.async_names
+        search = Search(options.engine.database, ordinary, options.stop_event.is_set)
+        self.slots = Slots(options.concurrency or 0, search, options.signal)
+        self._options = options
+        self._engine = options.engine
+        self._lock = Lock()
+        self._loop: ObservedLoop | None = None
+        self._thread: threading.Thread | None = None
+        self._call = StoreCalls(options.engine.database)
+        self._requests: dict[str, ClaimRequest] = {}
+        """By worker: its request, for async runs only."""
+        self._running: dict[int, ClaimedTask] = {}
+        """By their identities: a run that was parked can be claimed again while its function still ends here."""
+        self._interruptible: dict[int, asyncio.Task[None]] = {}
+        """By the same identities: handlers that are running and were not interrupted yet. Only the loop's thread uses it."""
+        self._closing = False
+        self._watch: LoopWatch | None = None
+
+    def tasks(self) -> list[ClaimedTask]:
+        """The runs that are being executed."""
+        return list(self._running.copy().values())
+
+    def listening(self) -> dict[str, Listening]:
+        """The runs that want to hear of messages and events, by their tasks."""
+        claims = self._options.executing.copy()
+        return {claim.task.task_id: found for claim in claims if (found := claim.listening) is not None}
+
+    def start(self, handler: AsyncHandler, task: ClaimedTask, pool: Pool) -> None:
+        """Take over a run that a worker has claimed, and the slot that it has reserved."""
+        loop = self._loop or self.loop()
+        # From now on, its lease is renewed here. The loop may be blocked.
+        self._running[id(task)] = task
+        loop.call_soon_threadsafe(
+            lambda: loop.create_task(self._execute(handler, task, cast("Worker", pool)))
+        )
+
+    def loop(self) -> asyncio.AbstractEventLoop:
+        """The event loop. It starts when it is first needed."""
+        with self._lock:
+            if self._loop is None:
+                loop = new_loop()
+                loop.hooks.outage = self._options.outage
+                self._thread = threading.Thread(
+                    target=self._run_loop, args=(loop,), name="dura-loop", daemon=True
+                )
+                self._thread.start()
+                self._watch = LoopWatch(
+                    loop, self._thread.ident or 0, self._engine.database, self._options.packages
+                )
+                self._loop = loop
+            return self._loop
+
+    def _run_loop(self, loop: ObservedLoop) -> None:
+        asyncio.set_event_loop(loop)
+        while not self._closing:
+            try:
+                loop.run_forever()
+            except (SystemExit, KeyboardInterrupt):
+                # Python stops the loop when this is raised. The code that awaits the raising code gets it too.
+                logger.exception("something in an async task has tried to end the process")
+        if loop.hooks:
+            loop.run_until_complete(loop.hooks.close())
+        if left := asyncio.all_tasks(loop):
+            for task in left:
+                task.cancel()
+            loop.run_until_complete(asyncio.wait(left, timeout=_LEFT_SECONDS))
+        loop.run_until_complete(loop.shutdown_asyncgens())
+        loop.close()
+
+    async def _execute(self, handler: AsyncHandler, task: ClaimedTask, pool: Worker) -> None:
+        claim, variables, succession = CurrentClaim(self._engine, task), copy_context(), None
+        claim.pool = pool
+        current.set(claim)
+        this = asyncio.current_task()
+        assert this is not None
+        self._interruptible[id(task)] = this
+        assert self._watch is not None
+        claim.enter(self._options.executing, self._watch.note_running())
+        try:
+            try:
+                django_connections.renew_for_async()
+                settlement = await handler.run(self._engine, claim, self._call)
+            except Exception as error:
+                if isinstance(error, StoreError) and not self._engine.database.was_unavailable(error):
+                    raise
+                settlement = failed(claim, error)
+            finally:
+                self._interruptible.pop(id(task), None)
+                claim.leave(self._options.executing)
+                django_connections.renew_for_async()
+            if settlement is not None:
+                settling = Settling(claim, settlement)
+                is_settled = False
+                if settlement.result is not None:
+                    succession = Succession(settling, pool, self._request_for(pool))
+                    is_settled = await self._call.write(
+                        succession.request, partial(self._note_successor, succession), settling.try_once
+                    )
+                    if not is_settled:
+                        await asyncio.sleep(RETRY_SECONDS)
+                while not is_settled and not await self._call(settling.try_once):
+                    await asyncio.sleep(RETRY_SECONDS)
+            if claim.run is not None:
+                await self._call(report_end, claim)
+        except asyncio.CancelledError:
+            # The pool stops, or the claim has ended.
+            if not claim.ended:
+                await self._call(give_back_runs, self._engine, [task], GIVE_BACK_SECONDS)
+        except Exception:
+            logger.exception(
+                "%s: the outcome of task %s is unknown; its lease will expire", task.name, task.task_id
+            )
+        finally:
+            claim.run = None
+            del self._running[id(task)]
+            if succession is not None and succession.successor is not None:
+                variables.run(
+                    asyncio.get_running_loop().create_task, self._succeed(succession.successor, pool)
+                )
+            else:
+                self.slots.release()
+                # Otherwise the pool would notice the free room in a limited queue up to 25 ms later.
+                if handler.is_limited(task.queue) or (succession is not None and succession.may_find_more):
+                    for signal in self._engine.database.work_signals:
+                        signal.notify()
+
+    def _request_for(self, worker: Worker) -> ClaimRequest | None:
+        """What the slot of a finished run claims, on behalf of the worker that has filled it. None: the slot goes back to the workers."""
+        backoff, request = self._options.backoff, worker.request
+        if worker.is_stopping() or (backoff is not None and backoff.is_busy) or self._options.outage.error:
+            return None
+        if request.worker_id not in self._requests:
+            self._requests[request.worker_id] = replace(request, names=self._options.async_names)
+        return self._requests[request.worker_id]
+
+    def _note_successor(self, succession: Succession, request: WriteRequest[Any]) -> bool | None:
+        is_settled = succession.note_attempt(request)
+        if (task := succession.successor) is not None:
+            self._running[id(task)] = task  # From now on, its lease is renewed here.
+        return is_settled
+
+    async def _succeed(self, task: ClaimedTask, worker: Worker) -> None:
+        if not worker.is_stopping():
+            await self._execute(cast("AsyncHandler", self._options.handlers[task.name]), task, worker)
+            return
+        try:
+            await self._call(
+                partial(give_back_runs, have_begun=False), self._engine, [task], GIVE_BACK_SECONDS
+            )
+        finally:
+            del self._running[id(task)]
+            self.slots.release(wakes=False)
+
+    # --- called by other threads --------------------------------------------------------------------------------------
+
+    def interrupt(self, tasks: list[ClaimedTask]) -> None:
+        """Interrupt runs whose claims have ended, or whose tasks are to be cancelled. Each is interrupted once, so that it can clean up."""
+        if self._loop is not None and tasks:
+            self._loop.call_soon_threadsafe(self._cancel, tasks)
+
+    def _cancel(self, tasks: list[ClaimedTask]) -> None:
+        for task in tasks:
+            if (running := self._interruptible.pop(id(task), None)) is not None:
+                running.cancel()
+
+    def check_loop(self) -> None:
+        """Log which code blocks the event loop, if any does. Call it several times a second."""
+        if self._watch is not None:
+            self._watch.check(len(self._running))
+
+    def blockage(self) -> str | None:
+        """What blocks the event loop, as `dura_pools.blocked` has it; None if it runs."""
+        return None if self._watch is None else self._watch.blockage()
+
+    def close(self) -> None:
+        """Cancel the handlers that are still running, give their runs back, close the hooks, and end the loop's thread."""
+        loop, thread = self._loop, self._thread
+        if loop is not None and thread is not None:
+            deadline = time.monotonic() + _CANCEL_SECONDS
+            while self._running and time.monotonic() < deadline:
+                self.interrupt(self.tasks())
+                time.sleep(0.01)
+            patience = _CANCEL_SECONDS + (CLOSE_SECONDS if loop.hooks else 0)
+            self._closing = True
+            loop.call_soon_threadsafe(loop.stop)
+            thread.join(patience)
+            self._loop = None
+        self._call.shutdown(_LEFT_SECONDS)

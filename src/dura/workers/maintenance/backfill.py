@@ -1,0 +1,63 @@
+"""Writes a past that no recorder has seen: the series of task names, and pools that have stopped. The demo and tests need that."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from dura.engine import DurableEngine
+from dura.ids import new_id
+from dura.reserved import StateNamespace
+from dura.store.core import state
+from dura.store.core.transaction import Transaction
+from dura.store.operations import pools
+from dura.store.queries.health.judgements import Judgement
+from dura.store.upkeep.series import LATEST, Durations, Period, periods_of, replace_periods, text_at
+from dura.workers.maintenance.registration import DURA_VERSION
+
+__all__ = ["Durations", "Period", "add_stopped_pool", "change_series", "learn_anew"]
+
+_ALL_ROWS: Final = 1_000_000
+
+
+def change_series(engine: DurableEngine, name: str, change: Callable[[list[Period]], list[Period]]) -> None:
+    """Replace the periods of a name, the oldest first, with what `change` makes of them."""
+    values = (name, "", _ALL_ROWS)
+    before = periods_of(engine.database.read(lambda db: db.execute(LATEST, values).fetchall()))
+    after = change(before)
+    engine.database.write(lambda tx: replace_periods(tx, name, before, after))
+
+
+def learn_anew(engine: DurableEngine) -> None:
+    """Forget the symptoms and the usual of each name. The recorder finds them in the changed series in its next minutes."""
+
+    def forget(tx: Transaction) -> None:
+        state.lock_key(tx, StateNamespace.RECORDING)
+        known = state.items(tx.connection, StateNamespace.HEALTH)
+        kept = [(name, Judgement(live=json.loads(value)["live"]).stored()) for name, value in known]
+        state.put(tx, StateNamespace.HEALTH, kept)
+
+    engine.database.write(forget)
+
+
+def add_stopped_pool(
+    engine: DurableEngine, host: str, pid: int, names: Sequence[str], *, started: float, stopped: float
+) -> None:
+    """Note that a pool had the tasks of these names between two times, in seconds since 1970. Add the oldest pool first."""
+    pool = pools.PoolFacts(
+        pool_id=new_id(),
+        host=host,
+        pid=pid,
+        version=DURA_VERSION,
+        lock_number=None,
+        file=None,
+        workers="[]",
+        concurrency=None,
+        queues=None,
+        tasks=json.dumps(dict.fromkeys(names, False)),
+        schedules="[]",
+        definitions="{}",
+        started_at=text_at(started),
+    )
+    engine.database.write(lambda tx: pools.add_stopped(tx, pool, text_at(stopped)))

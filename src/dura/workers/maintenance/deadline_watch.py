@@ -1,0 +1,119 @@
+"""Lets a pool end the tasks of its store that have missed their deadlines, whatever their queues and names are.
+
+The pool whose transaction ends a task calls its `ended` hooks, so they are called once. A pool that lacks a task's code therefore leaves
+the task to a living pool that has it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Mapping
+from functools import partial
+from time import monotonic
+from typing import Any, Final
+
+from dura.clock import seconds_between
+from dura.engine import DurableEngine
+from dura.errors import EngineError
+from dura.log import logger_of
+from dura.states import State
+from dura.store.core.backend import PATIENCE
+from dura.store.operations import deadlines
+from dura.store.operations.task_info import full_info
+from dura.workers.maintenance.hook_threads import HookThreads
+
+logger = logger_of("dura.workers")
+
+_GRACE_SECONDS: Final = 0.9
+"""How long a late task is left to the workers. A little less than the time between two turns."""
+
+_TURNS_FOR_OTHERS: Final = 60
+"""For how many turns a late task is left to another pool that has its code. That pool may be frozen."""
+
+_LONGEST_TURN_SECONDS: Final = 0.25
+"""After this, no further batch begins. The same thread renews the pool's leases."""
+
+
+class DeadlineWatch:
+    """Ends the tasks that were already late at its previous turn. It only writes if there are any."""
+
+    def __init__(self, engine: DurableEngine, handlers: Mapping[str, Any] | None = None) -> None:
+        self._engine, self._handlers = engine, handlers or {}
+        self._times = deque([""] * (_TURNS_FOR_OTHERS + 1), maxlen=_TURNS_FOR_OTHERS + 1)
+        """The store's times at the latest turns."""
+        self._turned_at = -math.inf
+        self._hooks = HookThreads(engine)
+
+    def turn(self) -> None:
+        """Do what is due; call it about once a second."""
+        if (began := monotonic()) - self._turned_at < _GRACE_SECONDS:
+            return
+        self._turned_at = began
+        self._times.append(self._engine.database.now())
+        try:
+            while (until := min(self._times[-2], self._times[-1])) and self._end(until) == deadlines.BATCH:
+                if monotonic() - began >= _LONGEST_TURN_SECONDS:
+                    return
+        finally:
+            self._hooks.keep_up()
+
+    def _end(self, until: str) -> int:
+        database = self._engine.database
+        late = database.read(partial(deadlines.missed, until=until))
+        if any(each.name not in self._handlers for each in late) and (
+            left := deadlines.names_of_living_pools(database).difference(self._handlers)
+        ):
+            late = database.read(partial(deadlines.missed, until=until, left=left, overdue=self._times[0]))
+        return _end(self._engine, late, self._handlers, self._hooks.add)
+
+
+def end_late_tasks(engine: DurableEngine, until: str, handlers: Mapping[str, Any] | None = None) -> int:
+    """End a batch of the tasks whose deadlines were at or before a time, and that no worker holds. Returns how many.
+
+    Their `ended` hooks are called on this thread.
+    """
+    late = engine.database.read(partial(deadlines.missed, until=until))
+    return _end(engine, late, handlers or {}, lambda call: call())
+
+
+def seconds_to_deadline(engine: DurableEngine) -> float | None:
+    """Seconds until the next deadline of a live task; None if there is none."""
+    now = engine.database.now()
+    deadline = engine.database.read(partial(deadlines.next_deadline, after=now))
+    return None if deadline is None else seconds_between(now, deadline)
+
+
+def _end(
+    engine: DurableEngine,
+    late: list[deadlines.Late],
+    handlers: Mapping[str, Any],
+    submit: Callable[[Callable[[], None]], None],
+) -> int:
+    """End tasks, and pass the calls of their hooks to `submit`. Returns how many tasks."""
+    database = engine.database
+    ended = database.write(partial(deadlines.end_missed, late=late), patience=PATIENCE) if late else []
+    for task in ended:
+        handler: Any = handlers.get(task.name)
+        if getattr(handler, "has_ended_hooks", None) is not True:
+            fate = "fails once a worker has undone its steps" if task.undoes_first else "failed for good"
+            logger.error("%s: task %s %s: %s", task.name, task.task_id, fate, task.message)
+            continue
+        # As a worker logs it, so that Sentry makes no event of it beside that of the hook.
+        rest = "; a worker has yet to undo its steps" if task.undoes_first else ""
+        logger_of("dura.app").error(
+            "%s: task %s failed for good: %s%s", task.name, task.task_id, task.message, rest
+        )
+        if task.undoes_first:
+            continue  # That worker calls the hooks.
+        try:
+            # At once, since the task may be requeued or removed while earlier hooks are slow.
+            info = database.read(partial(full_info, task_id=task.task_id))
+        except EngineError as error:
+            logger.warning(
+                "%s: the hooks for the end of task %s are not called: %s", task.name, task.task_id, error
+            )
+            continue
+        if info.state == State.FAILED:
+            submit(partial(handler.report_late, engine, task, info))
+    return len(ended)

@@ -1,0 +1,106 @@
+"""Renews the leases of all runs of a pool while its process lives, whatever their handlers do.
+
+So a task may take any time between two steps. The leases still expire if the process hangs as a whole,
+or loses its machine. A step that may hang gets a timeout, or its task a deadline.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from dura.current import CurrentClaim
+from dura.engine import DurableEngine
+from dura.records import ClaimedTask
+from dura.store.core.backend import PATIENCE
+from dura.store.core.connection import Connection
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import transitions
+from dura.store.operations.claim import claim_notes
+from dura.store.operations.events import arrived
+from dura.workers.aio.async_runs import AsyncRuns
+from dura.workers.worker import Worker
+
+_RENEWALS_PER_LEASE: Final = 4
+
+
+class LeaseKeeper:
+    """Renews leases, ends runs at their deadlines, and tells async runs that their claims or their waits have ended.
+
+    The pool's main thread calls `look` and `renew` after commits, and at least several times a second.
+    """
+
+    def __init__(
+        self,
+        engine: DurableEngine,
+        workers: Sequence[Worker],
+        async_runs: AsyncRuns,
+        executing: set[CurrentClaim],
+        lease_seconds: float,
+    ) -> None:
+        self._engine = engine
+        self._workers = workers
+        self._async_runs = async_runs
+        self._executing = executing
+        self._lease_seconds = lease_seconds
+        self._next = time.monotonic() + lease_seconds / _RENEWALS_PER_LEASE
+
+    def look(self) -> None:
+        """Tell runs that their claims, waits or deadlines have ended.
+
+        Raises:
+            StoreError: The store cannot be used. The next call tries again.
+        """
+        self._async_runs.check_loop()
+        tasks = self._async_runs.tasks()
+        if tasks:
+            self._tell_async_runs(tasks)
+        for claim in self._executing.copy():
+            run, deadline = claim.run, claim.notes.deadline_at
+            if run is not None and deadline and self._engine.database.now() >= deadline:
+                run.expire()
+
+    def renew(self) -> None:
+        """Renew the leases, if that is due.
+
+        Raises:
+            StoreError: The store cannot be used. The next call tries again.
+        """
+        if time.monotonic() >= self._next:
+            # The workers come first, since they hand their runs over to the event loop.
+            tasks = [task for worker in self._workers if (task := worker.task) is not None]
+            tasks += self._async_runs.tasks()
+            claims = [(task.run_id, task.claim_token) for task in tasks if task.claim_token is not None]
+            pause = self._lease_seconds / _RENEWALS_PER_LEASE
+            if claims and not self._engine.database.write(
+                lambda tx: self._renew(tx, claims), patience=PATIENCE
+            ):
+                pause = min(pause, PATIENCE)
+            self._next = time.monotonic() + pause
+
+    def _tell_async_runs(self, tasks: Sequence[ClaimedTask]) -> None:
+        listening = self._async_runs.listening()
+
+        def read(connection: Connection) -> tuple[dict[str, tuple[int, int]], set[tuple[str, str]]]:
+            live = transitions.live_claims(connection)
+            return live, arrived(connection, list(listening)) if listening else set()
+
+        live, waits = self._engine.database.read(read)
+        self._async_runs.interrupt([task for task in tasks if not _may_go_on(task, live)])
+        for task_id in {task_id for task_id, step in waits if step in listening[task_id].steps}:
+            listening[task_id].notify()
+
+    def _renew(self, tx: Transaction, claims: list[tuple[str, int]]) -> bool:
+        """Returns False if some were left out because their tasks are locked."""
+        busy = tx.lock_free_runs([run_id for run_id, _ in claims])
+        for run_id, token in claims:
+            if run_id not in busy:
+                transitions.renew_lease(tx, run_id, token, self._lease_seconds)
+        return not busy
+
+
+def _may_go_on(task: ClaimedTask, live: Mapping[str, tuple[int, int]]) -> bool:
+    """Whether a run is still held by its claim, and its task is not to be cancelled."""
+    token, ending = live.get(task.run_id, (None, 0))
+    return token == task.claim_token and (not ending or bool(claim_notes(task.run_id, token).ending))

@@ -1,0 +1,182 @@
+"""A pool's row in the store, from which the monitor knows who serves which tasks, also while nothing happens.
+
+The pool never depends on it: a write that fails is tried again later, and none waits for long.
+"""
+
+from __future__ import annotations
+
+import inspect
+import json
+import os
+import socket
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from dura.address import is_server
+from dura.clock import seconds_between
+from dura.errors import EngineError, StoreBusy
+from dura.ids import new_id
+from dura.log import logger_of
+from dura.store.core.backend import PATIENCE, Backend
+from dura.store.operations import pools
+from dura.store.operations.pools import HEARTBEAT_SECONDS, PoolFacts
+from dura.workers.maintenance.takeover import prune_pools
+from dura.workers.maintenance.write_faults import FaultReport
+from dura.workers.worker import WorkerOptions
+
+logger = logger_of("dura.workers")
+
+DURA_VERSION: Final = "2.2.0"
+"""A test compares it with the package's metadata, which take as long to read as a pool to start."""
+
+STOP_SECONDS: Final = 1.0
+"""How long a pool waits for a locked store to note its stop. Otherwise it looks like a dead one."""
+
+_LONGEST_ABOUT: Final = 200
+
+
+class Registration:
+    """Keeps a pool's row. `lock_suffix`: see `PoolLock`."""
+
+    def __init__(self, options: WorkerOptions, worker_ids: Sequence[str], lock_suffix: str) -> None:
+        self._database = database = options.engine.database
+        self._schedules, self._is_draining = options.schedules, options.stop_event.is_set
+        self._is_supervised = options.supervision is not None
+        self._outage = options.outage
+        handlers, queues = options.handlers, options.queues
+        definitions = {name: _definition(name, handlers[name], queues) for name in options.runnable_names}
+        self._facts = PoolFacts(
+            pool_id=new_id(),
+            host=socket.gethostname(),
+            pid=os.getpid(),
+            version=DURA_VERSION,
+            lock_number=lock_suffix.removeprefix("~") or None,
+            file=None if is_server(database.path) else pools.file_name(database.path),
+            workers=json.dumps(list(worker_ids)),
+            concurrency=options.concurrency if options.async_names else None,
+            queues=None if queues is None else json.dumps(sorted(set(queues))),
+            tasks=json.dumps({name: name in options.async_names for name in options.runnable_names}),
+            schedules=json.dumps(sorted(options.schedules)),
+            definitions=json.dumps({name: each for name, each in definitions.items() if each is not None}),
+            fingerprints=json.dumps(_fingerprints(options)),
+        )
+        self._seen_at: str | None = None
+        """When the row was last known to be right; None if it has to be written."""
+        self._has_pruned = False
+        self._faults = FaultReport(database, self._test_writing)
+        self._failures = self._pause = 0
+        """Writes that have failed in a row, and how many calls of `renew` to let pass before the next."""
+
+    def start(self) -> None:
+        """Write the row, if the store can be written at once."""
+        self._briefly(self._write, PATIENCE)
+
+    def renew(self, blocked: str | None = None) -> None:
+        """Write what is due; call it about once a second. `blocked`: what blocks the pool's event loop, as JSON."""
+        facts = self._facts._replace(blocked=blocked, schedules=json.dumps(sorted(self._schedules)))
+        facts = facts._replace(serving_failure=self._outage.stored())
+        if facts.draining_at is None and self._is_draining():
+            now = self._database.now()
+            # A supervised process also drains when it is replaced, so its supervisor records a stop.
+            facts = facts._replace(draining_at=now, stop_asked_at=None if self._is_supervised else now)
+        if facts != self._facts:
+            self._facts, self._seen_at = facts, None
+        with suppress(EngineError):
+            self._faults.renew()
+        if self._pause:
+            self._pause -= 1
+        else:
+            self._try(self._renew)
+
+    def stop(self, patience: float = STOP_SECONDS) -> None:
+        """Note a clean stop, if that is possible within `patience` seconds."""
+        self._faults.stop()
+        self._facts = self._facts._replace(blocked=None)
+        self._briefly(partial(self._write, patience, stopped=True), patience)
+
+    def _test_writing(self) -> None:
+        # The workers log their own errors.
+        with suppress(EngineError):
+            self._write()
+
+    def _briefly(self, write: Callable[[], None], seconds: float) -> None:
+        deadline = time.monotonic() + seconds
+        with self._database.reconnecting_until(lambda: time.monotonic() >= deadline):
+            self._try(write)
+
+    def _try(self, write: Callable[[], None]) -> None:
+        try:
+            write()
+        except EngineError as error:
+            # The workers report a store that is locked or away.
+            if not (self._failures or isinstance(error, StoreBusy) or self._database.was_unavailable(error)):
+                logger.warning("this pool works, but cannot register for the monitor: %s", error)
+            self._pause = min(2**self._failures - 1, int(HEARTBEAT_SECONDS))
+            self._failures += 1
+        else:
+            self._failures = 0
+
+    def _renew(self) -> None:
+        database, now = self._database, self._database.now()
+        if self._seen_at is None:
+            self._write()
+        elif abs(seconds_between(self._seen_at, now)) >= HEARTBEAT_SECONDS:
+            # A failover or a restored backup may have lost the row.
+            if self._facts.lock_number and database.read(
+                partial(pools.is_registered, pool_id=self._facts.pool_id)
+            ):
+                self._seen_at = now
+            else:
+                self._write()
+            # On a server, a dead pool leaves no lock file by which the others would notice its death.
+            self._has_pruned &= not is_server(database.path)
+        if not self._has_pruned:
+            prune_pools(database, now)
+            self._has_pruned = True
+
+    def _write(self, patience: float = PATIENCE, *, stopped: bool = False) -> None:
+        now = self._database.now()
+        self._facts = self._facts._replace(started_at=self._facts.started_at or now)
+        self._database.write(partial(pools.register, pool=self._facts, stopped=stopped), patience=patience)
+        self._seen_at = now
+
+
+def register_stop(database: Backend, pids: Sequence[int]) -> bool:
+    """Record that a supervisor has asked these processes to stop. Returns False if the store could not be written at once.
+
+    They cannot be relied on to do that themselves, since a step may keep the interpreter lock.
+    """
+    with suppress(EngineError), database.reconnecting_until(lambda: True):
+        database.write(partial(pools.note_stop, host=socket.gethostname(), pids=pids), patience=PATIENCE)
+        return True
+    return False
+
+
+def first_line(function: object) -> str:
+    """The first line of a function's docstring."""
+    text = inspect.getdoc(function) if inspect.isroutine(function) else None
+    return (text or "").partition("\n")[0][:_LONGEST_ABOUT]
+
+
+def _fingerprints(options: WorkerOptions) -> dict[str, str]:
+    """Those of the code of the tasks that can have patches, also by their former names."""
+    known: dict[int, Any] = {}
+    handlers: dict[str, Any] = {name: options.handlers[name] for name in options.runnable_names}
+    return {
+        name: found
+        for name, handler in handlers.items()
+        if inspect.isfunction(getattr(type(handler), "describe_task", None))
+        and (found := handler.fingerprint(known))
+    }
+
+
+def _definition(name: str, handler: Any, queues: Sequence[str] | None) -> dict[str, Any] | None:
+    """What is needed to spawn a task by this name; None for a former name."""
+    if inspect.isfunction(getattr(type(handler), "describe_task", None)):
+        described: dict[str, Any] | None = handler.describe_task(name)
+        return described
+    queue = "default" if queues is None or "default" in queues else queues[0]
+    return {"queue": queue, "priority": 0, "about": first_line(handler), "form": None}

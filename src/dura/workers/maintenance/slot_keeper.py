@@ -1,0 +1,60 @@
+"""Lets a pool look after the slots that the functions of ended tasks hold (`store/lifecycle/held_slots.py`).
+
+It frees those whose time is over or whose process has ended. A supervised process renews its own instead, for as long as their functions
+execute. Once a task or a schedule waits for such a slot, the function counts as abandoned, so the supervisor replaces the process after
+the grace.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from dura.current import CurrentClaim
+from dura.store.core.backend import PATIENCE
+from dura.store.lifecycle import held_slots
+from dura.store.lifecycle.held_slots import HELD_SECONDS, HeldSlot
+from dura.store.lifecycle.holders import pool_number
+from dura.workers.supervision import Supervision
+from dura.workers.worker import WorkerOptions
+
+_RENEWAL_SECONDS: Final = HELD_SECONDS / 4
+
+
+class SlotKeeper:
+    """Frees and renews held slots. It only writes if there are any."""
+
+    def __init__(self, options: WorkerOptions) -> None:
+        self._options = options
+        self._database = options.engine.database
+        self._abandoned: set[CurrentClaim] = set()
+        """The claims of which the supervisor was told."""
+
+    def turn(self) -> None:
+        """Do what is due; call it about once a second."""
+        slots = self._database.read(held_slots.held)
+        if (supervision := self._options.supervision) is not None:
+            slots = self._keep_own(slots, supervision)
+        if not slots:
+            return
+        now = self._database.now()
+        lives = self._database.living({number for slot in slots if (number := pool_number(slot.worker))})
+        for slot in slots:
+            if slot.is_older(HELD_SECONDS, now) or not lives.get(pool_number(slot.worker) or "", True):
+                self._database.write(partial(held_slots.free, slot=slot), patience=PATIENCE)
+
+    def _keep_own(self, slots: list[HeldSlot], supervision: Supervision) -> list[HeldSlot]:
+        """Keep the slots of the functions that execute in this process. Returns the others."""
+        claims = self._options.executing.copy()
+        for claim in self._abandoned - claims:
+            self._abandoned.remove(claim)
+            supervision.note_return(claim)
+        executing = {(claim.task.run_id, claim.task.claim_token): claim for claim in claims}
+        own = {slot: found for slot in slots if (found := executing.get((slot.run_id, slot.token)))}
+        if due := [slot for slot in own if slot.is_older(_RENEWAL_SECONDS, self._database.now())]:
+            self._database.write(partial(held_slots.renew, slots=due), patience=PATIENCE)
+        for slot, claim in own.items():
+            if claim not in self._abandoned and self._database.read(partial(held_slots.is_wanted, slot=slot)):
+                self._abandoned.add(claim)
+                supervision.note_abandoned(claim, claim.task, None)
+        return [slot for slot in slots if slot not in own]

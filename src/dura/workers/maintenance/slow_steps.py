@@ -1,0 +1,185 @@
+"""What a pool stores about steps that take long: `runs.activity`.
+
+A step only notes in memory when it begins. The pool's main thread looks once a second, and hands what has changed to the journal. So
+a quick step costs no write, and one that hangs costs two.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from dura.clock import add_seconds
+from dura.current import CurrentClaim, ExecutingStep
+from dura.store.lifecycle.holders import stack_requests
+from dura.workers.journal import note_activity
+from dura.workers.stacks import STACK_SECONDS, next_stack_age, sleep_of, stack_of
+from dura.workers.worker import WorkerOptions
+
+_SLOW_SECONDS: Final = 1.0
+"""From this age on, a step is stored."""
+
+_LOGGED_SECONDS: Final = 15.0
+"""How often a slow step that logs has the time of its last line stored. The monitor takes that as a sign of life."""
+
+_MOST_STEPS: Final = 20
+_MOST_STACKS: Final = 5
+"""Of one run, whose oldest steps come first."""
+
+_MOST_CHARACTERS: Final = 200_000
+"""What one look may add to the store. The oldest steps come first, and the others wait for later looks."""
+
+_LEAST_CHARACTERS: Final = 400
+"""What a run counts for at least, which limits the number of rows."""
+
+_Key = tuple[float, str]
+"""When a step began, by the engine's stopwatch, and its name: empty for the code between the steps."""
+
+
+@dataclass(slots=True)
+class _Step:
+    stored: dict[str, Any]
+    stack_age: float = STACK_SECONDS
+    """The age at which its stack is read next."""
+    logged_age: float = 0.0
+    """The age at which it was last found to have logged."""
+
+
+@dataclass(slots=True)
+class _Run:
+    steps: dict[_Key, _Step] = field(default_factory=dict)
+    answered: str | None = None
+    """The latest request for a stack that was served."""
+
+
+class SlowSteps:
+    """Watches the handlers of one pool."""
+
+    def __init__(self, options: WorkerOptions) -> None:
+        self._options = options
+        self._database = options.engine.database
+        self._runs: dict[CurrentClaim, _Run] = {}
+
+    def look(self) -> None:
+        """Note in the journals what has changed since the last call.
+
+        Raises:
+            StoreError: The store cannot be read.
+        """
+        claims = {claim for claim in self._options.executing.copy() if not claim.ended}
+        for claim in self._runs.keys() - claims:
+            # Nobody reads the column any more, but a stack is worth a write to get its space back.
+            if any("stack" in step.stored for step in self._runs.pop(claim).steps.values()):
+                note_activity(claim, "")
+        if not claims:
+            return
+        requests = self._database.read(stack_requests)
+        now, elapsed = self._database.now(), self._database.stopwatch()
+        due = []
+        for claim in claims:
+            run, request = self._runs.get(claim), requests.get(claim.task.run_id)
+            if run is not None and request == run.answered:
+                request = None
+            steps = _slow(claim, elapsed, () if run is None else run.steps, wanted=request is not None)
+            if steps or run is not None:
+                due.append((claim, steps, request))
+        left = _MOST_CHARACTERS
+        for claim, steps, request in sorted(due, key=lambda each: (each[2] is None, list(each[1])[:1])):
+            run = self._runs.setdefault(claim, _Run())
+            ended = run.steps.keys() - steps
+            adds = left > 0 and (bool(ended) or _is_due(claim, run, steps, request, elapsed))
+            if ended or adds:
+                before = _text(claim, run)
+                run.steps = {key: step for key, step in run.steps.items() if key in steps}
+                if adds:
+                    self._add(claim, run, steps, request, now, elapsed)
+                if (text := _text(claim, run)) != before:
+                    note_activity(claim, text)
+                left -= max(len(text), _LEAST_CHARACTERS)
+
+    def _add(
+        self,
+        claim: CurrentClaim,
+        run: _Run,
+        steps: dict[_Key, ExecutingStep | None],
+        request: str | None,
+        now: str,
+        elapsed: float,
+    ) -> None:
+        """Add the new steps of a run, and read the stacks that are due or requested."""
+        for place, (key, executing) in enumerate(steps.items()):
+            began, name = key
+            if key not in run.steps:
+                run.steps[key] = _Step({"name": name, "since": add_seconds(now, began - elapsed)})
+                if executing is not None:
+                    run.steps[key].stored["attempt"], run.steps[key].stored["attempts"] = executing.count()
+                    run.steps[key].stored["first_name"] = executing.first_name()
+            step = run.steps[key]
+            if claim.logged_at is not None and _has_logged(claim, began + step.logged_age, elapsed):
+                step.logged_age = elapsed - began
+                step.stored["logged_at"] = add_seconds(now, claim.logged_at - elapsed)
+            if place < _MOST_STACKS and (request is not None or elapsed - began >= step.stack_age):
+                stack = self._stack(claim, executing)
+                if claim not in self._options.executing or key not in _executing(claim):
+                    return  # The thread has gone on to something else.
+                step.stack_age = next_stack_age(elapsed - began)
+                if request is not None or stack != step.stored.get("stack"):
+                    # The requester's clock may be ahead.
+                    step.stored |= {"stack": stack, "stack_at": max(now, request or "")}
+                    sleeps = sleep_of(claim.async_task if executing is None else executing.async_task)
+                    if sleeps != step.stored.get("sleeps"):
+                        step.stored["sleeps"] = sleeps
+        run.answered = request or run.answered
+
+    def _stack(self, claim: CurrentClaim, step: ExecutingStep | None) -> list[Any]:
+        packages = self._options.packages
+        if step is None:
+            return stack_of(claim.thread, claim.async_task, packages)
+        stack = stack_of(step.thread, step.async_task, packages)
+        if claim.async_task is None or any(frame.own for frame in stack):
+            return stack
+        # The step's function is that of a library, so the only line of the application is the one that awaits it.
+        return stack_of(claim.thread, claim.async_task, packages) + stack
+
+
+def _executing(claim: CurrentClaim) -> dict[_Key, ExecutingStep | None]:
+    steps = claim.steps.copy().items()
+    found = {(step.began, name): step for name, step in steps if not (step.has_returned or step.is_abandoned)}
+    return {**found} or {(claim.notes.moved_at, ""): None}
+
+
+def _slow(
+    claim: CurrentClaim, elapsed: float, stored: Collection[_Key], *, wanted: bool
+) -> dict[_Key, ExecutingStep | None]:
+    """What to store of a run, the oldest first."""
+    steps = _executing(claim)
+    slow = [
+        key
+        for key in steps
+        if wanted or key in stored or elapsed - key[0] >= (_SLOW_SECONDS if key[1] else STACK_SECONDS)
+    ]
+    return {key: steps[key] for key in sorted(slow)[:_MOST_STEPS]}
+
+
+def _is_due(
+    claim: CurrentClaim, run: _Run, steps: Collection[_Key], request: str | None, elapsed: float
+) -> bool:
+    """Whether a run has a new step or has logged, or a stack has to be read."""
+    return (
+        request is not None
+        or len(run.steps) < len(steps)
+        or any(elapsed - key[0] >= run.steps[key].stack_age for key in list(steps)[:_MOST_STACKS])
+        or any(_has_logged(claim, key[0] + run.steps[key].logged_age, elapsed) for key in steps)
+    )
+
+
+def _has_logged(claim: CurrentClaim, since: float, elapsed: float) -> bool:
+    """Whether a run has logged after a time that is long enough ago to store another."""
+    return claim.logged_at is not None and claim.logged_at > since and elapsed - since >= _LOGGED_SECONDS
+
+
+def _text(claim: CurrentClaim, run: _Run) -> str:
+    steps = [run.steps[key].stored for key in sorted(run.steps)]
+    return json.dumps({"claim": claim.task.claim_token, "steps": steps}) if steps else ""
