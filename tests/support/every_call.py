@@ -10,13 +10,15 @@ from functools import partial
 from typing import Any
 
 from dura import ClaimedTask, DurableEngine, EngineError, RetryStrategy
-from dura.ids import new_id
+from dura.engine.tasks import new_task
+from dura.ids import new_ids
 from dura.records.discrepancies import DiscrepancyKind
 from dura.records.outcomes import CANCELLED, Attempts, Entry, Owed, Stored, of_group
 from dura.reserved import message_event
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import discrepancies, holders, limits, mailbox, notices, transitions
-from dura.store.lifecycle.spawn import NewTask, spawn
+from dura.store.lifecycle.new_task import Rules
+from dura.store.lifecycle.spawn import spawn
 from dura.store.operations import (
     attempts,
     children,
@@ -197,7 +199,7 @@ def _passing(engine: DurableEngine) -> None:
 
 def _missed_deadline(engine: DurableEngine, clock: ManualClock) -> None:
     """The statements of a task that has given up its place, and that a pool ends at its deadline."""
-    new = NewTask(new_id(), new_id(), "late", "1", None, None, None, "late", None, None, 1)
+    new = new_task(new_ids(2), name="late", params=1, queue="late", undoes=True)
     new = new._replace(limit_key="late", limit_count=1, limit_only_running=1, deadline_seconds=1)
     engine.database.write_together(spawn, [new])
     task = engine.claim_task(worker_id="w", queue="late")
@@ -221,7 +223,7 @@ def _pacing(engine: DurableEngine, clock: ManualClock) -> None:
     slow, fast = rates.Demand("api", 1, 3600, 1), rates.Demand("api", 1, 1, 1)
 
     def debounced(tx: Transaction, step: str) -> None:
-        new = NewTask(new_id(), new_id(), "burst", "1", None, None, None, "burst", None, None, 0)
+        new = new_task(new_ids(2), name="burst", params=1, queue="burst", undoes=False)
         new = new._replace(meta='{"a": "b"}', debounce_key="key", debounce_seconds=5, debounce_at_most=50)
         children.spawn_children(tx, first, {step: (new, None)}, in_step=False)
 
@@ -308,7 +310,7 @@ def _changed_limits(engine: DurableEngine) -> None:
             partial(definitions.apply_limit, holder=holder, key="changed", count=count, only_running=True)
         )
     engine.database.write(lambda tx: transitions.give_back(tx, holder.run_id, holder.token))
-    new = NewTask(new_id(), new_id(), "changed", "1", None, None, None, "unpaused", None, None, 1)
+    new = new_task(new_ids(2), name="changed", params=1, queue="unpaused", undoes=True)
     engine.database.write_together(spawn, [new._replace(limit_key="changed", limit_count=1)])
     engine.pause_queue("changed")
     engine.resume_queue("changed")
@@ -326,7 +328,7 @@ def _steps(engine: DurableEngine) -> None:
     task_id, holder = task.task_id, Holder(task.run_id, task.claim_token or 0, False)
 
     def record(tx: Transaction) -> None:
-        definitions.fill_in(tx, holder, definitions.Rules(undoes=False))
+        definitions.fill_in(tx, holder, Rules(undoes=0))
         attempts.postpone(tx, holder, "a", Attempts(failures=1), 5, "no")
         attempts.note_last_call(
             tx, task_id, task.run_id, failed_calls.Failure("a", 1, tx.now, tx.now, "{}"), None

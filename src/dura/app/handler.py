@@ -26,16 +26,15 @@ from dura.app.running.run import TaskRun, context_of_run, in_function
 from dura.app.running.suspects import admit_suspect, dismiss
 from dura.app.running.undoing import Undoing, begin_again
 from dura.app.undo_variables import variables_of
-from dura.checks import timeout_of
 from dura.current import ClaimEnd, CurrentClaim, current
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue, NotStorable, StepFailed, Unfit
 from dura.log import logger_of
 from dura.records import ClaimedTask, FullTaskInfo
-from dura.retry import MOST_CRASHES
 from dura.store.core.settlement import Settlement
+from dura.store.lifecycle.new_task import Rules
 from dura.store.operations.deadlines import Ended
-from dura.store.operations.definitions import Rules, apply_limit, lacks_limit
+from dura.store.operations.definitions import apply_limit, lacks_limit
 from dura.store.operations.streams import BETWEEN_STEPS
 
 if TYPE_CHECKING:
@@ -44,6 +43,9 @@ if TYPE_CHECKING:
 logger = logger_of("dura.app")
 
 _NO_HOOKS: Final = nullcontext()
+
+_ONLY_UNDOES: Final = Rules(undoes=1)
+"""What a task lacks if it was spawned by code in which its function took no context."""
 
 
 def current_context() -> Context | AsyncContext | None:
@@ -74,8 +76,7 @@ class Handler:
     @property
     def only_undoes(self) -> bool:
         """See `ClaimRequest.undoing`."""
-        task = self.definition
-        return task.takes_context and task.limit is None and task.deadline is None
+        return self.definition.takes_context and not self.definition.has_own_rules
 
     @property
     def func(self) -> Callable[..., Any]:
@@ -180,9 +181,7 @@ class Handler:
         if task.takes_context:
             return not notes.undoes
         # The limit of crashes alone is only worth a write after the first one.
-        return bool(
-            notes.by_name and (task.limit is not None or task.deadline is not None or claim.task.reclaims)
-        )
+        return bool(notes.by_name and (task.has_own_rules or claim.task.reclaims))
 
     def _prepare(self, run: TaskRun) -> tuple[list[Any], dict[str, Any]]:
         """Read the arguments, fill in what the task lacks of its definition, and wait for its rate.
@@ -197,7 +196,7 @@ class Handler:
             admit_suspect(run)  # Reading the arguments may be what kills the process.
         try:
             args, kwargs = task.parameters.load(run.claim.task.params)
-            limit_key = task.limit_key(tuple(args), kwargs) if notes.by_name else None
+            rules = task.rules(args, kwargs) if notes.by_name else _ONLY_UNDOES
             demand = None if task.rate is None else task.rate.demand(task.key_of(task.rate, args, kwargs))
         except (Unfit, InvalidValue) as error:
             if run.unfit_values is not None and isinstance(error, Unfit) and task.takes_context:
@@ -206,18 +205,8 @@ class Handler:
                     return found
             raise run.leave_to_others(error) from error
         if self._lacks_rules(run.claim):
-            rules = Rules(task.takes_context)
-            if notes.by_name:
-                rules = Rules(
-                    task.takes_context,
-                    MOST_CRASHES,
-                    timeout_of(task.deadline),
-                    limit_key,
-                    None if task.limit is None else task.limit.count,
-                    1 if task.limit is not None and task.limit.only_running else None,
-                )
             run.store.fill_in(rules)
-            if limit_key is not None:
+            if rules.limit_key is not None:
                 run.claim.end(ClaimEnd.PARKED)
                 raise run.stop()
         if notes.deadline_at and not run.collects_undos:

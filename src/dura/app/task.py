@@ -21,11 +21,10 @@ from dura.app.running.failure_path import with_handled
 from dura.app.running.run import TaskRun, run_in_context, scope_in_context
 from dura.checks import check_integer, check_name, seconds_of, time_or_seconds, timeout_of
 from dura.clock import seconds_between
-from dura.engine.tasks import new_task
 from dura.errors import EngineError, InvalidValue, shown
 from dura.ids import new_ids
-from dura.retry import MOST_CRASHES
 from dura.store.lifecycle.spawn import NewTask, spawn
+from dura.stored_json.codec import encode
 from dura.text.durations import Duration
 
 F = ParamSpec("F")
@@ -252,36 +251,38 @@ class Task(Generic[F, P, R]):
 
     def new(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> NewTask:
         """What the store needs to spawn it."""
-        options, limit = self._options, self.definition.limit
+        definition, options = self.definition, self._options
         delay = None if options.delay is None else time_or_seconds(options.delay, "delay")
-        new = new_task(
-            new_ids(2),
-            name=self.name,
-            params=self.definition.parameters.dump(args, kwargs),
+        params = encode(definition.parameters.dump(args, kwargs), f"the params of {self.name!r}")
+        rules = definition.rules(args, kwargs)._asdict()
+        if (
+            options.deadline is not None
+        ):  # This is the definition's deadline, unless `options` has replaced it.
+            rules["deadline_seconds"] = _stored_seconds(options.deadline, "deadline")
+        task_id, run_id = new_ids(2)
+        new = NewTask(
+            task_id=task_id,
+            last_attempt_run=run_id,
+            task_name=self.name,
+            params=params,
             idempotency_key=options.key,
-            available_after=None if isinstance(delay, str) else _timedelta(delay, "delay"),
-            priority=options.priority,
+            retry_strategy=None,
+            max_attempts=None,
             queue=options.queue,
-            max_reclaims=MOST_CRASHES,
-            undoes=self.definition.takes_context,
-            deadline=_timedelta(options.deadline, "deadline"),
+            steps=None,
+            priority=options.priority,
+            delay_seconds=0.0 if delay is None or isinstance(delay, str) else _stored_seconds(delay, "delay"),
+            not_before=delay if isinstance(delay, str) else "",
+            **rules,
         )
-        if isinstance(delay, str):
-            new = new._replace(not_before=delay)
-        if options.deadline is not None and (delay or self.definition.debounce is not None):
-            _check_start(self.definition, options, is_spawn=True)
+        if options.deadline is not None and (delay or definition.debounce is not None):
+            _check_start(definition, options, is_spawn=True)
         if options.meta:
             new = new._replace(meta=stored_meta(options.meta, {}))
-        if (debounce := self.definition.debounce) is not None:
-            key, (quiet, at_most) = self.definition.key_of(debounce, args, kwargs), debounce.seconds()
+        if (debounce := definition.debounce) is not None:
+            key, (quiet, at_most) = definition.key_of(debounce, args, kwargs), debounce.seconds()
             new = new._replace(debounce_key=key, debounce_seconds=quiet, debounce_at_most=at_most)
-        if limit is None:
-            return new
-        return new._replace(
-            limit_key=self.definition.limit_key(args, kwargs),
-            limit_count=limit.count,
-            limit_only_running=1 if limit.only_running else None,
-        )
+        return new
 
 
 def as_task(given: Task[F, P, R], what: str) -> Task[F, P, R]:
@@ -307,11 +308,10 @@ def _check_start(definition: Definition, options: TaskOptions, *, is_spawn: bool
             check(name, "delay", seconds_between(definition.app.engine.database.now(), delay), deadline)
 
 
-def _timedelta(duration: Duration | None, what: str) -> timedelta | None:
-    """The duration, or one that outlasts the calendar too."""
-    if duration is None:
-        return None
-    return timedelta(seconds=max(-_CALENDAR_SECONDS, min(seconds_of(duration, what), _CALENDAR_SECONDS)))
+def _stored_seconds(duration: Duration, what: str) -> float:
+    """The duration in seconds, rounded to microseconds. One that outlasts the calendar is cut to a length that still does."""
+    seconds = max(-_CALENDAR_SECONDS, min(seconds_of(duration, what), _CALENDAR_SECONDS))
+    return timedelta(seconds=seconds).total_seconds()
 
 
 def main_module_of(depth: int) -> str:

@@ -23,6 +23,7 @@ from dura.checks import check_integer, check_name, timeout_of
 from dura.engine.late_starts import LateStarts
 from dura.errors import InvalidValue, shown
 from dura.retry import MOST_CRASHES, RetryStrategy
+from dura.store.lifecycle.new_task import Rules
 from dura.text.durations import Duration
 from dura.values import Codec, Parameters, parameters
 from dura.values.annotations import signature_of
@@ -110,7 +111,8 @@ class Definition:
         self.was = was
         """The task's former name."""
         self.takes_context, self.is_async = kind_of(fn)
-        self.deadline = deadline
+        self.deadline = timeout_of(deadline)
+        """The seconds from a spawn until the task fails, or None."""
         without = "leaves it to the application"
         self.retention = checked_retention(retention, "retention", without)
         self.failure_retention = checked_retention(failure_retention, "failure_retention", without)
@@ -124,9 +126,13 @@ class Definition:
         if limit is not None or rate is not None:
             for other in others:
                 self._check_shared_keys(other)
+        self._rules = Rules(
+            undoes=int(self.takes_context), max_reclaims=MOST_CRASHES, deadline_seconds=self.deadline
+        )
+        """The part of `rules` that is the same for all arguments."""
         self.late_starts = LateStarts()
         if debounce is not None:
-            self.late_starts.check(self.name, "debounce", debounce.seconds()[0], timeout_of(deadline))
+            self.late_starts.check(self.name, "debounce", debounce.seconds()[0], self.deadline)
 
     def is_in(self, engine: DurableEngine) -> bool:
         """Whether its tasks are kept in this store, through whichever engine."""
@@ -134,6 +140,21 @@ class Definition:
         if own is engine or own.db_path == engine.db_path:
             return True
         return not is_server(own.db_path) and realpath(own.db_path) == realpath(engine.db_path)
+
+    def rules(self, args: Sequence[Any], kwargs: dict[str, Any]) -> Rules:
+        """What the store keeps of this definition in a task with these arguments."""
+        if (limit := self.limit) is None:
+            return self._rules
+        return self._rules._replace(
+            limit_key=self.key_of(limit, args, kwargs),
+            limit_count=limit.count,
+            limit_only_running=1 if limit.only_running else None,
+        )
+
+    @property
+    def has_own_rules(self) -> bool:
+        """Whether `rules` says more than `undoes` and `max_reclaims`, which a claim can fill in without the definition."""
+        return self.limit is not None or self.deadline is not None
 
     def limit_key(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str | None:
         """The key of its limit for these arguments; None if it has no limit."""

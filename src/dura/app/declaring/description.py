@@ -12,7 +12,6 @@ from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
 
 from dura.app.declaring.definition import Definition
-from dura.checks import timeout_of
 from dura.forms.parts import HINTS
 from dura.redaction import Redaction
 from dura.values import Codec, codec_of, parameters
@@ -30,7 +29,7 @@ def describe_task(task: Definition) -> dict[str, Any]:
     return {
         "queue": task.queue,
         "priority": task.priority,
-        "deadline": timeout_of(task.deadline),
+        "deadline": task.deadline,
         "about": first_line(task.fn),
         "form": _form(task),
         "app": _import_name(task),

@@ -38,6 +38,7 @@ from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction, claims_version
 from dura.store.lifecycle import lookup, mailbox, outcomes, transitions
 from dura.store.lifecycle.discrepancies import NewDiscrepancy
+from dura.store.lifecycle.new_task import Rules
 from dura.store.lifecycle.spawn import NewTask
 from dura.store.lifecycle.transitions import NO_LONGER_HELD, require_held
 from dura.store.operations import (
@@ -58,7 +59,7 @@ from dura.store.operations.checkpoints import Holder, Result
 from dura.store.operations.children import Group
 from dura.store.operations.claim import CACHE_SECONDS
 from dura.store.operations.claim_steps import note_stored, result_of
-from dura.store.operations.definitions import Rules, fill_in
+from dura.store.operations.definitions import fill_in
 from dura.store.operations.insisting import LastingError, is_outage, may_last
 from dura.store.operations.restart import restart
 from dura.store.operations.task_info import full_info

@@ -1,12 +1,12 @@
-"""What the store needs to spawn a task."""
+"""What the store needs to spawn a task, which part of that comes from its definition, and which part its copies inherit."""
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 
 class NewTask(NamedTuple):
-    """A task to spawn. The first fields are columns of `tasks`, with the values that are stored there."""
+    """A task to spawn. Its values are checked and encoded, and `USES` says what becomes of each field."""
 
     task_id: str
     last_attempt_run: str
@@ -28,8 +28,6 @@ class NewTask(NamedTuple):
     """1 if the first worker that has a definition of the task fills in its options (see `definitions`)."""
     limit_only_running: int | None = None
     """1 if it gives up its place under the limit whenever it is parked."""
-
-    # These belong to the run, or are counted from the time of the transaction.
     priority: int = 0
     delay_seconds: float = 0.0
     not_before: str = ""
@@ -37,10 +35,60 @@ class NewTask(NamedTuple):
     deadline_seconds: float | None = None
     kept_for: str = ""
     """The task whose later runs find this one by its key."""
-
-    # These are stored only if a task has them.
     meta: str | None = None
     """JSON."""
     debounce_key: str | None = None
     debounce_seconds: float = 0.0
     debounce_at_most: float = 0.0
+
+
+class Rules(NamedTuple):
+    """The fields of `NewTask` that a task's definition decides. A task that is spawned by name gets them from its first worker."""
+
+    undoes: int
+    max_reclaims: int | None = None
+    deadline_seconds: float | None = None
+    limit_key: str | None = None
+    limit_count: int | None = None
+    limit_only_running: int | None = None
+
+
+class Use(NamedTuple):
+    """What becomes of one field of `NewTask`."""
+
+    inserted: bool
+    """Whether `spawn` inserts the value into the column of `tasks` with the same name. Each other field has its own code there."""
+    replacement: bool
+    """Whether the field is inherited by the task that a requeue spawns in place of one whose steps were undone."""
+    rerun: bool
+    """Whether the field is inherited by the copy that a rerun spawns. That copy is spawned by name, so it gets today's `Rules`."""
+
+
+USES: Final = {
+    "task_id": Use(inserted=True, replacement=False, rerun=False),
+    "last_attempt_run": Use(inserted=True, replacement=False, rerun=False),
+    "task_name": Use(inserted=True, replacement=True, rerun=True),
+    "params": Use(inserted=True, replacement=True, rerun=True),
+    "idempotency_key": Use(inserted=True, replacement=True, rerun=False),
+    "retry_strategy": Use(inserted=True, replacement=True, rerun=True),
+    "max_attempts": Use(inserted=True, replacement=True, rerun=True),
+    "queue": Use(inserted=True, replacement=True, rerun=True),
+    "steps": Use(inserted=True, replacement=True, rerun=True),
+    "max_reclaims": Use(inserted=True, replacement=True, rerun=True),
+    "undoes": Use(inserted=True, replacement=True, rerun=False),
+    "parent_id": Use(inserted=True, replacement=True, rerun=False),
+    "parent_step": Use(inserted=True, replacement=True, rerun=False),
+    "limit_key": Use(inserted=True, replacement=True, rerun=False),
+    "limit_count": Use(inserted=True, replacement=True, rerun=False),
+    "by_name": Use(inserted=True, replacement=True, rerun=False),
+    "limit_only_running": Use(inserted=True, replacement=True, rerun=False),
+    "priority": Use(inserted=False, replacement=True, rerun=True),
+    "delay_seconds": Use(inserted=False, replacement=False, rerun=False),
+    "not_before": Use(inserted=False, replacement=False, rerun=False),
+    "deadline_seconds": Use(inserted=False, replacement=False, rerun=False),
+    "kept_for": Use(inserted=False, replacement=True, rerun=False),
+    "meta": Use(inserted=False, replacement=True, rerun=True),
+    "debounce_key": Use(inserted=False, replacement=False, rerun=False),
+    "debounce_seconds": Use(inserted=False, replacement=False, rerun=False),
+    "debounce_at_most": Use(inserted=False, replacement=False, rerun=False),
+}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from operator import itemgetter
 from typing import Final
 
 from dura.clock import add_seconds
@@ -13,12 +14,14 @@ from dura.states import SleepCause, State
 from dura.store.core.transaction import Insert, Transaction
 from dura.store.lifecycle import debouncing, kept_times
 from dura.store.lifecycle.limits import take_place
+from dura.store.lifecycle.new_task import USES
 from dura.store.lifecycle.new_task import NewTask as NewTask
 
 _PENDING: Final = State.PENDING.value, None
 _DELAYED: Final = State.SLEEPING.value, SleepCause.DELAY.value
 
-_COLUMNS: Final = NewTask._fields[: NewTask._fields.index("priority")]
+_COLUMNS: Final = tuple(field for field, use in USES.items() if use.inserted)
+_column_values: Final = itemgetter(*map(NewTask._fields.index, _COLUMNS))
 
 _TASKS: Final = Insert(
     f"INSERT INTO tasks ({', '.join(_COLUMNS)}, state, enqueue_at, deadline_at, attempts) VALUES %s",  # noqa: S608 - constants
@@ -69,7 +72,7 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
                         available_at = deadline_at
                 state, cause = _PENDING if available_at <= tx.now else _DELAYED
                 run_id = new.last_attempt_run
-                tasks += (*new[: len(_COLUMNS)], state, tx.now, deadline_at)
+                tasks += (*_column_values(new), state, tx.now, deadline_at)
                 runs += (run_id, new.task_id, state, available_at, new.priority, new.queue, cause)
                 tx.count_transition(new.queue, name, None, state)
                 tx.workers_to_wake += 1

@@ -9,27 +9,15 @@ with older code cannot undo that during a deploy.
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 from dura.clock import add_seconds
 from dura.states import State
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import limits
+from dura.store.lifecycle.new_task import Rules
 from dura.store.lifecycle.transitions import require_held
 from dura.store.lifecycle.waking import LIMITED, make_pending
 from dura.store.operations.checkpoints import Holder
-
-
-class Rules(NamedTuple):
-    """What a definition says about its tasks; None: nothing."""
-
-    undoes: bool
-    max_reclaims: int | None = None
-    deadline_seconds: float | None = None
-    limit_key: str | None = None
-    limit_count: int | None = None
-    limit_only_running: int | None = None
 
 
 def fill_in(tx: Transaction, holder: Holder, rules: Rules) -> str:
@@ -46,7 +34,7 @@ def fill_in(tx: Transaction, holder: Holder, rules: Rules) -> str:
                          limit_key = COALESCE(limit_key, ?), limit_count = COALESCE(limit_count, ?)
         WHERE task_id = ?
         """,
-        (int(rules.undoes), deadline, rules.max_reclaims, rules.limit_key, rules.limit_count, run.task_id),
+        (rules.undoes, deadline, rules.max_reclaims, rules.limit_key, rules.limit_count, run.task_id),
     )
     if rules.limit_only_running:
         tx.execute("UPDATE tasks SET limit_only_running = 1 WHERE task_id = ?", (run.task_id,))

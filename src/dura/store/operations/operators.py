@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dura.clock import add_seconds, moment_or_never
 from dura.errors import ActionRefused, TaskNotFound
-from dura.ids import new_id
 from dura.records import SentMessage, TaskRef
 from dura.records.outcomes import Entry
 from dura.reserved import StateNamespace, WaitKind, wait_target
@@ -28,7 +27,7 @@ from dura.store.lifecycle import kept_times, limits, mailbox
 from dura.store.lifecycle.discrepancies import forget_unread
 from dura.store.lifecycle.lookup import replacement, task_info
 from dura.store.lifecycle.outcomes import write
-from dura.store.lifecycle.spawn import NewTask, spawn
+from dura.store.lifecycle.spawn import spawn
 from dura.store.lifecycle.transitions import add_attempt, require_held
 from dura.store.lifecycle.waking import make_pending
 from dura.store.operations import attempts, doubts, failed_calls, messages, rates, requeued_place, streams
@@ -36,6 +35,7 @@ from dura.store.operations.cancelling import Seen, Task, find_task, other_claim,
 from dura.store.operations.due import count_reclaim
 from dura.store.operations.families import follow_replacements
 from dura.store.operations.rewinding import Past, Rewind
+from dura.store.operations.spawning import replacement_for
 
 if TYPE_CHECKING:
     from dura.records.plans import TaskPlan
@@ -162,16 +162,11 @@ def _replace(tx: Transaction, task: Task, by: Actor, *, repeats_all: bool) -> Ta
 
     Unless it `repeats_all`, it asks before it repeats a finished step with `once` that no undo step can have taken back.
     """
-    task_id, run = task.run.task_id, task.run
+    task_id = task.run.task_id
     if other := replacement(task.ending):
         raise task.refused("requeue", f"task {other} has taken its place. Requeue that one if it fails")
-    columns = (
-        "task_name, params, idempotency_key, retry_strategy, max_attempts, queue, steps, max_reclaims, undoes, "
-        "parent_id, parent_step, limit_key, limit_count, by_name, limit_only_running"
-    )
-    *values, meta = tx.execute(f"SELECT {columns}, meta FROM tasks WHERE task_id = ?", (task_id,)).fetchone()  # noqa: S608 - constants
+    new = replacement_for(tx.connection, task_id)
     tx.execute("UPDATE tasks SET idempotency_key = NULL WHERE task_id = ?", (task_id,))
-    new = NewTask(new_id(), new_id(), *values)._replace(priority=run.priority, meta=meta)
     [[ref]] = spawn(tx, [[new]])
     mailbox.hand_over(tx, task_id, ref.task_id)
     forget_unread(tx, task_id)
@@ -180,8 +175,8 @@ def _replace(tx: Transaction, task: Task, by: Actor, *, repeats_all: bool) -> Ta
         only_exits = bool(json.loads(task.ending or "{}").get("only_exits"))
         doubts.hand_over_earlier_calls(tx, task_id, ref.task_id, with_finished=only_exits)
     tx.execute(
-        "UPDATE tasks SET (scheduled_for, first_params, kept_for) = "
-        "(SELECT scheduled_for, first_params, kept_for FROM tasks WHERE task_id = ?) WHERE task_id = ?",
+        "UPDATE tasks SET (scheduled_for, first_params) = "
+        "(SELECT scheduled_for, first_params FROM tasks WHERE task_id = ?) WHERE task_id = ?",
         (task_id, ref.task_id),
     )
     ending = json.loads(task.ending or "{}") | {"replaced_by": ref.task_id}

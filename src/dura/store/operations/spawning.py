@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
 from dura.errors import TaskNotFound
+from dura.ids import new_id
 from dura.records import BulkAction, TaskRef
 from dura.store.core.audit import Actor, record, record_whole_bulk
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.new_task import USES
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.text.display import plural
+
+_READ_AS: Final = {"priority": "r.priority", "kept_for": "COALESCE(t.kept_for, '')"}
+"""The SQL for the inherited fields that are not simply a column of the task `t`. Its latest run is `r`."""
 
 
 class Original(NamedTuple):
@@ -21,12 +26,9 @@ class Original(NamedTuple):
     params: str
     queue: str
     priority: int
-    retry_strategy: str | None
-    max_attempts: int | None
-    steps: str | None
-    max_reclaims: int | None
     run_id: str
-    meta: str | None
+    unchanged: Mapping[str, Any]
+    """The other fields of `NewTask` that the copy inherits. An operator cannot change these."""
 
 
 def spawn_audited(tx: Transaction, tasks: Sequence[NewTask], by: Actor) -> list[TaskRef]:
@@ -54,29 +56,21 @@ def original(connection: Connection, task_id: str) -> Original:
     Raises:
         TaskNotFound: It does not exist.
     """
-    row = connection.execute(
-        """
-        SELECT t.task_name, t.params, t.queue, r.priority, t.retry_strategy, t.max_attempts, t.steps, t.max_reclaims, r.run_id, t.meta
-        FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?
-        """,
-        (task_id,),
-    ).fetchone()
-    if row is None:
-        raise TaskNotFound.of(task_id)
-    return Original(*row)
+    run_id, fields = _inherited(connection, task_id, [field for field, use in USES.items() if use.rerun])
+    return Original(
+        name=fields.pop("task_name"),
+        params=fields.pop("params"),
+        queue=fields.pop("queue"),
+        priority=fields.pop("priority"),
+        run_id=run_id,
+        unchanged=fields,
+    )
 
 
 def rerun(tx: Transaction, task_id: str, old: Original, new: NewTask, by: Actor, *, edited: bool) -> TaskRef:
     """Spawn the copy of a task. If the original has failed, that counts as acknowledged."""
     tx.lock_tasks([task_id])
-    new = new._replace(
-        retry_strategy=old.retry_strategy,
-        max_attempts=old.max_attempts,
-        steps=old.steps,
-        max_reclaims=old.max_reclaims,
-        meta=old.meta,
-    )
-    [[ref]] = spawn(tx, [[new]])
+    [[ref]] = spawn(tx, [[new._replace(**old.unchanged)]])
     if ref.created:
         tx.execute(
             "UPDATE tasks SET acknowledged_run = last_attempt_run WHERE task_id = ? AND +state = 'failed' AND last_attempt_run = ?",
@@ -85,3 +79,22 @@ def rerun(tx: Transaction, task_id: str, old: Original, new: NewTask, by: Actor,
         after = f"task {ref.task_id}, with {'other' if edited else 'the same'} parameters"
         record(tx, by, "rerun", task_id, run_id=ref.run_id, after=after, on_task=True)
     return ref
+
+
+def replacement_for(connection: Connection, task_id: str) -> NewTask:
+    """The task to spawn in place of one whose steps were undone."""
+    _, fields = _inherited(connection, task_id, [field for field, use in USES.items() if use.replacement])
+    return NewTask(task_id=new_id(), last_attempt_run=new_id(), **fields)
+
+
+def _inherited(connection: Connection, task_id: str, fields: Sequence[str]) -> tuple[str, dict[str, Any]]:
+    """The id of a task's latest run, and the task's values for these fields of `NewTask`."""
+    columns = ", ".join(_READ_AS.get(field, f"t.{field}") for field in fields)
+    row = connection.execute(
+        f"SELECT r.run_id, {columns} FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?",  # noqa: S608 - constants
+        (task_id,),
+    ).fetchone()
+    if row is None:
+        raise TaskNotFound.of(task_id)
+    run_id, *values = row
+    return run_id, dict(zip(fields, values, strict=True))

@@ -1,0 +1,73 @@
+"""Each field of `NewTask` has an entry in `USES`, and spawns, replacements and reruns do what that entry says."""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final
+
+from dura import DurableEngine, RetryStrategy
+from dura.ids import new_id
+from dura.store.lifecycle.new_task import USES, NewTask, Rules
+from dura.store.lifecycle.spawn import spawn
+from support.stores import Address, rows
+
+COLUMNS: Final = (*(field for field, use in USES.items() if use.inserted), "kept_for", "meta", "priority")
+
+
+def stored(path: Address, task_id: str) -> dict[str, Any]:
+    columns = ", ".join("r.priority" if each == "priority" else f"t.{each}" for each in COLUMNS)
+    sql = f"SELECT {columns} FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = '{task_id}'"
+    return dict(zip(COLUMNS, rows(path, sql)[0], strict=True))
+
+
+def spawn_unusual(engine: DurableEngine, *, by_name: int) -> NewTask:
+    """Spawn a task whose other columns all differ from their defaults, so that a copy has their values only if it inherits them."""
+    parent_id = engine.spawn_task(name="parent", params=None).task_id
+    new = NewTask(
+        task_id=new_id(), last_attempt_run=new_id(), task_name="charge", params="7", idempotency_key="order 7",
+        retry_strategy=json.dumps(RetryStrategy().to_dict()), max_attempts=2, queue="bank", steps='["pay"]',
+        max_reclaims=3, undoes=1, parent_id=parent_id, parent_step="charge 7", limit_key="bank 1", limit_count=4,
+        by_name=by_name, limit_only_running=1, priority=5, kept_for=parent_id, meta='{"tenant": "a"}',
+    )  # fmt: skip
+    engine.database.write_together(spawn, [new])
+    return new
+
+
+def shared(one: dict[str, Any], other: dict[str, Any]) -> set[str]:
+    return {column for column in COLUMNS if one[column] == other[column]}
+
+
+def test_each_field_says_whether_a_replacement_and_a_rerun_inherit_it() -> None:
+    assert set(USES) == set(NewTask._fields), "decide this in USES, in store/lifecycle/new_task.py"
+
+
+def test_each_rule_of_a_definition_is_a_field() -> None:
+    assert set(Rules._fields) <= set(NewTask._fields)
+
+
+def test_a_spawn_stores_each_value_in_the_column_of_its_name(engine: DurableEngine, path: Address) -> None:
+    new = spawn_unusual(engine, by_name=1)
+    assert stored(path, new.task_id) == {column: getattr(new, column) for column in COLUMNS}
+
+
+def test_a_rerun_inherits_the_declared_fields_and_no_others(engine: DurableEngine, path: Address) -> None:
+    old = spawn_unusual(engine, by_name=0)
+    copy = engine.rerun_task(old.task_id)
+    same = shared(stored(path, old.task_id), stored(path, copy.task_id))
+    assert same == {field for field, use in USES.items() if use.rerun}
+
+
+def test_a_replacement_inherits_the_declared_fields_and_no_others(
+    engine: DurableEngine, path: Address
+) -> None:
+    old = spawn_unusual(engine, by_name=1)
+    engine.cancel_task(old.task_id)
+    undone = json.dumps({"state": "cancelled", "reason": None, "undone": True})
+    engine.database.write(
+        lambda tx: tx.execute("UPDATE tasks SET ending = ? WHERE task_id = ?", (undone, old.task_id))
+    )
+    before = stored(path, old.task_id)
+    copy = engine.requeue_task(old.task_id)
+    assert shared(before, stored(path, copy.task_id)) == {
+        field for field, use in USES.items() if use.replacement
+    }
