@@ -53,11 +53,8 @@ class AsyncHandler(Handler):
         context, hooks = AsyncContext(run, loop.calls), self.definition.app.hooks
         run.context = context if hooks else None
         try:
-            begins_again = not (self.definition.takes_context or claim.notes.fresh)
-            writes = self._lacks_rules(claim) or self.definition.rate is not None or begins_again
-            writes = writes or bool(run.replay.history.patched_by) or self.definition.limit is not None
             arguments = (
-                await call(self._prepare, run) if writes or claim.task.reclaims else self._prepare(run)
+                await call(self._prepare, run) if self._prepare_uses_store(run) else self._prepare(run)
             )
             function = self._bind(context, run, *arguments)
             if not run.collects_undos:
@@ -70,9 +67,8 @@ class AsyncHandler(Handler):
                     function = self._bind(AsyncContext(run, loop.calls), run, *arguments)
                 await _undo(run, call, raised)
         except Stop as stop:
-            if not run.stopped:  # It belongs to another run.
-                with suppress(Stop):
-                    await call(function_failed, run, stop, self.definition.attempts)
+            if not run.stopped:
+                await call(self._fail_at_foreign_stop, run, stop)
         except asyncio.CancelledError:
             if run.replay.has_undos():
                 await call(run.note_owed)

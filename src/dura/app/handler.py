@@ -128,13 +128,17 @@ class Handler:
                 run.may_expire = True
                 return self._work(run, function)
         except Stop as stop:
-            if not run.stopped:  # It belongs to another run, and must not pass for the end of the function.
-                with suppress(Stop):
-                    function_failed(run, stop, self.definition.attempts)
+            if not run.stopped:
+                self._fail_at_foreign_stop(run, stop)
             run.threads.wait()
         finally:
             self._release(run)
         return self._outcome(run)
+
+    def _fail_at_foreign_stop(self, run: TaskRun, stop: Stop) -> None:
+        """Fail the attempt of a run that has not stopped. The `Stop` belongs to another run, and must not pass for the function's end."""
+        with suppress(Stop):
+            function_failed(run, stop, self.definition.attempts)
 
     def _release(self, run: TaskRun) -> None:
         """Note that the function has ended. The claim only keeps the run for the final hooks."""
@@ -165,8 +169,6 @@ class Handler:
 
     def _work(self, run: TaskRun, function: Callable[[], Any]) -> Any:
         try:
-            if not self.definition.app.hooks.running:
-                return self._complete(run, _call(run, function))
             with self._hooks(run):
                 return self._complete(run, _call(run, function))
         except BaseException as error:
@@ -182,6 +184,18 @@ class Handler:
             return not notes.undoes
         # The limit of crashes alone is only worth a write after the first one.
         return bool(notes.by_name and (task.has_own_rules or claim.task.reclaims))
+
+    def _prepare_uses_store(self, run: TaskRun) -> bool:
+        """Whether `_prepare` expects to wait for the store, in which case it must not be called on an event loop."""
+        task, claim = self.definition, run.claim
+        return bool(
+            run.replay.history.patched_by
+            or claim.task.reclaims
+            or self._lacks_rules(claim)
+            or task.limit is not None
+            or task.rate is not None
+            or not (task.takes_context or claim.notes.fresh)
+        )
 
     def _prepare(self, run: TaskRun) -> tuple[list[Any], dict[str, Any]]:
         """Read the arguments, fill in what the task lacks of its definition, and wait for its rate.
