@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Literal
 
 from dura.actions.request import By, Outcome, Request, Status, person
@@ -66,6 +67,15 @@ class PlannedRequest(TaskRequest):
         return plan
 
 
+def plans_of(database: Backend, requests: Iterable[PlannedRequest]) -> Iterator[Plan | ActionRefused | None]:
+    """Yield the plan of each request, or its refusal."""
+    for request in requests:
+        try:
+            yield request.plan(database)
+        except ActionRefused as refusal:
+            yield refusal
+
+
 def read_plans(
     address: str, requests: Sequence[PlannedRequest], clock: Clock, goes_on: Callable[[int], bool]
 ) -> list[Plan | ActionRefused | None]:
@@ -78,16 +88,9 @@ def read_plans(
     """
     from dura.store.read_only import ReadOnlyDatabase
 
-    found: list[Plan | ActionRefused | None] = []
     with closing(ReadOnlyDatabase(address, clock)) as database:
-        for request in requests:
-            if not goes_on(len(found)):
-                break
-            try:
-                found.append(request.plan(database))
-            except ActionRefused as refusal:
-                found.append(refusal)
-    return found
+        wanted = (request for _, request in takewhile(lambda each: goes_on(each[0]), enumerate(requests)))
+        return list(plans_of(database, wanted))
 
 
 def _told(

@@ -8,13 +8,12 @@ from __future__ import annotations
 import sys
 from argparse import Namespace
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from dura.actions.perform import Counts, perform, perform_all
 from dura.actions.request import Outcome, Request, Target
-from dura.actions.tasks import PlannedRequest, Requeue, TaskRequest
+from dura.actions.tasks import PlannedRequest, Requeue, TaskRequest, plans_of
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import Found, find_task, matching_tasks
 from dura.cli.opening import open_engine, open_monitor
@@ -196,16 +195,13 @@ def _confirmed(
 def _planned(engine: DurableEngine, requests: list[TaskRequest]) -> tuple[list[TaskRequest], list[Plan]]:
     """The requests with their plans, and those plans. A refusal is reported when its request is tried."""
     planned = list(requests)
+    plannable = {place: each for place, each in enumerate(requests) if isinstance(each, PlannedRequest)}
     plans: list[Plan] = []
     with progress("planning", lambda: f"{number(len(plans))} of {plural(len(requests), 'task')}"):
-        for place, request in enumerate(requests):
-            with suppress(ActionRefused):
-                if (
-                    isinstance(request, PlannedRequest)
-                    and (plan := request.plan(engine.database)) is not None
-                ):
-                    planned[place] = replace(request, seen_plan=plan)
-                    plans.append(plan)
+        for place, plan in zip(plannable, plans_of(engine.database, plannable.values()), strict=True):
+            if plan is not None and not isinstance(plan, ActionRefused):
+                planned[place] = replace(plannable[place], seen_plan=plan)
+                plans.append(plan)
     return planned, plans
 
 
