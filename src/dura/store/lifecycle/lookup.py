@@ -142,7 +142,9 @@ def group_members(
         (parent_id, step),
     ).fetchall()
     states = {task_id: state for task_id, state, _ in rows}
-    replaced = {task_id: new for task_id, _, ending in rows if (new := replacement(ending)) in states}
+    replaced = {
+        task_id: new for task_id, _, ending in rows if (new := replaced_by(readable(ending))) in states
+    }
     replacements, members = set(replaced.values()), {}
     for first in states:
         if first not in replacements:
@@ -153,13 +155,18 @@ def group_members(
     return members
 
 
-def replacement(ending: str | None) -> str:
-    """The id of the task that has replaced a child with this `ending`; empty if none has."""
+def replaced_by(ending: object) -> str | None:
+    """The id of the task that a requeue has spawned in place of one with this decoded `ending`, or None."""
+    found = ending.get("replaced_by") if isinstance(ending, dict) else None
+    return str(found) if found else None
+
+
+def readable(text: str | None) -> Any:
+    """A stored value, or None if it is damaged. A task with such a value can still be requeued."""
     try:
-        found = decode(ending)
+        return decode(text)
     except raised_by_dura(*UNREADABLE):
-        return ""
-    return str(found.get("replaced_by", "")) if isinstance(found, dict) else ""
+        return None
 
 
 def failed_children(connection: Connection, parent_id: str, step: str) -> Stored:

@@ -15,8 +15,8 @@ from dura.records.outcomes import Stored, group_in, of_spawn
 from dura.states import OutcomeKind, State
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.lookup import group_members
-from dura.store.operations.rewinding import Outcome, Past, readable
+from dura.store.lifecycle.lookup import group_members, readable, replaced_by
+from dura.store.operations.rewinding import Outcome, Past
 
 FAILED_ENDS: Final = (OutcomeKind.FAILED_RESULT, OutcomeKind.FAILED_GROUP)
 
@@ -63,7 +63,7 @@ class Member(NamedTuple):
     @property
     def successor(self) -> str | None:
         """The task that a requeue has spawned in its place."""
-        return (self.ending or {}).get("replaced_by")
+        return replaced_by(self.ending)
 
     @property
     def can_be_requeued(self) -> bool:

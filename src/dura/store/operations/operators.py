@@ -25,7 +25,7 @@ from dura.store.core.state import delete, lock_key, put
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import kept_times, limits, mailbox
 from dura.store.lifecycle.discrepancies import forget_unread
-from dura.store.lifecycle.lookup import replacement, task_info
+from dura.store.lifecycle.lookup import readable, replaced_by, task_info
 from dura.store.lifecycle.outcomes import write
 from dura.store.lifecycle.spawn import spawn
 from dura.store.lifecycle.transitions import add_attempt, require_held
@@ -163,7 +163,7 @@ def _replace(tx: Transaction, task: Task, by: Actor, *, repeats_all: bool) -> Ta
     Unless it `repeats_all`, it asks before it repeats a finished step with `once` that no undo step can have taken back.
     """
     task_id = task.run.task_id
-    if other := replacement(task.ending):
+    if other := replaced_by(readable(task.ending)):
         raise task.refused("requeue", f"task {other} has taken its place. Requeue that one if it fails")
     new = replacement_for(tx.connection, task_id)
     tx.execute("UPDATE tasks SET idempotency_key = NULL WHERE task_id = ?", (task_id,))

@@ -20,10 +20,11 @@ from dura.store.core.backend import Backend
 from dura.store.core.connection import Connection
 from dura.store.lifecycle import kept_times
 from dura.store.lifecycle.failure_reasons import causes_in, handlers_in, step_in, steps_under
+from dura.store.lifecycle.lookup import readable
 from dura.store.operations import families
 from dura.store.operations.cancelling import may_undo
 from dura.store.operations.families import FAILED_ENDS, Member
-from dura.store.operations.rewinding import Outcome, Past, Rewind, readable
+from dura.store.operations.rewinding import Outcome, Past, Rewind
 
 _KINDS_OF_ERROR: Final[dict[str, tuple[OutcomeKind, ...]]] = {
     TaskFailed.__name__: FAILED_ENDS,

@@ -9,8 +9,9 @@ from dura.records.places import Place
 from dura.states import OutcomeKind
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import failure_reasons
+from dura.store.lifecycle.lookup import readable
 from dura.store.operations.history import place_in, steps_in_progress
-from dura.store.operations.rewinding import Outcome, Past, readable
+from dura.store.operations.rewinding import Outcome, Past
 
 
 def note(tx: Transaction, past: Past, dropped: Collection[Outcome], *, goes_back: bool) -> None:

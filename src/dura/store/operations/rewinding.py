@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
-from dura.errors import UNREADABLE, ActionRefused, raised_by_dura
+from dura.errors import ActionRefused
 from dura.records.steps import DROPPED_BY_REQUEUE, NEUTRAL, NOT_STEPS
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
 from dura.store.lifecycle import failure_reasons
-from dura.stored_json.codec import decode
+from dura.store.lifecycle.lookup import readable
 
 _MOST_NAMED: Final = 20
 
@@ -126,11 +126,3 @@ class Past(NamedTuple):
             f"cannot requeue task {self.task_id} from step {step!r}: it has not finished that step. "
             f"Finished: {', '.join(finished) or 'none'}."
         )
-
-
-def readable(text: str | None) -> Any:
-    """A stored value; None if it is damaged. A task with such a value can still be requeued."""
-    try:
-        return decode(text)
-    except raised_by_dura(*UNREADABLE):
-        return None

@@ -20,7 +20,7 @@ from dura.records import (
 from dura.states import TERMINAL, State
 from dura.store.core.connection import Row
 from dura.store.lifecycle.failure_reasons import is_final, step_in
-from dura.store.lifecycle.lookup import OLDEST_LIVE
+from dura.store.lifecycle.lookup import OLDEST_LIVE, replaced_by
 from dura.store.queries import families
 from dura.store.queries.conditions import ACKNOWLEDGED, IS_STEP, LATEST_FAILURE, STEPS_DONE
 from dura.store.queries.list_params import ParamsCache
@@ -170,7 +170,7 @@ def _undo(row: Row) -> UndoStatus | None:
         done=bool(ending.get("undone")),
         needs=needs if isinstance(needs, str) else None,
         unknown=tuple(map(str, unknown)) if isinstance(unknown, list) else (),
-        replaced_by=str(ending["replaced_by"]) if "replaced_by" in ending else None,
+        replaced_by=replaced_by(ending),
     )
 
 
