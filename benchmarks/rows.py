@@ -23,6 +23,8 @@ from benchmarks.systems import (
     ENGINE,
     ENGINE_ON_SERVER,
     HUEY,
+    PGQUEUER,
+    PGQUEUER_BATCHES,
     POTATOQ,
     RELEASE,
     System,
@@ -35,6 +37,7 @@ _LARGE_TO_EMPTY: Final = (Measure("large", "seconds", reference="an empty store"
 _FIVE_STEPS: Final = {"workers": 8, "steps": 5}
 _LARGE: Final = {"tiny": {"size": 2_000}, "quick": {"size": 300_000}, "full": {"size": 1_000_000}}
 _SHORT: Final = {"full": {"seconds": 1.5}}
+_STARTS: Final = {"tiny": {"starts": 1}, "quick": {"starts": 5}}
 
 
 def _async_steps(name: str, title: str, ours: System, peer: System) -> Row:
@@ -220,6 +223,17 @@ PUBLISHED: Final = (
     ),
     Row("latency", "From spawn to start", "latency", _TIME, ENGINE, (HUEY,)),
     Row("recovery", "Recovery after `kill -9`, `Dura`", "recovery", _TIME, APP, (DBOS_WAL,), timed=False),
+    Row(
+        "start",
+        "A script that spawns one task, `Dura`",
+        "start_script",
+        _TIME,
+        APP,
+        (HUEY,),
+        sized=_STARTS,
+        timed=False,
+    ),
+    Row("help", "`dura --help`", "start_command", _TIME, APP, (HUEY,), sized=_STARTS, timed=False),
     Row("claims", "A claim, large store", "claims", _LARGE_TO_EMPTY, ENGINE, sized=_LARGE, timed=False),
     Row(
         "first-screen",
@@ -265,6 +279,17 @@ PUBLISHED: Final = (
         {"workers": 8},
         # A longer measurement needs a longer backlog, which slows Absurd's claims.
         sized={"full": {"seconds": 2.0}},
+        fill=1.0,
+    ),
+    Row(
+        "postgres-async-empty",
+        "PostgreSQL: empty async tasks, `Dura`",
+        "async_drain",
+        _RATE_AND_CPU,
+        APP_ON_SERVER,
+        (PGQUEUER, PGQUEUER_BATCHES),
+        {"workers": 8},
+        _SHORT,
         fill=1.0,
     ),
     # The first ratio should be below 1, and the second near 1.

@@ -32,11 +32,11 @@ class Store:
         self.system: str = spec["system"]
         self.ours: bool = spec["ours"]
         self.path: str = spec["path"]
+        self.adapter = adapter
         self.watch = watch
         self.at_end = ExitStack()
         """What to do after the workload."""
         self._spec = spec
-        self._adapter = adapter
         self._wait_for_turn = cache(_wait_for_turn)
 
     def beside(self, name: str) -> Self:
@@ -64,7 +64,7 @@ class Store:
     def _opened(self, synchronous: str, workers: int = _WORKERS) -> Iterator[Any]:
         self.watch.synchronous = synchronous
         self.watch.forget()
-        adapter = self._adapter(self.address(), synchronous, workers)
+        adapter = self.adapter(self.address(), synchronous, workers)
         try:
             yield adapter
         finally:
@@ -74,7 +74,7 @@ class Store:
         """Fill the store with tasks, spawned by the system itself at its least durable level."""
 
         def make(store: Store) -> None:
-            with store._opened(self._adapter.fastest) as system:
+            with store._opened(self.adapter.fastest) as system:
                 if hasattr(system, "spawn_many"):
                     for start in range(0, count, _BULK):
                         system.spawn_many([0] * min(_BULK, count - start), steps=steps)
@@ -88,7 +88,7 @@ class Store:
         """Insert tasks into a file of dura's by SQL: how many in which state."""
 
         def make(store: Store) -> None:
-            self._adapter(store.path, "FULL", _WORKERS).close()
+            self.adapter(store.path, "FULL", _WORKERS).close()
             bulk_rows.add(store.path, rows)
 
         self._need_disk(sum(rows.values()))

@@ -39,6 +39,7 @@ _HUEY: Final = "3.5.5"
 _POTATOQ: Final = "26.1a8"
 _DBOS: Final = "3.9.0"
 _ABSURD: Final = "0.5.1"
+_PGQUEUER: Final = "1.6.0"
 
 ENGINE: Final = System(
     "engine", "dura", "dura", 12_000, ("textual==8.2.8", "rich==15.0.0", "cronsim==2.9", _PSYCOPG), ours=True
@@ -78,4 +79,19 @@ ABSURD: Final = System(
     700,
     (f"absurd-sdk=={_ABSURD}", f"absurdctl=={_ABSURD}", _PSYCOPG),
     on_server=True,
+)
+PGQUEUER: Final = System(
+    "pgqueuer",
+    f"pgqueuer {_PGQUEUER}, defaults",
+    "pgqueuer",
+    6_000,
+    (f"pgqueuer=={_PGQUEUER}", "asyncpg==0.32.0", "uvloop==0.24.0", _PSYCOPG),
+    on_server=True,
+)
+PGQUEUER_BATCHES: Final = replace(
+    PGQUEUER,
+    id="pgqueuer-batches",
+    title=f"pgqueuer {_PGQUEUER}, batches of 100",
+    adapter="pgqueuer_batches",
+    pace=15_000,
 )

@@ -25,6 +25,10 @@ class Adapter(Protocol):
 
     fastest: ClassVar[str]
     """The `synchronous` level at which the store is filled before anything is measured."""
+    script: ClassVar[str]
+    """The file in `scripts` that spawns one task. Only the systems in the rows for the start have this and `command`."""
+    command: ClassVar[str]
+    """The module that `python -m` runs as the system's command."""
 
     def __init__(self, path: str, synchronous: str, workers: int) -> None:
         """Open the store, and create it if necessary.

@@ -22,6 +22,8 @@ class System(Engine):
     """An application with two tasks."""
 
     fastest: ClassVar[str] = "NORMAL"
+    script: ClassVar[str] = "spawn_with_dura.py"
+    command: ClassVar[str] = "dura"
 
     def __init__(self, path: str, synchronous: str, workers: int) -> None:
         super().__init__(DurableEngine(path, synchronous=synchronous))

@@ -15,6 +15,8 @@ class System:
     """huey."""
 
     fastest: ClassVar[str] = "OFF"
+    script: ClassVar[str] = "spawn_with_huey.py"
+    command: ClassVar[str] = "huey.bin.huey_consumer"
 
     def __init__(self, path: str, synchronous: str, workers: int) -> None:
         self._huey = SqliteHuey(filename=path)

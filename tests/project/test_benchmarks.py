@@ -28,6 +28,7 @@ ROWS_OF_EACH_WORKLOAD = (
     ("steps", "async-steps", "waiting"),
     ("processes", "spawn", "web-spawns"),
     ("latency", "recovery", "dry-run"),
+    ("start", "help"),
     ("claims", "first-screen", "monitor"),
     ("async-waiting", "replay", "turns", "growth-children", "in-turn-messages"),
     ("rates",),
@@ -105,6 +106,11 @@ def test_connection_is_not_closed_while_it_is_read_back(options, harness, monkey
     watch.read_back(mine=False)
     owner.join()
     assert watch.durability() == {"synchronous": ["FULL"], "journal": ["memory"]}
+
+
+def test_process_that_fails_is_not_timed(harness: Any) -> None:
+    with pytest.raises(RuntimeError, match="exited with code 1: no store"):
+        harness("wall_time").median_seconds(["-c", "raise SystemExit('no store')"], 1)
 
 
 def test_every_workload_is_tried(harness: Any) -> None:
