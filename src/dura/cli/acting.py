@@ -16,8 +16,9 @@ from dura.actions.request import Outcome, Request, Target
 from dura.actions.tasks import PlannedRequest, Requeue, TaskRequest, plans_of
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import Found, find_task, matching_tasks
+from dura.cli.json_output import say_json
 from dura.cli.opening import open_engine, open_monitor
-from dura.cli.output import abandon_result, ask, complain, note, progress, say, say_json
+from dura.cli.output import abandon_result, ask, complain, note, progress, say
 from dura.errors import ActionRefused
 from dura.monitor import Monitor
 from dura.records import TaskQuery, TaskRow

@@ -5,21 +5,12 @@ from __future__ import annotations
 import argparse
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from enum import StrEnum
 from typing import NoReturn
 
+from dura.cli.contents import CONTENTS, Group
 from dura.cli.exits import CommandFailed, Exit
 from dura.command_line import Parser, address, advised, without_value, wrapped
 from dura.text.shell import example
-
-
-class Group(StrEnum):
-    """The headings of `dura --help`, in their order."""
-
-    SHOW = "show (never changes anything)"
-    ACT = "act (every action is written to the audit)"
-    MAINTAIN = "maintain the file"
-    RUN = "run tasks"
 
 
 class _Parser(Parser):
@@ -86,15 +77,17 @@ class Command:
 def command(
     *,
     name: str,
-    group: Group,
-    summary: str,
     about: str,
     takes: str = "",
     has_path: bool = True,
     arguments: Callable[[argparse.ArgumentParser], None],
     examples: tuple[str, ...],
 ) -> Callable[[Callable[[argparse.Namespace], Exit]], Command]:
-    """Turn a function of a module in `commands` into the `Command` that runs it. The arguments are its fields."""
+    """Turn a function of a module in `commands` into the `Command` that runs it.
+
+    The arguments are its fields. Its group and its summary come from its entry in `CONTENTS`.
+    """
+    group, _, summary = CONTENTS[name]
     return lambda run: Command(
         name=name, group=group, summary=summary, about=about, takes=takes, has_path=has_path,
         arguments=arguments, run=run, examples=examples,

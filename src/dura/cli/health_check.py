@@ -12,7 +12,8 @@ from contextlib import contextmanager
 from itertools import takewhile
 
 from dura.cli.exits import CommandFailed, Exit, Health
-from dura.cli.output import abandon_result, say, say_json
+from dura.cli.json_output import say_json
+from dura.cli.output import abandon_result, say
 from dura.command_line import without_passwords
 from dura.errors import EngineError
 from dura.presentation.cells import Cell, plain

@@ -13,16 +13,11 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, redirect_stdout, suppress
 from io import UnsupportedOperation
-from typing import Any, Final, TextIO
+from typing import Final, TextIO
 
-from dura.presentation.documents import escaped, written
-from dura.presentation.text import json_lines
 from dura.system.streams import is_terminal, unbuffered
 from dura.text.display import printable
 from dura.text.durations import duration
-
-JSON_WIDTH: Final = 74
-"""Objects and lists up to this width stay on one line."""
 
 _PATIENCE: Final = 0.4
 """Seconds before progress is shown."""
@@ -33,16 +28,6 @@ _TICK: Final = 0.25
 def say(line: str) -> None:
     """Print a line of the result; it must be printable."""
     print(line)
-
-
-def say_json(document: Any) -> None:
-    """Print the result as one JSON document."""
-    print(written(document, sys.stdout.encoding))
-
-
-def value_lines(text: str) -> list[str]:
-    """A stored value laid out over printable lines, which together are JSON of the same value."""
-    return json_lines(escaped(text, sys.stdout.encoding), JSON_WIDTH)
 
 
 def note(line: str) -> None:

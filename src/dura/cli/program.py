@@ -7,9 +7,9 @@ import sys
 from collections.abc import Sequence
 
 from dura.address import without_password
+from dura.cli.command import Command
 from dura.cli.commands import COMMANDS, overall_help
 from dura.cli.exits import CommandFailed, Exit
-from dura.cli.health_check import unknown_on_error
 from dura.cli.output import abandon_result, complain, say
 from dura.command_line import without_passwords
 from dura.errors import EngineError, InvalidValue, StoreError
@@ -26,9 +26,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         return Exit.STORE
     words = list(sys.argv[1:] if argv is None else argv)
     try:
-        with unknown_on_error(words):
-            code = _run(words, ends_process=argv is None)
-            sys.stdout.flush()  # While an error can still be reported.
+        code = _run(words, ends_process=argv is None)
+        sys.stdout.flush()  # While an error can still be reported.
     except BrokenPipeError:
         abandon_result()
         return Exit.DONE
@@ -61,7 +60,7 @@ def _run(argv: list[str], *, ends_process: bool) -> int:
     if not argv:
         complain("no command given; `dura --help` lists them")
         return Exit.USAGE
-    first, *rest = argv
+    first = argv[0]
     if first in ("-h", "--help"):
         say(overall_help())
         return Exit.DONE
@@ -71,8 +70,17 @@ def _run(argv: list[str], *, ends_process: bool) -> int:
     command = COMMANDS.get(first)
     if command is None:
         raise CommandFailed(f"there is no command {first!r}; `dura --help` lists them", Exit.USAGE)
+    from dura.cli.health_check import unknown_on_error  # It loads the presentation, as every command does.
+
+    with unknown_on_error(argv):
+        code = _run_command(command, argv[1:], ends_process=ends_process)
+        sys.stdout.flush()  # A check that cannot print its result is UNKNOWN.
+    return code
+
+
+def _run_command(command: Command, words: list[str], *, ends_process: bool) -> int:
     try:
-        args = command.parser().parse_words(rest)
+        args = command.parser().parse_words(words)
     except SystemExit:
         # The parser has printed the help; it reports errors as CommandFailed.
         return Exit.DONE

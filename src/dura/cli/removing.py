@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import matching_tasks
+from dura.cli.json_output import say_json
 from dura.cli.opening import open_engine, open_monitor
-from dura.cli.output import ask, note, progress, say, say_json
+from dura.cli.output import ask, note, progress, say
 from dura.engine.base import actor_of
 from dura.engine.cleaning import erase
 from dura.filters import to_line

@@ -7,8 +7,9 @@ from time import sleep
 from typing import Any, Final
 
 from dura.cli.exits import Exit
+from dura.cli.json_output import say_json
 from dura.cli.opening import open_monitor
-from dura.cli.output import note, say_json
+from dura.cli.output import note
 from dura.presentation.documents import list_document
 from dura.presentation.table import Table
 from dura.records import Snapshot, Want

@@ -1,62 +1,32 @@
-"""The commands of `dura`, in modules by subject. Each function with `@command` in one of them is a command."""
+"""The commands of `dura`, in modules by subject. Each has an entry in `CONTENTS`, and a function with `@command`."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
+from importlib import import_module
 from typing import Final
 
-from dura.cli.command import Command, Group
-from dura.cli.commands import (
-    audit,
-    copy,
-    events,
-    maintain,
-    metrics,
-    questions,
-    queues,
-    replay,
-    schedules,
-    send,
-    spawn,
-    stack,
-    state,
-    status,
-    task_actions,
-    tasks,
-    why,
-    worker,
-)
+from dura.cli.command import Command
+from dura.cli.contents import CONTENTS, Group
 from dura.cli.exits import MEANINGS
 from dura.command_line import wrapped
 
-_SUBJECTS: Final = (
-    status,
-    tasks,
-    why,
-    events,
-    questions,
-    send,
-    spawn,
-    task_actions,
-    stack,
-    queues,
-    schedules,
-    state,
-    metrics,
-    audit,
-    maintain,
-    copy,
-    worker,
-    replay,
-)
-"""In the order in which each group of `dura --help` lists their commands."""
 
-COMMANDS: Final = {
-    found.name: found
-    for group in Group
-    for subject in _SUBJECTS
-    for found in vars(subject).values()
-    if isinstance(found, Command) and found.group is group
-}
+class _Commands(Mapping[str, Command]):
+    """Loads the module of a command when the command is looked up."""
+
+    def __getitem__(self, name: str) -> Command:
+        subject = import_module(f"{__name__}.{CONTENTS[name].module}")
+        return {found.name: found for found in vars(subject).values() if isinstance(found, Command)}[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(CONTENTS)
+
+    def __len__(self) -> int:
+        return len(CONTENTS)
+
+
+COMMANDS: Final[Mapping[str, Command]] = _Commands()
 """Every command by its name."""
 
 _NOTES: Final = (
@@ -86,8 +56,10 @@ def overall_help() -> str:
         "Show what is in a dura store, and change it. PATH is its file or its address.",
     ]
     for group in Group:
-        members = (command for command in COMMANDS.values() if command.group is group)
-        lines += ["", f"{group}:", *(f"  {command.name:<12} {command.summary}" for command in members)]
+        members = (
+            f"  {name:<12} {entry.summary}" for name, entry in CONTENTS.items() if entry.group is group
+        )
+        lines += ["", f"{group}:", *members]
     lines += [
         "",
         wrapped(_NOTES),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import ArgumentParser, Namespace
 
 from dura.cli import arguments
-from dura.cli.command import Group, command
+from dura.cli.command import command
 from dura.cli.exits import Exit
 from dura.cli.showing import show_list
 from dura.presentation.lists.audit import AUDIT
@@ -18,8 +18,6 @@ def _audit_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="audit",
-    group=Group.SHOW,
-    summary="what operators did, to what, when and why",
     about=(
         "Lists what operators have done with this command or the terminal monitor, the latest action first. "
         "If an action has changed many tasks, `dura tasks PATH --filter audit:KEY` lists them, where KEY is "

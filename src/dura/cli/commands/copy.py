@@ -7,10 +7,11 @@ from contextlib import closing
 
 from dura.address import is_server, without_password
 from dura.cli import arguments
-from dura.cli.command import Group, command
+from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
+from dura.cli.json_output import say_json
 from dura.cli.opening import open_engine, require_permission
-from dura.cli.output import note, progress, say, say_json
+from dura.cli.output import note, progress, say
 from dura.command_line import address
 from dura.errors import StoreError, StoreMoved, StoreNotFound
 from dura.text.display import plural, printable
@@ -32,8 +33,6 @@ def _copy_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="copy",
-    group=Group.MAINTAIN,
-    summary="move a store to PostgreSQL, or back to a file",
     about=(
         "Moves a store to TARGET. This is not a backup, because PATH refuses all writes from then on. TARGET "
         "also refuses writes until every row has been compared and the copy has passed `dura check`. Running "

@@ -10,11 +10,12 @@ from dura.actions.events import Emit
 from dura.actions.request import Target
 from dura.cli import arguments
 from dura.cli.acting import act
-from dura.cli.command import Group, command
+from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.input import read_value
+from dura.cli.json_output import say_json
 from dura.cli.opening import open_monitor, require_permission
-from dura.cli.output import complain, say, say_json
+from dura.cli.output import complain, say
 from dura.cli.showing import print_list, read_snapshot
 from dura.presentation.documents import document
 from dura.presentation.lists.events import EVENTS
@@ -35,8 +36,6 @@ def _events_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="events",
-    group=Group.SHOW,
-    summary="events that tasks wait for, and emitted events",
     about=(
         "Lists the events that tasks wait for, with the next timeout first. Then it lists the emitted events, "
         "with the latest first."
@@ -78,8 +77,6 @@ def _emit_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="emit",
-    group=Group.ACT,
-    summary="emit an event and wake the tasks that wait for it",
     about=(
         "Emits an event, and wakes the tasks that wait for it. An event can be emitted only once. If it was "
         "emitted before, nothing changes and the exit code is 1.\n\n"

@@ -11,10 +11,11 @@ from typing import Final
 
 from dura.address import is_server
 from dura.cli import arguments, values
-from dura.cli.command import Group, command
+from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
+from dura.cli.json_output import say_json
 from dura.cli.opening import open_engine, open_monitor
-from dura.cli.output import note, progress, say, say_json
+from dura.cli.output import note, progress, say
 from dura.clock import add_seconds, from_text, system_clock, to_text
 from dura.errors import NotADuraStore, StoreBusy, StoreError
 from dura.monitor import Monitor
@@ -54,8 +55,6 @@ def _cleanup_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="cleanup",
-    group=Group.MAINTAIN,
-    summary="remove tasks that ended long ago",
     about=(
         "Removes tasks that have ended, with their attempts, steps and waits, and events that are no longer "
         "needed. A task that has a longer retention of its own stays. The state is never removed. Workers can "
@@ -172,8 +171,6 @@ def _check_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="check",
-    group=Group.MAINTAIN,
-    summary="check the store for damage",
     about=(
         "Checks the store for damage. The command reads every value, and checks the rules that dura's tables "
         "must obey. For a file, it also runs SQLite's integrity check.\n\n"
@@ -247,8 +244,6 @@ def _upgrade_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="upgrade",
-    group=Group.MAINTAIN,
-    summary="upgrade a store of an older version; compact the file",
     about=(
         "Upgrades a store of an older version in one transaction, and reports what it has changed. Stop all "
         "programs that use the store first.\n\n"

@@ -11,9 +11,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from dura.cli import arguments, values
-from dura.cli.command import Group, command
+from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
-from dura.cli.output import note, say_json
+from dura.cli.json_output import say_json
+from dura.cli.output import note
 from dura.errors import StoreError
 from dura.system.signals import DRAIN_SIGNALS, receiving_sigterm
 
@@ -57,8 +58,6 @@ def _metrics_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="metrics",
-    group=Group.SHOW,
-    summary="print Prometheus metrics, or serve them",
     about=(
         "Prints the store's metrics in the text format of Prometheus. If the store cannot be read, the only "
         "metric is dura_up 0.\n\n"

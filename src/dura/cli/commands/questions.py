@@ -9,11 +9,12 @@ from dura.actions.events import Answer
 from dura.actions.perform import perform
 from dura.actions.request import Target
 from dura.cli import arguments
-from dura.cli.command import Group, command
+from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import Found, find_task
+from dura.cli.json_output import JSON_WIDTH, say_json
 from dura.cli.opening import open_engine, open_monitor
-from dura.cli.output import JSON_WIDTH, note, say, say_json
+from dura.cli.output import note, say
 from dura.cli.showing import show_list
 from dura.forms import read_answer
 from dura.presentation.cells import plain
@@ -33,8 +34,6 @@ def _questions_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="questions",
-    group=Group.SHOW,
-    summary="questions that tasks ask people",
     about="Lists the questions that can be answered, the next one to expire first.",
     arguments=_questions_arguments,
     examples=("dura questions orders.db",),
@@ -65,8 +64,6 @@ def _answer_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="answer",
-    group=Group.ACT,
-    summary="answer a question that a task asks, or show it",
     about=(
         "Answers the question that a task asks. Without ANSWER, the command shows the question, its details "
         "and what can be answered.\n\n"

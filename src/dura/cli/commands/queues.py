@@ -9,10 +9,11 @@ from dura.actions.request import Target
 from dura.actions.scheduling import Pause, Resume
 from dura.cli import arguments
 from dura.cli.acting import act
-from dura.cli.command import Group, command
+from dura.cli.command import command
 from dura.cli.exits import Exit
+from dura.cli.json_output import say_json
 from dura.cli.opening import open_monitor
-from dura.cli.output import complain, note, say, say_json
+from dura.cli.output import complain, note, say
 from dura.presentation.documents import document
 from dura.presentation.text import who_paused
 from dura.records import Want
@@ -27,8 +28,6 @@ def _pause_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="pause",
-    group=Group.ACT,
-    summary="pause a queue, so that no worker starts its tasks",
     about=(
         "Pauses a queue, so that no worker starts its tasks until `dura resume`. Tasks that are running "
         "continue, but sleeping tasks do not resume. You can pause a queue that has no tasks yet. If the "
@@ -46,8 +45,6 @@ def pause(args: Namespace) -> Exit:
 
 @command(
     name="resume",
-    group=Group.ACT,
-    summary="resume a paused queue",
     about=(
         "Lets workers start the tasks of a paused queue again. If the queue is not paused, nothing changes "
         "and the exit code is 1."

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, TextIO
 from dura import filters
 from dura.address import without_password
 from dura.cli import arguments, values
-from dura.cli.command import Group, command
+from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import find_task
 from dura.cli.importing import find_app, locate_app, only_reading
@@ -73,8 +73,6 @@ def _filter_line(value: str) -> str:
 
 @command(
     name="replay",
-    group=Group.RUN,
-    summary="check that unfinished tasks can go on under new code; debug one",
     about=(
         "Imports MODULE, replays every unfinished task against its code, and says what would go wrong after a "
         "deploy. It calls no step and writes nothing. For failed and cancelled tasks, which --filter selects, "

@@ -9,9 +9,10 @@ from dura.actions.request import Request, Target
 from dura.actions.scheduling import DeleteSchedule, Pause, Resume, RunSchedule
 from dura.cli import arguments
 from dura.cli.acting import act
-from dura.cli.command import Group, command
+from dura.cli.command import command
 from dura.cli.exits import Exit
-from dura.cli.output import complain, note, say, say_json
+from dura.cli.json_output import say_json
+from dura.cli.output import complain, note, say
 from dura.cli.showing import print_list, read_snapshot
 from dura.presentation.documents import document, list_document
 from dura.presentation.lists.schedules import SCHEDULES, facts
@@ -37,8 +38,6 @@ def _schedules_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="schedules",
-    group=Group.SHOW,
-    summary="schedules, when they are due, and their latest tasks",
     about=(
         "Lists the schedules that are declared in code, and then the schedules that were added at run time. "
         "Among the added schedules, those that are overdue, stuck or paused come first. A schedule becomes "
@@ -87,8 +86,6 @@ def _schedule_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="schedule",
-    group=Group.ACT,
-    summary="pause, resume or delete a schedule, or run it now",
     about=(
         "Acts on one schedule. If nothing changes, the exit code is 1.\n\n"
         "- `pause` stops the schedule from spawning tasks. The pause stays when workers are restarted.\n"

@@ -11,12 +11,13 @@ from dura.actions.events import Send
 from dura.actions.request import Target
 from dura.cli import arguments, values
 from dura.cli.acting import act
-from dura.cli.command import Group, command
+from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import find_task
 from dura.cli.input import read_text, read_value
+from dura.cli.json_output import say_json
 from dura.cli.opening import open_monitor, require_permission
-from dura.cli.output import note, say, say_json, show_progress
+from dura.cli.output import note, say, show_progress
 from dura.errors import StoreBusy
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
@@ -73,8 +74,6 @@ def _send_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="send",
-    group=Group.ACT,
-    summary="send a message to a task",
     about=(
         "Sends a message to a task, which reads it with ctx.receive, now or later. A task that has ended "
         "refuses the message, and the exit code is 1.\n\n"

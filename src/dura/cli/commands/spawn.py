@@ -10,12 +10,13 @@ from dura.actions.request import Outcome, Target
 from dura.actions.spawning import AS_STORED, Rerun, Spawn, SpawnOptions, nearest_names, task_arguments
 from dura.cli import arguments, values
 from dura.cli.acting import act
-from dura.cli.command import Group, command
+from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import find_task
 from dura.cli.input import read_value
+from dura.cli.json_output import say_json
 from dura.cli.opening import open_monitor, require_permission
-from dura.cli.output import note, progress, say, say_json
+from dura.cli.output import note, progress, say
 from dura.monitor import Monitor
 from dura.presentation.documents import document
 from dura.records import RegisteredTask, Want
@@ -63,8 +64,6 @@ def _spawn_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="spawn",
-    group=Group.ACT,
-    summary="start a task, or one for each line of a file",
     about=(
         "Spawns a task. If pools have registered their tasks in the store, the command checks the name and "
         "the parameters against those registrations. With --key, the command can be repeated safely.\n\n"
@@ -116,8 +115,6 @@ def _rerun_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="rerun",
-    group=Group.ACT,
-    summary="run a task again as a new one, with other parameters",
     about=(
         "Spawns a copy of a task, whatever that task's state is. The copy has the original's parameters, "
         "metadata, queue, priority and retry settings. It does not have the original's finished steps, key, "

@@ -11,11 +11,12 @@ from dura.actions.request import Target
 from dura.actions.tasks import RequestStack
 from dura.cli import arguments, values
 from dura.cli.acting import act
-from dura.cli.command import Group, command
+from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import find_task
+from dura.cli.json_output import say_json
 from dura.cli.opening import open_monitor
-from dura.cli.output import progress, say_json
+from dura.cli.output import progress
 from dura.monitor import Monitor
 from dura.presentation.cells import FAINT
 from dura.presentation.documents import document
@@ -37,8 +38,6 @@ def _arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="stack",
-    group=Group.ACT,
-    summary="ask in which line of code a running task is",
     about=(
         "Asks the pool of a running task where in the code the task is, and prints the stack. The pool stores "
         "the stack without the values of variables, and the task goes on meanwhile. If no answer comes, the "

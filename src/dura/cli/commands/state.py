@@ -9,11 +9,12 @@ from dura.actions.request import Target
 from dura.actions.state import DeleteState, SetState
 from dura.cli import arguments, values
 from dura.cli.acting import act
-from dura.cli.command import Group, command
+from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.input import read_value
+from dura.cli.json_output import say_json, value_lines
 from dura.cli.opening import require_permission
-from dura.cli.output import note, say, say_json, value_lines
+from dura.cli.output import note, say
 from dura.cli.showing import print_list, read_snapshot, show_list
 from dura.presentation.documents import document
 from dura.presentation.lists.state import KEYS, NAMESPACES
@@ -33,8 +34,6 @@ def _state_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="state",
-    group=Group.SHOW,
-    summary="the key-value state: namespaces, keys, a value",
     about=(
         "Lists the namespaces, or the keys and values of one, or prints one value as JSON. Namespaces "
         "that begin with dura. are the engine's own."
@@ -91,8 +90,6 @@ def _set_state_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="set-state",
-    group=Group.ACT,
-    summary="set a key of the state",
     about=(
         "Sets a key of the state to a JSON value. The audit keeps the first 500 characters of the old value "
         "and of the new value."
@@ -117,8 +114,6 @@ def _delete_state_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="delete-state",
-    group=Group.ACT,
-    summary="delete a key of the state",
     about="Deletes a key of the state. If there is no such key, the exit code is 1.",
     takes="NAMESPACE KEY",
     arguments=_delete_state_arguments,

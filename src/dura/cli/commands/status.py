@@ -8,10 +8,11 @@ from dataclasses import replace
 from typing import Any, Final
 
 from dura.cli import arguments, values
-from dura.cli.command import Group, command
+from dura.cli.command import command
 from dura.cli.exits import Exit
 from dura.cli.health_check import health_of, report
-from dura.cli.output import abandon_result, note, say_json
+from dura.cli.json_output import say_json
+from dura.cli.output import abandon_result, note
 from dura.cli.showing import read_snapshot
 from dura.presentation.documents import status_document
 from dura.presentation.lists.events import EVENTS
@@ -42,8 +43,6 @@ def _status_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="status",
-    group=Group.SHOW,
-    summary="how the store is doing, on one page",
     about=(
         "Shows the whole store on one page, beginning with what is wrong. The page has the numbers of tasks, "
         "the workers, the next leases to expire, the next sleeping tasks to be due, the awaited events, the "

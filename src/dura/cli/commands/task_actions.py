@@ -9,7 +9,7 @@ from typing import Final
 from dura.actions.tasks import Acknowledge, Cancel, Extend, Release, Requeue, SetResult, Wake
 from dura.cli import arguments, values
 from dura.cli.acting import Matching, act_on_tasks
-from dura.cli.command import Group, command
+from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import find_task
 from dura.cli.input import read_value
@@ -33,8 +33,6 @@ def _extend_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="extend",
-    group=Group.ACT,
-    summary="extend the lease of a running task",
     about=(
         "Extends the leases of running tasks, so that their workers keep them for longer. A lease is never "
         "shortened. If the worker has died, the command warns that a longer lease can only delay the task.\n\n"
@@ -78,8 +76,6 @@ def _requeue_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="requeue",
-    group=Group.ACT,
-    summary="give failed or cancelled tasks a new attempt, due now",
     about=(
         "Gives failed or cancelled tasks a new attempt, even if they have used up their attempts. By default, "
         "a task keeps its finished steps and continues after them. A task that has run undo steps is "
@@ -127,8 +123,6 @@ def _set_result_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="set-result",
-    group=Group.ACT,
-    summary="give a step its result by hand, and resume the task",
     about=(
         "Stores a value as the result of a step, so that the step's function is not called again, and makes "
         "the task due. A failed task is requeued, and keeps its finished steps and the failures of its other "
@@ -185,8 +179,6 @@ def _acknowledge_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="acknowledge",
-    group=Group.ACT,
-    summary="take failed tasks off the list of problems",
     about=(
         "Takes failed tasks, and their failed children, off the list of problems. The tasks stay failed, and "
         "you can still requeue them. If a task fails again, it is reported again. The exit code is 1 if there "
@@ -224,8 +216,6 @@ def _cancel_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="cancel",
-    group=Group.ACT,
-    summary="cancel tasks that have not ended",
     about=(
         "Cancels tasks that have not ended. A running task is stopped at its next call to the engine. "
         "Nothing that it does after that is stored.\n\n"
@@ -267,8 +257,6 @@ def _wake_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="wake",
-    group=Group.ACT,
-    summary="make delayed, backed-off or deferred tasks due now",
     about=(
         "Makes tasks due now that sleep because of a delay, a backoff after a failure, or a deferral. It does "
         "not end a ctx.sleep or a wait. To wake a task that waits for an event, emit the event. "
@@ -294,8 +282,6 @@ def _release_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="release",
-    group=Group.ACT,
-    summary="take running tasks away from workers that hang or are dead",
     about=(
         "Takes running tasks away from their workers, so that other workers can take them over at once. This "
         "counts as a reclaim, like an expired lease, and does not use up an attempt.\n\n"

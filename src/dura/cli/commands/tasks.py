@@ -6,11 +6,12 @@ from argparse import ArgumentParser, Namespace
 from datetime import datetime
 
 from dura.cli import arguments, values
-from dura.cli.command import Group, command
+from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import find_task
+from dura.cli.json_output import JSON_WIDTH, say_json, value_lines
 from dura.cli.opening import open_monitor
-from dura.cli.output import JSON_WIDTH, note, say_json, value_lines
+from dura.cli.output import note
 from dura.cli.showing import note_missing, print_list, show_list
 from dura.filters import why_nothing
 from dura.presentation.cells import FAINT
@@ -55,8 +56,6 @@ def _tasks_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="tasks",
-    group=Group.SHOW,
-    summary="list tasks",
     about=(
         "Lists the tasks that match all the options that you give. With --sort due and no --state, only "
         "running and sleeping tasks are listed. A search that is slow stops early, and the next page "
@@ -117,8 +116,6 @@ def _task_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="task",
-    group=Group.SHOW,
-    summary="everything about one task",
     about=(
         "Shows everything about one task: its progress, steps, runs, failures, log, messages, streams, "
         "parameters, result and metadata. Each run names its worker by host and process id.\n\n"
@@ -223,8 +220,6 @@ def _leases_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="leases",
-    group=Group.SHOW,
-    summary="running tasks, the next lease to expire first",
     about=(
         "Lists the running tasks with their workers. A lease is the time for which a task belongs to its "
         "worker, and the task whose lease expires next comes first."
@@ -239,8 +234,6 @@ def leases(args: Namespace) -> Exit:
 
 @command(
     name="sleeping",
-    group=Group.SHOW,
-    summary="sleeping tasks, the next one due first",
     about="Lists sleeping tasks and what they wait for, the next one due first.",
     arguments=_leases_arguments,
     examples=("dura sleeping orders.db",),

@@ -5,11 +5,12 @@ from __future__ import annotations
 from argparse import ArgumentParser, Namespace
 
 from dura.cli import arguments
-from dura.cli.command import Group, command
+from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import find_task
+from dura.cli.json_output import say_json
 from dura.cli.opening import open_monitor
-from dura.cli.output import note, say_json
+from dura.cli.output import note
 from dura.presentation.cells import FAINT, plain
 from dura.presentation.documents import document
 from dura.presentation.task import why as words
@@ -26,8 +27,6 @@ def _why_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="why",
-    group=Group.SHOW,
-    summary="why a task is not finished",
     about=(
         "Says why a task is not finished: what the task waits for, what that waits for, and so on. If this "
         "chain ends at a step that takes long, the command prints where in the code that step is."

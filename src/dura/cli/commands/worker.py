@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from dura.cli import arguments, values
-from dura.cli.command import Group, command
+from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.importing import find_app, locate_app
 from dura.cli.output import note
@@ -54,8 +54,6 @@ def _worker_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="worker",
-    group=Group.RUN,
-    summary="run the tasks of an application: dura worker MODULE:APP",
     about=(
         "Runs the tasks of an application until Ctrl-C or SIGTERM. `dura worker shop:app` imports the module "
         "shop and calls app.run, with the same defaults.\n\n"
