@@ -14,9 +14,9 @@ from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
 from dura.app.declaring.definition import Definition
 from dura.forms.parts import HINTS
 from dura.redaction import Redaction
+from dura.text.docstrings import first_line
 from dura.values import Codec, codec_of, parameters
 from dura.values.annotations import names_of_function, read, signature_of
-from dura.workers.maintenance.registration import first_line
 
 _JSON_TYPES: Final = (bool, int, float, str, list, dict, NoneType, Any)
 

@@ -23,6 +23,7 @@ from dura.log import logger_of
 from dura.store.core.backend import PATIENCE, Backend
 from dura.store.operations import pools
 from dura.store.operations.pools import HEARTBEAT_SECONDS, PoolFacts
+from dura.text.docstrings import first_line
 from dura.workers.maintenance.takeover import prune_pools
 from dura.workers.maintenance.write_faults import FaultReport
 from dura.workers.worker import WorkerOptions
@@ -34,8 +35,6 @@ DURA_VERSION: Final = "2.2.0"
 
 STOP_SECONDS: Final = 1.0
 """How long a pool waits for a locked store to note its stop. Otherwise it looks like a dead one."""
-
-_LONGEST_ABOUT: Final = 200
 
 
 class Registration:
@@ -153,12 +152,6 @@ def register_stop(database: Backend, pids: Sequence[int]) -> bool:
         database.write(partial(pools.note_stop, host=socket.gethostname(), pids=pids), patience=PATIENCE)
         return True
     return False
-
-
-def first_line(function: object) -> str:
-    """The first line of a function's docstring."""
-    text = inspect.getdoc(function) if inspect.isroutine(function) else None
-    return (text or "").partition("\n")[0][:_LONGEST_ABOUT]
 
 
 def _fingerprints(options: WorkerOptions) -> dict[str, str]:

@@ -1,0 +1,14 @@
+"""What operators see of a function's docstring."""
+
+from __future__ import annotations
+
+import inspect
+from typing import Final
+
+_LONGEST_ABOUT: Final = 200
+
+
+def first_line(function: object) -> str:
+    """The first line of a function's docstring."""
+    text = inspect.getdoc(function) if inspect.isroutine(function) else None
+    return (text or "").partition("\n")[0][:_LONGEST_ABOUT]
