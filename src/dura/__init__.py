@@ -46,7 +46,7 @@ from dura.errors import (
     Unfit,
     WorkflowSuspended,
 )
-from dura.lazy import lazy_exports
+from dura.lazy import lazy_dir, lazy_exports
 
 _LAZY: Final = {
     "app.application": ("Dura",),
@@ -121,11 +121,7 @@ if TYPE_CHECKING:
     from dura.workers import keep_alive, process_task, run_worker, run_workers
 else:
     __getattr__ = lazy_exports(__name__, _LAZY)
-
-    def __dir__() -> list[str]:
-        """Also what is not loaded yet."""
-        return sorted({*globals(), *_LAZY, *__all__})
-
+    __dir__ = lazy_dir(__name__)
 
 __all__ = [
     "ActionRefused",

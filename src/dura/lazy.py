@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
+from types import ModuleType
 
 
 def lazy_exports(package: str, modules: Mapping[str, Sequence[str]]) -> Callable[[str], object]:
@@ -23,3 +24,15 @@ def lazy_exports(package: str, modules: Mapping[str, Sequence[str]]) -> Callable
         return found
 
     return find
+
+
+def lazy_dir(package: str) -> Callable[[], list[str]]:
+    """Return a `__dir__` for the package, which also lists the names of its `__all__` that are not loaded yet."""
+    found = vars(sys.modules[package])
+    return lambda: sorted({*found, *found["__all__"]})
+
+
+def load_exports(package: ModuleType) -> None:
+    """Load the modules of all names in the package's `__all__` now."""
+    for name in package.__all__:
+        getattr(package, name)

@@ -18,86 +18,169 @@ life between two calls of `ctx.restart`. A *form* describes what a value must lo
 
 from __future__ import annotations
 
-from dura.records.calls import (
-    ClaimedTask,
-    Emitted,
-    FailureInfo,
-    Finding,
-    OpenQuestion,
-    TaskInfo,
-    TaskRef,
-    maker,
-)
-from dura.records.choices import KnownWords, Removable, StepCount
-from dura.records.conversation import Conversation, MessageRow, MessageState, Passage, SentMessage
-from dura.records.discrepancies import Discrepancy, TasksWithDiscrepancy
-from dura.records.health import FailingTasks, Symptom
-from dura.records.history import History, HistoryPoint, HistoryQuery
-from dura.records.numbers import FailureBurst, FailureGroup, TaskTimes, Throughput
-from dura.records.other_arguments import OtherArguments, TasksWithOtherArguments
-from dura.records.pacing import Debouncing, RateWait
-from dura.records.pools import BlockedLoop, PoolRow, RegisteredTask, StackFrame, StepInProgress
-from dura.records.progress import Progress, Remaining
-from dura.records.queues import (
-    AddedSchedules,
-    KeyLimit,
-    PausedQueue,
-    QueueLimit,
-    QueueRow,
-    ScheduledTask,
-    ScheduleRow,
-)
-from dura.records.reasons import Cause, Holdup, OpenFailures, Reason
-from dura.records.requests import (
-    TASK_SORTS,
-    AuditQuery,
-    BulkAction,
-    Condition,
-    FailureKey,
-    TaskQuery,
-    Want,
-)
-from dura.records.rows import (
-    Approval,
-    AttemptRow,
-    AwaitedEvent,
-    CountRow,
-    DeferredTasks,
-    Descendant,
-    EventRow,
-    Family,
-    Lease,
-    Loss,
-    LostRun,
-    PayloadTemplate,
-    Question,
-    SeenTask,
-    Sleeper,
-    TaskDetail,
-    TaskRow,
-    Waiter,
-    WorkerRow,
-)
-from dura.records.snapshot import (
-    AuditPage,
-    FailedTasks,
-    FailureGroups,
-    Snapshot,
-    TaskPage,
-)
-from dura.records.state import ON_TASKS, AuditRow, NamespaceRow, StateRow
-from dura.records.steps import (
-    AbandonedStep,
-    CheckpointRow,
-    FailedCall,
-    ResultForm,
-    RetryingTasks,
-    StepRetry,
-    UndoStatus,
-)
-from dura.records.store_file import StoreFile, StoreServer
-from dura.records.task_info import AttemptInfo, FullTaskInfo
-from dura.records.write_faults import WriteFault
+from typing import TYPE_CHECKING, Final
+
+from dura.lazy import lazy_dir, lazy_exports
+
+_LAZY: Final = {
+    "calls": (
+        "BulkAction",
+        "ClaimedTask",
+        "Emitted",
+        "FailureInfo",
+        "Finding",
+        "OpenQuestion",
+        "SentMessage",
+        "TaskInfo",
+        "TaskRef",
+        "maker",
+    ),
+    "choices": ("KnownWords", "Removable", "StepCount"),
+    "constants": ("ON_TASKS",),
+    "conversation": ("Conversation", "MessageRow", "MessageState", "Passage"),
+    "discrepancies": ("Discrepancy", "TasksWithDiscrepancy"),
+    "health": ("FailingTasks", "Symptom"),
+    "history": ("History", "HistoryPoint", "HistoryQuery"),
+    "numbers": ("FailureBurst", "FailureGroup", "TaskTimes", "Throughput"),
+    "other_arguments": ("OtherArguments", "TasksWithOtherArguments"),
+    "pacing": ("Debouncing", "RateWait"),
+    "pools": ("BlockedLoop", "PoolRow", "RegisteredTask", "StackFrame", "StepInProgress"),
+    "progress": ("Progress", "Remaining"),
+    "queues": (
+        "AddedSchedules",
+        "KeyLimit",
+        "PausedQueue",
+        "QueueLimit",
+        "QueueRow",
+        "ScheduledTask",
+        "ScheduleRow",
+    ),
+    "reasons": ("Cause", "Holdup", "OpenFailures", "Reason"),
+    "requests": ("TASK_SORTS", "AuditQuery", "Condition", "FailureKey", "TaskQuery", "Want"),
+    "rows": (
+        "Approval",
+        "AttemptRow",
+        "AwaitedEvent",
+        "CountRow",
+        "DeferredTasks",
+        "Descendant",
+        "EventRow",
+        "Family",
+        "Lease",
+        "Loss",
+        "LostRun",
+        "PayloadTemplate",
+        "Question",
+        "SeenTask",
+        "Sleeper",
+        "TaskDetail",
+        "TaskRow",
+        "Waiter",
+        "WorkerRow",
+    ),
+    "snapshot": ("AuditPage", "FailedTasks", "FailureGroups", "Snapshot", "TaskPage"),
+    "state": ("AuditRow", "NamespaceRow", "StateRow"),
+    "steps": (
+        "AbandonedStep",
+        "CheckpointRow",
+        "FailedCall",
+        "ResultForm",
+        "RetryingTasks",
+        "StepRetry",
+        "UndoStatus",
+    ),
+    "store_file": ("StoreFile", "StoreServer"),
+    "task_info": ("AttemptInfo", "FullTaskInfo"),
+    "write_faults": ("WriteFault",),
+}
+"""Names by their modules, which are loaded when they are first used."""
+
+if TYPE_CHECKING:
+    from dura.records.calls import (
+        BulkAction,
+        ClaimedTask,
+        Emitted,
+        FailureInfo,
+        Finding,
+        OpenQuestion,
+        SentMessage,
+        TaskInfo,
+        TaskRef,
+        maker,
+    )
+    from dura.records.choices import KnownWords, Removable, StepCount
+    from dura.records.constants import ON_TASKS
+    from dura.records.conversation import Conversation, MessageRow, MessageState, Passage
+    from dura.records.discrepancies import Discrepancy, TasksWithDiscrepancy
+    from dura.records.health import FailingTasks, Symptom
+    from dura.records.history import History, HistoryPoint, HistoryQuery
+    from dura.records.numbers import FailureBurst, FailureGroup, TaskTimes, Throughput
+    from dura.records.other_arguments import OtherArguments, TasksWithOtherArguments
+    from dura.records.pacing import Debouncing, RateWait
+    from dura.records.pools import BlockedLoop, PoolRow, RegisteredTask, StackFrame, StepInProgress
+    from dura.records.progress import Progress, Remaining
+    from dura.records.queues import (
+        AddedSchedules,
+        KeyLimit,
+        PausedQueue,
+        QueueLimit,
+        QueueRow,
+        ScheduledTask,
+        ScheduleRow,
+    )
+    from dura.records.reasons import Cause, Holdup, OpenFailures, Reason
+    from dura.records.requests import (
+        TASK_SORTS,
+        AuditQuery,
+        Condition,
+        FailureKey,
+        TaskQuery,
+        Want,
+    )
+    from dura.records.rows import (
+        Approval,
+        AttemptRow,
+        AwaitedEvent,
+        CountRow,
+        DeferredTasks,
+        Descendant,
+        EventRow,
+        Family,
+        Lease,
+        Loss,
+        LostRun,
+        PayloadTemplate,
+        Question,
+        SeenTask,
+        Sleeper,
+        TaskDetail,
+        TaskRow,
+        Waiter,
+        WorkerRow,
+    )
+    from dura.records.snapshot import (
+        AuditPage,
+        FailedTasks,
+        FailureGroups,
+        Snapshot,
+        TaskPage,
+    )
+    from dura.records.state import AuditRow, NamespaceRow, StateRow
+    from dura.records.steps import (
+        AbandonedStep,
+        CheckpointRow,
+        FailedCall,
+        ResultForm,
+        RetryingTasks,
+        StepRetry,
+        UndoStatus,
+    )
+    from dura.records.store_file import StoreFile, StoreServer
+    from dura.records.task_info import AttemptInfo, FullTaskInfo
+    from dura.records.write_faults import WriteFault
+else:
+    __getattr__ = lazy_exports(__name__, _LAZY)
+    __dir__ = lazy_dir(__name__)
 
 __all__ = [
     "ON_TASKS",

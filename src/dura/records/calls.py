@@ -1,10 +1,12 @@
-"""What the engine's calls return."""
+"""What the engine's calls take and return."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields
 from typing import Any, TypeVar
+
+from dura.ids import new_id
 
 R = TypeVar("R")
 
@@ -135,3 +137,43 @@ class Finding:
     """What should be true of the store, but is not."""
     breaches: tuple[str, ...]
     """Up to 20 ids of the rows that break the rule, or SQLite's own messages."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class SentMessage:
+    """The outcome of sending a message, from `send_message`."""
+
+    task_id: str
+    """The task that the message was sent to."""
+    number: int
+    """The message's number among the messages of that task, counted from 1."""
+    topic: str
+    first: bool
+    """False if the task already had a message with the same key. `number` and `topic` then describe that earlier message."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class BulkAction:
+    """One action on many targets. Pass it as the `actor` of each call of the engine, so that the calls share one audit entry.
+
+    Give each call the counts that you have reached so far. A call that changes something updates the entry in its own transaction,
+    and counts its own target too. So the entry is correct even if your program is killed halfway. Call `end_bulk` after the last
+    call.
+    """
+
+    actor: str
+    """The name of the person or program that makes the change."""
+    reason: str | None = None
+    """Why you act. The single calls must not have a `reason` of their own."""
+    about: str
+    """What the targets have in common, such as `"all tasks that match state:failed"`."""
+    total: int
+    """The number of targets."""
+    changed: int = 0
+    """How many targets have been changed so far."""
+    skipped: int = 0
+    """How many targets were skipped because they had changed since you saw them."""
+    refused: int = 0
+    """How many targets the action did not apply to."""
+    entry: str = field(default_factory=new_id)
+    """The key of the audit entry. Keep it when you update the counts, for example with `dataclasses.replace`."""

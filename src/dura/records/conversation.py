@@ -5,10 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
-from typing import Final
 
-MOST_UNREAD: Final = 10_000
-"""Messages of one task."""
+from dura.records.calls import SentMessage as SentMessage  # Old pickles name this module.
 
 
 class MessageState(StrEnum):
@@ -20,19 +18,6 @@ class MessageState(StrEnum):
     """The message did not fit the type that the step expects."""
     NEVER_READ = "never_read"
     """The task ended without reading the message. A requeue makes it unread again."""
-
-
-@dataclass(frozen=True, kw_only=True, slots=True)
-class SentMessage:
-    """The outcome of sending a message, from `send_message`."""
-
-    task_id: str
-    """The task that the message was sent to."""
-    number: int
-    """The message's number among the messages of that task, counted from 1."""
-    topic: str
-    first: bool
-    """False if the task already had a message with the same key. `number` and `topic` then describe that earlier message."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

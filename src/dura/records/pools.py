@@ -7,14 +7,10 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
+from dura.records.constants import LOST_SECONDS
+
 BLOCKED_SECONDS: Final = 5.0
 """How long an event loop may be blocked before that is a problem."""
-
-LOST_SECONDS: Final = 3_600.0
-"""How long a process counts as lately lost."""
-
-MOST_LOST: Final = 100
-"""How many lately lost processes a store is sure to remember."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -16,9 +16,6 @@ LATE_SECONDS: Final = 5.0
 LONG_WAIT_SECONDS: Final = 30.0
 """How long a run may wait for a worker before its queue is said to fall behind."""
 
-UNFIT_PAYLOAD: Final = "the payload of its event"
-"""Begins the note of a task that cannot run because of a payload which an operator may replace."""
-
 
 class Cause(StrEnum):
     """The kinds of reasons why a task is not finished. The values are part of the JSON, and never change.

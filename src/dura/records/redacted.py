@@ -15,6 +15,7 @@ from functools import cache
 from typing import Any, Final, TypeVar, get_args, get_type_hints
 
 from dura.records.calls import FailureInfo
+from dura.records.constants import ON_TASKS
 from dura.records.conversation import Conversation, MessageRow, Passage, shared_length
 from dura.records.discrepancies import Discrepancy
 from dura.records.health import FailingTasks
@@ -37,7 +38,7 @@ from dura.records.rows import (
     TaskDetail,
     TaskRow,
 )
-from dura.records.state import ON_TASKS, AuditRow, StateRow
+from dura.records.state import AuditRow, StateRow
 from dura.records.steps import CheckpointRow, FailedCall, ResultForm, StepRetry
 from dura.records.write_faults import WriteFault
 from dura.redaction import MARK, Redaction

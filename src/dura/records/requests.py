@@ -1,9 +1,9 @@
-"""What callers ask for: conditions on tasks, pages of lists, the parts of a snapshot, and an action on many targets."""
+"""What callers ask for: conditions on tasks, pages of lists, and the parts of a snapshot."""
 
 from __future__ import annotations
 
 import sys
-from dataclasses import dataclass, field, is_dataclass
+from dataclasses import dataclass, is_dataclass
 from datetime import datetime
 from functools import cache
 from types import NoneType
@@ -11,7 +11,7 @@ from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
 
 from dura import checks
 from dura.errors import InvalidValue, shown
-from dura.ids import new_id
+from dura.records.calls import BulkAction as BulkAction  # Old pickles name this module.
 from dura.records.history import HistoryQuery
 
 TASK_SORTS: Final = (
@@ -254,33 +254,6 @@ class Want:
     size and sorts all matches, and `approvals`, `questions` and `awaited` consider all waits. A part that takes more than ten
     minutes raises `StoreError`.
     """
-
-
-@dataclass(frozen=True, kw_only=True, slots=True)
-class BulkAction:
-    """One action on many targets. Pass it as the `actor` of each call of the engine, so that the calls share one audit entry.
-
-    Give each call the counts that you have reached so far. A call that changes something updates the entry in its own transaction,
-    and counts its own target too. So the entry is correct even if your program is killed halfway. Call `end_bulk` after the last
-    call.
-    """
-
-    actor: str
-    """The name of the person or program that makes the change."""
-    reason: str | None = None
-    """Why you act. The single calls must not have a `reason` of their own."""
-    about: str
-    """What the targets have in common, such as `"all tasks that match state:failed"`."""
-    total: int
-    """The number of targets."""
-    changed: int = 0
-    """How many targets have been changed so far."""
-    skipped: int = 0
-    """How many targets were skipped because they had changed since you saw them."""
-    refused: int = 0
-    """How many targets the action did not apply to."""
-    entry: str = field(default_factory=new_id)
-    """The key of the audit entry. Keep it when you update the counts, for example with `dataclasses.replace`."""
 
 
 def check_types(value: Any, hint: Any, what: str) -> None:

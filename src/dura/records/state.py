@@ -4,10 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Final
-
-ON_TASKS: Final = ("extend", "requeue", "cancel", "wake", "release", "answer")
-"""Actions on tasks whose audit entries do not say so. Do not add to it: newer entries have `on_task`."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

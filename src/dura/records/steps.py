@@ -6,29 +6,11 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
+from dura.records.constants import NOT_STEPS
 from dura.states import OutcomeKind
-
-NOT_STEPS: Final = (OutcomeKind.CANCELLED, OutcomeKind.TIMER, OutcomeKind.STEP_SPAWN, OutcomeKind.WRITE)
-"""The kinds of outcomes that a replay needs, but that are not finished steps."""
-
-FINISHED: Final = (None, OutcomeKind.ANSWER, OutcomeKind.MESSAGE, OutcomeKind.SPAWN, OutcomeKind.GROUP)
-"""The kinds of steps that have done their work, and would do it again if their outcomes were deleted."""
-
-DROPPED_BY_REQUEUE: Final = (
-    OutcomeKind.FAILURE,
-    OutcomeKind.TIMEOUT,
-    OutcomeKind.FAILED_RESULT,
-    OutcomeKind.FAILED_GROUP,
-    OutcomeKind.CANCELLED,
-    OutcomeKind.TIMER,
-)
-"""The kinds that a requeue drops unless a success has followed them."""
 
 INSTANTS: Final = (OutcomeKind.STEP_SPAWN, OutcomeKind.WRITE)
 """The kinds that take no time, and may be stored while a step goes on. They say nothing about when the next step began."""
-
-NEUTRAL: Final = (OutcomeKind.RESULT, OutcomeKind.GROUP_RESULT, OutcomeKind.STEP_SPAWN, OutcomeKind.WRITE)
-"""The kinds that do not count as such a success."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

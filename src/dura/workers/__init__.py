@@ -7,10 +7,24 @@ claims one run after the other, and `executor` runs its handler. `keepalive` ext
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Final
+
+from dura.lazy import lazy_dir, lazy_exports
 from dura.workers.executor import Handler, process_task
 from dura.workers.keepalive import keep_alive
-from dura.workers.pool import SHUTDOWN_GRACE_SECONDS, run_worker, run_workers
-from dura.workers.reloading import run_reloading
+
+_LAZY: Final = {
+    "pool": ("SHUTDOWN_GRACE_SECONDS", "run_worker", "run_workers"),
+    "reloading": ("run_reloading",),
+}
+"""The names that start pools, by their modules. A program that only spawns tasks does not load them."""
+
+if TYPE_CHECKING:
+    from dura.workers.pool import SHUTDOWN_GRACE_SECONDS, run_worker, run_workers
+    from dura.workers.reloading import run_reloading
+else:
+    __getattr__ = lazy_exports(__name__, _LAZY)
+    __dir__ = lazy_dir(__name__)
 
 __all__ = [
     "SHUTDOWN_GRACE_SECONDS",

@@ -9,7 +9,8 @@ from typing import Final
 from dura.presentation.problems.problem import Kind, Problem, Severity, bound
 from dura.presentation.text import ago
 from dura.records import Cause, PoolRow, Snapshot
-from dura.records.pools import MOST_LOST, lost_lately
+from dura.records.constants import MOST_LOST
+from dura.records.pools import lost_lately
 from dura.text.display import printable
 
 _OCCASIONS: Final = 3

@@ -12,7 +12,8 @@ from dura.presentation.problems.problem import bound
 from dura.presentation.summary import settled
 from dura.presentation.text import ago, compact
 from dura.records import Cause, FailingTasks, Snapshot
-from dura.records.pools import LOST_SECONDS, MOST_LOST, living, lost_lately
+from dura.records.constants import LOST_SECONDS, MOST_LOST
+from dura.records.pools import living, lost_lately
 from dura.records.rows import strangers
 from dura.states import State
 from dura.text.display import printable

@@ -12,8 +12,7 @@ from dura.presentation.task import pacing
 from dura.presentation.task.steps import givable_steps
 from dura.presentation.text import ago, countdown, worker_process
 from dura.records import Cause, Reason, ResultForm, StackFrame, TaskDetail
-from dura.records.conversation import MOST_UNREAD
-from dura.records.reasons import UNFIT_PAYLOAD
+from dura.records.constants import MOST_UNREAD, UNFIT_PAYLOAD
 from dura.states import State
 from dura.text.display import number, plural, printable, short_id
 from dura.text.durations import duration

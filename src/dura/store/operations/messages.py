@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 
 from dura.checks import check_label
 from dura.errors import ActionRefused, NotStorable, TaskNotFound
-from dura.records.conversation import MOST_UNREAD
+from dura.records.constants import MOST_UNREAD
 from dura.records.outcomes import Stored
 from dura.reserved import message_event
 from dura.store.core.transaction import Transaction

@@ -6,8 +6,8 @@ import json
 from typing import Final, NamedTuple
 
 from dura.errors import Unfit
+from dura.records.constants import UNFIT_PAYLOAD
 from dura.records.outcomes import History
-from dura.records.reasons import UNFIT_PAYLOAD
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction

@@ -12,9 +12,9 @@ from typing import Final, NamedTuple
 
 from dura.clock import moment_or_never
 from dura.errors import ActionRefused, DeadlineExceeded, EventTimeout, TaskFailed
+from dura.records.constants import FINISHED
 from dura.records.outcomes import FAILED_CALLS
 from dura.records.plans import Fate, Plan, TaskPlan
-from dura.records.steps import FINISHED
 from dura.states import TERMINAL, OutcomeKind, State
 from dura.store.core.backend import Backend
 from dura.store.core.connection import Connection

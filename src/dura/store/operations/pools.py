@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from dura.clock import add_seconds
 from dura.errors import UNREADABLE, raised_by_dura
-from dura.records.pools import LOST_SECONDS, MOST_LOST
+from dura.records.constants import LOST_SECONDS, MOST_LOST
 from dura.store.core.backend import Backend
 from dura.store.core.connection import Connection
 from dura.store.core.damage import fetch

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from dura.errors import ActionRefused
-from dura.records.steps import DROPPED_BY_REQUEUE, NEUTRAL, NOT_STEPS
+from dura.records.constants import DROPPED_BY_REQUEUE, NEUTRAL, NOT_STEPS
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
 from dura.store.lifecycle import failure_reasons

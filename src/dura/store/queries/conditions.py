@@ -16,8 +16,8 @@ from dura.clock import add_seconds, to_text
 from dura.errors import InvalidValue
 from dura.ids import ID_LENGTH, SHORT_ID_LENGTH, pasted_id
 from dura.records import Condition, KnownWords
+from dura.records.constants import NOT_STEPS
 from dura.records.outcomes import FAILURES
-from dura.records.steps import NOT_STEPS
 from dura.reserved import RATE_STEP, RESERVED, RESERVED_END, StateNamespace
 from dura.states import State
 from dura.store.lifecycle.failure_reasons import sql_step

@@ -18,7 +18,8 @@ from dura.records import (
     TaskRow,
     Waiter,
 )
-from dura.records.steps import INSTANTS, NOT_STEPS
+from dura.records.constants import NOT_STEPS
+from dura.records.steps import INSTANTS
 from dura.reserved import FAILURE_KEY, NOTICE_OF
 from dura.states import OutcomeKind, State
 from dura.store.core.connection import Row
