@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import ast
 import json
+import pickle
 import pkgutil
 import re
 import subprocess
 import sys
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
 import dura
+import dura.records
+import dura.workers
 
 LISTS_WHAT_IT_LOADED = """
 import sys
@@ -44,12 +48,20 @@ def packages(modules: set[str]) -> set[str]:
     return {module.partition(".")[0] for module in modules}
 
 
+def modules_in(package: str, modules: set[str]) -> set[str]:
+    return {module.removeprefix(f"{package}.") for module in modules if module.startswith(f"{package}.")}
+
+
 def test_import_dura_loads_the_standard_library_only() -> None:
     assert packages(loaded_by("from dura import *")) - sys.stdlib_module_names == {"dura"}
 
 
 def test_a_program_that_only_looks_loads_neither_the_engine_nor_the_pool() -> None:
-    for statement in ("import dura", "import dura.monitor", "import dura.cli"):
+    for statement in (
+        "import dura",
+        "import dura.monitor",
+        "from dura.cli.commands import COMMANDS; dict(COMMANDS)",
+    ):
         loaded = loaded_by(statement)
         assert (
             not {"dura.engine", "dura.workers", "dura.store.sqlite.database", "importlib.metadata"} & loaded
@@ -95,6 +107,27 @@ def test_an_application_without_schedules_and_server_loads_nothing_of_them(tmp_p
     }
 
 
+def test_a_spawn_loads_neither_the_records_of_the_monitor_nor_the_pool(tmp_path: Path) -> None:
+    loaded = loaded_by(
+        f"from dura import Dura; Dura({str(tmp_path / 'store.db')!r}).task(name='job')(lambda: 1).spawn()"
+    )
+    of_the_engine = {"calls", "constants", "discrepancies", "outcomes", "places", "task_info", "write_faults"}
+    assert modules_in("dura.records", loaded) <= of_the_engine
+    assert not {"dura.monitor", "dura.workers.pool", "dura.workers.worker"} & loaded
+
+
+def test_a_pool_loads_the_records_before_it_works() -> None:
+    all_records = modules_in("dura.records", loaded_by("from dura.records import *"))
+    assert "snapshot" in all_records
+    assert all_records <= modules_in("dura.records", loaded_by("from dura import run_workers"))
+
+
+def test_the_help_loads_no_command_and_no_records() -> None:
+    loaded = loaded_by("from dura.cli.commands import overall_help; overall_help()")
+    assert modules_in("dura.cli.commands", loaded) == set()
+    assert not {"dura.records", "dura.store", "dura.presentation"} & loaded
+
+
 def test_import_dura_starts_no_thread_and_opens_no_file() -> None:
     script = (
         f"import sys; sys.path[:0] = {source_path()!r}\n"
@@ -107,10 +140,19 @@ def test_import_dura_starts_no_thread_and_opens_no_file() -> None:
     subprocess.run([sys.executable, "-I", "-S", "-c", script], check=True, timeout=60)
 
 
-def test_every_public_name_is_there() -> None:
-    assert [name for name in dura.__all__ if not hasattr(dura, name)] == []
+@pytest.mark.parametrize("package", [dura, dura.records, dura.workers], ids=lambda package: package.__name__)
+def test_every_public_name_is_there(package: ModuleType) -> None:
+    assert set(package.__all__) <= set(dir(package))
+    assert [name for name in package.__all__ if not hasattr(package, name)] == []
+
+
+def test_the_public_names_are_sorted() -> None:
     assert sorted(dura.__all__) == dura.__all__
-    assert set(dura.__all__) <= set(dir(dura))
+
+
+def test_records_that_have_moved_are_found_where_old_pickles_name_them() -> None:
+    assert pickle.loads(b"cdura.records.requests\nBulkAction\n.") is dura.records.BulkAction
+    assert pickle.loads(b"cdura.records.conversation\nSentMessage\n.") is dura.records.SentMessage
 
 
 def test_a_name_that_is_not_there_is_reported_as_by_any_module() -> None:
