@@ -29,8 +29,12 @@ SLOW_SECONDS: Final = 60.0
 _TIMES_THE_USUAL: Final = 3
 """A step hangs after this many times what nine tenths of the same steps took."""
 
-_MOST_TIMES_THE_USUAL: Final = 30
+_MOST_TIMES_THE_USUAL: Final = 12
 """The same for a step whose durations vary widely."""
+
+_TAIL_TIMES: Final = 30
+_TAIL_SECONDS: Final = 3_600.0
+"""A short step whose durations vary widely may take `_TAIL_TIMES` as long, up to this time. Such steps often have a long tail."""
 
 _DEVIATIONS: Final = 5.0
 """How far the logarithm of such a step's duration may be above their mean, in standard deviations. Twenty durations often
@@ -212,4 +216,5 @@ def _patience(times: tuple[float, ...]) -> float:
     slow, logs = times[len(times) * 9 // 10], [math.log(max(each, _SHORTEST)) for each in times]
     spread = (pstdev(logs) * len(times) + _ASSUMED_SPREAD) / len(times)
     unusual = math.exp(min(fmean(logs) + _DEVIATIONS * spread, math.log(_LONGEST_SLEEP)))
-    return min(max(_TIMES_THE_USUAL * slow, unusual), _MOST_TIMES_THE_USUAL * slow)
+    most = max(_MOST_TIMES_THE_USUAL * slow, min(_TAIL_TIMES * slow, _TAIL_SECONDS))
+    return min(max(_TIMES_THE_USUAL * slow, unusual), most)
