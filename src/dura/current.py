@@ -90,6 +90,9 @@ class ExecutingStep(Protocol):
     def count(self) -> tuple[int, int]:
         """The number of this attempt, from 1, and how many the step has."""
 
+    def result_form(self) -> str | None:
+        """Return the form of the step's result, as the store keeps it beside a failed call."""
+
 
 class Listening(NamedTuple):
     """The waits of an async run that is not parked. Its pool tells it of their messages and events."""

@@ -20,7 +20,7 @@ from dura import (
     RetryAfter,
     TaskFailed,
 )
-from dura.app.running import async_work, staying
+from dura.app.running import async_work
 from dura.records import Want
 from dura.testing import Sandbox
 from dura.workers import worker
@@ -197,7 +197,7 @@ def test_a_run_does_not_stay_at_a_wait_while_another_task_needs_its_place(
     engine: DurableEngine, monkeypatch: pytest.MonkeyPatch, is_async: bool
 ) -> None:
     hurry(monkeypatch)
-    monkeypatch.setattr(staying, "_LONG_HISTORY", 0)
+    monkeypatch.setattr("dura.app.running.run._LONG_HISTORY", 0)
     monkeypatch.setattr(async_work, "_LONGEST_STAY", 600.0)
     monkeypatch.setattr(async_work.Work, "rest", _after_a_long_replay(async_work.Work.rest))
     for name in ("_PARKING_SECONDS", "_LONGEST_STAY", "_LEASE_PART"):

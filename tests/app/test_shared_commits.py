@@ -12,7 +12,7 @@ import pytest
 from dura import AsyncContext, Dura
 from dura.app.running import store
 from dura.store.operations import checkpoints
-from dura.workers.aio.succession import Succession
+from dura.workers.aio.async_runs import Succession
 from support.kinds import both_kinds, task_of
 from support.pools import hurry
 from support.waiting import wait_until

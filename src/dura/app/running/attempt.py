@@ -77,7 +77,7 @@ class Attempt:
         """Those that are open around the function."""
         self._locks: list[Lock] = []
         self._spawns: list[Spawns] = []
-        """Few calls need a lock or spawns. Any thread may make them, and the first one counts."""
+        """Few calls need a lock or spawns. Any thread may append them on demand, and all threads use the first item."""
         self._polled_at = ""
 
     @property
@@ -93,6 +93,10 @@ class Attempt:
     def first_name(self) -> str:
         """See `ExecutingStep`."""
         return self.step.first_name
+
+    def result_form(self) -> str | None:
+        """See `ExecutingStep`."""
+        return self.step.result_form()
 
     def count(self) -> tuple[int, int]:
         """The number of this attempt, from 1, and how many the step has."""

@@ -26,7 +26,6 @@ from dura.app.running.failure_path import FailurePath, handled_by_caller
 from dura.app.running.patching import keep_answer
 from dura.app.running.policy import Policy
 from dura.app.running.reasons import failure, failure_of, in_one_line, root_cause
-from dura.app.running.staying import keeps_others_waiting, stay_or_park
 from dura.app.running.store import RunStore
 from dura.checks import check_wait_name
 from dura.clock import seconds_between, system_clock
@@ -49,14 +48,18 @@ from dura.locks import Lock
 from dura.log import logger_of
 from dura.records import FullTaskInfo
 from dura.records.outcomes import Stored
+from dura.reserved import WaitKind
 from dura.states import State
+from dura.store.core.connection import Connection
 from dura.store.core.settlement import Settlement
 from dura.store.lifecycle import failure_reasons, held_slots
+from dura.store.lifecycle.limits import is_place_wanted
 from dura.store.lifecycle.spawn import NewTask
 from dura.store.operations.children import BATCH
 from dura.store.operations.deadlines import message_for
 from dura.store.operations.events import Look, Wait
 from dura.store.operations.insisting import may_last
+from dura.store.operations.stays import has_happened, may_stay
 from dura.workers import django_connections
 from dura.workers.exception_chain import chain_of
 from dura.workers.executor import message_of, settle
@@ -69,6 +72,12 @@ _STORE_PAUSE: Final = 1.0
 """Seconds before a run goes on that has ended because the store could not be used."""
 
 _POLL_SECONDS: Final = 0.005
+
+_LONG_HISTORY: Final = 50
+"""From so many outcomes on, a replay costs more than the additional write of a stay."""
+
+_DEADLINE_MARGIN: Final = 1.0
+"""A run that stays is parked so many seconds before its task's deadline. At the deadline, its pool would take it for one that hangs."""
 
 
 class Loop(Protocol):
@@ -147,9 +156,9 @@ class TaskRun:
         self.replay: Replay = self.store.replay
         self.task_id: str = self.store.task_id
         self._spawns: list[Spawns] = []
-        """The first one counts. It is made on demand, by any thread."""
+        """Any thread may append a `Spawns` on demand. If two threads do so at once, both use the first item, so no lock is needed."""
         self.loop: Loop | None = None
-        """Of an async function."""
+        """This is the event loop's side of the run, or None if the function is not async."""
         self.threads = StepThreads()
         self.exits: Exits | None = None
         """The blocks of `on_exit`, once the function has entered one."""
@@ -198,7 +207,7 @@ class TaskRun:
 
     @property
     def failure_path(self) -> FailurePath:
-        """The calls that depend on whether the attempt fails. Any thread may make it, and the first one counts."""
+        """The calls that depend on whether the attempt fails. Any thread may make the object on demand, as with `spawns`."""
         if not self._failure_path:
             self._failure_path.append(FailurePath(self.store, real_time))
         return self._failure_path[0]
@@ -477,7 +486,7 @@ class TaskRun:
         if self.stopped:
             raise Stop  # A step on another thread has failed, and must be tried again first.
         limit, would_stay = self.definition.limit, how.get("parks", True) is None
-        if would_stay and limit is not None and limit.only_running and keeps_others_waiting(self):
+        if would_stay and limit is not None and limit.only_running and self._keeps_others_waiting():
             how["parks"] = True
         found = self.store.look(
             waits, notes_owed=self.definition.takes_context and self.replay.ending is None, **how
@@ -491,15 +500,55 @@ class TaskRun:
         """The outcomes of steps that wait together. If one has none, park the run."""
         found = {each.step: outcome for each in waits if (outcome := self.recorded(each.step)) is not None}
         if wanted := [each for each in waits if each.step not in found]:
-            found |= stay_or_park(self, wanted).outcomes
+            found |= self._stay_or_park(wanted).outcomes
         return [found[each.step] for each in waits]
 
     def wait(self, name: str, event: str, timeout: float | None, **how: Any) -> Stored:
         """A waiting step's outcome. If it has none, park the run. `how`: further fields of `Wait`."""
         return (
             self.recorded(name)
-            or stay_or_park(self, [self.wanted(name, event, timeout, **how)]).outcomes[name]
+            or self._stay_or_park([self.wanted(name, event, timeout, **how)]).outcomes[name]
         )
+
+    def _stay_or_park(self, waits: Sequence[Wait]) -> Look:
+        """Return the outcomes of all these waits, or park the run.
+
+        Parking at every wait would make a long task quadratic. So a run with a long history keeps its worker for a moment, as long as the
+        pool does not need it. A stay has two writes: one look begins the waits, and another one stores their outcomes or parks the run.
+        """
+        pool, replay, seconds = self.claim.pool, self.replay, 0.0
+        if pool is not None and len(replay.history.outcomes) + len(replay.finished) >= _LONG_HISTORY:
+            with suppress(StoreError):  # The look meets the error again, and deals with it.
+                seconds = pool.seconds_to_stay()
+        if pool is None or not seconds or not all(_may_end_within(each, seconds) for each in waits):
+            return self.threads.alone(self.look, waits)
+        first = self.threads.alone(partial(self.look, waits, parks=None))
+        if not (left := [each for each in waits if each.step not in first.outcomes]):
+            return first
+        with suppress(StoreError):
+            pool.stay(seconds, partial(self._is_stay_over, left.copy(), first.due_at))
+        last = self.threads.alone(self.look, left)
+        return last._replace(outcomes=first.outcomes | last.outcomes)
+
+    def _is_stay_over(self, left: list[Wait], due_at: str) -> bool:
+        """Return whether the waits have ended, or the run has to leave. Ended waits are removed from `left`, so that each is read once."""
+        database, deadline = self.engine.database, self.claim.notes.deadline_at
+        now = database.now()
+        if self.stopped or now >= due_at or (deadline and seconds_between(now, deadline) <= _DEADLINE_MARGIN):
+            return True
+
+        def read(connection: Connection) -> bool:
+            while left and has_happened(connection, left[-1]):
+                left.pop()
+            return not left or not may_stay(connection, left[-1], self.claim.task.queue)
+
+        return database.read(read)
+
+    def _keeps_others_waiting(self) -> bool:
+        """Return whether another task waits for the place under a limit that this run would give up if it were parked."""
+        with suppress(StoreError):  # The look meets the error again, and deals with it.
+            return self.engine.database.read(partial(is_place_wanted, task_id=self.claim.task.task_id))
+        return False
 
     # --- the end of the run -------------------------------------------------------------------------------------------
 
@@ -809,3 +858,9 @@ class StepThreads:
 def real_time() -> float:
     """Seconds since 1970, as the application's own code reads them."""
     return system_clock().timestamp()
+
+
+def _may_end_within(wait: Wait, seconds: float) -> bool:
+    if wait.kind is WaitKind.SLEEP:
+        return wait.timeout_seconds is not None and wait.timeout_seconds <= seconds
+    return wait.question is None  # People take longer.

@@ -13,7 +13,7 @@ from datetime import datetime
 from functools import partial, wraps
 from itertools import count
 from time import monotonic
-from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, cast
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
 from weakref import proxy
 
 from dura.app.declaring.steps import StepCall, retry_delay
@@ -74,12 +74,6 @@ BETWEEN_STEPS: Final = ""
 """Stands for a step's name in `step_attempts`."""
 
 _PASSING: Final = (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
-
-
-class _Call(Protocol):
-    """A call of a step's function."""
-
-    step: StepCall
 
 
 def _ends_run(method: Callable[Concatenate[RunStore, P], R]) -> Callable[Concatenate[RunStore, P], R]:
@@ -266,10 +260,10 @@ class RunStore(ClaimedStore):
             if entry.step in self.doubts.to_end:
                 self._doubt_result(self.doubts.to_end[entry.step][0], refusal)
                 return {}
-            call = cast("_Call | None", self.claim.steps.get(entry.step))
+            call = self.claim.steps.get(entry.step)
             self.last_calls[entry.step] = (
                 self.failed_call(entry.step, entry.was or entry.step, refusal),
-                None if call is None else call.step.result_form(),
+                None if call is None else call.result_form(),
             )
             failed = outcome_of_failure(refusal, 1, undoes=self.holder.undoing)
             return self.keep_all([entry._replace(outcome=failed)])

@@ -1,6 +1,6 @@
 """Async handlers: many runs at the same time on one event loop, which has a thread of its own.
 
-A worker claims a run and hands it over, and a run that completes claims the next async one itself (`succession`). Everything that waits
+A worker claims a run and hands it over, and a run that completes claims the next async one itself (`Succession`). Everything that waits
 for the store happens on other threads (`store_calls`), so that a commit never stops the loop. The pool's main thread looks after the
 leases (`lease_keeper`), so that a handler that blocks the loop does not lose those of all others.
 """
@@ -18,20 +18,21 @@ from typing import Any, Final, Protocol, cast
 
 from dura.current import CurrentClaim, Listening, Pool, current
 from dura.engine import DurableEngine
-from dura.errors import StoreError
+from dura.engine.tasks import claimed_task, with_steps
+from dura.errors import CommitUnknown, StoreError
 from dura.locks import Lock
 from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.core.settlement import Settlement
+from dura.store.core.transaction import claims_version
 from dura.store.core.write_queue import WriteRequest
-from dura.store.operations.claim import ClaimRequest
+from dura.store.operations.claim import ClaimRequest, Turn, take_turns
 from dura.store.operations.passing import Search
 from dura.workers import django_connections
 from dura.workers.aio.event_loop import ObservedLoop, new_loop
 from dura.workers.aio.loop_watch import LoopWatch
 from dura.workers.aio.serving_hooks import CLOSE_SECONDS
 from dura.workers.aio.store_calls import StoreCalls
-from dura.workers.aio.succession import Succession
 from dura.workers.executor import (
     GIVE_BACK_SECONDS,
     RETRY_SECONDS,
@@ -39,6 +40,7 @@ from dura.workers.executor import (
     failed,
     give_back_runs,
     report_end,
+    report_lost,
 )
 from dura.workers.slots import Slots
 from dura.workers.worker import Worker, WorkerOptions
@@ -257,3 +259,36 @@ class AsyncRuns:
             thread.join(patience)
             self._loop = None
         self._call.shutdown(_LEFT_SECONDS)
+
+
+class Succession:
+    """The transaction that completes an async run and claims the next run for its slot, as a worker does for ordinary runs.
+
+    `wanted` is the request for the next run, and carries the id of `worker`. If it is None, the transaction claims nothing.
+    """
+
+    __slots__ = ("_settling", "_version", "_worker", "may_find_more", "request", "successor")
+
+    def __init__(self, settling: Settling, worker: Worker, wanted: ClaimRequest | None) -> None:
+        self.request: WriteRequest[Any] = WriteRequest(
+            take_turns, Turn(with_steps(worker.engine.database, settling.settlement), wanted)
+        )
+        self.successor: ClaimedTask | None = None
+        self.may_find_more = False
+        """This is true if a worker should look for a run, although the transaction has claimed none."""
+        self._settling, self._worker, self._version = settling, worker, claims_version.value
+
+    def note_attempt(self, request: WriteRequest[Any]) -> bool | None:
+        """Take the outcome of the request. Returns None if the run has to be settled anew."""
+        if request.error is not None or request.result is None:
+            if isinstance(request.error, CommitUnknown):
+                self._worker.note_unknown_claim()
+            self.may_find_more = True
+            return None
+        lost, claim, self.may_find_more = request.result
+        if lost is not None:
+            report_lost(self._settling.claim.task, lost)
+        if claim is not None:
+            self.successor = claimed_task(self._worker.engine, claim, self._version)
+            self.may_find_more = self.successor is None
+        return True

@@ -1,6 +1,7 @@
 """A pool's row in the store, from which the monitor knows who serves which tasks, also while nothing happens.
 
-The pool never depends on it: a write that fails is tried again later, and none waits for long.
+The pool never depends on it: a write that fails is tried again later, and none waits for long. While its writes fail, the
+pool tells the monitor so through a lock (`FaultReport`).
 """
 
 from __future__ import annotations
@@ -9,10 +10,10 @@ import inspect
 import json
 import os
 import socket
-import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from time import monotonic
 from typing import Any, Final
 
 from dura.address import is_server
@@ -20,12 +21,13 @@ from dura.clock import seconds_between
 from dura.errors import EngineError, StoreBusy
 from dura.ids import new_id
 from dura.log import logger_of
-from dura.store.core.backend import PATIENCE, Backend
+from dura.records import write_faults
+from dura.records.write_faults import WriteCause
+from dura.store.core.backend import PATIENCE, Backend, PoolLock
 from dura.store.operations import pools
 from dura.store.operations.pools import HEARTBEAT_SECONDS, PoolFacts
 from dura.text.docstrings import first_line
 from dura.workers.maintenance.takeover import prune_pools
-from dura.workers.maintenance.write_faults import FaultReport
 from dura.workers.worker import WorkerOptions
 
 logger = logger_of("dura.workers")
@@ -35,6 +37,9 @@ DURA_VERSION: Final = "2.2.0"
 
 STOP_SECONDS: Final = 1.0
 """How long a pool waits for a locked store to note its stop. Otherwise it looks like a dead one."""
+
+_SHOWN_SECONDS: Final = 30.0
+"""A failure of the disk is reported for this long before a write tests whether it lasts."""
 
 
 class Registration:
@@ -102,8 +107,8 @@ class Registration:
             self._write()
 
     def _briefly(self, write: Callable[[], None], seconds: float) -> None:
-        deadline = time.monotonic() + seconds
-        with self._database.reconnecting_until(lambda: time.monotonic() >= deadline):
+        deadline = monotonic() + seconds
+        with self._database.reconnecting_until(lambda: monotonic() >= deadline):
             self._try(write)
 
     def _try(self, write: Callable[[], None]) -> None:
@@ -141,6 +146,55 @@ class Registration:
         self._facts = self._facts._replace(started_at=self._facts.started_at or now)
         self._database.write(partial(pools.register, pool=self._facts, stopped=stopped), patience=patience)
         self._seen_at = now
+
+
+class FaultReport:
+    """The report holds a `Backend.fault_lock` while the writes of this process fail. It does nothing until a write has failed.
+
+    Args:
+        database: The store.
+        write: A function that makes a small write, and raises no error of the store.
+    """
+
+    def __init__(self, database: Backend, write: Callable[[], None]) -> None:
+        self._database, self._write = database, write
+        self._cleared = database.failed_write
+        """This is the last failure that is known to be over."""
+        self._locked: tuple[int, float] | None = None
+        """While writes meet a lock, this holds the store's `data_version` and the time at which that was first seen."""
+        self._cause: WriteCause | None = None
+        self._lock: PoolLock | None = None
+
+    def renew(self) -> None:
+        """Begin, change or end the report, as the latest write requires. Call this about once a second."""
+        failed = self._database.failed_write
+        if failed is None or failed is self._cleared:
+            return
+        cause, at = failed
+        if cause == "locked" or monotonic() - at >= _SHOWN_SECONDS:
+            self._write()
+            if self._database.failed_write is failed:
+                self._cleared, self._locked = failed, None
+                self.stop()
+                return
+        if cause == "locked" and not self._has_stood_still():
+            self.stop()
+        elif cause != self._cause:
+            self.stop()
+            self._cause, self._lock = cause, self._database.fault_lock(cause)
+
+    def stop(self) -> None:
+        """End the report."""
+        lock, self._lock, self._cause = self._lock, None, None
+        if lock is not None:
+            lock.release()
+
+    def _has_stood_still(self) -> bool:
+        """Return whether nothing has been committed for long. Writers that take turns may keep a short wait from ever succeeding."""
+        version = self._database.data_version()
+        if self._locked is None or self._locked[0] != version:
+            self._locked = version, monotonic()
+        return monotonic() - self._locked[1] >= write_faults.LONG_LOCK_SECONDS
 
 
 def register_stop(database: Backend, pids: Sequence[int]) -> bool:
