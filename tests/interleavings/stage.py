@@ -211,7 +211,7 @@ class Stage:
         patch.setattr(Database, "transaction", block_under_the_lock)
         patch.setattr(Database, "_begin", begin_under_the_lock)
         before(Database, "_commit", "commits", after="has committed")
-        before(database, "_run", "operates")
+        before(database, "run_group", "operates")
 
     def _stop_watches(self, patch: pytest.MonkeyPatch) -> None:
         """Let no play depend on how fast the machine is."""

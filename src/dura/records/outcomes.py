@@ -120,12 +120,15 @@ class Ending(NamedTuple):
     """Why it fails; empty if it is cancelled."""
     may_run: Sequence[str] = ()
     """Steps without an outcome that an operator has allowed to run first."""
+    is_undone: bool = False
+    """This is true once an undo step has run, so that a requeue has to spawn a new task."""
 
     @classmethod
     def read(cls, text: str) -> Ending:
         """Parse the column `tasks.ending`."""
         found = json.loads(text)
-        return cls(found["state"] == State.CANCELLED, found["reason"] or {}, found.get("may_run", ()))
+        is_cancelled, is_undone = found["state"] == State.CANCELLED, bool(found.get("undone"))
+        return cls(is_cancelled, found["reason"] or {}, found.get("may_run", ()), is_undone)
 
 
 # --- the JSON of each kind --------------------------------------------------------------------------------------------

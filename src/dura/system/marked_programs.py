@@ -15,7 +15,7 @@ import resource
 import signal
 import sys
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -103,11 +103,19 @@ def end_with_descendants(programs: Collection[int]) -> None:
     parents = {pid: _parent_of(pid) for pid in others}
     while more := {pid for pid, parent in parents.items() if parent in found} - found:
         found |= more
-    for pid in sorted(found):
+    _kill(sorted(found))
+    _wait_for_end(found, _END_SECONDS)
+
+
+def _kill(programs: Iterable[int]) -> None:
+    for pid in programs:
         with suppress(OSError):
             os.kill(pid, signal.SIGKILL)
-    deadline = time.monotonic() + _END_SECONDS
-    while any(map(_is_running, found)) and time.monotonic() < deadline:
+
+
+def _wait_for_end(programs: Collection[int], seconds: float) -> None:
+    deadline = time.monotonic() + seconds
+    while any(map(_is_running, programs)) and time.monotonic() < deadline:
         time.sleep(0.002)
 
 
@@ -132,9 +140,7 @@ def _kill_marked(process: int, session: int, *, with_cleaners: bool = False) -> 
         is_over = killed.issuperset(found) and not any(map(_is_running, found))
         if is_over or time.monotonic() > deadline:
             return killed
-        for program in found:
-            with suppress(OSError):
-                os.kill(program, signal.SIGKILL)
+        _kill(found)
         killed.update(found)
         time.sleep(0.002)
 
@@ -142,9 +148,7 @@ def _kill_marked(process: int, session: int, *, with_cleaners: bool = False) -> 
 def _end_cleaners(process: int, session: int) -> set[int]:
     """Wait for the cleaners of a process whose other programs have ended, and kill those that take too long. Returns their ids."""
     cleaners = set(filter(_is_cleaner, _marked(process, session)))
-    deadline = time.monotonic() + _CLEAN_SECONDS
-    while any(map(_is_running, cleaners)) and time.monotonic() < deadline:
-        time.sleep(0.002)
+    _wait_for_end(cleaners, _CLEAN_SECONDS)
     return cleaners | _kill_marked(process, session, with_cleaners=True)
 
 

@@ -57,6 +57,7 @@ from dura.testing.replay_check import ReplayDiverged as ReplayDiverged
 from dura.text.durations import Duration, in_seconds
 from dura.workers import django_connections
 from dura.workers.aio.spare_loop import SpareLoop, run_without_pool, shared_loop
+from dura.workers.aio.store_calls import call_at_once
 from dura.workers.executor import run_handler, settle
 from dura.workers.journal import RunLog, write_journals
 from dura.workers.maintenance.deadline_watch import end_late_tasks, seconds_to_deadline
@@ -522,12 +523,9 @@ def _close(engine: DurableEngine) -> None:
 
 
 def _run_async(claim: CurrentClaim, handler: Any) -> Settlement | None:
-    async def call(function: Callable[..., R], *args: Any) -> R:
-        return function(*args)
-
     async def run() -> Any:
         django_connections.renew_for_async()
-        return await handler.run(claim.engine, claim, call)
+        return await handler.run(claim.engine, claim, call_at_once)
 
     current.set(claim)
     settlement: Settlement | None = run_without_pool(run())

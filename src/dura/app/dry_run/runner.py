@@ -8,7 +8,7 @@ import selectors
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
-from typing import Any, ClassVar, NoReturn, TypeVar, cast
+from typing import Any, ClassVar, NoReturn, cast
 
 from dura.app.application import Dura
 from dura.app.dry_run.guesses import Guess
@@ -29,9 +29,9 @@ from dura.records import ClaimedTask
 from dura.records.dry_run import FindingKind
 from dura.stored_json.codec import decode
 from dura.workers.aio.event_loop import EventLoop
+from dura.workers.aio.store_calls import call_at_once
 from dura.workers.journal import drop_journal
 
-R = TypeVar("R")
 
 logging.getLogger("dura.app").addFilter(lambda _: not is_dry_run())
 
@@ -147,8 +147,4 @@ class Runner:
             # Nobody has to hear of the asyncio tasks that functions leave behind.
             self._loop[0].get_loop().set_exception_handler(lambda *_: None)
         loop, policy.selector = self._loop
-        loop.run(handler.run(self._engine, claim, _at_once), context=copy_context())
-
-
-async def _at_once(function: Callable[..., R], *args: Any) -> R:
-    return function(*args)
+        loop.run(handler.run(self._engine, claim, call_at_once), context=copy_context())

@@ -6,7 +6,6 @@ the tasks that have ended.
 
 from __future__ import annotations
 
-import json
 import linecache
 import re
 import sys
@@ -180,7 +179,7 @@ class Survey:
             return [
                 Observation(FindingKind.RENAMED, Judgement.UNSAFE, line=_first_line(definition))
             ] * has_steps
-        if position.state in TERMINAL and position.ending and json.loads(position.ending).get("undone"):
+        if position.state in TERMINAL and position.ending and Ending.read(position.ending).is_undone:
             return []  # A requeue spawns a new task.
 
         def replay(position: Position = position, *, guess: bool | None = None) -> Trace:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import datetime
-from typing import Final
+from typing import Any, Final
 
 from dura.presentation.problems.problem import Kind, Problem, Severity, bound, seconds_since, text_filter
 from dura.presentation.text import ago
@@ -87,18 +87,13 @@ def _stuck_schedules(snapshot: Snapshot) -> Iterator[Problem]:
     for group in (each for each in snapshot.added_schedules if each.stuck):
         count = bound(group.stuck, capped=group.stuck_capped)
         what = "keeps skipping: its task has" if count == "1" else "keep skipping: their tasks have"
-        yield Problem(
+        yield _problem_of_added(
+            group.task_name,
+            f"{what} not ended",
+            count=count,
+            key="stuck",
             kind=Kind.SCHEDULE_STUCK,
             severity=Severity.WARNING,
-            weight=500,
-            key=f"stuck schedules of {group.task_name}",
-            text=(
-                (f"{count} {'schedule' if count == '1' else 'schedules'} of ", ""),
-                (printable(group.task_name), "bold"),
-                (f" {what} not ended", "yellow"),
-            ),
-            view="schedules",
-            filter=text_filter(group.task_name),
             advice="find out why the tasks do not end, or cancel them",
             actions=("cancel",),
         )
@@ -154,18 +149,29 @@ def _added_schedules(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
             lines.append((Severity.NOTICE, count, "is paused" if group.paused == 1 else "are paused"))
         for severity, count, what in lines:
             is_pause = severity is Severity.NOTICE
-            yield Problem(
+            yield _problem_of_added(
+                group.task_name,
+                what,
+                count=count,
+                key="paused" if is_pause else "unserved",
                 kind=Kind.SCHEDULE_PAUSED if is_pause else Kind.SCHEDULE_UNSERVED,
                 severity=severity,
-                weight=500,
-                key=f"{'paused' if is_pause else 'unserved'} schedules of {group.task_name}",
-                text=(
-                    (f"{count} {'schedule' if count == '1' else 'schedules'} of ", ""),
-                    (printable(group.task_name), "bold"),
-                    (f" {what}", "yellow"),
-                ),
-                view="schedules",
-                filter=text_filter(group.task_name),
                 advice="resume the schedules" if is_pause else advice,
                 actions=("resume",) if is_pause else (),
             )
+
+
+def _problem_of_added(task_name: str, what: str, *, count: str, key: str, **fields: Any) -> Problem:
+    """Return the line that says `what` about so many added schedules of a task. `fields` are further fields of `Problem`."""
+    return Problem(
+        weight=500,
+        key=f"{key} schedules of {task_name}",
+        text=(
+            (f"{count} {'schedule' if count == '1' else 'schedules'} of ", ""),
+            (printable(task_name), "bold"),
+            (f" {what}", "yellow"),
+        ),
+        view="schedules",
+        filter=text_filter(task_name),
+        **fields,
+    )

@@ -14,6 +14,7 @@ from contextvars import Context, ContextVar
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
+from operator import attrgetter
 from time import monotonic
 from typing import Any, Final, Generic, Protocol, TypeVar
 
@@ -33,6 +34,8 @@ Q = TypeVar("Q")
 R = TypeVar("R")
 
 logger = logger_of("dura")
+
+_argument: Final = attrgetter("argument")
 
 
 PATIENCE: Final = 0.5
@@ -290,11 +293,22 @@ class Backend(ABC):
         """Close connections that are not in use. The next call opens one again."""
 
 
-def _run_groups(tx: Transaction, callers: Sequence[Sequence[Sequence[WriteRequest[Any]]]]) -> list[None]:
-    for group in chain.from_iterable(callers):
-        results = group[0].operation(tx, [request.argument for request in group])
+def run_group(transaction: Transaction, group: Sequence[WriteRequest[Any]]) -> None:
+    """Run the operation that the requests of a group have in common."""
+    first = group[0]
+    if first.together:
+        results = first.operation(transaction, list(map(_argument, group)))
         for request, result in zip(group, results, strict=True):
             request.result = result
+    else:
+        # Most of these operations may end a claim or use a step, so each is taken to do so.
+        transaction.invalidates_claims = True
+        first.result = first.operation(transaction)
+
+
+def _run_groups(tx: Transaction, callers: Sequence[Sequence[Sequence[WriteRequest[Any]]]]) -> list[None]:
+    for group in chain.from_iterable(callers):
+        run_group(tx, group)
     return [None] * len(callers)
 
 

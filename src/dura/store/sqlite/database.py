@@ -14,7 +14,6 @@ import sqlite3
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
-from operator import attrgetter
 from time import monotonic
 from typing import Any, Final, NoReturn, TypeVar, cast
 
@@ -31,7 +30,7 @@ from dura.errors import (
 )
 from dura.records import Finding
 from dura.records.write_faults import WriteCause
-from dura.store.core.backend import Backend, PoolLock, ReadOnly, Watcher, forked_inside_update
+from dura.store.core.backend import Backend, PoolLock, ReadOnly, Watcher, forked_inside_update, run_group
 from dura.store.core.counts import has_triggers
 from dura.store.core.interrupts import start_clean_up
 from dura.store.core.schema_version import VERSION
@@ -229,7 +228,7 @@ class Database(Backend):
             for group in by_operation(requests) if len(requests) > 1 else [requests]:
                 if group[0] is not leader:
                     transaction.now = self.now()
-                _run(transaction, group)
+                run_group(transaction, group)
             if monotonic() > until:
                 return
             requests = []
@@ -288,7 +287,7 @@ class Database(Backend):
         )
         outer.execute("SAVEPOINT joined")
         try:
-            _run(transaction, [request])
+            run_group(transaction, [request])
             transaction.write_counters()
         except BaseException as error:
             if outer.connection.in_transaction:
@@ -465,22 +464,6 @@ class Database(Backend):
         _inherited.append(self._connections)
         self.work_signals.clear()
         self._reset()
-
-
-_argument: Final = attrgetter("argument")
-
-
-def _run(transaction: Transaction, group: Sequence[WriteRequest[Any]]) -> None:
-    """Run the operation that the requests of a group have in common."""
-    first = group[0]
-    if first.together:
-        results = first.operation(transaction, list(map(_argument, group)))
-        for request, result in zip(group, results, strict=True):
-            request.result = result
-    else:
-        # Most of these operations may end a claim or use a step, so each is taken to do so.
-        transaction.invalidates_claims = True
-        first.result = first.operation(transaction)
 
 
 _inherited: Final[list[Connections]] = []

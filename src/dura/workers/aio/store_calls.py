@@ -117,6 +117,11 @@ class StoreCalls:
             self._idle.release()
 
 
+async def call_at_once(function: Callable[..., R], *args: Any) -> R:
+    """Call the function on the loop's own thread. This stands in for `StoreCalls` where no other run shares the loop."""
+    return function(*args)
+
+
 class _Call:
     """A call on another thread. `run_in_executor` would need two more futures, and a third one to outlast a cancellation."""
 
