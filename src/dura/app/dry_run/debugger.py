@@ -66,7 +66,7 @@ def debug_task(
                 sys.settrace(tracer)
             if not debugger.restarts:
                 survey.add(task_id, position.name, seen)
-                is_over = session.has_begun and (position.state in TERMINAL or bool(position.ending))
+                is_over = session.trace is not None and (position.state in TERMINAL or bool(position.ending))
                 return (
                     None if debugger.has_quit or session.has_called or is_over else survey.report(redaction)
                 )
@@ -171,20 +171,21 @@ class _Session:
 
     def __init__(self, debugger: _Debugger, failed: str | None) -> None:
         self._debugger, self._failed = debugger, failed
-        self._trace: Trace | None = None
-        self.has_begun = self.has_called = self._has_stopped = False
+        self.trace: Trace | None = None
+        """It is None until the replay has begun."""
+        self.has_called = self._has_stopped = False
         self._frames: list[FrameType] = []
         """Those of the function's latest call. They keep their variables after it has returned."""
 
     def begin(self, trace: Trace) -> DryPolicy:
-        self._trace, trace.is_followed = trace, self._debugger.is_following
-        self.has_begun, trace.known_as_new = True, Allowed(["*"])  # A person must not see a guessed result.
+        self.trace, trace.is_followed = trace, self._debugger.is_following
+        trace.known_as_new = Allowed(["*"])  # A person must not see a guessed result.
         self._debugger.begin(trace.own)
         return _DebugPolicy(trace, self._note_call)
 
     def finish(self) -> None:
         """Show the exception that has ended the function, or its end if it has not stopped before."""
-        debugger, trace = self._debugger, self._trace
+        debugger, trace = self._debugger, self.trace
         sys.settrace(None)
         if trace is None or trace.run is None or debugger.has_quit:
             return
@@ -212,7 +213,7 @@ class _Session:
                 debugger.stop_at(self._frames)
 
     def _note_call(self, name: str, what: str, arguments: object) -> None:
-        debugger, trace = self._debugger, self._trace
+        debugger, trace = self._debugger, self.trace
         assert trace is not None
         assert trace.run is not None
         self._frames, replay = trace.frames(), trace.run.replay

@@ -20,7 +20,7 @@ from dura.app.replay.placeholders import Placeholder
 from dura.app.replay.state import Stop
 from dura.app.running.claimed import Owner
 from dura.app.running.policy import Policy
-from dura.app.running.run import TaskRun, watching_failures
+from dura.app.running.run import TaskRun
 from dura.clock import monotonic
 from dura.current import CurrentClaim, current, is_dry_run
 from dura.engine import DurableEngine
@@ -84,7 +84,7 @@ class DryPolicy(Policy):
         """Note where the value was read."""
         self.trace.note_end(FindingKind.UNFIT, error=error)
 
-    def note_failure(self, _task_id: str, step: str | None, error: BaseException) -> None:
+    def note_failure(self, step: str | None, error: BaseException) -> None:
         """End the run at an exception, before it is counted as an attempt."""
         error = decisive(error)
         kind = FindingKind.UNFIT if isinstance(error, Unfit) else FindingKind.RAISES
@@ -136,7 +136,6 @@ class Runner:
     def _call(self, claim: CurrentClaim, policy: DryPolicy) -> None:
         policy.trace.outermost = self._call.__code__
         current.set(claim)
-        watching_failures.set(policy.note_failure)
         handler: Any = self._handlers[claim.task.name]
         if not handler.definition.is_async:
             handler(self._engine, claim.task)

@@ -28,6 +28,9 @@ class Policy:
     def note_call(self, name: str, what: str, arguments: object) -> None:
         """Note that the function makes a call. `what` is its kind, as messages name it: `step`, `sleep`, `task` and so on."""
 
+    def note_failure(self, step: str | None, error: BaseException) -> None:
+        """Note that an attempt has failed. `step` is None if it has failed between the steps."""
+
     def placeholder(self, used: Callable[[], NoReturn]) -> Placeholder:
         """What a skipped call returns."""
         return Placeholder(used)

@@ -352,7 +352,9 @@ class TaskRun:
             self.unwinding[step] = error
 
     def note_failure(self, step: str | None, error: BaseException) -> None:
-        """Tell a test of a failed attempt."""
+        """Tell a dry run or a test of a failed attempt."""
+        if self.policy is not None:
+            self.policy.note_failure(step, error)
         if self._failure_watcher is not None:
             self._failure_watcher(self.task_id, step, error)
 
