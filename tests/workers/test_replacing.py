@@ -246,9 +246,8 @@ class Hanging:
 def supervised(app, hanging):
     """The pool of a supervised process, without the parent that would end it. Yields what the parent is told."""
     reports, stopped = [], threading.Event()
-    options = app._options(
-        stop_event=stopped, poll_interval=0.02, concurrency=5, supervision=Supervision(30, reports.append)
-    )
+    supervision = Supervision(30, lambda news: reports.append(news) if isinstance(news, list) else None)
+    options = app._options(stop_event=stopped, poll_interval=0.02, concurrency=5, supervision=supervision)
     thread = threading.Thread(target=prepare_pool(options, 1, handle_signals=False))
     thread.start()
     try:

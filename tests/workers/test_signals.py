@@ -110,7 +110,7 @@ def test_a_signal_to_a_forked_child_does_there_what_it_did_before_the_pool(numbe
                 os.kill(os.getpid(), number)
                 os._exit(1)
             assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
-            assert signals.count == 0
+            assert signals.look() == 0
     finally:
         signal.signal(number, earlier)
 
@@ -128,7 +128,7 @@ def test_a_forked_child_can_be_ended_from_its_first_moment_on() -> None:
                 os._exit(1)
             os.kill(child, signal.SIGTERM)
             assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == -signal.SIGTERM
-    assert signals.count == 0
+    assert signals.look() == 0
 
 
 @pytest.mark.posix(reason="Windows has no fork")
@@ -142,7 +142,7 @@ def test_a_process_that_forks_while_a_pool_runs_catches_signals_as_before() -> N
         os.waitpid(child, 0)
         assert signal.pthread_sigmask(signal.SIG_BLOCK, ()) == mask
         signal.raise_signal(signal.SIGTERM)
-        assert signals.count == 1
+        assert signals.look() == 1
 
 
 @pytest.mark.parametrize("number", DRAIN_SIGNALS)

@@ -258,16 +258,16 @@ def give_back_runs(
     ended. `still_execute`: whether their functions go on until then.
     """
 
-    def give_back(tx: Transaction, task: ClaimedTask) -> EngineError | bool:
-        """Returns why the run was no longer held, or else whether its task has been cancelled during the run."""
+    def give_back(tx: Transaction, task: ClaimedTask) -> tuple[EngineError | None, bool]:
+        """Return why the run was no longer held, if it was not, and whether its task has been cancelled during the run."""
         was_undoing = claim_notes(task.run_id, task.claim_token).ending
         try:
             transitions.give_back(tx, task.run_id, task.claim_token)
         except NO_LONGER_HELD as error:
             if not still_execute:
                 held_slots.note_return(tx, task.run_id, task.claim_token)
-            return error
-        return not was_undoing and is_cancelled(tx.connection, task.task_id)
+            return error, False
+        return None, not was_undoing and is_cancelled(tx.connection, task.task_id)
 
     try:
         found = engine.database.write(lambda tx: [give_back(tx, task) for task in tasks], patience=patience)
@@ -276,10 +276,10 @@ def give_back_runs(
         for task in tasks:
             logger.warning("%s: task %s could not be given back: %s", task.name, task.task_id, why)
         return
-    for task, fact in zip(tasks, found, strict=True):
-        if isinstance(fact, EngineError):
-            report_lost(task, fact)
-        elif fact:
+    for task, (lost, was_cancelled) in zip(tasks, found, strict=True):
+        if lost is not None:
+            report_lost(task, lost)
+        elif was_cancelled:
             logger.info("%s: task %s stopped, because it is cancelled", task.name, task.task_id)
         elif have_begun:
             logger.warning("%s: task %s was given back unfinished", task.name, task.task_id)

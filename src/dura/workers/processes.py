@@ -98,8 +98,6 @@ _BEAT_SECONDS: Final = 0.5
 _PARENT_SIGNALS: Final = STOP_SIGNALS
 """Signals that do nothing in a child."""
 
-_CLEAN_END: Final = "has ended with exit code 0"
-
 _HINT: Final = (
     "Each process imports the modules of the handlers and the main program, which must be a file whose work is done below "
     '`if __name__ == "__main__":`'
@@ -242,7 +240,7 @@ class _Parent:
         """
         atexit.register(self._stop_at_exit)
         try:
-            while not (self._options.stop_event.is_set() or self._signals.count or self._failure):
+            while not (self._options.stop_event.is_set() or self._signals.look() or self._failure):
                 self._start_missing()
                 self._watch()
                 self._replace_bad()
@@ -390,12 +388,13 @@ class _Parent:
         """Log how a process ended, and prepare its slot for the next one."""
         name, ready = str(slot), slot.ready
         process, abandoned = process_prefix(slot.pid), slot.abandoned
+        is_clean = slot.process is not None and slot.process.exitcode == 0
         pause = slot.reset()
         self._note_death(process, abandoned)
         if slot in self._replaced:
             self._replaced.remove(slot)
             logger.log(
-                logging.INFO if end == _CLEAN_END else logging.WARNING,
+                logging.INFO if is_clean else logging.WARNING,
                 "%s, which was replaced, %s",
                 name,
                 end,
@@ -406,7 +405,7 @@ class _Parent:
             with suppress(StoreError), self._options.engine.database.reconnecting_until(lambda: True):
                 self._options.stop_if_moved()
         # On Windows, Ctrl-C ends a process that is still starting.
-        is_stopping = self._stopping or (not ready and self._signals.count > 0)
+        is_stopping = self._stopping or (not ready and self._signals.look() > 0)
         if is_stopping or self._options.moved or isinstance(self._failure, InvalidValue):
             logger.info("%s %s", name, end)
         elif not ready and (not self._any_was_ready or slot.failed_starts >= _FAILED_STARTS):
@@ -444,7 +443,7 @@ class _Parent:
         while self._running() and time.monotonic() < deadline:
             if asked and register_stop(self._options.engine.database, asked):
                 asked = []
-            if message == DRAIN and self._signals.count > 1:
+            if message == DRAIN and self._signals.look() > 1:
                 raise SystemExit(128 + self._signals.latest)
             self._watch()
         for slot in self._running():
@@ -623,9 +622,7 @@ def run_child(connection: Connection, parent: int, share: bytes, max_memory: int
         poll_interval=own.poll_interval,
         queues=own.queues,
         backoff=None if own.is_alone else GilBackoff(),
-        supervision=Supervision(
-            2 * (own.grace + _EXIT_SECONDS), report := partial(_report, connection), report
-        ),
+        supervision=Supervision(2 * (own.grace + _EXIT_SECONDS), partial(_report, connection)),
         concurrency=own.concurrency,
         schedules=own.schedules,
     )

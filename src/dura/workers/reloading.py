@@ -86,10 +86,10 @@ def run_reloading(
             finally:
                 code = _stop(program, signals, patience)
             # The next program sees what has changed meanwhile, so that needs no further restart.
-            while not signals.count and (more := next(changes)):
+            while not signals.look() and (more := next(changes)):
                 changed |= more
             _remove_bytecode(changed)
-            if signals.count:
+            if signals.look():
                 return code
 
 
@@ -100,7 +100,7 @@ def _stop(program: GuardedProgram, signals: SignalCounter, patience: float) -> i
         if time.monotonic() > deadline:
             logger.warning("the workers have not ended in time, and are killed")
             program.kill()
-        elif sent < max(signals.count, 1):
+        elif sent < max(signals.look(), 1):
             program.ask_to_stop(signals.latest or signal.SIGTERM)
             sent += 1
         time.sleep(_CHECK_SECONDS)
@@ -175,7 +175,7 @@ def _next_change(
 ) -> set[Path]:
     """Wait until files change, and return them; none if a signal comes first."""
     running = True
-    while not signals.count:
+    while not signals.look():
         if changed := next(changes):
             logger.warning("%s has changed; the workers restart", min(changed))
             return changed

@@ -52,9 +52,8 @@ class SignalCounter:
         self.latest = 0
         """The number of the latest signal; 0 if there was none."""
 
-    @property
-    def count(self) -> int:
-        """How many signals have come."""
+    def look(self) -> int:
+        """Return how many signals have come, and note that the calling thread has looked for them (see `note_look`)."""
         note_look()
         return self._count
 

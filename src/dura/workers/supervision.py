@@ -46,15 +46,11 @@ class Supervision:
 
     Args:
         seconds_to_end: How long the process can live at most after it has abandoned a thread that never returns.
-        report: Is given all that is abandoned, the oldest first, whenever that changes.
-        announce: Is given the next timeout, whenever that changes.
+        report: A function that is given the list of all that is abandoned, the oldest first, or the `NextTimeout`, whenever either changes.
     """
 
     def __init__(
-        self,
-        seconds_to_end: float,
-        report: Callable[[list[Abandoned]], None],
-        announce: Callable[[NextTimeout], object] = bool,
+        self, seconds_to_end: float, report: Callable[[list[Abandoned] | NextTimeout], None]
     ) -> None:
         self.seconds_to_end = seconds_to_end
         self.is_too_large = False
@@ -66,7 +62,7 @@ class Supervision:
         self.abandoned: dict[Hashable, Abandoned] = {}
         self._timed: dict[Hashable, Abandoned] = {}
         self._first: Abandoned | None = None
-        self._report, self._announce = report, announce
+        self._report = report
         self._lock = Lock()
 
     def note_abandoned(self, key: Hashable, task: ClaimedTask, step: str | None) -> None:
@@ -91,4 +87,4 @@ class Supervision:
                 self._timed[key] = Abandoned(task.name, task.task_id, step, since)
             if (first := min(self._timed.values(), key=attrgetter("since"), default=None)) is not self._first:
                 self._first = first
-                self._announce(NextTimeout(first))
+                self._report(NextTimeout(first))

@@ -104,7 +104,7 @@ def run_threads(
             thread.start()
         jobs.start()
         logger.info("%d workers on %s", len(workers), engine.db_path)
-        supervise(options, lambda: options.stop_event.is_set() or signals.count > 0, jobs)
+        supervise(options, lambda: options.stop_event.is_set() or signals.look() > 0, jobs)
         _stop(options)
         jobs.begin_drain()
         deadline = time.monotonic() + grace
@@ -130,7 +130,7 @@ def run_threads(
         with engine.database.reconnecting_until(options.stop_event.is_set):
             write_journals(engine)
         jobs.close()
-        registration.stop(_HURRIED_GIVE_BACK_SECONDS if signals.count > 1 else STOP_SECONDS)
+        registration.stop(_HURRIED_GIVE_BACK_SECONDS if signals.look() > 1 else STOP_SECONDS)
         is_busy = any(thread.is_alive() for thread in threads) or (async_runs and async_runs.tasks())
         # Tasks that wait for an abandoned call take the end of the lock for the end of the process.
         if not is_busy and not (options.supervision and options.supervision.abandoned):
@@ -222,13 +222,13 @@ def _drain(
         tasks = _held_by(workers)
         own = workers[0].supervision if workers else None
         end = deadline if own is None else max(deadline, own.overtime_until)
-        if signals.count > 1 or now >= end:
-            if tasks and signals.count < 2 and own is not None and own.is_too_large:
+        if signals.look() > 1 or now >= end:
+            if tasks and signals.look() < 2 and own is not None and own.is_too_large:
                 _die(workers, has_had_others=own.begun.total() > 1)
-            why = "a second signal came" if signals.count > 1 else f"the grace of {grace:g} s is over"
+            why = "a second signal came" if signals.look() > 1 else f"the grace of {grace:g} s is over"
             unfinished = "1 unfinished run is" if len(tasks) == 1 else f"{len(tasks)} unfinished runs are"
             logger.warning("%s; %s given back when the process ends", why, unfinished)
-            if signals.count > 1:
+            if signals.look() > 1:
                 raise SystemExit(128 + signals.latest)
             return False
         if now >= next_report:
