@@ -44,7 +44,10 @@ class Doubts:
         self.steps: set[str] = set()
         """The steps that this run may have put or found in doubt."""
         self.to_end: dict[str, tuple[StepCall, str | None]] = {}
-        """The steps whose doubt ends in the transaction that stores their outcome, and who has given that outcome."""
+        """The transaction that stores the outcome of one of these steps also ends its doubt.
+
+        Each step's name maps to its call and to the person or program that gave the outcome, or to None if its function was called.
+        """
 
     def begin_call(self, step: StepCall) -> bool:
         """Record that a step's function is called now. Returns False if it must not be, since the step has an outcome or is in doubt."""

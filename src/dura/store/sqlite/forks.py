@@ -1,7 +1,8 @@
 """Forks: a SQLite connection must not be used after one.
 
 The child does not have the locks that an inherited connection believes to hold, so what it writes could be lost. So before a fork,
-this module waits up to 5 s for running operations and closes all connections. Parent and child open new ones when they need them. A
+this module waits for running operations and closes all connections. It waits up to 5 s for each owner of connections, and up to 5 s
+whenever it needs the lock for opening and closing, so the waits can add up. Parent and child open new connections when they need them. A
 connection that is in use for longer stays open: the child never uses or closes it, and is refused the file.
 
 Connections are found through their `owners`, or, if these were dropped without `close`, through a list of all connections.
@@ -23,7 +24,7 @@ from dura.system.forks import at_fork
 from dura.system.paths import file_uri
 
 _PATIENCE: Final = 5.0
-"""Seconds that a fork waits for running operations."""
+"""Each wait before a fork takes at most so many seconds."""
 
 
 class _OpeningAndClosing:
