@@ -121,7 +121,7 @@ class Ending(NamedTuple):
     may_run: Sequence[str] = ()
     """Steps without an outcome that an operator has allowed to run first."""
     is_undone: bool = False
-    """This is true once an undo step has run, so that a requeue has to spawn a new task."""
+    """This is true once the undoing is over, so that a requeue has to spawn a new task."""
 
     @classmethod
     def read(cls, text: str) -> Ending:

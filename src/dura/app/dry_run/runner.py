@@ -32,7 +32,6 @@ from dura.workers.aio.event_loop import EventLoop
 from dura.workers.aio.store_calls import call_at_once
 from dura.workers.journal import drop_journal
 
-
 logging.getLogger("dura.app").addFilter(lambda _: not is_dry_run())
 
 

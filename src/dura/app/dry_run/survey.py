@@ -42,7 +42,7 @@ from dura.errors import ActionRefused, InvalidValue, StoreError, TaskNotFound, U
 from dura.locks import Lock
 from dura.presentation import plans
 from dura.records.dry_run import DeployReport, Finding, FindingKind, Judgement
-from dura.records.outcomes import child_in, group_in
+from dura.records.outcomes import Ending, child_in, group_in
 from dura.records.plans import Plan
 from dura.redaction import Redaction
 from dura.states import TERMINAL, OutcomeKind, State

@@ -1,9 +1,9 @@
 """Forks: a SQLite connection must not be used after one.
 
 The child does not have the locks that an inherited connection believes to hold, so what it writes could be lost. So before a fork,
-this module waits for running operations and closes all connections. It waits up to 5 s for each owner of connections, and up to 5 s
-whenever it needs the lock for opening and closing, so the waits can add up. Parent and child open new connections when they need them. A
-connection that is in use for longer stays open: the child never uses or closes it, and is refused the file.
+this module waits for running operations and closes all connections. For each owner of connections, it waits up to 5 s for the writes in
+the queue, and up to 5 s more for other operations. Parent and child open new connections when they need them. A connection that is in use
+for longer stays open: the child never uses or closes it, and is refused the file.
 
 Connections are found through their `owners`, or, if these were dropped without `close`, through a list of all connections.
 """
