@@ -283,6 +283,20 @@ def test_log_without_its_index_is_read_in_a_copy_that_leaves_no_trace(
     assert list(temporary.iterdir()) == []
 
 
+def test_a_log_that_goes_while_it_is_copied_is_no_error(path, reader, monkeypatch):
+    make(path)
+    kill_while_writing(path, 2)
+    path.with_name("store.db-shm").unlink()
+
+    def after_another_writer(prefix):
+        with closing(connect(path)) as last_writer:
+            add(last_writer)
+        return tempfile.mkdtemp(prefix=prefix)
+
+    monkeypatch.setattr(reading, "mkdtemp", after_another_writer)
+    assert reader.read(count) == ("still", 4)
+
+
 def test_copy_over_the_limit_is_refused_by_name(
     path: Path, reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:

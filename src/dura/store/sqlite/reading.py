@@ -176,6 +176,8 @@ class Reader:
                 shutil.copyfile(files.path, copy)
                 shutil.copyfile(f"{files.path}-wal", f"{copy}-wal")
             except raised_by_dura(OSError) as error:
+                if store_files(self.path) != files:
+                    raise _ChangedError from None  # The last writer removes the log as it closes.
                 raise StoreError(
                     f"{problem}, and the store cannot be copied to {folder} ({error.strerror}). Check this user's permission for "
                     "both files, and the room in the folder for temporary files (TMPDIR).",
