@@ -107,6 +107,24 @@ def test_an_application_without_schedules_and_server_loads_nothing_of_them(tmp_p
     }
 
 
+def test_the_main_thread_of_a_pool_imports_nothing_once_its_workers_run(tmp_path):
+    """Python drops a Ctrl-C that arrives while an import releases its lock."""
+    program = f"""
+import sys, threading
+from dura import DurableEngine, run_workers
+engine, stop, late = DurableEngine({str(tmp_path / "store.db")!r}), threading.Event(), []
+engine.spawn_task(name="stop", params=None)
+def note(event, arguments):
+    names = [thread.name for thread in threading.enumerate()] if event == "import" else []
+    if threading.current_thread() is threading.main_thread() and any("worker" in name for name in names):
+        late.append(arguments[0])
+sys.addaudithook(note)
+run_workers(engine, handlers={{"stop": lambda *_: stop.set()}}, worker_count=1, stop_event=stop)
+assert not late, late
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=120)
+
+
 def test_a_spawn_loads_neither_the_records_of_the_monitor_nor_the_pool(tmp_path: Path) -> None:
     loaded = loaded_by(
         f"from dura import Dura; Dura({str(tmp_path / 'store.db')!r}).task(name='job')(lambda: 1).spawn()"

@@ -15,6 +15,16 @@ _GONE: Final = 0x4 | 0x400 | 0x800
 """inotify's events for a file that was written; and for one that was unlinked, deleted or moved."""
 
 
+def c_library() -> Any:
+    """Load the C library, on Linux. Returns None elsewhere, and in builds of Python that come without ctypes."""
+    with suppress(ImportError, OSError):
+        if sys.platform == "linux":
+            import ctypes
+
+            return ctypes.CDLL(None)
+    return None
+
+
 class WatchedFile:
     """A file whose writes the kernel reports, on Linux. The standard library does not cover inotify."""
 
@@ -23,13 +33,10 @@ class WatchedFile:
         """Whether `wait` returns early when the file is written."""
         self._path = os.fsencode(path)
         self._descriptor = -1
-        self._library: Any = None
-        # Some builds of Python come without ctypes, and some C libraries without inotify.
-        with suppress(ImportError, OSError, AttributeError):
-            if sys.platform == "linux":
-                import ctypes
-
-                self._library = ctypes.CDLL(None)
+        self._library = c_library()
+        # Some C libraries come without inotify.
+        with suppress(AttributeError):
+            if sys.platform == "linux" and self._library is not None:
                 self._descriptor = self._library.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
 
     def watch(self) -> None:
