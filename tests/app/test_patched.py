@@ -400,6 +400,8 @@ def test_a_step_in_progress_is_the_place_of_its_task(engine, path, monkeypatch, 
     with old.workers(1):
         try:
             wait_until(lambda: rows(path, "SELECT 1 FROM runs WHERE activity IS NOT NULL"))
+            # A killed process does not record that its step has ended, but a look that is under way would.
+            monkeypatch.setattr(slow_steps, "note_activity", lambda *_: None)
             if is_requeued:
                 engine.cancel_task(task_id, undo=False)
         finally:
