@@ -96,187 +96,103 @@ _LAZY: Final = {
 """Names by their modules, which are loaded when they are first used."""
 
 if TYPE_CHECKING:
-    from dura.records.calls import (
-        BulkAction,
-        ClaimedTask,
-        Emitted,
-        FailureInfo,
-        Finding,
-        OpenQuestion,
-        SentMessage,
-        TaskInfo,
-        TaskRef,
-        maker,
-    )
-    from dura.records.choices import KnownWords, Removable, StepCount
-    from dura.records.constants import ON_TASKS
-    from dura.records.conversation import Conversation, MessageRow, MessageState, Passage
-    from dura.records.discrepancies import Discrepancy, TasksWithDiscrepancy
-    from dura.records.health import FailingTasks, Symptom
-    from dura.records.history import History, HistoryPoint, HistoryQuery
-    from dura.records.numbers import FailureBurst, FailureGroup, TaskTimes, Throughput
-    from dura.records.other_arguments import OtherArguments, TasksWithOtherArguments
-    from dura.records.pacing import Debouncing, RateWait
-    from dura.records.pools import BlockedLoop, PoolRow, RegisteredTask, StackFrame, StepInProgress
-    from dura.records.progress import Progress, Remaining
-    from dura.records.queues import (
-        AddedSchedules,
-        KeyLimit,
-        PausedQueue,
-        QueueLimit,
-        QueueRow,
-        ScheduledTask,
-        ScheduleRow,
-    )
-    from dura.records.reasons import Cause, Holdup, OpenFailures, Reason
-    from dura.records.requests import (
-        TASK_SORTS,
-        AuditQuery,
-        Condition,
-        FailureKey,
-        TaskQuery,
-        Want,
-    )
-    from dura.records.rows import (
-        Approval,
-        AttemptRow,
-        AwaitedEvent,
-        CountRow,
-        DeferredTasks,
-        Descendant,
-        EventRow,
-        Family,
-        Lease,
-        Loss,
-        LostRun,
-        PayloadTemplate,
-        Question,
-        SeenTask,
-        Sleeper,
-        TaskDetail,
-        TaskRow,
-        Waiter,
-        WorkerRow,
-    )
-    from dura.records.snapshot import (
-        AuditPage,
-        FailedTasks,
-        FailureGroups,
-        Snapshot,
-        TaskPage,
-    )
-    from dura.records.state import AuditRow, NamespaceRow, StateRow
-    from dura.records.steps import (
-        AbandonedStep,
-        CheckpointRow,
-        FailedCall,
-        ResultForm,
-        RetryingTasks,
-        StepRetry,
-        UndoStatus,
-    )
-    from dura.records.store_file import StoreFile, StoreServer
-    from dura.records.task_info import AttemptInfo, FullTaskInfo
-    from dura.records.write_faults import WriteFault
+    from dura.records.calls import BulkAction as BulkAction
+    from dura.records.calls import ClaimedTask as ClaimedTask
+    from dura.records.calls import Emitted as Emitted
+    from dura.records.calls import FailureInfo as FailureInfo
+    from dura.records.calls import Finding as Finding
+    from dura.records.calls import OpenQuestion as OpenQuestion
+    from dura.records.calls import SentMessage as SentMessage
+    from dura.records.calls import TaskInfo as TaskInfo
+    from dura.records.calls import TaskRef as TaskRef
+    from dura.records.calls import maker as maker
+    from dura.records.choices import KnownWords as KnownWords
+    from dura.records.choices import Removable as Removable
+    from dura.records.choices import StepCount as StepCount
+    from dura.records.constants import ON_TASKS as ON_TASKS
+    from dura.records.conversation import Conversation as Conversation
+    from dura.records.conversation import MessageRow as MessageRow
+    from dura.records.conversation import MessageState as MessageState
+    from dura.records.conversation import Passage as Passage
+    from dura.records.discrepancies import Discrepancy as Discrepancy
+    from dura.records.discrepancies import TasksWithDiscrepancy as TasksWithDiscrepancy
+    from dura.records.health import FailingTasks as FailingTasks
+    from dura.records.health import Symptom as Symptom
+    from dura.records.history import History as History
+    from dura.records.history import HistoryPoint as HistoryPoint
+    from dura.records.history import HistoryQuery as HistoryQuery
+    from dura.records.numbers import FailureBurst as FailureBurst
+    from dura.records.numbers import FailureGroup as FailureGroup
+    from dura.records.numbers import TaskTimes as TaskTimes
+    from dura.records.numbers import Throughput as Throughput
+    from dura.records.other_arguments import OtherArguments as OtherArguments
+    from dura.records.other_arguments import TasksWithOtherArguments as TasksWithOtherArguments
+    from dura.records.pacing import Debouncing as Debouncing
+    from dura.records.pacing import RateWait as RateWait
+    from dura.records.pools import BlockedLoop as BlockedLoop
+    from dura.records.pools import PoolRow as PoolRow
+    from dura.records.pools import RegisteredTask as RegisteredTask
+    from dura.records.pools import StackFrame as StackFrame
+    from dura.records.pools import StepInProgress as StepInProgress
+    from dura.records.progress import Progress as Progress
+    from dura.records.progress import Remaining as Remaining
+    from dura.records.queues import AddedSchedules as AddedSchedules
+    from dura.records.queues import KeyLimit as KeyLimit
+    from dura.records.queues import PausedQueue as PausedQueue
+    from dura.records.queues import QueueLimit as QueueLimit
+    from dura.records.queues import QueueRow as QueueRow
+    from dura.records.queues import ScheduledTask as ScheduledTask
+    from dura.records.queues import ScheduleRow as ScheduleRow
+    from dura.records.reasons import Cause as Cause
+    from dura.records.reasons import Holdup as Holdup
+    from dura.records.reasons import OpenFailures as OpenFailures
+    from dura.records.reasons import Reason as Reason
+    from dura.records.requests import TASK_SORTS as TASK_SORTS
+    from dura.records.requests import AuditQuery as AuditQuery
+    from dura.records.requests import Condition as Condition
+    from dura.records.requests import FailureKey as FailureKey
+    from dura.records.requests import TaskQuery as TaskQuery
+    from dura.records.requests import Want as Want
+    from dura.records.rows import Approval as Approval
+    from dura.records.rows import AttemptRow as AttemptRow
+    from dura.records.rows import AwaitedEvent as AwaitedEvent
+    from dura.records.rows import CountRow as CountRow
+    from dura.records.rows import DeferredTasks as DeferredTasks
+    from dura.records.rows import Descendant as Descendant
+    from dura.records.rows import EventRow as EventRow
+    from dura.records.rows import Family as Family
+    from dura.records.rows import Lease as Lease
+    from dura.records.rows import Loss as Loss
+    from dura.records.rows import LostRun as LostRun
+    from dura.records.rows import PayloadTemplate as PayloadTemplate
+    from dura.records.rows import Question as Question
+    from dura.records.rows import SeenTask as SeenTask
+    from dura.records.rows import Sleeper as Sleeper
+    from dura.records.rows import TaskDetail as TaskDetail
+    from dura.records.rows import TaskRow as TaskRow
+    from dura.records.rows import Waiter as Waiter
+    from dura.records.rows import WorkerRow as WorkerRow
+    from dura.records.snapshot import AuditPage as AuditPage
+    from dura.records.snapshot import FailedTasks as FailedTasks
+    from dura.records.snapshot import FailureGroups as FailureGroups
+    from dura.records.snapshot import Snapshot as Snapshot
+    from dura.records.snapshot import TaskPage as TaskPage
+    from dura.records.state import AuditRow as AuditRow
+    from dura.records.state import NamespaceRow as NamespaceRow
+    from dura.records.state import StateRow as StateRow
+    from dura.records.steps import AbandonedStep as AbandonedStep
+    from dura.records.steps import CheckpointRow as CheckpointRow
+    from dura.records.steps import FailedCall as FailedCall
+    from dura.records.steps import ResultForm as ResultForm
+    from dura.records.steps import RetryingTasks as RetryingTasks
+    from dura.records.steps import StepRetry as StepRetry
+    from dura.records.steps import UndoStatus as UndoStatus
+    from dura.records.store_file import StoreFile as StoreFile
+    from dura.records.store_file import StoreServer as StoreServer
+    from dura.records.task_info import AttemptInfo as AttemptInfo
+    from dura.records.task_info import FullTaskInfo as FullTaskInfo
+    from dura.records.write_faults import WriteFault as WriteFault
 else:
+    __all__ = sorted(name for names in _LAZY.values() for name in names)
     __getattr__ = lazy_exports(__name__, _LAZY)
     __dir__ = lazy_dir(__name__)
-
-__all__ = [
-    "ON_TASKS",
-    "TASK_SORTS",
-    "AbandonedStep",
-    "AddedSchedules",
-    "Approval",
-    "AttemptInfo",
-    "AttemptRow",
-    "AuditPage",
-    "AuditQuery",
-    "AuditRow",
-    "AwaitedEvent",
-    "BlockedLoop",
-    "BulkAction",
-    "Cause",
-    "CheckpointRow",
-    "ClaimedTask",
-    "Condition",
-    "Conversation",
-    "CountRow",
-    "Debouncing",
-    "DeferredTasks",
-    "Descendant",
-    "Discrepancy",
-    "Emitted",
-    "EventRow",
-    "FailedCall",
-    "FailedTasks",
-    "FailingTasks",
-    "FailureBurst",
-    "FailureGroup",
-    "FailureGroups",
-    "FailureInfo",
-    "FailureKey",
-    "Family",
-    "Finding",
-    "FullTaskInfo",
-    "History",
-    "HistoryPoint",
-    "HistoryQuery",
-    "Holdup",
-    "KeyLimit",
-    "KnownWords",
-    "Lease",
-    "Loss",
-    "LostRun",
-    "MessageRow",
-    "MessageState",
-    "NamespaceRow",
-    "OpenFailures",
-    "OpenQuestion",
-    "OtherArguments",
-    "Passage",
-    "PausedQueue",
-    "PayloadTemplate",
-    "PoolRow",
-    "Progress",
-    "Question",
-    "QueueLimit",
-    "QueueRow",
-    "RateWait",
-    "Reason",
-    "RegisteredTask",
-    "Remaining",
-    "Removable",
-    "ResultForm",
-    "RetryingTasks",
-    "ScheduleRow",
-    "ScheduledTask",
-    "SeenTask",
-    "SentMessage",
-    "Sleeper",
-    "Snapshot",
-    "StackFrame",
-    "StateRow",
-    "StepCount",
-    "StepInProgress",
-    "StepRetry",
-    "StoreFile",
-    "StoreServer",
-    "Symptom",
-    "TaskDetail",
-    "TaskInfo",
-    "TaskPage",
-    "TaskQuery",
-    "TaskRef",
-    "TaskRow",
-    "TaskTimes",
-    "TasksWithDiscrepancy",
-    "TasksWithOtherArguments",
-    "Throughput",
-    "UndoStatus",
-    "Waiter",
-    "Want",
-    "WorkerRow",
-    "WriteFault",
-    "maker",
-]
