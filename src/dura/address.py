@@ -9,7 +9,6 @@ import os
 import re
 from collections.abc import Callable
 from typing import Final
-from urllib.parse import quote
 
 from dura.errors import raised_by_dura
 from dura.system.paths import is_on_a_drive, path_in_uri, with_home
@@ -147,6 +146,8 @@ def _file(path: str, options: str | None) -> str:
 
 def _url_of_settings(text: str) -> str:
     """Write libpq's `key=value` form as a URL."""
+    from urllib.parse import quote  # It takes long to load, and most addresses are plain paths.
+
     if re.sub(_SETTING, "", text).strip() or re.search(r";\w+=", text.partition("password")[0]):
         raise ValueError(_INVALID)
     settings = {

@@ -22,9 +22,8 @@ _VERSION_7: Final = 0x7 << 76 | 0x2 << 62
 
 _OF_VERSION_7: Final = re.compile(r"[0-9a-f]{12}7[0-9a-f]{19}")
 _AROUND: Final = r"""[\s"'`\u2018-\u201f«»<>(){}\[\].,;:…\u200b-\u200f\ufeff-]*"""
-_PASTED: Final = re.compile(
-    rf"{_AROUND}(?:urn:uuid:)?([0-9a-f](?:[0-9a-f\s\u2010-\u2015-]{{0,200}}[0-9a-f])?){_AROUND}"
-)
+_PASTED: Final = rf"{_AROUND}(?:urn:uuid:)?([0-9a-f](?:[0-9a-f\s\u2010-\u2015-]{{0,200}}[0-9a-f])?){_AROUND}"
+"""This pattern is slow to compile, so that is left to its first use."""
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 _lock = Lock()
@@ -66,7 +65,7 @@ def pasted_id(text: str) -> str:
 
     Other text is returned as it is.
     """
-    found = _PASTED.fullmatch(text.lower())
+    found = re.fullmatch(_PASTED, text.lower())
     return text if found is None else re.sub(r"[^0-9a-f]", "", found[1])
 
 

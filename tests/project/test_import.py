@@ -17,6 +17,7 @@ import pytest
 import dura
 import dura.records
 import dura.workers
+from dura.records.discrepancy_kinds import DiscrepancyKind
 
 LISTS_WHAT_IT_LOADED = """
 import sys
@@ -26,6 +27,44 @@ before = set(sys.modules)
 import ast
 import json
 print(json.dumps(sorted(set(sys.modules) - before)))
+"""
+
+MOST_MODULES_OF_A_SPAWN = 235
+"""Each module makes every script start later. Import a new one late if a spawn does not need it."""
+
+DOES_RARE_THINGS = """
+import multiprocessing, os, signal, sys, threading
+from dura import Context, Dura, GiveUp, StepFailed, run_workers
+
+app, late = Dura({store!r}), []
+
+class Watcher:
+    def find_spec(self, module, *_):
+        if module.startswith("dura") and any("worker" in thread.name for thread in threading.enumerate()):
+            late.append(module)
+
+sys.meta_path.insert(0, Watcher())
+
+def fail():
+    error = GiveUp("password=secret")
+    error.response = object()
+    raise error
+
+def look_around():
+    app.engine.open_questions(), app.engine.cleanup(), app.engine.check(), app.added_schedules()
+
+@app.task
+def rare(ctx: Context) -> None:
+    try:
+        ctx.step("fail", fail)
+    except StepFailed:
+        ctx.step("look around", look_around)
+    print(late, flush=True)
+    os.kill((multiprocessing.parent_process() or multiprocessing.current_process()).pid, signal.SIGTERM)
+
+if __name__ == "__main__":
+    rare.spawn()
+    {run}
 """
 
 
@@ -97,14 +136,12 @@ def test_a_program_on_the_engine_loads_nothing_of_the_layer_for_applications(tmp
     assert not {module for module in loaded if module.startswith("dura.app")}
 
 
-def test_an_application_without_schedules_and_server_loads_nothing_of_them(tmp_path: Path) -> None:
+def test_an_application_on_a_file_loads_nothing_of_the_server(tmp_path: Path) -> None:
     program = (
         f"from dura import Dura; app = Dura({str(tmp_path / 'store.db')!r}); job = app.task(name='job')(lambda: 1)\n"
         "with app.workers(1): job.spawn().result()"
     )
-    assert not {
-        module for module in loaded_by(program) if re.search("schedule|timing|cron|postgres|copying", module)
-    }
+    assert not {module for module in loaded_by(program) if re.search("postgres|copying", module)}
 
 
 def test_the_main_thread_of_a_pool_imports_nothing_once_its_workers_run(tmp_path):
@@ -125,19 +162,41 @@ assert not late, late
     subprocess.run([sys.executable, "-c", program], check=True, timeout=120)
 
 
-def test_a_spawn_loads_neither_the_records_of_the_monitor_nor_the_pool(tmp_path: Path) -> None:
-    loaded = loaded_by(
-        f"from dura import Dura; Dura({str(tmp_path / 'store.db')!r}).task(name='job')(lambda: 1).spawn()"
-    )
-    of_the_engine = {"calls", "constants", "discrepancies", "outcomes", "places", "task_info", "write_faults"}
-    assert modules_in("dura.records", loaded) <= of_the_engine
-    assert not {"dura.monitor", "dura.workers.pool", "dura.workers.worker"} & loaded
+@pytest.mark.parametrize(
+    "run",
+    [
+        "app.run(1)",
+        "app.run(1, supervise=True)",
+        "run_workers(app.engine, handlers=app.handlers(), worker_count=1)",
+    ],
+)
+def test_a_running_pool_imports_nothing_of_dura(tmp_path: Path, run: str) -> None:
+    """A deploy may have replaced the files."""
+    program = tmp_path / "program.py"
+    program.write_text(DOES_RARE_THINGS.format(store=str(tmp_path / "store.db"), run=run))
+    done = subprocess.run([sys.executable, program], capture_output=True, text=True, timeout=120)
+    assert done.stdout == "[]\n", done.stderr
 
 
-def test_a_pool_loads_the_records_before_it_works() -> None:
-    all_records = modules_in("dura.records", loaded_by("from dura.records import *"))
-    assert "snapshot" in all_records
-    assert all_records <= modules_in("dura.records", loaded_by("from dura import run_workers"))
+def test_a_spawn_loads_nothing_that_only_pools_operators_or_the_monitor_need(tmp_path: Path) -> None:
+    path = str(tmp_path / "store.db")
+    loaded = loaded_by(f"from dura import Dura; Dura({path!r}).task(name='job')(lambda: 1).spawn()")
+    records = {"calls", "constants", "discrepancy_kinds", "outcomes", "places", "task_info", "write_faults"}
+    assert modules_in("dura.records", loaded) <= records
+    assert modules_in("dura.store.upkeep", loaded) <= {"invariants"}
+    assert not {"monitor", "workers.pool", "workers.worker", "forms", "timing"} & modules_in("dura", loaded)
+    assert not {"context", "handler", "replay.outlines"} & modules_in("dura.app", loaded)
+    assert not {"core.sql_tokens", "sqlite.compat_1_3_0"} & modules_in("dura.store", loaded)
+    assert not {"asyncio", "ctypes", "socket"} & loaded
+    assert "urllib.parse" not in loaded - loaded_by("import pathlib")
+    assert len(modules_in("dura", loaded)) <= MOST_MODULES_OF_A_SPAWN
+
+
+def test_type_checkers_see_the_records_that_there_are() -> None:
+    body = ast.parse(Path(dura.records.__file__).read_text("utf-8")).body
+    [for_types] = [node.body for node in body if isinstance(node, ast.If)]
+    names = [name.asname for node in for_types if isinstance(node, ast.ImportFrom) for name in node.names]
+    assert sorted(names) == dura.records.__all__
 
 
 def test_the_help_loads_no_command_and_no_records() -> None:
@@ -171,6 +230,7 @@ def test_the_public_names_are_sorted() -> None:
 def test_records_that_have_moved_are_found_where_old_pickles_name_them() -> None:
     assert pickle.loads(b"cdura.records.requests\nBulkAction\n.") is dura.records.BulkAction
     assert pickle.loads(b"cdura.records.conversation\nSentMessage\n.") is dura.records.SentMessage
+    assert pickle.loads(b"cdura.records.discrepancies\nDiscrepancyKind\n.") is DiscrepancyKind
 
 
 def test_a_name_that_is_not_there_is_reported_as_by_any_module() -> None:

@@ -12,7 +12,7 @@ from typing import Any
 from dura import ClaimedTask, DurableEngine, EngineError, RetryStrategy
 from dura.engine.tasks import new_task
 from dura.ids import new_ids
-from dura.records.discrepancies import DiscrepancyKind
+from dura.records.discrepancy_kinds import DiscrepancyKind
 from dura.records.outcomes import CANCELLED, Attempts, Entry, Owed, Stored, of_group
 from dura.reserved import message_event
 from dura.store.core.transaction import Transaction

@@ -11,7 +11,7 @@ from typing import Any
 
 from dura import AsyncContext, Context, Dura, DurableEngine, RetryAfter, process_task
 from dura.current import CurrentClaim
-from dura.records.discrepancies import DiscrepancyKind
+from dura.records.discrepancy_kinds import DiscrepancyKind
 from dura.store.lifecycle import discrepancies
 from dura.store.lifecycle.discrepancies import NewDiscrepancy
 from dura.store.operations import attempts

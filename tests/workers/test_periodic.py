@@ -16,7 +16,7 @@ import pytest
 from dura import Dura, DurableEngine, run_workers
 from dura.errors import StoreBusy, StoreError
 from dura.store import recording
-from dura.workers.maintenance import lease_keeper, periodic
+from dura.workers.maintenance import lease_keeper, periodic, recorder
 from dura.workers.maintenance.periodic import JOBS, Runner, Turn
 from support.clocks import ManualClock
 from support.pools import hurry
@@ -110,7 +110,7 @@ def test_a_recorder_that_hangs_holds_up_neither_leases_nor_schedules(
         may_end.wait(120)
         return record(*args, **options)
 
-    monkeypatch.setattr(recording, "record", slowly)
+    monkeypatch.setattr(recorder, "record", slowly)
     with app.workers(2):
         assert hangs.wait(60)
         see_that_the_pool_works(app, path, clock)

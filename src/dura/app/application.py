@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Protocol, 
 from weakref import WeakValueDictionary, finalize
 
 from dura.address import without_password
-from dura.app.context import Context
 from dura.app.declaring.definition import Definition, WaitsForTasks
 from dura.app.declaring.hooks import HookLists
 from dura.app.declaring.origin import Origin, origin_of
@@ -26,7 +25,6 @@ from dura.app.declaring.steps import ATTEMPTS
 from dura.app.emitting import noted
 from dura.app.endings import Endings
 from dura.app.handle import Handle
-from dura.app.handler import Handler
 from dura.app.notices import Notice, rule_for
 from dura.app.scheduling import Scheduling
 from dura.app.serving import Serving
@@ -43,14 +41,16 @@ from dura.retry import RetryStrategy
 from dura.store.core.backend import lent_connection
 from dura.store.lifecycle import notices
 from dura.store.operations.task_info import full_info
-from dura.store.upkeep import retention_rules
 from dura.text.durations import Duration
 from dura.values import as_payload
 
 if TYPE_CHECKING:
     from dura.app.async_context import AsyncContext
+    from dura.app.context import Context
     from dura.app.declaring.limit import Debounce, Limit, Rate
+    from dura.app.handler import Handler
     from dura.app.maintenance.cleaner import Cleaner
+    from dura.store.upkeep import retention_rules
     from dura.workers.worker import WorkerOptions
 
 logger = logger_of("dura.app")
@@ -104,7 +104,7 @@ class _Decorator(Protocol):
     def __call__(self, fn: Callable[P, R], /) -> Task[P, P, R]: ...
 
 
-class _PoolHandlers(dict[str, Handler]):
+class _PoolHandlers(dict[str, "Handler"]):
     """The handlers of one pool. Unlike a plain dict, it can be referenced weakly."""
 
 
@@ -543,6 +543,8 @@ class Dura(Scheduling, Serving):
         `app.workers` and `app.run` do that when they start, so you need this call only if you use
         `run_workers`.
         """
+        from dura.store.upkeep import retention_rules
+
         rule = json.dumps(self._notices, sort_keys=True) if self._notices else None
         rules, database = dict.fromkeys(self.tasks, rule), self.engine.database
         if changed := database.read(partial(notices.changed_rules, rules=rules)):
@@ -551,6 +553,8 @@ class Dura(Scheduling, Serving):
             database.write(partial(retention_rules.store_rules, rules=retentions))
 
     def _retention_rules(self) -> dict[str, retention_rules.Rule]:
+        from dura.store.upkeep import retention_rules
+
         rules = {}
         for name, task in self.tasks.items():
             usual, failure = task.definition.retention, task.definition.failure_retention
@@ -674,6 +678,7 @@ def import_handler(
 
 def _handler(definition: Definition) -> Handler:
     from dura.app.async_handler import AsyncHandler
+    from dura.app.handler import Handler
 
     return (AsyncHandler if definition.is_async else Handler)(definition)
 

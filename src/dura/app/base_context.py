@@ -14,9 +14,9 @@ from dura.app import streams
 from dura.app.declaring.hooks import StepInfo
 from dura.app.declaring.metadata import meta_in
 from dura.app.declaring.steps import NO_RESULT, NO_TYPE, Step, StepCall, Undo, demand_of, undo_options
-from dura.app.messages import read_message
 from dura.app.offers import offered
 from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
+from dura.app.receiving import read_message
 from dura.app.replay.placeholders import read_value
 from dura.app.replay.state import RUN, SKIPPED, WORKING
 from dura.app.running.attempt import attempt_in

@@ -16,7 +16,7 @@ from dura.app.running.discrepancies import report
 from dura.app.running.reasons import failure_of
 from dura.app.running.run import TaskRun
 from dura.errors import InvalidValue, TaskFailed, Unfit
-from dura.records.discrepancies import DiscrepancyKind
+from dura.records.discrepancy_kinds import DiscrepancyKind
 from dura.records.outcomes import Stored, failed_in
 from dura.store.lifecycle.discrepancies import NewDiscrepancy
 from dura.store.lifecycle.spawn import NewTask

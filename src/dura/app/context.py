@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar
 from dura.app.base_context import BaseContext, end_of_sleep, new_params
 from dura.app.children import Children, Outcomes
 from dura.app.declaring.steps import Step, StepCall, Undo
-from dura.app.messages import Misfit, set_aside
+from dura.app.messages import Misfit
 from dura.app.questions import NO_DEFAULT, Question, read_event
+from dura.app.receiving import set_aside
 from dura.app.replay.placeholders import Placeholder
 from dura.app.replay.state import SKIPPED, Stop
 from dura.app.running.attempt import Attempt

@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
 from functools import partial
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from dura.app.context import Context
 from dura.app.declaring.definition import Definition
@@ -69,6 +69,15 @@ class Handler:
     """Runs a task whose function is an ordinary one."""
 
     __slots__ = ("definition",)
+
+    late_modules: ClassVar = (
+        "dura.app.declaring.own_code",
+        "dura.app.late_end",
+        "dura.app.maintenance.scheduler",
+        "dura.app.replay.outlines",
+        "dura.store.operations.questions",
+    )
+    """The modules that a pool may need for an application, and that only functions import. See `workers/preloading.py`."""
 
     def __init__(self, definition: Definition) -> None:
         self.definition = definition

@@ -1,34 +1,25 @@
-"""Sending a message once, also from a function that is replayed, and reading one as its type."""
+"""Sending a message once, also from a function that is replayed."""
 
 from __future__ import annotations
 
 import json
 import sys
 from collections.abc import Callable
-from contextlib import suppress
-from dataclasses import replace
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
-from dura.app.declaring.fingerprints import checksum_of, members_of
-from dura.app.questions import read_payload
-from dura.app.replay.state import Stop
 from dura.app.running.attempt import attempt_in
 from dura.app.running.run import TaskRun
-from dura.errors import ActionRefused, TaskNotFound, Unfit
-from dura.log import logger_of
-from dura.store.lifecycle.mailbox import Refuser
-from dura.store.operations.events import Wait
+from dura.errors import ActionRefused, TaskNotFound
 from dura.store.operations.messages import NewMessage
 from dura.stored_json.notes import split_note, with_note
-from dura.text.display import printable
-from dura.values import Codec, as_payload, codec_of
+from dura.values import as_payload, codec_of
 
-logger = logger_of("dura.app")
+TYPE_KEY: Final = "class"
+"""The key under which the note of a message has the name of its class."""
 
-_LONGEST_REFUSAL: Final = 500
 
-_TYPE: Final = "class"
-"""The key in the note of a message."""
+class Misfit(Exception):  # noqa: N818 - it never reaches the application
+    """A message does not fit the type of its receive."""
 
 
 def new_message(run: TaskRun | None, task_id: str, message: Any, topic: str, key: str | None) -> NewMessage:
@@ -78,59 +69,10 @@ def sent(result: Any) -> Any:
     raise ActionRefused(result["refused"], present=result["state"])
 
 
-class Misfit(Exception):  # noqa: N818 - it never reaches the application
-    """A message does not fit the type of its receive."""
-
-
-def load_message(codec: Codec, payload: Any) -> Any:
-    """A stored message as the type of a receive.
-
-    Raises:
-        Unfit: It does not fit that type.
-    """
-    value, note = split_note(payload)
-    if (name := note.get(_TYPE)) is not None:
-        payload = with_note(value, {key: each for key, each in note.items() if key != _TYPE})
-        if name != codec.wanted and name in codec.wanted.split(" | "):
-            with suppress(Unfit):  # The union needs no name for this member.
-                return codec.load_payload({f"${name}": payload})
-    return read_payload(codec, payload)
-
-
-def read_message(run: TaskRun, step: str, codec: Codec, payload: Any) -> Any:
-    """A message as its type.
-
-    Raises:
-        Misfit: It has to be set aside.
-        Unfit: It does not fit, but earlier code has gone on with it.
-    """
-    try:
-        return load_message(codec, payload)
-    except Unfit as error:
-        if run.replay.has_used(step):
-            raise
-        raise Misfit(error.about("it")) from error
-
-
-def set_aside(run: TaskRun, receiving: Wait, misfit: Misfit) -> NoReturn:
-    """Refuse a message, and end the run. The next one waits for another message."""
-    if run.collects_undos:
-        raise Stop  # The function has never got further.
-    members = sorted(members_of(receiving.message_type))
-    refuser = Refuser(receiving.step, members, checksum_of(run.definition.fn))
-    run.store.set_aside(replace(receiving, refuser=refuser), printable(str(misfit))[:_LONGEST_REFUSAL])
-    # Without the reason, which may quote a secret.
-    logger.warning(
-        "%s: task %s has set aside a message that does not fit %r. `dura task` shows why",
-        *(run.claim.task.name, run.task_id, receiving.step),
-    )
-    raise run.pause()
-
-
 def _with_type(message: Any) -> Any:
     """A message as JSON. An object notes the name of its class, since the members of a union may have the same fields."""
     stored = as_payload(message)
     if type(stored) is not dict or isinstance(message, dict):
         return stored
     value, note = split_note(stored)
-    return with_note(value, note | {_TYPE: codec_of(type(message)).wanted})
+    return with_note(value, note | {TYPE_KEY: codec_of(type(message)).wanted})

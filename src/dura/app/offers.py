@@ -14,7 +14,7 @@ from functools import cache, partial
 from typing import Any, Final
 
 from dura.app.declaring.fingerprints import checksum_of, members_of
-from dura.app.messages import load_message
+from dura.app.receiving import load_message
 from dura.app.replay.state import Stop
 from dura.app.running.run import TaskRun
 from dura.reserved import wait_target

@@ -12,7 +12,7 @@ from dura.checks import check_name, check_optional_name
 from dura.errors import Unfit
 from dura.forms import fit_answer, form_of
 from dura.ids import new_id
-from dura.records.discrepancies import DiscrepancyKind
+from dura.records.discrepancy_kinds import DiscrepancyKind
 from dura.reserved import ANSWER
 from dura.store.lifecycle.discrepancies import NewDiscrepancy
 from dura.store.operations.asked import asked_again, checksum, checksum_of_content, content

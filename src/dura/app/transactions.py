@@ -29,7 +29,6 @@ from dura.errors import InvalidValue, TransactionError, shown
 from dura.records import FullTaskInfo, OpenQuestion
 from dura.records.outcomes import Stored
 from dura.store.core.backend import ReadOnly
-from dura.store.core.sql_tokens import tokens
 from dura.store.core.transaction import Transaction as StoreTransaction
 from dura.store.lifecycle.spawn import spawn
 from dura.store.operations import cancelling, events
@@ -248,6 +247,8 @@ class Transaction(Writer):
         """
         check_text(sql, "sql")
         if is_server(self._database.path):  # Its comments nest, and also end at a carriage return.
+            from dura.store.core.sql_tokens import tokens  # A server's backend has loaded it already.
+
             beginning = " ".join(islice((token.text for token in tokens(sql) if token.text != ";"), 3))
         else:
             beginning = _COMMENT.sub(" ", sql)

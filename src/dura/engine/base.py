@@ -27,7 +27,6 @@ from dura.store.core.backend import Backend
 from dura.store.core.damage import decoded_value
 from dura.store.sqlite.database import Database
 from dura.store.sqlite.schema import prepare
-from dura.store.upkeep.damaged_runs import fail_damaged_runs, find_damaged_runs
 
 logger = logger_of("dura")
 
@@ -177,6 +176,8 @@ class OpenedStore:
                 before = found
 
     def _fail_damaged_runs(self) -> list[str]:
+        from dura.store.upkeep.damaged_runs import fail_damaged_runs, find_damaged_runs
+
         found = self.database.read(find_damaged_runs)
         for run in self.database.write(lambda tx: fail_damaged_runs(tx, found)):
             logger.error(

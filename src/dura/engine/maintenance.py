@@ -9,12 +9,10 @@ from typing import Final
 from dura.checks import check_optional_function, check_optional_time
 from dura.clock import add_seconds, to_text
 from dura.engine.base import OpenedStore, actor_of
-from dura.engine.cleaning import clean_up, pool_cleanup
 from dura.errors import InvalidValue, shown
 from dura.records import Finding
 from dura.store.core.counts import rebuild
 from dura.store.upkeep import invariants
-from dura.store.upkeep.retention_rules import Cutoffs, stored_rules
 
 _DEFAULT_RETENTION: Final = timedelta(days=30)
 
@@ -60,6 +58,9 @@ class MaintenanceCalls(OpenedStore):
         Raises:
             InvalidValue: `ttl` is negative, or `before` is in the future.
         """
+        from dura.engine.cleaning import clean_up, pool_cleanup
+        from dura.store.upkeep.retention_rules import Cutoffs, stored_rules
+
         cutoff = self._cutoff(ttl, check_optional_time(before, "before"))
         check_optional_function(progress, "progress")
         check_optional_function(stopped, "stopped")

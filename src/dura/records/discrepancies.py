@@ -4,19 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime
-from enum import StrEnum
-from typing import Final, NamedTuple
 
-
-class DiscrepancyKind(StrEnum):
-    """What has happened. The values are stored, and never change."""
-
-    SPAWN = "spawn"
-    MAP = "map"
-    ANSWER = "answer"
-    SHARED_KEY = "shared_key"
-    STARTED_AGAIN = "started_again"
-    UNREAD_MESSAGE = "unread_message"
+# Pickles may name the class here.
+from dura.records.discrepancy_kinds import DiscrepancyKind as DiscrepancyKind
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -50,42 +40,3 @@ class TasksWithDiscrepancy:
     latest_step: str
     """The `step_name` of the latest discrepancy."""
     latest_at: datetime | None
-
-
-class Words(NamedTuple):
-    """How the log, the task's page and the notice describe a kind."""
-
-    what: str
-    """Follows the name of the step, or else that of the task."""
-    advice: str
-
-
-_WORDS: Final[dict[str, Words]] = {
-    DiscrepancyKind.SPAWN: Words(
-        "got an earlier task with other arguments",
-        "pass the same arguments in each attempt, or give each spawn a key",
-    ),
-    DiscrepancyKind.MAP: Words("got the results of other items", "compute the items in a step"),
-    DiscrepancyKind.ANSWER: Words(
-        "has changed since its answer", "compute the question and its details in a step"
-    ),
-    DiscrepancyKind.SHARED_KEY: Words("gives several steps one key", "give each step its own was="),
-    DiscrepancyKind.STARTED_AGAIN: Words(
-        "repeated its code after a wait", "give the task a context, and put its effects into steps"
-    ),
-    DiscrepancyKind.UNREAD_MESSAGE: Words(
-        "ended with an unread message", "send the message to another task if it is still needed"
-    ),
-}
-
-
-def words_of(kind: str) -> Words:
-    """The words for a kind, also for one that a damaged store names."""
-    return _WORDS.get(kind) or Words("had a discrepancy of an unknown kind", "run `dura check`")
-
-
-def warning(task_name: str, task_id: str, kind: str, step: str = "") -> str:
-    """The line for the log."""
-    what, advice = words_of(kind)
-    subject = f"in task {task_id}, {step!r}" if step else f"task {task_id}"
-    return f"{task_name}: {subject} {what}. {advice[0].upper()}{advice[1:]}"

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
-from urllib.parse import quote, unquote
 
 
 def is_on_a_drive(text: str) -> bool:
@@ -17,11 +17,15 @@ def file_uri(path: str) -> str:
     if sys.platform == "win32":
         path = os.path.abspath(path).replace("\\", "/")
         path = path if path.startswith("/") else f"/{path}"
-    return f"file:{'//' if path.startswith('/') else ''}{quote(os.fsencode(path))}"
+    # This is what `urllib.parse.quote` does, which takes longer to load than a store takes to open.
+    quoted = re.sub(rb"[^\w./~-]", lambda found: b"%%%02X" % found[0][0], os.fsencode(path)).decode()
+    return f"file:{'//' if path.startswith('/') else ''}{quoted}"
 
 
 def path_in_uri(text: str) -> str:
     """Return the file that the path of a URI names. On Windows, `/C:/shop.db` is `C:/shop.db`."""
+    from urllib.parse import unquote  # It takes long to load, and most addresses are plain paths.
+
     path = unquote(text, errors="surrogateescape")
     return path[1:] if path.startswith("/") and is_on_a_drive(path[1:]) else path
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
-import socket
 import sys
 from pathlib import Path
 
 
 def process_presence(host: str, pid: int) -> str:
     """Return `alive` or `gone`; `unknown` for a process of another machine."""
+    import socket  # It takes long to load, and a spawn does not need it.
+
     return local_presence(pid) if host == socket.gethostname() else "unknown"
 
 

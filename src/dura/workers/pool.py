@@ -20,6 +20,7 @@ from dura.system.signals import interruptible
 from dura.workers.executor import Handler
 from dura.workers.journal import write_journals
 from dura.workers.maintenance.periodic import Runner
+from dura.workers.preloading import preload
 from dura.workers.signals import SignalCounter
 from dura.workers.threads import add_jobs, run_threads, supervise
 from dura.workers.worker import Worker, WorkerOptions, workers_of_pool
@@ -79,6 +80,7 @@ def run_worker(
     )
     if (longest := interruptible(options.poll_interval)) < options.poll_interval:
         options = replace(options, poll_interval=longest)
+    preload(options.handlers.values())
     worker = Worker(options, worker_id=check_name(worker_id, "worker_id"), max_priority=max_priority)
     work_signals, ended = engine.database.work_signals, threading.Event()
     supervisor = threading.Thread(
@@ -224,6 +226,7 @@ def prepare_pool(
         raise InvalidValue(
             f"processes={processes} is more than worker_count={worker_count}: some would have no worker"
         )
+    preload(options.handlers.values())
 
     def run(jobs: Runner | None = None) -> None:
         signals, jobs = SignalCounter(), jobs or Runner(options.engine)

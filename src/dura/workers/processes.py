@@ -57,6 +57,7 @@ from dura.workers.log_setup import LogSetup
 from dura.workers.lost_hooks import HookNames, hook_names, warn_of_lost_hooks
 from dura.workers.maintenance.registration import register_stop
 from dura.workers.overtime import LONGEST_SECONDS, Overtime, OvertimeOver
+from dura.workers.preloading import preload
 from dura.workers.signals import SignalCounter, catch
 from dura.workers.stop_signal import end_own_programs
 from dura.workers.supervision import Abandoned, NextTimeout, Supervision
@@ -602,6 +603,7 @@ def run_child(connection: Connection, parent: int, share: bytes, max_memory: int
     try:
         own: Share = pickle.loads(share)
         own.log_setup.apply()
+        preload(own.handlers.values())
         engine = own.open_engine()
     except Exception as error:
         logger.exception("this process of the pool cannot start")

@@ -27,7 +27,6 @@ from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.core.backend import PoolLock
 from dura.store.lifecycle.deaths import note_shared
-from dura.system.watched_file import c_library
 from dura.workers.executor import GIVE_BACK_SECONDS, give_back_runs
 from dura.workers.exiting import abandon_threads
 from dura.workers.journal import RunLog, write_journals
@@ -44,9 +43,6 @@ from dura.workers.worker import Worker, WorkerOptions
 
 if TYPE_CHECKING:
     from dura.workers.aio.async_runs import AsyncRuns
-
-# The store's watcher needs this later, on the main thread, where Python can drop a Ctrl-C that arrives during an import.
-c_library()
 
 logger = logger_of("dura.workers")
 

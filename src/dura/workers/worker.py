@@ -16,13 +16,11 @@ from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from dura import records
 from dura.checks import check_function, check_handlers, check_integer, check_one_or_more_names, check_seconds
 from dura.current import CurrentClaim, Pool, Supervised
 from dura.engine import DurableEngine
 from dura.errors import CommitUnknown, EngineError, InvalidValue, StoreBusy, StoreMoved, shown
 from dura.health import Heartbeat
-from dura.lazy import load_exports
 from dura.locks import Lock
 from dura.log import logger_of
 from dura.records import ClaimedTask
@@ -54,9 +52,6 @@ from dura.workers.supervision import Supervision
 
 if TYPE_CHECKING:
     import asyncio
-
-# A pool loads the records as it starts, since a deploy may replace their files while it works.
-load_exports(records)
 
 logger = logger_of("dura.workers")
 

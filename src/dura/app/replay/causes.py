@@ -14,11 +14,13 @@ from contextlib import suppress
 from enum import Enum
 from itertools import islice
 from types import GetSetDescriptorType, MemberDescriptorType
-from typing import Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from dura.app.replay.namesakes import StandIn, StoredClass, classes_at, facts_of, path_of
-from dura.app.replay.outlines import Outliner
 from dura.app.replay.withheld import MARKER, Missing, from_outline, is_reporting, kept_numbers
+
+if TYPE_CHECKING:
+    from dura.app.replay.outlines import Outliner
 
 Form = dict[str, Any]
 
@@ -41,7 +43,9 @@ _PAYLOAD: Final = re.compile(
 
 def stored_form(error: BaseException, message_of: Callable[[BaseException], str]) -> Form:
     """What is kept of an exception, as JSON values, without its own message. `message_of` returns that of any exception."""
-    from dura.redaction import Redaction  # Takes long to load, and is only needed for errors.
+    # These take long to load, and are only needed for errors.
+    from dura.app.replay.outlines import Outliner
+    from dura.redaction import Redaction
 
     left, redaction = _MOST_EXCEPTIONS, Redaction.from_environment()
     outliner = Outliner(redaction)

@@ -6,7 +6,7 @@ from dura.app.replay.state import COLLECTING_UNDOS
 from dura.app.running.claimed import ClaimedStore
 from dura.errors import StoreError
 from dura.log import logger_of
-from dura.records.discrepancies import DiscrepancyKind, warning
+from dura.records.discrepancy_kinds import DiscrepancyKind, warning
 from dura.store.lifecycle.discrepancies import NewDiscrepancy, is_recorded, note
 
 logger = logger_of("dura.app")

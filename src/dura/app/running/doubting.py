@@ -14,7 +14,6 @@ from dura.app.declaring.steps import StepCall
 from dura.app.running.claimed import ClaimedStore
 from dura.app.running.reasons import in_one_line, outcome_of_failure
 from dura.errors import GiveUp, Unfit
-from dura.forms import describe
 from dura.ids import new_id
 from dura.log import logger_of
 from dura.records.outcomes import CANCELLED, Entry, Stored
@@ -170,6 +169,8 @@ def _question(step: StepCall, doubt: Doubt) -> str:
         }
         # Behind a reference, the object gets no JSON editor in the monitor, where the two words would need quotes.
         form = {"anyOf": [{"enum": [_AGAIN, _FAIL]}, {"$ref": "#/$defs/given"}], "$defs": {"given": given}}
+        from dura.forms import describe  # A spawn needs no forms.
+
         fields = "an object with " if result.get("properties") else ""
         lines.append(f'If it did, answer {{"result": X}}, where X is {fields}{describe(result)}.')
     lines.append(f'"{_AGAIN}" calls it again, and "{_FAIL}" lets it fail.')

@@ -30,7 +30,7 @@ from dura.engine import DurableEngine
 from dura.errors import EngineError, LeaseLost, NotStorable, StoreError, Unfit
 from dura.log import logger_of
 from dura.records import FullTaskInfo
-from dura.records.discrepancies import DiscrepancyKind
+from dura.records.discrepancy_kinds import DiscrepancyKind
 from dura.records.outcomes import Attempts, Ending, Entry, History, Owed, Stored, of_write
 from dura.retry import RetryStrategy, delay_seconds
 from dura.states import OutcomeKind

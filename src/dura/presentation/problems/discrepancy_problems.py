@@ -8,7 +8,7 @@ from datetime import datetime
 from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter
 from dura.presentation.text import ago
 from dura.records import Snapshot
-from dura.records.discrepancies import DiscrepancyKind, words_of
+from dura.records.discrepancy_kinds import DiscrepancyKind, words_of
 from dura.text.display import printable
 
 

@@ -11,7 +11,7 @@ from dura.presentation.parameters import Differences
 from dura.presentation.task.fact import Fact, section
 from dura.presentation.text import at, json_line, stored_size
 from dura.records import Discrepancy, TaskDetail
-from dura.records.discrepancies import DiscrepancyKind, words_of
+from dura.records.discrepancy_kinds import DiscrepancyKind, words_of
 from dura.text.display import printable, short_id
 
 

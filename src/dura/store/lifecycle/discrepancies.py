@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from dura.records.discrepancies import DiscrepancyKind, warning
+from dura.records.discrepancy_kinds import DiscrepancyKind, warning
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from dura.clock import add_seconds
 from dura.records import Discrepancy, OtherArguments, TasksWithDiscrepancy, TasksWithOtherArguments
-from dura.records.discrepancies import DiscrepancyKind
+from dura.records.discrepancy_kinds import DiscrepancyKind
 from dura.store.core.connection import Row
 from dura.store.core.statement import with_fragments
 from dura.store.queries.read_transaction import LIST_VALUE_LIMIT, ReadTransaction, record, shortened

@@ -21,7 +21,6 @@ from dura.store.core import schema_version
 from dura.store.core.counts import has_triggers, rebuild
 from dura.store.core.transaction import Transaction
 from dura.store.sqlite import versions
-from dura.store.sqlite.compat_1_3_0.upgrade import upgrade_1_3_0
 from dura.store.sqlite.connections import execute_when_free, use_wal
 from dura.store.sqlite.database import Database
 from dura.store.sqlite.faults import folder_of, not_made, translating_errors
@@ -145,6 +144,8 @@ def migrate_to_newest(
     fences = _fences(connection, version)
     report: tuple[str, ...] = ()
     if version == 1:
+        from dura.store.sqlite.compat_1_3_0.upgrade import upgrade_1_3_0
+
         report = upgrade_1_3_0(tx)
         version = 2
     elif version:

@@ -9,6 +9,7 @@ from dura.clock import seconds_between
 from dura.engine import DurableEngine
 from dura.errors import StoreBusy
 from dura.store.core.backend import PATIENCE
+from dura.store.recording import record
 
 _RETRY_SECONDS: Final = 5.0
 
@@ -26,8 +27,6 @@ class Recorder:
         database, now = self._database, self._database.now()
         if self._looked_at is not None and 0 <= seconds_between(self._looked_at, now) < self._pause:
             return
-        from dura.store.recording import record  # It takes long to load, and the workers start first.
-
         pause = _RETRY_SECONDS
         with suppress(StoreBusy):  # Its reads are too costly to repeat every second.
             pause, self._idle_until = record(database, PATIENCE, idle_until=self._idle_until)

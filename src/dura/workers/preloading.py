@@ -1,0 +1,31 @@
+"""Loads, as a pool starts, what other programs load only when they need it.
+
+A deploy may replace dura's files while a pool works, so a later import could mix two versions. And Python can drop a Ctrl-C that
+arrives while the main thread imports a module.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from importlib import import_module
+from typing import Final
+
+from dura import records
+from dura.lazy import load_exports
+from dura.system.watched_file import c_library
+
+_LATE_MODULES: Final = (
+    "dura.engine.cleaning",
+    "dura.redaction.text",
+    "dura.store.upkeep.damaged_runs",
+)
+"""The modules that every pool may need, and that only functions import."""
+
+
+def preload(handlers: Iterable[object]) -> None:
+    """Load what a pool needs for its work. A handler names what it needs in addition in its class's `late_modules`."""
+    load_exports(records)
+    c_library()
+    of_handlers = {name for handler in handlers for name in getattr(type(handler), "late_modules", ())}
+    for name in (*_LATE_MODULES, *sorted(of_handlers)):
+        import_module(name)
