@@ -29,7 +29,7 @@ import json
 print(json.dumps(sorted(set(sys.modules) - before)))
 """
 
-MOST_MODULES_OF_A_SPAWN = 235
+MOST_MODULES_OF_A_SPAWN = 195
 """Each module makes every script start later. Import a new one late if a spawn does not need it."""
 
 DOES_RARE_THINGS = """
@@ -184,8 +184,8 @@ def test_a_spawn_loads_nothing_that_only_pools_operators_or_the_monitor_need(tmp
     records = {"calls", "constants", "discrepancy_kinds", "outcomes", "places", "task_info", "write_faults"}
     assert modules_in("dura.records", loaded) <= records
     assert modules_in("dura.store.upkeep", loaded) <= {"invariants"}
-    assert not {"monitor", "workers.pool", "workers.worker", "forms", "timing"} & modules_in("dura", loaded)
-    assert not {"context", "handler", "replay.outlines"} & modules_in("dura.app", loaded)
+    assert not {"monitor", "workers", "forms", "timing"} & modules_in("dura", loaded)
+    assert not {"context", "handler", "running.run"} & modules_in("dura.app", loaded)
     assert not {"core.sql_tokens", "sqlite.compat_1_3_0"} & modules_in("dura.store", loaded)
     assert not {"asyncio", "ctypes", "socket"} & loaded
     assert "urllib.parse" not in loaded - loaded_by("import pathlib")

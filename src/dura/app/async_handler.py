@@ -15,9 +15,10 @@ from dura.app.replay.failures import decisive
 from dura.app.replay.state import Stop
 from dura.app.running.async_run import AsyncRun
 from dura.app.running.attempt import exhaust
+from dura.app.running.calling_code import in_function
 from dura.app.running.opening import open_for_undoing, open_or_leave
 from dura.app.running.retrying import function_failed
-from dura.app.running.run import TaskRun, in_function
+from dura.app.running.run import TaskRun
 from dura.app.running.undoing import Undoing, begin_again
 from dura.app.undo_variables import variables_of
 from dura.current import CurrentClaim

@@ -19,10 +19,11 @@ from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
 from dura.app.receiving import read_message
 from dura.app.replay.placeholders import read_value
 from dura.app.replay.state import RUN, SKIPPED, WORKING
-from dura.app.running.attempt import attempt_in
+from dura.app.running.calling_code import attempt_in
 from dura.app.running.discrepancies import FormerNames
 from dura.app.running.reasons import step_failure
-from dura.app.running.run import TaskRun, context_of_run
+from dura.app.running.run import TaskRun
+from dura.app.running.variables import context_of_run
 from dura.app.slips import refuse, refuse_if_new, slip_in
 from dura.app.undo_variables import application_variables
 from dura.checks import check_label, check_name, check_wait_name, seconds_of, time_or_seconds, timeout_of

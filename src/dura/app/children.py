@@ -11,7 +11,7 @@ from dura.app.declaring.hooks import AroundSpawn
 from dura.app.replay.matching import match_items, plain
 from dura.app.replay.placeholders import read_value
 from dura.app.replay.state import SKIPPED
-from dura.app.running.attempt import meta_of
+from dura.app.running.calling_code import meta_of
 from dura.app.running.discrepancies import report
 from dura.app.running.reasons import failure_of
 from dura.app.running.run import TaskRun

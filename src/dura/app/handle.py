@@ -10,13 +10,10 @@ from dura.app import messages
 from dura.app.declaring.definition import Definition
 from dura.app.endings import is_done
 from dura.app.replay.placeholders import read_value
-from dura.app.replay.spawns import Spawn
 from dura.app.replay.state import SKIPPED
-from dura.app.replay.withheld import Missing
 from dura.app.running.async_gathering import only_waits
-from dura.app.running.attempt import attempt_in
-from dura.app.running.reasons import failure_of
-from dura.app.running.run import TaskRun, context_of_run, run_in_context
+from dura.app.running.calling_code import attempt_in, run_in_context
+from dura.app.running.variables import context_of_run
 from dura.app.streams import Item, Reader
 from dura.app.writes import write_once, writing_run
 from dura.checks import timeout_of
@@ -36,6 +33,10 @@ from dura.text.durations import Duration
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
+
+    from dura.app.replay.spawns import Spawn
+    from dura.app.replay.withheld import Missing
+    from dura.app.running.run import TaskRun
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -422,4 +423,6 @@ class Handle(Generic[R]):
             raise TaskNotFound.of(self.task_id)
         if state == "completed":
             return self._definition.returns.load(value)  # type: ignore[no-any-return]
+        from dura.app.running.reasons import failure_of
+
         raise failure_of(self._definition.name, self.task_id, state, value, missing=missing)

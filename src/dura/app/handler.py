@@ -18,13 +18,15 @@ from dura.app.emitting import dump_result
 from dura.app.replay.placeholders import arguments_that_fit
 from dura.app.replay.state import Stop
 from dura.app.running.attempt import exhaust
+from dura.app.running.calling_code import in_function
 from dura.app.running.discrepancies import note_start
 from dura.app.running.patching import leave_to_newer
 from dura.app.running.rate_limiting import admit_task
 from dura.app.running.retrying import function_failed
-from dura.app.running.run import TaskRun, context_of_run, in_function
+from dura.app.running.run import TaskRun
 from dura.app.running.suspects import admit_suspect, dismiss
 from dura.app.running.undoing import Undoing, begin_again
+from dura.app.running.variables import context_of_run
 from dura.app.undo_variables import variables_of
 from dura.current import ClaimEnd, CurrentClaim, current
 from dura.engine import DurableEngine

@@ -5,14 +5,16 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from dura.app.running.attempt import attempt_in
-from dura.app.running.run import TaskRun
+from dura.app.running.calling_code import attempt_in
 from dura.errors import ActionRefused, TaskNotFound
 from dura.store.operations.messages import NewMessage
 from dura.stored_json.notes import split_note, with_note
 from dura.values import as_payload, codec_of
+
+if TYPE_CHECKING:
+    from dura.app.running.run import TaskRun
 
 TYPE_KEY: Final = "class"
 """The key under which the note of a message has the name of its class."""

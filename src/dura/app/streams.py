@@ -8,12 +8,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from time import monotonic
-from typing import Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from dura.app.declaring.definition import Application
 from dura.app.endings import is_done
-from dura.app.running.attempt import attempt_in
-from dura.app.running.run import TaskRun
+from dura.app.running.calling_code import attempt_in
 from dura.checks import check_integer, check_label, timeout_of
 from dura.errors import DamagedValue, EventTimeout, InvalidValue, NotStorable, TransactionError, Unfit
 from dura.store.core.damage import decoded_value
@@ -21,6 +20,9 @@ from dura.store.operations.streams import BETWEEN_STEPS, NewItem, read_page
 from dura.stored_json.codec import encode
 from dura.text.durations import Duration
 from dura.values import as_payload, codec_of
+
+if TYPE_CHECKING:
+    from dura.app.running.run import TaskRun
 
 T_co = TypeVar("T_co", covariant=True)
 

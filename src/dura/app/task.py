@@ -14,11 +14,9 @@ from dura.app.declaring.definition import Definition
 from dura.app.declaring.hooks import AroundSpawn
 from dura.app.declaring.metadata import check_meta, stored_meta
 from dura.app.handle import Handle
-from dura.app.replay.spawns import Spawn, Spawns
 from dura.app.replay.state import Stop
-from dura.app.running.attempt import attempt_in, meta_of
-from dura.app.running.failure_path import with_handled
-from dura.app.running.run import TaskRun, run_in_context, scope_in_context
+from dura.app.running.calling_code import attempt_in, meta_of, run_in_context
+from dura.app.running.variables import scope_in_context, with_handled
 from dura.checks import check_integer, check_name, seconds_of, time_or_seconds, timeout_of
 from dura.clock import seconds_between
 from dura.errors import EngineError, InvalidValue, shown
@@ -26,6 +24,10 @@ from dura.ids import new_ids
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.stored_json.codec import encode
 from dura.text.durations import Duration
+
+if TYPE_CHECKING:
+    from dura.app.replay.spawns import Spawn, Spawns
+    from dura.app.running.run import TaskRun
 
 F = ParamSpec("F")
 P = ParamSpec("P")

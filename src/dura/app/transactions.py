@@ -18,8 +18,7 @@ from dura.app.declaring.hooks import AroundSpawn
 from dura.app.declaring.steps import StepCall
 from dura.app.emitting import dump_result, noted
 from dura.app.handle import Handle
-from dura.app.running.attempt import meta_of
-from dura.app.running.run import TaskRun, run_in_context
+from dura.app.running.calling_code import meta_of, run_in_context
 from dura.app.task import Task, as_task
 from dura.app.writes import write_once, writing_run
 from dura.checks import check_name, check_optional_name, check_text, check_unreserved_name
@@ -39,6 +38,7 @@ from dura.text.durations import Duration
 from dura.values import as_payload
 
 if TYPE_CHECKING:
+    from dura.app.running.run import TaskRun
     from dura.timing import Cron, Every
 
 F = ParamSpec("F")

@@ -7,16 +7,17 @@ A write is known by its kind and its target, and its outcome is stored in its ow
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from dura.app.declaring.definition import Application
-from dura.app.replay.causes import rebuilt, stored_form
 from dura.app.replay.state import RUN, SKIP, WORKING, Stop
-from dura.app.running.run import TaskRun, in_function
+from dura.app.running.calling_code import in_function
 from dura.errors import ActionRefused, AlreadyAnswered, InvalidValue, TaskNotFound
 from dura.records.outcomes import Stored, of_refused_write, write_in
 from dura.store.core.transaction import Transaction
-from dura.workers.executor import message_of
+
+if TYPE_CHECKING:
+    from dura.app.running.run import TaskRun
 
 _REFUSALS: Final = (ActionRefused, AlreadyAnswered, InvalidValue, TaskNotFound)
 """Errors that depend on what is in the store, so that a replay could get another answer."""
@@ -72,6 +73,8 @@ def write_once(
         if kind in _SCHEDULE_WRITES:
             run.failure_path.note_write(step, kind, schedule=target)
         return returned
+    from dura.app.replay.causes import rebuilt
+
     error = live or rebuilt(refused["exception"], refused["message"], None)
     assert error is not None
     run.failure_path.note_write(step, kind, refusal=error)
@@ -84,5 +87,8 @@ def _make(
     try:
         return run.store.write_once(step, operation, write), None
     except _REFUSALS as error:
+        from dura.app.replay.causes import stored_form
+        from dura.workers.executor import message_of
+
         refusal = of_refused_write(message_of(error), stored_form(error, message_of))
         return run.store.write_once(step, lambda _: refusal, write), error

@@ -21,8 +21,9 @@ from typing import Any, Final, NamedTuple
 from dura.app.declaring.definition import Definition
 from dura.app.declaring.own_code import is_library
 from dura.app.declaring.steps import StepCall, Undo
+from dura.app.running.calling_code import run_in_context
 from dura.app.running.policy import Policy
-from dura.app.running.run import current_attempt, run_in_context
+from dura.app.running.variables import current_attempt
 from dura.clock import monotonic
 from dura.current import Supervised
 from dura.errors import InvalidValue

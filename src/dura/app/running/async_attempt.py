@@ -16,7 +16,8 @@ from dura.app.declaring.steps import StepCall
 from dura.app.replay.state import Stop
 from dura.app.running.attempt import Attempt
 from dura.app.running.retrying import Retry, cancelled_step_failed
-from dura.app.running.run import TaskRun, current_attempt
+from dura.app.running.run import TaskRun
+from dura.app.running.variables import current_attempt
 from dura.clock import monotonic
 from dura.records.outcomes import Stored
 from dura.store.operations.events import Wait

@@ -23,7 +23,7 @@ from dura.app.replay.state import RUN, SKIPPED, WORKING, Stop
 from dura.app.running.async_keeping import keep_with_others
 from dura.app.running.async_timers import Activity
 from dura.app.running.async_work import OpenCall, Work
-from dura.app.running.attempt import attempt_in
+from dura.app.running.calling_code import attempt_in
 from dura.app.running.run import TaskRun
 from dura.clock import monotonic
 from dura.log import logger_of

@@ -17,7 +17,8 @@ from dura.app.replay.state import ENDED, Stop
 from dura.app.replay.withheld import stop_at_texts
 from dura.app.running.rate_limiting import admit_step
 from dura.app.running.retrying import Retry, forgive, pending_retry, step_failed
-from dura.app.running.run import TaskRun, current_attempt, real_time
+from dura.app.running.run import TaskRun, real_time
+from dura.app.running.variables import current_attempt
 from dura.errors import NotStorable, StepTimeout
 from dura.locks import Lock
 from dura.records.outcomes import Entry, Stored
@@ -349,17 +350,6 @@ class Attempt:
     def _announce(self, seconds: float | None) -> None:
         if (supervision := self.run.store.supervision) is not None:
             supervision.note_timeout(id(self), self.run.claim.task, self.step.first_name, seconds)
-
-
-def attempt_in(run: TaskRun) -> Attempt | None:
-    """The step of this run that the calling code belongs to."""
-    attempt: Attempt | None = current_attempt.get()
-    return attempt if attempt is not None and attempt.run is run else None
-
-
-def meta_of(run: TaskRun | None) -> str:
-    """The metadata (JSON) that a spawn inherits from a run; empty if there is none."""
-    return "" if run is None else run.claim.notes.meta
 
 
 async def exhaust(generator: AsyncGenerator[Any, Any]) -> None:

@@ -11,8 +11,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Mapping
-from contextvars import ContextVar
-from typing import Any, Final, NamedTuple, ParamSpec, TypeVar
+from typing import Any, Final, NamedTuple
 
 from dura.app.replay.failures import involves, members
 from dura.app.replay.fresh_values import Pattern
@@ -24,27 +23,10 @@ from dura.errors import EventTimeout, StepFailed, TaskFailed
 from dura.store.core.transaction import Transaction
 from dura.store.operations import failure_path
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
-handled_by_caller: Final[ContextVar[BaseException | None]] = ContextVar("dura_handled", default=None)
-"""The exception that async code was handling when it passed a call to this thread."""
-
 _VOID: Final = "true"
 
 _STORED_ERRORS: Final = (StepFailed, TaskFailed, EventTimeout)
 """Each replay raises these again, so the outcomes that their handlers get are their own."""
-
-
-def with_handled(call: Callable[P, R]) -> Callable[P, R]:
-    """Prepare a call for `asyncio.to_thread`, so that it knows the exception that is being handled now."""
-    handled = sys.exception()
-
-    def on_thread(*args: P.args, **kwargs: P.kwargs) -> R:
-        handled_by_caller.set(handled)
-        return call(*args, **kwargs)
-
-    return on_thread
 
 
 class _Write(NamedTuple):

@@ -22,11 +22,12 @@ from dura.app.replay.spawns import Spawn, Spawns
 from dura.app.replay.state import COLLECTING_UNDOS, ENDED, RUN, SKIP, SKIPPED, WORKING, Replay, Stop
 from dura.app.replay.withheld import GUESSES, Missing
 from dura.app.running.discrepancies import FormerNames
-from dura.app.running.failure_path import FailurePath, handled_by_caller
+from dura.app.running.failure_path import FailurePath
 from dura.app.running.patching import keep_answer
 from dura.app.running.policy import Policy
 from dura.app.running.reasons import failure, failure_of, in_one_line, root_cause
 from dura.app.running.store import RunStore
+from dura.app.running.variables import current_attempt, handled_by_caller, scope_in_context
 from dura.checks import check_wait_name
 from dura.clock import seconds_between, system_clock
 from dura.current import ClaimEnd, CurrentClaim
@@ -111,32 +112,10 @@ class Executing(Protocol):
         """Stop waiting for it. Returns False if it has returned meanwhile."""
 
 
-context_of_run: Final[ContextVar[Any]] = ContextVar("dura_context", default=None)
-"""The context of the function that is executing, so that `task.spawn()` and `handle.result()` know that they belong to its run."""
-
-current_attempt: Final[ContextVar[Any]] = ContextVar("dura_attempt", default=None)
-"""The `Attempt` of the step whose function is executing."""
-
-in_function: Final[ContextVar[TaskRun | None]] = ContextVar("dura_in_function", default=None)
-"""The run whose function takes a context and is executing. Unlike `context_of_run`, it is not set for the hooks around the function."""
-
 watching_failures: Final[ContextVar[Callable[[str, str | None, BaseException], None] | None]] = ContextVar(
     "dura_watching_failures", default=None
 )
 """Is told the task's id, the step (None: between the steps) and the exception of each failed attempt. `dura.testing` sets it."""
-
-
-def run_in_context() -> TaskRun | None:
-    """The run that the calling code belongs to. Code that has outlived its run belongs to none."""
-    if (context := context_of_run.get()) is None:
-        return None
-    run: TaskRun = context._run  # noqa: SLF001 - a context has no public names but its calls
-    return None if run.is_outlived() else run
-
-
-def scope_in_context() -> str:
-    """What the names of the spawns that the calling code makes in a run begin with."""
-    return str(context_of_run.get()._prefix)  # noqa: SLF001
 
 
 class TaskRun:

@@ -1,0 +1,37 @@
+"""The run and the step that the calling code belongs to.
+
+Tasks and handles ask this at every call. It stands apart from the runs themselves, so that a program that only spawns loads none of them.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Final
+
+from dura.app.running.variables import context_of_run, current_attempt
+
+if TYPE_CHECKING:
+    from dura.app.running.attempt import Attempt
+    from dura.app.running.run import TaskRun
+
+in_function: Final[ContextVar[TaskRun | None]] = ContextVar("dura_in_function", default=None)
+"""The run whose function takes a context and is executing. Unlike `context_of_run`, it is not set for the hooks around the function."""
+
+
+def run_in_context() -> TaskRun | None:
+    """The run that the calling code belongs to. Code that has outlived its run belongs to none."""
+    if (context := context_of_run.get()) is None:
+        return None
+    run: TaskRun = context._run  # noqa: SLF001 - a context has no public names but its calls
+    return None if run.is_outlived() else run
+
+
+def attempt_in(run: TaskRun) -> Attempt | None:
+    """The step of this run that the calling code belongs to."""
+    attempt: Attempt | None = current_attempt.get()
+    return attempt if attempt is not None and attempt.run is run else None
+
+
+def meta_of(run: TaskRun | None) -> str:
+    """The metadata (JSON) that a spawn inherits from a run; empty if there is none."""
+    return "" if run is None else run.claim.notes.meta
