@@ -14,11 +14,11 @@ from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
 from functools import partial
-from typing import Any
+from typing import Any, Literal
 
 import dura
 from dura import EventTimeout, GiveUp, Question, RetryAfter, StepFailed, TaskFailed
-from released.program import HAS_2_1, HAS_2_2, Calls, Case
+from released.program import HAS_2_1, HAS_2_2, HAS_2_3, Calls, Case
 from released.world import HOUR, MIDNIGHT, VALUE, until
 
 CASES: dict[str, Case] = {}
@@ -38,6 +38,7 @@ def case(
 
 case_of_2_1 = partial(case, possible=HAS_2_1)
 case_of_2_2 = partial(case, possible=HAS_2_2)
+case_of_2_3 = partial(case, possible=HAS_2_3)
 
 
 @dataclass
@@ -608,3 +609,136 @@ async def limit_of_running_tasks(c: Calls) -> None:
 async def own_retention(c: Calls) -> None:
     await c.do("a")
     await c.upgrade()
+
+
+# --- what 2.3 stores for cancellations and requeues -----------------------------------------------------------------------
+
+AFTER_AN_HOUR = dura.RetryStrategy(kind="fixed", base_seconds=HOUR)
+
+
+@case_of_2_3(
+    "endless slow",
+    "",
+    result=["SLOW", "cancelled"],
+    in_order=False,
+    actions={"unseen": "cancel", "go": "revive"},
+)
+async def child_dropped_on_purpose_stays_cancelled(c: Calls) -> Any:
+    dropped, needed = [
+        await c.spawn(c.tasks["child"].options(key=item), item) for item in c.items("endless slow")
+    ]
+    await c.wait_for_event("early")
+    await c.step("drop", dropped.cancel)
+    return [await c.result(needed), await c.step("look", lambda: str(dropped.status()))]
+
+
+@case_of_2_3("enter", "leave", state="cancelled", actions={"unseen": "cancel alone"})
+async def cancelled_without_its_child(c: Calls) -> None:
+    await c.result(await c.spawn(c.tasks["limited"], c.case))
+
+
+@case_of_2_3(
+    "enter release",
+    "leave release",
+    state="cancelled",
+    in_order=False,
+    actions={"early": "cancel", "go": "cancel"},
+)
+async def child_of_an_undo_step_is_spared(c: Calls) -> None:
+    """The task is still undoing its steps when it is cancelled for the second time."""
+    release = dura.Step("release", retry=AFTER_AN_HOUR)
+    await c.on_failure(release, c.effect, "release", OSError("down"), 1)
+    await c.on_failure("refund", c.tasks["limited"].spawn, c.case)
+    await c.wait_for_event("never")
+
+
+@case_of_2_3(
+    "charge stop",
+    "stop",
+    result="found at go",
+    actions={"early": "cancel", "unseen": "replace", "go": "resolve"},
+)
+async def once_in_a_replaced_task(c: Calls) -> Any:
+    charge = await c.do("charge", once=True)
+    await c.in_block("stop", c.upgrade)
+    return charge
+
+
+async def _minute_after_an_hour(c: Calls) -> Any:
+    """Returns 61 if the sleep keeps its end, and 70 if the requeue at `go` begins it again."""
+    await c.sleep("rest", HOUR)
+    return await c.step("minute", lambda: c.world.seconds // 60)
+
+
+@case_of_2_3("", "", result=61, actions={"early": "cancel", "go": "requeue"})
+async def sleep_of_a_cancelled_task(c: Calls) -> Any:
+    return await _minute_after_an_hour(c)
+
+
+@case_of_2_3("x", "x", result=61, actions={"go": "requeue"}, only_async=True)
+async def sleep_beside_a_failed_step(c: Calls) -> Any:
+    async with asyncio.TaskGroup() as group:
+        minute = group.create_task(_minute_after_an_hour(c))
+        await c.wait_for_event("early")
+        await c.do("x", GiveUp("no"), times=1)
+    return minute.result()
+
+
+@case_of_2_3("a b", "b", actions={"unseen": "requeue"})
+async def patched_after_a_requeue(c: Calls) -> None:
+    await c.do("a")
+    if not c.world.recording and c.ctx.patched("fee"):
+        await c.do("fee")
+    await c.do("b", GiveUp("no"), times=1)
+
+
+# --- payloads, failure paths, discrepancies and lines of 2.3 --------------------------------------------------------------
+
+
+@case_of_2_3("", "", result="late")
+async def typed_event(c: Calls) -> Any:
+    """The script in command_lines.py emits this event."""
+    return await c.wait_for_event("amount", int, timeout=HOUR, default="late")
+
+
+@case_of_2_3("", "", result="given at go", actions={"go": "give early"})
+async def unfit_payload(c: Calls) -> Any:
+    return await c.wait_for_event("early", Literal["given at go"])
+
+
+@case_of_2_3("delayed", "shipped", result="SHIPPED", options={"retry": AFTER_AN_HOUR})
+async def spawn_on_the_failure_path(c: Calls) -> Any:
+    try:
+        if c.world.recording:
+            raise OSError("down")
+    except OSError:
+        await c.spawn(c.tasks["child"], *c.items("delayed"))
+        raise
+    return await c.result(await c.spawn(c.tasks["child"], *c.items("shipped")))
+
+
+@case_of_2_3("card", "", result=[["call the bank"], "no answer"])
+async def notes_and_context_of_a_cause(c: Calls) -> Any:
+    error = DeclinedError(51)
+    error.add_note("call the bank")
+    error.__context__ = TimeoutError("no answer")
+    try:
+        return await c.do("card", error, attempts=1)
+    except StepFailed as failure:
+        await c.upgrade()
+        return [failure.__cause__.__notes__, str(failure.__cause__.__context__)]
+
+
+@case_of_2_3("a", "", result=["A"])
+async def map_with_a_discrepancy(c: Calls) -> Any:
+    results = await c.map("all", c.tasks["child"], c.items("b" if c.world.now() > MIDNIGHT else "a"))
+    await c.wait_for_event("early")  # So that the release replays the map.
+    await c.upgrade()
+    return list(results)
+
+
+@case_of_2_3("", "first urgent plain", spawned="killed")
+async def urgent_task_gets_the_next_slot(c: Calls) -> None:
+    for name, priority in {"first": 9, "plain": 0, "urgent": 5}.items():
+        await c.spawn(c.tasks["in_line"].options(priority=priority), c.case, name)
+    await c.step("hang", c.world.hang, c.case)

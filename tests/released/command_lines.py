@@ -207,7 +207,24 @@ _SCRIPT_2_2 = f"""
     {_SCRIPT_2_1.strip()}
 """
 
-_EARLIER_SCRIPTS = {"80f67b9": _SCRIPT_2_1, "11dd368": _SCRIPT_11DD368, "f67ff24": _SCRIPT_F67FF24}
+_SCRIPT_2_3 = f"""
+    dura task STORE @map_with_a_discrepancy --json
+    dura task STORE @unfit_payload --json
+    dura set-result STORE @unfit_payload unknown --value 1 --json
+    dura emit STORE amount --payload "many"
+    dura emit STORE amount --payload "many" --force --json
+    dura replay released.deployed:app --store STORE --filter state:failed --timeout 5m --json
+    dura requeue STORE @async_requeued_from_a_step --from-step y --json
+    dura cleanup STORE --filter name:failed_undo --older-than 1d --yes --json
+    {_SCRIPT_2_2.strip()}
+"""
+
+_EARLIER_SCRIPTS = {
+    "ce679442": _SCRIPT_2_2,
+    "80f67b9": _SCRIPT_2_1,
+    "11dd368": _SCRIPT_11DD368,
+    "f67ff24": _SCRIPT_F67FF24,
+}
 """Each script is run in order on the store of its release. `@case` is the id of a task. OTHER and BACKUP are files that do not
 exist at first."""
 
@@ -240,7 +257,7 @@ def outputs(folder: Path, release: str) -> dict[str, list[str]]:
         patch.dict(os.environ, XDG_CONFIG_HOME=str(folder)),
         patch.object(sys, "path", list(sys.path)),  # `dura replay` adds the working folder.
     ):
-        for line in map(str.strip, _EARLIER_SCRIPTS.get(release, _SCRIPT_2_2).strip().splitlines()):
+        for line in map(str.strip, _EARLIER_SCRIPTS.get(release, _SCRIPT_2_3).strip().splitlines()):
             code, printed = run(*(meanings.get(word, word) for word in line.split()))
             fields = _fields(json.loads(printed), "") if printed and "--json" in line else ()
             found[line] = [f"exit {code}", *sorted(set(fields))]

@@ -16,6 +16,9 @@ HAS_2_1 = hasattr(dura, "Item")
 HAS_2_2 = hasattr(Context, "patched")
 """Whether it has those of dura 2.2."""
 
+HAS_2_3 = hasattr(getattr(dura, "FullTaskInfo", None), "replaced_by")
+"""Whether it has those of dura 2.3."""
+
 QUEUES = ("default", "killed", "crashing")
 
 
@@ -149,6 +152,8 @@ def application(engine: DurableEngine, world: World, cases: dict[str, Case]) -> 
         _add_tasks_of_2_1(app, world)
     if HAS_2_2:
         _add_tasks_of_2_2(app, world)
+    if HAS_2_3:
+        _add_tasks_of_2_3(app, world)
     return app
 
 
@@ -197,12 +202,25 @@ def _add_tasks_of_2_2(app: Dura, world: World) -> None:
         ctx.step("end", world.do, "stocktaking", f"end {ctx.scheduled_for}")
 
 
+def _add_tasks_of_2_3(app: Dura, world: World) -> None:
+    @app.task(limit=Limit("line:{case}", 1, only_running=True))
+    def in_line(case: str, name: str) -> None:
+        world.do(case, name)
+
+
 def act(app: Dura, world: World, cases: dict[str, Case], event: str) -> None:
     """Emit an event, and do what the cases ask of an operator at that time."""
     for name, case in cases.items():
         match case.actions.get(event, "").split():
             case ["cancel"]:
                 app.engine.cancel_task(world.ids[name])
+            case ["cancel", "alone"]:
+                app.engine.cancel_task(world.ids[name], children=False)
+            case ["revive"]:
+                app.engine.requeue_children(world.ids[name])
+                app.engine.requeue_task(world.ids[name])
+            case ["replace"]:
+                world.ids[name] = app.engine.requeue_task(world.ids[name]).task_id
             case ["requeue", *step]:
                 app.engine.requeue_task(world.ids[name], from_step=step[0] if step else None)
             case ["answer", question]:

@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 
 FORMATS = [*(pytest.param(each, marks=pytest.mark.sqlite) for each in ("1.3.0", "f67ff24")), *RELEASES]
 
+NOT_SAFE = {"changed_code": "inserted", "unfit_payload": "unfit", "spawn_on_the_failure_path": "renamed"}
+"""By case, the kind of its finding under today's code. The last case no longer raises the exception whose handler has spawned a task."""
+
 
 def put(release: str, path: Address, server: LocalServer | None) -> str:
     """Restore a store, and return an address with which it can only be read, if it is on a server."""
@@ -95,7 +98,7 @@ def test_the_tasks_of_a_release_are_safe_unless_their_code_has_changed(
             vars(module)["app"] = application(engine, world, cases)
         return run_command(capsys, "replay", "recorded", "--json", *words)
 
-    assert replay("--filter=-name:handler", "--timeout=5m", old_code=True).code == 0
+    assert replay("--filter=-name:handler -name:*unfit_payload", "--timeout=5m", old_code=True).code == 0
     assert replay("--task", world.ids["sleeping"][-12:], old_code=True).json["is_safe"]
     found = replay("--timeout=5m", old_code=False).json
     assert found["replayed"] == unfinished
@@ -103,8 +106,12 @@ def test_the_tasks_of_a_release_are_safe_unless_their_code_has_changed(
         (each["task_name"], each["kind"]) for each in found["findings"] if each["judgement"] != "safe"
     } == {
         ("handler", "unknown_name"),  # These tasks of the engine are not the application's.
-        ("changed_code", "inserted"),
-        ("async_changed_code", "inserted"),
+        *(
+            (name, kind)
+            for case, kind in NOT_SAFE.items()
+            for name in (case, f"async_{case}")
+            if name in cases
+        ),
     }
     # Each step writes to the ledger. Only this case does so between its steps.
     assert world.ledger.keys() == {"attempts_outside_steps", "async_attempts_outside_steps"}
