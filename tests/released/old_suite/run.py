@@ -47,6 +47,10 @@ EDITS = {
     'monkeypatch.setattr(threads, "_TAKEOVER_SECONDS", 0.01)\n    monkeypatch.setattr(threads, "_STOP_CHECK_SECONDS", 0.01)': (
         "import stand_ins\n    stand_ins.hurry(monkeypatch)"
     ),
+    'monkeypatch.setattr(periodic, "TURN_SECONDS", 0.01)\n    monkeypatch.setattr(threads, "_STOP_CHECK_SECONDS", 0.01)': (
+        "import stand_ins\n    stand_ins.hurry(monkeypatch)"
+    ),
+    'monkeypatch.setattr("dura.testing.replay_check._REPLAYS", 1)': "pass",
     'Monitor(engine.database.address, clock=engine.database.options["clock"])': (
         '__import__("stand_ins").monitor_of(engine)'
     ),
