@@ -479,9 +479,9 @@ new_task.__qualname__ = "spawn_task"  # Python names it in errors about unknown 
 
 def with_steps(database: Backend, settlement: Settlement) -> Settlement:
     """The settlement with the steps that a failover could have lost."""
-    if not database.may_lose_commits:
-        return settlement
-    return settlement._replace(steps=tuple(claim_notes(settlement.run_id, settlement.token).stored))
+    if database.may_lose_commits and (stored := claim_notes(settlement.run_id, settlement.token).stored):
+        return settlement._replace(steps=tuple(stored))
+    return settlement
 
 
 def claimed_task(engine: OpenedStore, claim: Claim, version: int) -> ClaimedTask | None:

@@ -52,6 +52,7 @@ from dura.store.lifecycle.transitions import (
 )
 from dura.store.lifecycle.waking import LINKED, make_pending
 from dura.store.operations.due import UNFINISHED, check_due_times, make_due
+from dura.system.forks import at_fork
 
 DEFAULT_LEASE_SECONDS: Final = 120
 
@@ -63,7 +64,10 @@ _LATEST_TOKEN: Final = 2**52
 CACHE_SECONDS: Final = 0.05
 """How long a step cache is valid. Changes by this process end that at once."""
 
-_random: Final = random.SystemRandom()
+_random: Final = random.Random()
+"""Tokens are no secrets, and each call for the system's random numbers would give up the interpreter lock."""
+
+at_fork(after_in_child=_random.seed)
 
 
 def token_step() -> int:

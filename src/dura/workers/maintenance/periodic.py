@@ -33,7 +33,7 @@ _END_SECONDS: Final = 2.0
 """How long a pool that ends waits for the turns on its other threads."""
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True, eq=False)
 class Job:
     """When and where a job runs. Every pool that has a turn for it runs it while it takes tasks."""
 
