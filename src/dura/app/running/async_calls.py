@@ -80,7 +80,8 @@ class Calls:
         self.spawning: list[tuple[Callable[[], Any] | None, asyncio.Future[Any]]] = []
         """What `first` was asked for."""
         self._cancelled_before: dict[str, OpenCall] = {}
-        self._closed = asyncio.Event()
+        self._closed: asyncio.Event | None = None
+        """Calls that never return wait for this. The first one makes it."""
         self._fired: str | None = None
         self._patient_until: float | None = None
         self._is_patient = True
@@ -171,7 +172,9 @@ class Calls:
         self.give_up()
         # Without a loop, this ends a function that is garbage and catches everything. It would run for ever.
         await asyncio.sleep(0)
-        await self._closed.wait()
+        if not self.activity.closed:
+            self._closed = self._closed or asyncio.Event()
+            await self._closed.wait()
         # A function that goes on although it was cancelled must not keep the loop from others.
         await asyncio.sleep(_PAUSE)
         raise asyncio.CancelledError
@@ -385,7 +388,8 @@ class Calls:
     def close(self) -> None:
         """Cancel all calls."""
         self.activity.close()
-        self._closed.set()
+        if self._closed is not None:
+            self._closed.set()
         for waiter in [
             *(each for call in self.open.values() for each in call.waiters),
             *(done for _, done in self.spawning),

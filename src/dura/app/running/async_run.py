@@ -133,7 +133,7 @@ class AsyncRun:
         if (pause := calls.deliver(is_patient=not main.done())) is not None:
             return pause
         calls.caught_up_at = calls.caught_up_at or monotonic()
-        if run.spawns.undecided and calls.open:
+        if calls.open and run.spawns.undecided:
             await self.call(run.decide, run.spawns)
             return 0.0
         if run.collects_undos and not work.has_calls():

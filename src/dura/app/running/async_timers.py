@@ -7,7 +7,7 @@ call that its asyncio task makes after setting it, or else from the latest calls
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable
 from contextvars import Context, ContextVar
 from functools import partial
@@ -97,7 +97,7 @@ class Activity:
         """Signs that a branch awaits input or output: work on threads, and timeouts of libraries that enclose no call."""
         self._changed, self._cancelled = changed, cancelled
         self._rung: deque[Timer] = deque()
-        self._counts: Counter[str] = Counter()
+        self._counts: dict[str, int] = {}
         self._scheduled = self._executed = self._ticks = 0
         self._resumed: object = None
         self._main: Context | None = None
@@ -195,7 +195,7 @@ class Activity:
             elif timer.ticks < most:
                 kind = "asyncio.sleep" if timer.is_sleep else "asyncio.timeout"
                 name = f"{kind} at {(timer.anchor or self._anchor)[:_LONGEST_ANCHOR]}"
-                self._counts[name] += 1
+                self._counts[name] = self._counts.get(name, 0) + 1
                 timer.name = name if self._counts[name] == 1 else f"{name} ({self._counts[name]})"
                 self.named[timer.name] = timer
                 self.has_rung |= timer.has_rung
