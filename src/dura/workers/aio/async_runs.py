@@ -85,13 +85,17 @@ class AsyncRuns:
         self._running: dict[int, ClaimedTask] = {}
         """By their identities: a run that was parked can be claimed again while its function still ends here."""
         self._interruptible: dict[int, asyncio.Task[None]] = {}
-        """By the same identities: handlers that are running and were not interrupted yet. Only the loop's thread uses it."""
+        """By the same identities: handlers that are running and were not interrupted yet. Only the loop's thread changes it."""
         self._closing = False
         self._watch: LoopWatch | None = None
 
     def tasks(self) -> list[ClaimedTask]:
         """The runs that are being executed."""
         return list(self._running.copy().values())
+
+    def interruptible(self) -> list[ClaimedTask]:
+        """Those whose handlers have begun, and have neither ended nor been interrupted."""
+        return [task for task in self.tasks() if id(task) in self._interruptible]
 
     def listening(self) -> dict[str, Listening]:
         """The runs that want to hear of messages and events, by their tasks."""

@@ -45,6 +45,8 @@ class LeaseKeeper:
         self._executing = executing
         self._lease_seconds = lease_seconds
         self._next = time.monotonic() + lease_seconds / _RENEWALS_PER_LEASE
+        self._seen: set[str] = set()
+        """The async runs whose handlers were executing at the last look."""
 
     def look(self) -> None:
         """Tell runs that their claims, waits or deadlines have ended.
@@ -53,9 +55,7 @@ class LeaseKeeper:
             StoreError: The store cannot be used. The next call tries again.
         """
         self._async_runs.check_loop()
-        tasks = self._async_runs.tasks()
-        if tasks:
-            self._tell_async_runs(tasks)
+        self._tell_async_runs()
         for claim in self._executing.copy():
             run, deadline = claim.run, claim.notes.deadline_at
             if run is not None and deadline and self._engine.database.now() >= deadline:
@@ -79,8 +79,12 @@ class LeaseKeeper:
                 pause = min(pause, PATIENCE)
             self._next = time.monotonic() + pause
 
-    def _tell_async_runs(self, tasks: Sequence[ClaimedTask]) -> None:
-        listening = self._async_runs.listening()
+    def _tell_async_runs(self) -> None:
+        """Read the store, unless all handlers have begun since the last look and none listens. Their claims are that recent too."""
+        tasks, listening = self._async_runs.interruptible(), self._async_runs.listening()
+        before, self._seen = self._seen, {task.run_id for task in tasks}
+        if not listening and before.isdisjoint(self._seen):
+            return
 
         def read(connection: Connection) -> tuple[dict[str, tuple[int, int]], set[tuple[str, str]]]:
             live = transitions.live_claims(connection)
