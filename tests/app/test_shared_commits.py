@@ -12,6 +12,7 @@ import pytest
 from dura import AsyncContext, Dura
 from dura.app.running import store
 from dura.store.operations import checkpoints
+from dura.workers.aio import store_calls
 from dura.workers.aio.async_runs import Succession
 from support.kinds import both_kinds, task_of
 from support.pools import hurry
@@ -30,9 +31,9 @@ def note_batches(monkeypatch, engine):
     """The numbers of writes that the event loop has handed over at once."""
     batches, try_writes = [], engine.database.try_writes
 
-    def noted(requests):
+    def noted(requests, meanwhile):
         batches.append(len(requests))
-        try_writes(requests)
+        try_writes(requests, meanwhile)
 
     monkeypatch.setattr(engine.database, "try_writes", noted)
     return batches
@@ -54,6 +55,44 @@ def test_steps_that_end_together_share_one_commit(app, engine, monkeypatch):
         assert [each.result(timeout=60) for each in handles] == list(range(20))
     # The last one to arrive does not wait, so it may be a turn of the loop ahead.
     assert max(batches) >= 19
+
+
+@pytest.mark.parametrize("second_is_sent", [True, False])
+def test_a_committed_step_goes_on_before_the_next_commit_has_ended(app, engine, monkeypatch, second_is_sent):
+    """It waits for the next batch to be sent, but not for long if that is held up, as by a lock."""
+    monkeypatch.setattr(store_calls, "_HEAD_START", 3600 if second_is_sent else 0.01)
+    try_writes, batches, was_in_time = engine.database.try_writes, [], []
+    first_is_sent, second_has_result, first_has_gone_on = (threading.Event() for _ in range(3))
+    both_begun = asyncio.Barrier(2)
+
+    def in_turn(requests, meanwhile):
+        batches.append(requests)
+        if len(batches) == 1:
+            first_is_sent.set()
+            second_has_result.wait(60)
+        if len(batches) == 2 and not second_is_sent:
+            was_in_time.append(first_has_gone_on.wait(60))
+        try_writes(requests, meanwhile)
+        if len(batches) == 2 and second_is_sent:
+            was_in_time.append(first_has_gone_on.wait(60))
+
+    async def meet(is_first: bool) -> None:
+        await both_begun.wait()
+        if not is_first:
+            await asyncio.to_thread(first_is_sent.wait, 60)
+            asyncio.get_running_loop().call_soon(second_has_result.set)
+
+    @app.task
+    async def job(ctx: AsyncContext, is_first: bool) -> None:
+        await ctx.step("meet", meet, is_first)
+        if is_first:
+            first_has_gone_on.set()
+
+    monkeypatch.setattr(engine.database, "try_writes", in_turn)
+    handles = [job.spawn(True), job.spawn(False)]
+    with app.workers(2):
+        assert [each.result(timeout=120) for each in handles] == [None, None]
+    assert was_in_time == [True]
 
 
 def test_a_task_that_is_cancelled_in_its_step_does_not_harm_those_that_share_its_commit(app, engine):

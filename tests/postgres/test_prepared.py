@@ -38,6 +38,11 @@ def test_a_frequent_statement_is_prepared_once_for_each_type_of_value(database):
     assert len(names(database)) == 2
 
 
+def test_a_frequent_query_without_values_is_prepared_too(database):
+    assert [ask(database, "SELECT count(*) + 1 FROM tasks") for _ in range(5)] == [[(1,)]] * 5
+    assert len(names(database)) == 1
+
+
 def test_each_statement_of_an_exchange_gets_its_own_result_while_some_are_prepared(database):
     def query(store):
         sent = [store.execute(f"SELECT ? + {number % 3}", (number,)) for number in range(12)]

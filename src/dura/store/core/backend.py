@@ -13,7 +13,6 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import Context, ContextVar
 from dataclasses import dataclass
 from functools import partial
-from itertools import chain
 from operator import attrgetter
 from time import monotonic
 from typing import Any, Final, Generic, Protocol, TypeVar
@@ -165,13 +164,15 @@ class Backend(ABC):
             self._log_warnings()
         return result
 
-    def try_writes(self, requests: Sequence[WriteRequest[Any]]) -> None:
+    def try_writes(self, requests: Sequence[WriteRequest[Any]], meanwhile: Callable[[], object]) -> None:
         """Make one attempt at the requests of `write_together` for callers that have no threads. It raises nothing.
 
         Afterwards each request has its result or an error. An error may be that of another request, so repeat that one alone.
+        `meanwhile` is called when little is left but to wait for the disk or the server. It must be brief, and must not raise. It may be
+        called on another thread, and after an error never or twice.
         """
         try:
-            self.write_together(_run_groups, by_operation(requests))
+            self.write_together(_run_groups, (by_operation(requests), meanwhile))
         except Exception as error:  # noqa: BLE001 - it is given to the callers
             for request in requests:
                 request.error = error
@@ -306,9 +307,13 @@ def run_group(transaction: Transaction, group: Sequence[WriteRequest[Any]]) -> N
         first.result = first.operation(transaction)
 
 
-def _run_groups(tx: Transaction, callers: Sequence[Sequence[Sequence[WriteRequest[Any]]]]) -> list[None]:
-    for group in chain.from_iterable(callers):
-        run_group(tx, group)
+def _run_groups(
+    tx: Transaction, callers: Sequence[tuple[Sequence[Sequence[WriteRequest[Any]]], Callable[[], object]]]
+) -> list[None]:
+    for groups, meanwhile in callers:
+        for group in groups:
+            run_group(tx, group)
+        meanwhile()
     return [None] * len(callers)
 
 

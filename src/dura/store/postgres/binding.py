@@ -7,7 +7,7 @@ from typing import Any, Final, cast
 
 from dura.errors import InvalidValue, NotStorable
 
-Bound = tuple[bytes, list[bytes | None], list[int]]
+Bound = tuple[bytes, list[bytes | None], tuple[int, ...]]
 """A statement's text, its parameters as text, and their types."""
 
 _MOST_PARAMETERS: Final = 65_535
@@ -46,7 +46,7 @@ def bind(text: bytes, values: Iterable[Any]) -> Bound:
         raise InvalidValue(
             f"PostgreSQL takes at most {_MOST_PARAMETERS:,} values in a statement, and this call needs {len(types):,}. Divide it."
         )
-    return text, parameters, types
+    return text, parameters, tuple(types)
 
 
 def _encoded(text: str) -> bytes:

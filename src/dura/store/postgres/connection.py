@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from functools import partial
+from functools import lru_cache, partial
 from itertools import islice
 from time import monotonic
 from typing import Any, Final
@@ -124,6 +124,8 @@ class ServerConnection:
         """How long to wait for an answer before the connection counts as broken."""
         self.stopped: Callable[[], bool] = bool
         """Whether the caller no longer wants to wait that long."""
+        self.after_sending: Callable[[], object] = bool
+        """Is called once, when the next exchange has been sent and its answer is not there yet."""
         self.keeps_session = False
         """Whether it is known to lead to the server itself, not to a pooler."""
         self.has_seen_all = False
@@ -161,6 +163,11 @@ class ServerConnection:
             self._unsent.append((bind(text, ordered), rows))
         return rows
 
+    def execute_routine(self, sql: str, *values: str | int | None) -> Rows:
+        """`execute`, for a statement that most transactions have with the same values. Those are bound only once."""
+        self._unsent.append((_bound_once(sql, *values), rows := Rows(self)))
+        return rows
+
     def execute_script(self, sql: str) -> None:
         """Execute several statements now, without translating them. They must contain no values."""
         self.send()
@@ -172,7 +179,7 @@ class ServerConnection:
         Raises:
             CommitUnknown: The connection broke. After any other error, nothing was committed.
         """
-        ended = self.execute("COMMIT")
+        ended = self.execute_routine("COMMIT")
         self.send(commits=True)
         # The server reports no error for the COMMIT of a transaction that has failed.
         if ended.results[0].command_status != b"COMMIT":
@@ -267,6 +274,8 @@ class ServerConnection:
             if not libpq.is_busy() and (last := libpq.get_result()) and _field(last, "SQLSTATE"):
                 return [last]
             raise
+        sent, self.after_sending = self.after_sending, bool
+        sent()
         while True:
             while libpq.is_busy():
                 self._receive(deadline, writable=False)
@@ -316,6 +325,11 @@ class ServerConnection:
             cancel_and_drain(self.driver, self.wait)
         else:
             self.close()
+
+
+@lru_cache(64, typed=True)
+def _bound_once(sql: str, *values: str | int | None) -> Bound:
+    return bind(translate(sql)[0], values)
 
 
 def _note_fatal(found: list[tuple[str, str]], notice: psycopg.errors.Diagnostic) -> None:

@@ -195,7 +195,7 @@ class ConnectionPool:
         if connection.in_transaction:
             with suppress(EngineError):
                 connection.execute_script("ROLLBACK")
-        connection.stopped = bool
+        connection.stopped = connection.after_sending = bool
         if connection.driver.closed or len(idle) > (self.shares.calls.count if idle is self._idle else 0):
             connection.close()
         else:

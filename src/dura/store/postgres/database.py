@@ -87,6 +87,9 @@ class _CallingThread(threading.local):
     stopped: Callable[[], bool] = bool
     keeps_leases = False
 
+    def __init__(self) -> None:
+        self.is_main = on_main_thread()
+
 
 class ServerDatabase(Backend):
     """Reads and writes one store on a PostgreSQL server. `Backend` describes the methods."""
@@ -125,25 +128,18 @@ class ServerDatabase(Backend):
 
     def _serve(self, request: WriteRequest[R]) -> R:
         if (outer := self._open_transaction()) is not None:
-
-            def run(tx: ServerTransaction) -> tuple[str, ...]:
-                self._run(tx, [request])
-                return tx.warnings
-
-            outer.warnings += self._join(outer.server, run)
+            outer.warnings += self._join(outer.server, partial(self._run_joined, request))
             return cast("R", request.result)
         deadline = min(monotonic() + self.busy_seconds, request.give_up_at)
         request.error = _NOT_SERVED
-        shield = Shield()
-        queued = not (request.alone or on_main_thread() or self._calling_thread.keeps_leases)
+        shield, thread = Shield(), self._calling_thread
+        queued = not (request.alone or thread.is_main or thread.keeps_leases)
         try:
             if queued:
                 self._share_commit(request, deadline, shield)
                 queued = False
             if request.error is not None:
-                finish = partial(
-                    self._finish, request, self._permits(), deadline, self._calling_thread.stopped
-                )
+                finish = partial(self._finish, request, self._permits(), deadline, thread.stopped)
                 if request.undo is not None:
                     shield.run(finish)
                 else:
@@ -159,10 +155,15 @@ class ServerDatabase(Backend):
             raise request.error
         return request.result  # No call here, after which an interrupt could lose it.
 
-    def try_writes(self, requests: Sequence[WriteRequest[Any]]) -> None:
+    def _run_joined(self, request: WriteRequest[Any], tx: ServerTransaction) -> tuple[str, ...]:
+        self._run(tx, [request])
+        return tx.warnings
+
+    def try_writes(self, requests: Sequence[WriteRequest[Any]], meanwhile: Callable[[], object]) -> None:
         groups, deadline = by_operation(requests), monotonic() + LOCK_SECONDS
         _set_error(groups, _NOT_SERVED)
         with suppress(Exception), self._pool.connection(self._pool.shares.calls, deadline) as connection:
+            connection.after_sending = meanwhile
             self._commit(groups, connection, min(self.busy_seconds, LOCK_SECONDS))
 
     def _share_commit(self, request: WriteRequest[Any], deadline: float, shield: Shield) -> None:
@@ -280,20 +281,20 @@ class ServerDatabase(Backend):
             request.result = result
 
     def _begin(self, connection: ServerConnection, patience: float) -> ServerTransaction:
-        connection.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
+        connection.execute_routine("BEGIN ISOLATION LEVEL READ COMMITTED")
         return self._begin_writing(connection, patience, durable=self._synchronous == "FULL")
 
     def _begin_reading(self, connection: ServerConnection, patience: float) -> None:
         name = self.server.schema
         connection.answer_seconds = patience + ANSWER_SECONDS
-        connection.execute(f'SELECT "{name}".begin_reading(?, ?)', (name, max(int(patience * 1000), 1)))
+        connection.execute_routine(f'SELECT "{name}".begin_reading(?, ?)', name, max(int(patience * 1000), 1))
 
     def _begin_writing(
         self, connection: ServerConnection, patience: float, *, durable: bool | None
     ) -> ServerTransaction:
         self._begin_reading(connection, patience)
-        began = connection.execute(
-            "SELECT begin_writing(?, ?, ?)", (schema_version.VERSION, durable, self.ignores_mark)
+        began = connection.execute_routine(
+            "SELECT begin_writing(?, ?, ?)", schema_version.VERSION, durable, self.ignores_mark
         )
         return ServerTransaction(connection, began, self._given_now(), self.due_timer)
 
@@ -387,10 +388,10 @@ class ServerDatabase(Backend):
 
     def read(self, query: Callable[[ServerConnection], R]) -> R:
         def attempt(connection: ServerConnection, patience: float) -> R:
-            connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+            connection.execute_routine("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
             self._begin_reading(connection, patience)
             result = query(connection)
-            connection.execute("COMMIT")
+            connection.execute_routine("COMMIT")
             connection.send()
             return result
 

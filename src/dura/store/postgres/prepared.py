@@ -24,7 +24,7 @@ _LIFETIME: Final = 5_000
 _MOST_PREPARED: Final = 200
 
 _MOST_PARAMETERS: Final = 20
-"""A statement with more is an insert of many rows, whose text depends on their number. One without any is mostly BEGIN or COMMIT."""
+"""A statement with more is an insert of many rows, whose text depends on their number."""
 
 _Key = tuple[bytes, tuple[int, ...]]
 
@@ -43,11 +43,13 @@ class Prepared:
 
     def name_of(self, statement: Bound) -> tuple[bytes | None, bool]:
         """The name by which to execute a statement, if any, and whether the caller has to prepare it first."""
-        key = _key(statement)
+        text, _, types = statement
+        key = text, types
         self._executed += 1
         if (name := self._names.get(key)) is not None:
             return name, False
-        if not 0 < len(key[1]) <= _MOST_PARAMETERS or len(self._names) >= _MOST_PREPARED:
+        has_plan = types or text.lstrip().startswith(b"SELECT")
+        if not has_plan or len(types) > _MOST_PARAMETERS or len(self._names) >= _MOST_PREPARED:
             return None, False
         if self._uses[key] < _USES_BEFORE:
             self._uses[key] += 1
@@ -57,8 +59,5 @@ class Prepared:
 
     def forget(self, statement: Bound) -> None:
         """Note that the server has not prepared a statement after all."""
-        del self._names[_key(statement)]
-
-
-def _key(statement: Bound) -> _Key:
-    return statement[0], tuple(statement[2])
+        text, _, types = statement
+        del self._names[text, types]

@@ -3,6 +3,9 @@
 Most calls get a thread each. The two frequent writes, a step's result and the end of a run, are gathered instead: one thread commits all
 that came up since the last commit, and one callback resumes their callers. A write that this does not serve is made as a call of its own,
 which deals with the error.
+
+A busy loop gives up the interpreter lock too seldom for that thread to send a batch. So the callers of one batch resume only when the
+next batch is on its way, and they then execute while the database works.
 """
 
 from __future__ import annotations
@@ -28,6 +31,9 @@ _THREADS: Final = 16
 _MOST_WRITES: Final = 128
 """Gathered writes in one transaction. Other processes wait for it."""
 
+_HEAD_START: Final = 0.005
+"""Seconds, at most, for which callers wait until the next batch is on its way. That batch may wait for a lock or a connection."""
+
 
 class StoreCalls:
     """Calls functions that wait for the store, on daemon threads. Only the event loop uses it, except for `shutdown`.
@@ -42,6 +48,9 @@ class StoreCalls:
         self._threads: list[threading.Thread] = []
         self._gathered: list[_Write] = []
         self._is_writing = False
+        self._served: Sequence[_Write] = ()
+        """The last batch, until its callers resume."""
+        self._alarm: asyncio.TimerHandle | None = None
         self._variables = Context()
         """Those of its own callbacks, which belong to no run."""
 
@@ -87,22 +96,39 @@ class StoreCalls:
             self._submit(partial(self._commit, batch))
 
     def _commit(self, batch: Sequence[_Write]) -> None:
-        self._database.try_writes([write.request for write in batch])
+        loop = batch[0].loop
+        meanwhile = partial(self._call_on, loop, self._resume) if self._served else _nothing
+        self._database.try_writes([write.request for write in batch], meanwhile)
         for write in batch:
             try:
                 write.result = write.then(write.request)
             except BaseException as error:  # noqa: BLE001 - it is raised where the result is awaited
                 write.error = error
+        self._call_on(loop, partial(self._end_batch, batch))
+
+    def _call_on(self, loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
         with suppress(RuntimeError):  # The loop is closed.
-            batch[0].loop.call_soon_threadsafe(self._end_batch, batch, context=self._variables)
+            loop.call_soon_threadsafe(callback, context=self._variables)
 
     def _end_batch(self, batch: Sequence[_Write]) -> None:
-        for write in batch:
+        self._resume()
+        self._served = batch
+        self._begin_batch()
+        if self._is_writing:
+            self._alarm = batch[0].loop.call_later(_HEAD_START, self._resume, context=self._variables)
+        else:
+            self._resume()
+
+    def _resume(self) -> None:
+        served, self._served = self._served, ()
+        if self._alarm is not None:
+            self._alarm.cancel()
+            self._alarm = None
+        for write in served:
             if write.result is None and write.error is None:
                 self._submit(write.execute)
             else:
                 write.finish()
-        self._begin_batch()
 
     def _submit(self, call: Callable[[], None]) -> None:
         if not self._idle.acquire(blocking=False) and len(self._threads) < _THREADS:
