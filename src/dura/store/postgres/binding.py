@@ -15,6 +15,8 @@ _MOST_PARAMETERS: Final = 65_535
 
 _INFERRED, _BOOLEAN, _BIGINT, _INTEGER, _FLOAT, _NUMERIC = 0, 16, 20, 23, 701, 1700
 
+_NUMBERS: Final = (int, float)
+
 
 def bind(text: bytes, values: Iterable[Any]) -> Bound:
     """Each value gets the type that it would have as a literal. That of a string, a NULL or a list follows from its place.
@@ -31,15 +33,15 @@ def bind(text: bytes, values: Iterable[Any]) -> Bound:
             parameter = None
         elif isinstance(value, str):
             parameter = _encoded(value)
+        elif not isinstance(value, _NUMBERS):
+            parameter = _encoded(_array(tuple(value)))
         elif isinstance(value, bool):
             parameter, kind = b"t" if value else b"f", _BOOLEAN
         elif isinstance(value, int):
             parameter, bits = b"%d" % value, (~value if value < 0 else value).bit_length()
             kind = _INTEGER if bits < 32 else _BIGINT if bits < 64 else _NUMERIC
-        elif isinstance(value, float):
-            parameter, kind = b"%r" % float(value), _FLOAT
         else:
-            parameter = _encoded(_array(tuple(value)))
+            parameter, kind = b"%r" % float(value), _FLOAT
         parameters.append(parameter)
         types.append(kind)
     if len(types) > _MOST_PARAMETERS:

@@ -286,15 +286,18 @@ class ServerDatabase(Backend):
 
     def _begin_reading(self, connection: ServerConnection, patience: float) -> None:
         name = self.server.schema
-        connection.answer_seconds = patience + ANSWER_SECONDS
-        connection.execute_routine(f'SELECT "{name}".begin_reading(?, ?)', name, max(int(patience * 1000), 1))
+        connection.execute_routine(
+            f'SELECT "{name}".begin_reading(?, ?)', name, _set_patience(connection, patience)
+        )
 
     def _begin_writing(
         self, connection: ServerConnection, patience: float, *, durable: bool | None
     ) -> ServerTransaction:
-        self._begin_reading(connection, patience)
+        name, lock_ms = self.server.schema, _set_patience(connection, patience)
+        # The function after FROM is called first.
         began = connection.execute_routine(
-            "SELECT begin_writing(?, ?, ?)", schema_version.VERSION, durable, self.ignores_mark
+            f'SELECT "{name}".begin_writing(?, ?, ?) FROM "{name}".begin_reading(?, ?)',  # noqa: S608 - a checked name
+            *(schema_version.VERSION, durable, self.ignores_mark, name, lock_ms),
         )
         return ServerTransaction(connection, began, self._given_now(), self.due_timer)
 
@@ -490,6 +493,12 @@ class ServerDatabase(Backend):
         before = self.read(schema.size)
         self.write(rewrite, alone=True)
         return before, self.read(schema.size)
+
+
+def _set_patience(connection: ServerConnection, seconds: float) -> int:
+    """Allow for a wait for locks in the time that the server may take to answer. Returns that wait as a `lock_timeout`."""
+    connection.answer_seconds = seconds + ANSWER_SECONDS
+    return max(int(seconds * 1000), 1)
 
 
 def _set_error(groups: Sequence[Group], error: Exception | None) -> None:
