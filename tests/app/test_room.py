@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import replace
 from typing import Any
 
@@ -13,6 +15,7 @@ from dura import Dura, DurableEngine
 from dura.store.operations import passing
 from dura.store.operations.claim import ClaimRequest
 from dura.store.operations.passing import Search
+from dura.workers.pool import prepare_pool
 from support.clocks import ManualClock
 from support.pools import hurry
 from support.stores import Address
@@ -52,6 +55,30 @@ def test_ordinary_tasks_pass_async_ones_that_stay_pending_until_slots_are_free(
         finally:
             release.set()
         wait_until(lambda: counts("fetch") == {"completed": 40})
+
+
+def test_a_pool_that_has_ignored_commits_for_lack_of_slots_notices_them_again(engine, path):
+    app, release = Dura(path), threading.Event()
+    app.use(engine)
+
+    @app.task
+    async def fetch() -> None:
+        await asyncio.to_thread(release.wait, 60)
+
+    first, second = fetch.spawn(), fetch.spawn()
+    options = app._options(stop_event=threading.Event(), poll_interval=3600, concurrency=1)
+    with closing(DurableEngine(path)) as other, ThreadPoolExecutor() as threads:
+        threads.submit(prepare_pool(options, 2, handle_signals=False, shutdown_grace_secs=60))
+        try:
+            wait_until(options.is_saturated)
+            other.cancel_task(second.task_id)
+            release.set()
+            first.result(timeout=60)
+            third = other.spawn_task(name="fetch", params={})
+            assert fetch.handle(third.task_id).result(timeout=60) is None
+        finally:
+            release.set()
+            options.stop_event.set()
 
 
 def claim_wanted(engine: DurableEngine, search: Search) -> object:

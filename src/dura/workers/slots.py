@@ -55,6 +55,10 @@ class Slots:
         """Whether an async run is pending for lack of a slot."""
         return self._was_refused and self._search.has_passed
 
+    def are_all_taken_and_wanted(self) -> bool:
+        """Whether none is free, and the next one that is will be filled with a run that is pending already."""
+        return self.are_wanted() and self._free.empty()
+
     def narrowed(self, request: ClaimRequest) -> ClaimRequest:
         """The request of a worker that has no slot."""
         began = monotonic()

@@ -174,12 +174,14 @@ def add_jobs(
 
 def supervise(options: WorkerOptions, stopped: Callable[[], bool], jobs: Runner) -> None:
     """Until `stopped`, wake an idle worker when another process commits, and run the jobs of the pool's main thread."""
-    engine, trouble = options.engine, ""
+    engine, trouble, has_news = options.engine, "", False
     database = engine.database
     with database.reconnecting_until(stopped), database.keeping_leases(), database.watcher() as watcher:
         while not stopped():
             try:
-                if watcher.wait(_STOP_CHECK_SECONDS):
+                has_news |= watcher.wait(_STOP_CHECK_SECONDS)
+                if has_news and not options.is_saturated():
+                    has_news = False
                     options.signal.notify()
                 trouble = ""
             except StoreBusy:

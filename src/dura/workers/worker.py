@@ -160,6 +160,13 @@ class WorkerOptions:
         """The packages of the application."""
         return packages_of(self.handlers.values())
 
+    def is_saturated(self) -> bool:
+        """Whether the pool has only async tasks, and is known to lack slots for them. A new run would change nothing for it."""
+        return len(self.async_names) == len(self.runnable_names) and any(
+            worker.async_runs is not None and worker.async_runs.slots.are_all_taken_and_wanted()
+            for worker in self.workers.copy()
+        )
+
     def stop_if_moved(self) -> None:
         """Stop the pool if `dura copy` has moved its store. It could never work again."""
         mark = self.engine.database.read(mark_of)

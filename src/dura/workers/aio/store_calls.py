@@ -97,7 +97,7 @@ class StoreCalls:
 
     def _commit(self, batch: Sequence[_Write]) -> None:
         loop = batch[0].loop
-        meanwhile = partial(self._call_on, loop, self._resume) if self._served else _nothing
+        meanwhile = partial(self._call_on, loop, self._resume) if self._served else bool
         self._database.try_writes([write.request for write in batch], meanwhile)
         for write in batch:
             try:
@@ -111,7 +111,8 @@ class StoreCalls:
             loop.call_soon_threadsafe(callback, context=self._variables)
 
     def _end_batch(self, batch: Sequence[_Write]) -> None:
-        self._resume()
+        if self._served:
+            self._resume()
         self._served = batch
         self._begin_batch()
         if self._is_writing:
