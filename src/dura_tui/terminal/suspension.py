@@ -40,7 +40,7 @@ class SuspendingApp(App[None]):
             self._refuse_to_stop("there is no shell with job control to bring the monitor back")
 
     def on_suspending_app_stop_signalled(self) -> None:
-        """Stop only this process. Whoever has sent the signal can also continue it."""
+        """Stop only this process. The sender of the signal can also continue it."""
         self._stop_when_idle(whole_job=False)
 
     def _stop_when_idle(self, *, whole_job: bool) -> None:
