@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from dura.system.signals import STOP_SIGNALS
-from dura_tui.demo import DemoStore, history, store
+from dura_tui.demo import DemoStore, history, shop, store
 from support.stores import rows
 from support.waiting import wait_until
 from tui.far_end import Terminal
@@ -133,11 +133,12 @@ def test_folder_moved_by_somebody_else_disturbs_neither_terminal_nor_close(
     folder: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(store, "_LOG_BYTES", 1_000)
+    monkeypatch.setattr(shop, "CHUNKS", 1)  # An import that begins before the pause would take a minute.
     complaints = Complaints()
     threads, log = set(threading.enumerate()), logging.getLogger("dura")
     with DemoStore() as demo:
         # A step that ends after the move waits for its store without end. Only the one that hangs in the printer may run.
-        for (queue,) in rows(demo.path, "SELECT DISTINCT queue FROM tasks"):
+        for queue in {task.definition.queue for task in store.app.tasks.values()}:
             store.app.engine.pause_queue(queue)
         wait_until(
             lambda: not rows(demo.path, "SELECT 1 FROM runs WHERE state = 'running' AND queue != 'labels'")
