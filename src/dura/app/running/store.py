@@ -232,7 +232,7 @@ class RunStore(ClaimedStore):
         self.claim.steps.pop(result.step, None)
         self.replay.record(result.step, outcome)
         if database.may_lose_commits:
-            notes.stored[result.step] = None
+            note_stored(database, notes, (result.step,))
             if database.last_break() != self._checked_break:
                 return True
         # The commit has shown that the run may go on. But the holder of an earlier claim may still store the next step.
