@@ -51,7 +51,7 @@ def fail():
     raise error
 
 def look_around():
-    app.engine.open_questions(), app.engine.cleanup(), app.engine.check(), app.added_schedules()
+    app.engine.open_questions(), app.engine.cleanup(), app.engine.check()
 
 @app.task
 def rare(ctx: Context) -> None:
@@ -136,12 +136,14 @@ def test_a_program_on_the_engine_loads_nothing_of_the_layer_for_applications(tmp
     assert not {module for module in loaded if module.startswith("dura.app")}
 
 
-def test_an_application_on_a_file_loads_nothing_of_the_server(tmp_path: Path) -> None:
+def test_an_application_without_schedules_and_server_loads_nothing_of_them(tmp_path: Path) -> None:
     program = (
         f"from dura import Dura; app = Dura({str(tmp_path / 'store.db')!r}); job = app.task(name='job')(lambda: 1)\n"
         "with app.workers(1): job.spawn().result()"
     )
-    assert not {module for module in loaded_by(program) if re.search("postgres|copying", module)}
+    assert not {
+        module for module in loaded_by(program) if re.search("schedule|timing|cron|postgres|copying", module)
+    }
 
 
 def test_the_main_thread_of_a_pool_imports_nothing_once_its_workers_run(tmp_path):

@@ -75,7 +75,6 @@ class Handler:
     late_modules: ClassVar = (
         "dura.app.declaring.own_code",
         "dura.app.late_end",
-        "dura.app.maintenance.scheduler",
         "dura.app.replay.outlines",
         "dura.store.operations.questions",
     )
