@@ -118,3 +118,85 @@ def test_a_task_that_had_nothing_to_undo_keeps_its_steps_after_a_cancellation_or
     assert not app.engine.requeue_task(handle.task_id).created
     app.emit("packed")
     assert (handle.result(), done) == (None, ["charge"])
+
+
+def refuse() -> None:
+    raise GiveUp("refused")
+
+
+def cancel_at_once(app, sandbox, handle, **options):
+    """Requeue a task, and cancel it before it has run again. Returns how it ends."""
+    app.engine.requeue_task(handle.task_id, **options)
+    handle.cancel()
+    sandbox.advance(hours=1)
+    return handle.status()
+
+
+@both_kinds
+@pytest.mark.parametrize("in_except", [True, False])
+def test_a_requeued_task_can_be_cancelled_before_the_step_whose_failure_it_had_handled(
+    app, sandbox, done, kind, in_except
+):
+    @task_of(app, kind)
+    async def order(ctx: AsyncContext) -> None:
+        await ctx.step("reserve", done.append, "reserve")
+        try:
+            await ctx.step("charge", refuse)
+        except StepFailed as error:
+            if in_except:
+                await ctx.step("apologise", done.append, "apologise")
+            failure = error
+        else:
+            done.append("went on")
+            return
+        if not in_except:
+            await ctx.step("apologise", done.append, "apologise")
+        raise failure
+
+    handle = order.spawn()
+    sandbox.drain()
+    assert handle.status() == "failed"
+    assert [cancel_at_once(app, sandbox, handle) for _ in range(2)] == ["cancelled", "cancelled"]
+    assert done == ["reserve", "apologise"]
+
+
+@both_kinds
+def test_a_task_that_went_back_to_a_step_which_failed_twice_can_be_cancelled(app, sandbox, done, kind):
+    @task_of(app, kind)
+    async def order(ctx: AsyncContext) -> None:
+        try:
+            await ctx.step("charge", refuse)
+        except StepFailed:
+            await ctx.step("apologise", done.append, "apologise")
+            raise
+
+    handle = order.spawn()
+    sandbox.drain()
+    app.engine.requeue_task(handle.task_id)
+    sandbox.drain()
+    assert cancel_at_once(app, sandbox, handle, from_step="charge") == "cancelled"
+    assert done == ["apologise"]
+
+
+@both_kinds
+def test_a_requeued_task_undoes_what_it_registers_past_the_old_failure(app, sandbox, done, kind):
+    charges = [refuse]
+
+    @task_of(app, kind)
+    async def order(ctx: AsyncContext) -> None:
+        try:
+            await ctx.step("charge", lambda: charges[0]())
+        except StepFailed:
+            await ctx.step("apologise", done.append, "apologise")
+            raise
+        ctx.on_failure("refund", done.append, "refund")
+        await ctx.wait_for_event("packed")
+
+    handle = order.spawn()
+    sandbox.drain()
+    charges[0] = lambda: done.append("charge")
+    app.engine.requeue_task(handle.task_id)
+    sandbox.drain()
+    handle.cancel()
+    sandbox.drain()
+    assert (handle.status(), done) == ("cancelled", ["apologise", "charge", "refund"])

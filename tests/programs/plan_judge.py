@@ -421,8 +421,10 @@ class _Court:
             )
         elif not goes_back:
             self.check(not plan.repeated, "asks", task, f"is to repeat {plan.repeated}")
+        # A cancelled task does not record whether a later step has reacted to a failure, or has only run beside it.
+        may_have_handled = task.followed or (task.failures and task.state == "cancelled" and goes_back)
         self.check(
-            task.followed or not plan.handlers, "asks", task, f"has handled nothing in {plan.handlers}"
+            may_have_handled or not plan.handlers, "asks", task, f"has handled nothing in {plan.handlers}"
         )
         unfinished = set(filter(_STEP.fullmatch, plan.repeated)) - task.results
         self.check(not unfinished, "asks", task, f"is to repeat {unfinished}, which never finished")

@@ -148,7 +148,7 @@ def _rewind(tx: Transaction, task: Task, rewind: Rewind) -> str:
         doubts.forget_earlier_calls(tx, task_id)
     streams.withdraw_after_last_step(tx, task_id)
     follow_replacements(tx, task_id, [each for each in past.outcomes if each not in dropped])
-    tx.execute("UPDATE tasks SET owed = NULL WHERE task_id = ?", (task_id,))
+    requeued_place.note_owed(tx, past, dropped, has_failed=task.state == State.FAILED)
     forget_unread(tx, task_id)
     stop_cancelling(tx, task_id)
     return how

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
+from dura.records.constants import NOT_STEPS
+from dura.records.outcomes import Owed
 from dura.records.places import Place
 from dura.states import OutcomeKind
 from dura.store.core.transaction import Transaction
@@ -19,6 +21,27 @@ def note(tx: Transaction, past: Past, dropped: Collection[Outcome], *, goes_back
     place = None if goes_back else _place(tx, past, dropped)
     text = json.dumps(place._asdict()) if place and place.open else None
     tx.execute("UPDATE tasks SET requeued_from = ? WHERE task_id = ?", (text, past.task_id))
+
+
+def note_owed(tx: Transaction, past: Past, dropped: Collection[Outcome], *, has_failed: bool) -> None:
+    """Record that a task which is being requeued has nothing to undo, if that is certain. Otherwise only a replay can tell.
+
+    A task that has failed with undo steps is replaced, and does not come here. Without this record, a cancellation would look for undo
+    steps as far as the last outcome. The function may never get there again, since that step may have handled a deleted failure.
+    """
+    (stored,) = tx.execute("SELECT owed FROM tasks WHERE task_id = ?", (past.task_id,)).fetchone()
+    owed = readable(stored)
+    is_current = isinstance(owed, dict) and owed.get("after") == _last_call(past.outcomes)
+    text = None
+    if (has_failed or is_current) and not failure_reasons.steps_under(owed, "steps"):
+        kept = (each for each in past.outcomes if each not in dropped)
+        text = json.dumps(Owed(after=_last_call(kept))._asdict())
+    tx.execute("UPDATE tasks SET owed = ? WHERE task_id = ?", (text, past.task_id))
+
+
+def _last_call(outcomes: Iterable[Outcome]) -> str | None:
+    calls = [each.step for each in outcomes if each.kind not in NOT_STEPS]
+    return calls[-1] if calls else None
 
 
 def _place(tx: Transaction, past: Past, dropped: Collection[Outcome]) -> Place:
