@@ -13,6 +13,7 @@ from dura.monitor import Monitor, Want
 from dura.records import Cause
 from dura.store.lifecycle.deaths import MOST_EXCUSED, deaths_of
 from dura.store.operations import pools
+from dura.workers import processes
 from dura.workers.maintenance.registration import Registration, register_stop
 from dura.workers.maintenance.takeover import prune_pools
 from dura.workers.supervision import Supervision
@@ -115,6 +116,16 @@ def test_a_supervised_process_is_excused_if_it_is_stopped_but_not_if_it_is_repla
     pool.drain()
     take_back(engine, clock)
     assert engine.get_task(task).state == state
+
+
+def test_a_supervised_process_records_a_stop_that_came_before_it_could_register(engine, clock):
+    task, supervision = spawn(engine), Supervision(1, print)
+    assert register_stop(engine.database, [os.getpid()])
+    pool = Pool(engine, supervision)
+    processes._note_stop(supervision, grace=1)
+    pool.drain()
+    take_back(engine, clock)
+    assert engine.get_task(task).state == "pending"
 
 
 def test_the_record_of_a_stop_outlives_pruning_until_the_runs_are_taken_back(

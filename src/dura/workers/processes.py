@@ -701,7 +701,8 @@ def _obey(
 
 
 def _note_stop(own: Supervision, grace: float) -> None:
-    """Give a process that is too large the same end as the others of its pool: the grace, and then no crash for its runs."""
+    """Note that the whole pool stops. A process that is too large then ends like the others: with the grace, and no crash for its runs."""
+    own.is_asked_to_stop = True
     own.is_too_large, own.overtime_until = False, min(own.overtime_until, time.monotonic() + grace)
 
 

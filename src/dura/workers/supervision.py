@@ -55,6 +55,8 @@ class Supervision:
         self.seconds_to_end = seconds_to_end
         self.is_too_large = False
         """Whether the process is being replaced because of its memory."""
+        self.is_asked_to_stop = False
+        """Whether its whole pool stops. The process also drains when it is replaced."""
         self.overtime_until = 0.0
         """Until when its steps may go on although the grace is over, by `time.monotonic`. See `overtime.py`."""
         self.begun: Counter[str] = Counter()

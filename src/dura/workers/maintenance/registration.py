@@ -48,7 +48,7 @@ class Registration:
     def __init__(self, options: WorkerOptions, worker_ids: Sequence[str], lock_suffix: str) -> None:
         self._database = database = options.engine.database
         self._schedules, self._is_draining = options.schedules, options.stop_event.is_set
-        self._is_supervised = options.supervision is not None
+        self._supervision = options.supervision
         self._outage = options.outage
         handlers, queues = options.handlers, options.queues
         definitions = {name: _definition(name, handlers[name], queues) for name in options.runnable_names}
@@ -84,8 +84,9 @@ class Registration:
         facts = facts._replace(serving_failure=self._outage.stored())
         if facts.draining_at is None and self._is_draining():
             now = self._database.now()
-            # A supervised process also drains when it is replaced, so its supervisor records a stop.
-            facts = facts._replace(draining_at=now, stop_asked_at=None if self._is_supervised else now)
+            # A supervisor records the stop too, but it finds no row if this process has not been able to register yet.
+            is_stop = self._supervision is None or self._supervision.is_asked_to_stop
+            facts = facts._replace(draining_at=now, stop_asked_at=now if is_stop else None)
         if facts != self._facts:
             self._facts, self._seen_at = facts, None
         with suppress(EngineError):
