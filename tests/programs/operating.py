@@ -208,7 +208,8 @@ class _World:
             self.settle()
             for each in () if plan is None else (*plan.family, plan.task):
                 if each.remedy is not None and each.task_id in self.having("failed"):
-                    self.act(_requeue(each.task_id, *each.remedy), is_advice=True)
+                    if self.act(_requeue(each.task_id, *each.remedy), is_advice=True) is None:
+                        self.finish_undoing()
                     self.settle()
         self.write("end", job=task_id)
 

@@ -37,6 +37,7 @@ START: Final = datetime(2026, 1, 1, 9, tzinfo=UTC)
 _STEP: Final = re.compile(r"step\d+")
 
 _RETURNING: Final = (Fate.RESUMES, Fate.REPLACED)
+_LIVING: Final = (*_RETURNING, Fate.GOES_ON)
 
 
 class Place(NamedTuple):
@@ -105,6 +106,8 @@ class _Task:
     """By failure: the steps that have reacted to it, and that no plan has named yet."""
     owed: set[str] = field(default_factory=set)
     sleep_ends: dict[str, float] = field(default_factory=dict)
+    ends_before_run: dict[str, float] | None = None
+    """The ends of its sleeps when this run began, as long as the run has called no step."""
     slept: set[str] = field(default_factory=set)
     children: dict[tuple[str, int], _Task] = field(default_factory=dict)
     """By function and item: those whose spawns it keeps."""
@@ -183,12 +186,18 @@ class _Court:
     def on_run(self, task: _Task, entry: Entry) -> None:
         self.check(self.now >= task.due, "early", task, f"runs, although it is due at {task.due:g}")
         task.has_run, task.loses_results = True, False
+        task.ends_before_run = task.sleep_ends.copy()
         task.open_calls.clear()
         task.last_calls.clear()
         task.seen_in_run.clear()
 
     def on_fails(self, task: _Task, entry: Entry) -> None:
         self.check(entry.value, "program", task, f"fails with an unexpected {entry.name}")
+        if task.ends_before_run is not None:
+            # A stored failure ends the function before the new sleeps of its other branches have begun.
+            task.sleep_ends = {
+                step: end for step, end in task.sleep_ends.items() if step in task.ends_before_run
+            }
         if not task.causes and not task.cancel:
             task.causes = entry.value
             again = task.old_failures.intersection(task.causes)
@@ -272,6 +281,7 @@ class _Court:
         if task.cancel is not None and step not in task.last_calls:
             is_owed = task.cancel.undo and _is_cleanup(step)
             self.check(is_owed, "fate", task, f"calls {step} after its cancellation")
+        task.ends_before_run = None
         task.retried.discard(step)
         task.old_failures.discard(step)
         task.followed.discard(step)
@@ -330,7 +340,7 @@ class _Court:
             if each.fate in (*_RETURNING, Fate.GOES_ON_UNDOING):
                 own = request if each is plan.task else Requeue(target=request.target)
                 self.requeue(self.tasks[each.task_id], each, own, is_advice=is_advice and each is plan.task)
-        for each in (self.tasks[task_id] for task_id, fate in fates.items() if fate in _RETURNING):
+        for each in (self.tasks[task_id] for task_id, fate in fates.items() if fate in _LIVING):
             if parent := self.tasks.get(each.place.parent):  # The child may fail anew.
                 parent.old_failures.discard(each.name)
 
@@ -346,7 +356,7 @@ class _Court:
                 continue
             if not task.is_ending:
                 task.is_taken, task.is_dropped = task is not root, task is root
-            elif task is root and not request.undo:
+            elif not request.undo:
                 task.is_taken = False  # The operator has stopped its undoing, so it cannot resume.
             task.cancel = request if task is root else replace(request, children=True)
             task.last_calls = set(task.open_calls)
@@ -391,6 +401,7 @@ class _Court:
             self.check(set(plan.retried) <= {request.step}, "retries", task, f"is to retry {plan.retried}")
             task.results.add(request.step)
             task.effects.add(request.step)
+            task.doubts.add(request.step)  # A result by hand says that the effect has happened.
         named = {*plan.repeated, *plan.handlers}
         task.handlers = {failure: steps - named for failure, steps in task.handlers.items()}
         task.effects.difference_update(plan.repeated)
@@ -482,5 +493,10 @@ class _Court:
 
 
 def _respawns(plan: TaskPlan, child: _Task) -> bool:
-    """Whether a plan says that a task spawns this child again. A step's spawn is named after the step and the child."""
+    """Whether a plan says that a task spawns this child again. A step's spawn is named after the step and the child.
+
+    A step that runs again gets its earlier child, unless the plan names that spawn too.
+    """
+    if _STEP.fullmatch(child.place.step) and not child.place.in_transaction:
+        return f"in {child.place.step}: {child.name}" in plan.repeated
     return any({child.name, child.place.step} & set(each.replace("/", " ").split()) for each in plan.repeated)
