@@ -464,6 +464,7 @@ def test_task_is_found_by_its_id_its_runs_id_or_a_part(engine: DurableEngine, mo
     assert len(monitor.find_tasks("0", limit=2)) == 2
     assert monitor.find_tasks("%") == ()
     assert monitor.find_tasks("") == ()
+    assert monitor.find_tasks("0\0z") == ()
 
 
 def test_the_page_of_an_ended_task_reads_no_queues(engine: DurableEngine, monitor: Monitor) -> None:

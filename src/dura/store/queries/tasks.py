@@ -194,7 +194,8 @@ def find_tasks(
     """
     if not part or len(part) > _LONGEST_ID:
         return ()
-    in_id = pasted_id(part)
+    if "\0" in (in_id := pasted_id(part)):
+        return ()  # No id has one, and PostgreSQL would refuse to look.
     rows = tx.rows(
         """
         SELECT rowid FROM tasks WHERE task_id = ?
