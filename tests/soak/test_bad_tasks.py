@@ -137,6 +137,8 @@ class Site:
         self.samples: list[Sample] = []
         self.left_behind: set[int] = set()
         self.exit_codes: list[int] = []
+        self.stopped: set[int] = set()
+        """The processes that a deploy has asked to stop."""
         self._path, self._ledger, self._chance = path, ledger, chance
         self._handles: list[Handle[object]] = []
         self._deploy_at = time.monotonic() + _DEPLOY_SECONDS
@@ -259,6 +261,7 @@ class Site:
             return
         self._deploy_at = time.monotonic() + _DEPLOY_SECONDS
         number, send = next(self._deploys)
+        self.stopped.update(self._deployed.everyone())
         send(self._deployed.process.pid, number)
         self._deployed = self._start()
         self.pools.append(self._deployed)
@@ -353,6 +356,7 @@ def test_bad_tasks_harm_no_others_and_leave_nothing_behind(
     early, whole = peaks(site.samples[: len(site.samples) // 2]), peaks(site.samples)
     residue = used_bytes(path) - empty
     deaths = Counter(int(number) for number, _ in ledger.lines("killed"))
+    excused = Counter(int(number) for number, pid in ledger.lines("killed") if int(pid) in site.stopped)
     report(site, ledger, early, whole, residue)
     faults = {
         "tasks that did not end as they should, or were not removed": site.app.engine.task_counts_by_state(),
@@ -364,7 +368,7 @@ def test_bad_tasks_harm_no_others_and_leave_nothing_behind(
         "tasks that killed too seldom or too often": {
             number: deaths[number]
             for number in numbers(site.spawned, "killing")
-            if not CRASHES <= deaths[number] <= CRASHES + SUSPICIOUS
+            if not CRASHES <= deaths[number] <= CRASHES + SUSPICIOUS + excused[number]
         },
         "programs left behind": site.left_behind | descendants(ledger),
         "exit codes of pools": [code for code in site.exit_codes if code],
