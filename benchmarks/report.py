@@ -34,18 +34,25 @@ class Comparison:
     ratio: Spread | None = None
     other_product: bool = False
     """Whether `other` is neither dura in another situation nor an earlier release."""
+    is_gain: bool = False
+    """See `Measure.is_gain`."""
+
+    @property
+    def more_is_better(self) -> bool:
+        """Whether a higher figure is the better one."""
+        return self.unit == "rate" or self.is_gain
 
     @property
     def outcome(self) -> Outcome | None:
         """Whether dura is better or worse than the other, or within the noise."""
-        return outcome(self.ratio, more_is_better=self.unit == "rate") if self.ratio else None
+        return outcome(self.ratio, more_is_better=self.more_is_better) if self.ratio else None
 
     @property
     def speedup(self) -> float | None:
         """How many times better dura is; below 1 if it is worse."""
         if self.ratio is None or not self.ratio.median:
             return None
-        return self.ratio.median if self.unit == "rate" else 1 / self.ratio.median
+        return self.ratio.median if self.more_is_better else 1 / self.ratio.median
 
 
 def report(results: Results) -> str:
@@ -173,7 +180,9 @@ def _comparisons(row: Row, result: RowResult, measures: int) -> Iterator[Compari
             others += [(peer.title, _values(peer, measure), peer.title != RELEASE.title) for peer in peers]
         for title, theirs, other_product in others:
             ratio = ratios(mine, theirs)
-            yield Comparison(what, measure.unit, spread(mine), title, spread(theirs), ratio, other_product)
+            yield Comparison(
+                what, measure.unit, spread(mine), title, spread(theirs), ratio, other_product, measure.is_gain
+            )
         if not others:
             yield Comparison(what, measure.unit, spread(mine))
 

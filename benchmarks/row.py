@@ -20,7 +20,7 @@ _MORE: Final = 40
 
 @dataclass(frozen=True)
 class Measure:
-    """One number that a row's workload returns. In a comparison, more is better for a rate, and less for the others."""
+    """One number that a row's workload returns. In a comparison, more is better for a rate, and by default less for the others."""
 
     key: str
     unit: Unit
@@ -34,6 +34,8 @@ class Measure:
     """Whether the table shows the highest value of all rounds, and not their median."""
     only_ours: bool = False
     """Whether the peers are left out."""
+    is_gain: bool = False
+    """Whether more is better although it is no rate."""
 
 
 @dataclass(frozen=True)

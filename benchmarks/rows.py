@@ -53,7 +53,7 @@ def _rate_limit(name: str, title: str, system: System) -> Row:
         for kind in ("tasks", "steps")
         for measure in (
             Measure(f"{kind} busiest", "share", f"{kind}: busiest second", highest=True),
-            Measure(f"{kind} used", "share", f"{kind}: used"),
+            Measure(f"{kind} used", "share", f"{kind}: used", is_gain=True),
             Measure(f"{kind} runs", "number", f"{kind}: starts per task"),
         )
     )

@@ -6,6 +6,7 @@ import json
 import sys
 import time
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 from benchmarks.store import Store
@@ -19,6 +20,7 @@ _WORKERS: Final = 2
 
 
 def run(store: Store, *, count: int, per: float) -> dict[str, float]:
+    _load_pool()
     _note_runs(store)
     with store.open(workers=_WORKERS) as system:
         define_tasks(system.app, store, count, per)
@@ -47,6 +49,20 @@ def define_tasks(app: Dura, store: Store, count: int, per: float) -> list[Any]:
 def read_ledger(store: Store, name: str) -> list[float]:
     """The times that all processes have noted, in order."""
     return sorted(map(float, Path(f"{store.path}.{name}").read_text().split()))
+
+
+def _load_pool() -> None:
+    """Run a pool on another store. The first pool of a process imports its modules, which is startup and is not measured."""
+    with TemporaryDirectory() as folder:
+        app = Dura(Path(folder) / "first.db")
+
+        @app.task
+        def first() -> None:
+            pass
+
+        with app.workers(1):
+            first.spawn().result(60)
+        app.engine.close()
 
 
 def _note_runs(store: Store) -> None:
