@@ -25,7 +25,6 @@ from support.clocks import ManualClock
 from support.counts import Count, Counts, counter
 from support.cpu_time import CpuTime
 from support.distribution import Scheduler
-from support.schema_cache import cache_newest_schema
 from support.searching import SOAK, SOAK_SEED
 from support.stores import Address, NewStore, rows
 from support.suites import SUITES, belongs, one_in
@@ -82,7 +81,6 @@ def pytest_configure(config: pytest.Config) -> None:
     if not SOAK:
         # It would parse all modules that this process happens to have loaded, and draw their constants too.
         pytest.MonkeyPatch().setattr(providers, "is_local_module_file", lambda _: False)
-    cache_newest_schema()
     if (file := config.getoption("--counts")) and not hasattr(config, "workerinput"):
         config.pluginmanager.register(Counts(Path(file)))
     if config.getoption("--cpu-time"):

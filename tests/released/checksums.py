@@ -27,6 +27,8 @@ def present() -> dict[str, dict[str, str]]:
     found: dict[str, dict[str, str]] = {}
     for script in sorted(_STORE.rglob("*.sql")):
         folder = script.parent.name
+        if folder == "newest":  # It is generated from the migrations, and a test compares it with them.
+            continue
         version = int(script.stem) if folder == "migrations" else _VERSIONS.get(folder, VERSION)
         checksum = hashlib.sha256(script.read_text("utf-8").encode()).hexdigest()
         found.setdefault(str(version), {})[script.relative_to(_STORE).as_posix()] = checksum
