@@ -3,7 +3,6 @@
 import asyncio
 import json
 import os
-import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -31,7 +30,7 @@ from dura.records import Want
 from dura.redaction import MARK, Redaction
 from dura.store.operations import failed_calls
 from dura.store.operations.failed_calls import MOST_OF_STEP, MOST_OF_TASK, Failure
-from support import stalled
+from support import forked, stalled
 from support.stalled import throw
 from support.stores import dump, rows
 
@@ -356,7 +355,7 @@ def test_the_runs_of_an_older_dura_stand_for_its_calls(engine, clock):
 def test_a_call_outlives_a_worker_that_is_killed_before_its_run_ends(engine, clock):
     command = [sys.executable, killed_call.__file__, engine.db_path, clock().isoformat()]
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
-    assert abs(subprocess.run(command, env=environment, check=False, timeout=120).returncode) == 9
+    assert abs(forked.run(command, env=environment, check=False, timeout=120).returncode) == 9
     [(task_id,)] = rows(engine.db_path, "SELECT task_id FROM tasks")
     assert calls_of(engine, task_id) == [("pay", 1, "refused in __main__")]
     app = Dura(engine.db_path)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
 from dura import DurableEngine
+from support import forked
 from support.stores import Address
 
 pytestmark = pytest.mark.slow
@@ -29,7 +29,7 @@ def test_an_order_survives_every_kill_and_has_each_effect_once(
 ) -> None:
     command = [sys.executable, str(PROGRAM), str(tmp_path), kind, answer, str(path)]
     killed = 0
-    while abs(code := subprocess.run(command, check=False, timeout=60).returncode) == 9:
+    while abs(code := forked.run(command, check=False, timeout=60).returncode) == 9:
         killed += 1
     assert code == 0
     assert killed == (4 if answer == "yes" else 2)

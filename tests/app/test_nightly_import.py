@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 from pathlib import Path
 from typing import Any
@@ -10,6 +9,7 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine
+from support import forked
 from support.stores import Address, rows
 from support.waiting import ask_to_stop, can_be_told_to_end, wait_until
 
@@ -24,7 +24,7 @@ def command(path: Address, time: str, processes: int = 1) -> list[str]:
 
 def work(path: Address, time: str, *, nights: int, pools: tuple[int, ...] = (1,)) -> None:
     """Run pools of so many processes until all tasks of so many nights have ended."""
-    running = [subprocess.Popen(command(path, time, processes)) for processes in pools]
+    running = [forked.Popen(command(path, time, processes)) for processes in pools]
     left = "SELECT COUNT(idempotency_key), COUNT(*) - COUNT(terminal_at) FROM tasks"
     try:
         wait_until(lambda: all(can_be_told_to_end(pool.pid) for pool in running))
@@ -40,7 +40,7 @@ def two_nights(path: Address, kills: list[str], pools: tuple[int, ...]) -> list[
     """The tasks of the night in which Berlin has no 02:30, and of the next one."""
     work(path, "28T12:00", nights=0)
     for number, place in enumerate(kills):
-        killed = subprocess.run([*command(path, f"29T01:{number}0"), place], check=False, timeout=60)
+        killed = forked.run([*command(path, f"29T01:{number}0"), place], check=False, timeout=60)
         assert abs(killed.returncode) == 9
     work(path, f"29T01:{len(kills)}0", nights=1)
     work(path, "30T00:30", nights=2, pools=pools)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
 from dura import DurableEngine
+from support import forked
 from support.kinds import both_kinds
 from support.stores import Address
 
@@ -46,7 +46,7 @@ def test_a_step_that_is_killed_at_any_point_is_never_called_again_unasked(
     (folder := tmp_path / "ledgers").mkdir()
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
     command = [sys.executable, str(PROGRAM), str(folder), kind, str(path), *EXPECTED]
-    subprocess.run(command, check=True, timeout=600, env=environment)
+    forked.run(command, check=True, timeout=600, env=environment)
     happened = {}
     for number, point in enumerate(EXPECTED):
         *lines, result = (folder / str(number)).read_text().splitlines()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 import threading
 from pathlib import Path
@@ -12,6 +11,7 @@ import pytest
 from dura import Context, Dura, TaskFailed
 from dura.app.running import suspects
 from dura.store.lifecycle.deaths import deaths_of
+from support import forked
 from support.pools import hurry
 from support.waiting import wait_until
 
@@ -26,7 +26,7 @@ def test_the_neighbours_of_a_task_that_kills_its_process_finish_and_only_it_fail
 ):
     command = [sys.executable, str(Path(__file__).with_name("poisoned.py")), str(tmp_path), str(path), where]
     for _ in range(8):
-        ended = subprocess.run(command, check=False, timeout=120, capture_output=True, text=True)
+        ended = forked.run(command, check=False, timeout=120, capture_output=True, text=True)
         if abs(ended.returncode) != 9:
             break
     assert ended.stdout == "failed completed completed PoisonRun\n", ended.stderr

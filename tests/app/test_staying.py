@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -17,6 +16,7 @@ from dura.app.running.store import RunStore
 from dura.store.core.work_signal import WorkSignal
 from dura.testing import Sandbox
 from dura.workers import worker
+from support import forked
 from support.clocks import ManualClock
 from support.pools import hurry
 from support.stores import Address, rows
@@ -337,7 +337,7 @@ with app.workers(2):
 @pytest.mark.session
 def test_a_parent_that_is_killed_at_a_wait_goes_on_with_the_same_children(path: Address) -> None:
     command = [sys.executable, "-c", KILLED, str(path)]
-    assert abs(subprocess.run([*command, "dies"], check=False, timeout=120).returncode) == 9
-    again = subprocess.run([*command, "lives"], check=True, timeout=120, capture_output=True, text=True)
+    assert abs(forked.run([*command, "dies"], check=False, timeout=120).returncode) == 9
+    again = forked.run([*command, "lives"], check=True, timeout=120, capture_output=True, text=True)
     assert int(again.stdout) == sum(range(30))
     assert rows(path, "SELECT count(*) FROM tasks") == [(31,)]

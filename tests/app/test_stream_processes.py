@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from support import forked
 from support.stores import Address
 
 PROGRAM = """
@@ -43,8 +43,6 @@ talk("again")
 
 @pytest.mark.posix(reason="Windows has no fork")
 def test_a_forked_child_publishes_and_reads_and_no_log_stays_behind(path: Address) -> None:
-    done = subprocess.run(
-        [sys.executable, "-c", PROGRAM, str(path)], capture_output=True, text=True, timeout=120
-    )
+    done = forked.run([sys.executable, "-c", PROGRAM, str(path)], capture_output=True, text=True, timeout=120)
     assert (done.stdout.split(), done.stderr) == (["parent", "child", "again"], "")
     assert not Path(f"{path}-wal").exists()

@@ -13,6 +13,7 @@ import pytest
 from dura import Context, Dura, DurableEngine, InvalidValue, Step, StepFailed, TaskFailed, run_worker
 from dura.workers.pool import prepare_pool
 from dura.workers.worker import WorkerOptions
+from support import forked
 from support.clocks import ManualClock
 from support.stores import Address, plain, rows
 from support.waiting import ask_to_stop, wait_until
@@ -166,7 +167,7 @@ def test_dura_worker_runs_the_tasks_of_a_module(processes: int, tmp_path: Path, 
         return number
 
     handles = [_process.spawn(number) for number in range(4)]
-    with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as worker:
+    with forked.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as worker:
         pids = {handle.result(timeout=60) for handle in handles}
         ask_to_stop(worker.pid)
         assert worker.wait(60) == 0
@@ -214,7 +215,7 @@ prepare_pool(options, 2, shutdown_grace_secs=0.5)()
 @pytest.mark.parametrize("task", ["thread", "loop"])
 def test_the_workers_of_an_application_end_though_the_store_stays_locked(task: str, path: Address) -> None:
     command = [sys.executable, "-c", LOCKED_OUT, task, str(path)]
-    with subprocess.Popen(command, stdout=subprocess.PIPE) as worker:
+    with forked.Popen(command, stdout=subprocess.PIPE) as worker:
         assert worker.stdout is not None
         assert worker.stdout.readline().strip() == b"begun"
         with plain(path) as other:

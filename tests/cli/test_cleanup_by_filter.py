@@ -17,6 +17,7 @@ from dura import Context, Dura, DurableEngine, GiveUp, Notice, process_task
 from dura.cli import removing
 from dura.clock import system_clock
 from dura.testing import Sandbox
+from support import forked
 from support.clocks import ManualClock
 from support.sandboxes import sandbox_on
 from support.stores import Address, dump, rows
@@ -257,7 +258,7 @@ def test_a_killed_cleanup_is_finished_by_the_next_one(
 ) -> None:
     orders.fail(dura, "7", SECRET)
     command = [sys.executable, "-c", KILLED, str(orders.path), str(transactions)]
-    assert subprocess.run(command, stdin=subprocess.DEVNULL, timeout=120, check=False).returncode == 9
+    assert forked.run(command, stdin=subprocess.DEVNULL, timeout=120, check=False).returncode == 9
     assert (len(orders.names()), orders.app.engine.check()) == (4 - transactions, ())
     dura("cleanup", orders.path, "--filter", "name:order")
     assert orders.names() == []

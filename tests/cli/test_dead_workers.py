@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 
 import pytest
@@ -10,6 +9,7 @@ import pytest
 from cli.shop import run_command
 from dura import Monitor
 from dura.records import Want
+from support import forked
 from support.stores import Address, rows
 from support.waiting import wait_until
 
@@ -26,7 +26,7 @@ def test_extending_the_lease_of_a_killed_pool_warns(
     ready_store: Address, capsys: pytest.CaptureFixture[str]
 ) -> None:
     running = "SELECT task_id FROM tasks WHERE state = 'running'"
-    with subprocess.Popen([sys.executable, "-c", POOL, str(ready_store)]) as pool:
+    with forked.Popen([sys.executable, "-c", POOL, str(ready_store)]) as pool:
         try:
             wait_until(lambda: rows(ready_store, running))
             [(task_id,)] = rows(ready_store, running)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -26,6 +25,7 @@ from opentelemetry.trace import SpanKind, StatusCode
 from dura import AsyncContext, Context, Dura, GiveUp, RetryAfter, Step, StepFailed, Transaction
 from dura.contrib.opentelemetry import Tracing
 from dura.testing import Sandbox
+from support import forked
 from support.kinds import both_kinds, task_of
 from support.sandboxes import sandbox_on
 from support.stores import Address
@@ -434,7 +434,7 @@ def test_without_an_sdk_tasks_run_and_pass_a_trace_on(app: Dura, sandbox: Sandbo
 @pytest.mark.session
 def test_trace_goes_on_after_a_kill(tmp_path: Path, path: Address) -> None:
     command = [sys.executable, str(Path(__file__).with_name("traced.py")), str(tmp_path), str(path)]
-    assert [subprocess.run(command, check=False, timeout=100).returncode for _ in range(2)] == [-9, 0]
+    assert [forked.run(command, check=False, timeout=100).returncode for _ in range(2)] == [-9, 0]
     spans = [json.loads(line) for line in (tmp_path / "spans").read_text().splitlines()]
     first = [span for span in spans if span["context"]["trace_id"] == spans[0]["context"]["trace_id"]]
     # The second request has found the task by its key.

@@ -9,6 +9,7 @@ import pytest
 
 from crash import transfer
 from dura import DurableEngine
+from support import forked
 from support.stores import Address
 
 pytestmark = pytest.mark.search
@@ -20,5 +21,6 @@ def test_a_transfer_is_ordered_and_booked_once_or_not_at_all(path: Address) -> N
         # So that the ledger is in the test's own schema. No store is created in the search path, so it comes first.
         DurableEngine(path).close()
         path += f"&options=-csearch_path%3D{path.rpartition('=')[2]}"
-    printed = subprocess.check_output([sys.executable, transfer.__file__, path], text=True, timeout=100)
+    command = [sys.executable, transfer.__file__, path]
+    printed = forked.run(command, stdout=subprocess.PIPE, text=True, check=True, timeout=100).stdout
     assert set(printed.splitlines()) == {",", "ordered,ordered booked", "ordered booked,ordered booked"}

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import signal
-import subprocess
 import sys
 
 import pytest
 
 from dura import DurableEngine
+from support import forked
 from support.stores import Address, rows
 
 pytestmark = [pytest.mark.search, pytest.mark.crash]
@@ -50,7 +50,7 @@ while task := app.engine.claim_task(worker_id="w"):
 
 def run(path: Address, hour: int, fatal: str = "FALSE", *more: str) -> None:
     """Run the program until it ends, or until a task meets the condition `fatal`."""
-    done = subprocess.run(
+    done = forked.run(
         [sys.executable, "-c", PROGRAM, path, str(hour), fatal, *more], capture_output=True, timeout=120
     )
     assert done.returncode == (0 if fatal == "FALSE" else -signal.SIGKILL), done.stderr

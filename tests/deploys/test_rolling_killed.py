@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -15,6 +14,7 @@ import pytest
 from deploys import rolling
 from deploys.rolling import MONTHS, Pool
 from dura import Dura, DurableEngine
+from support import forked
 from support.kinds import both_kinds
 from support.pools import hurry
 from support.stores import Address, rows
@@ -52,7 +52,7 @@ def test_no_task_takes_both_branches_through_kills_and_requeues(
     with pool(is_new=False) as old, pool(is_new=True) as new:
         subscription = old.app.tasks["subscription"]
         handles = [subscription.spawn(who, random.randrange(MONTHS + 2)) for who in people[:2]]
-        with subprocess.Popen(command, env=environment) as doomed:
+        with forked.Popen(command, env=environment) as doomed:
             try:
                 wait_until(lambda: any(ledger.iterdir()))
                 old.free()

@@ -13,6 +13,7 @@ from dura import DurableEngine, InvalidValue, StoreError
 from dura.filters import parse
 from dura.monitor import Monitor
 from dura.records import AuditQuery, BulkAction, TaskQuery, Want
+from support import forked
 from support.clocks import ManualClock
 from support.stores import Address, rows
 from support.waiting import wait_until
@@ -98,7 +99,7 @@ def test_the_reason_is_that_of_the_whole(engine: DurableEngine) -> None:
 def test_killed_at_any_moment_the_entry_counts_exactly_what_was_done(path: Address, after: int) -> None:
     engine = DurableEngine(path)
     tasks = spawned(engine, 2_000)
-    with subprocess.Popen(
+    with forked.Popen(
         [sys.executable, "-c", CANCEL_ALL, str(path)],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine
+from support import forked
 from support.stores import Address, rows
 from support.waiting import wait_until
 
@@ -62,7 +63,7 @@ def killed_at_the_end(program: str, path: Address, output: Path, *arguments: str
     """Run a program that imports an example. What it prints is added to `output`."""
     source = f"import sys; sys.path.insert(0, {str(EXAMPLES)!r})\n{program}"
     command = [sys.executable, "-B", "-c", source, str(path), *arguments]
-    with output.open("a") as file, subprocess.Popen(command, stdin=subprocess.PIPE, stdout=file) as process:
+    with output.open("a") as file, forked.Popen(command, stdin=subprocess.PIPE, stdout=file) as process:
         try:
             yield
             assert process.poll() is None

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shutil
-import subprocess
 import sys
 from functools import partial
 from pathlib import Path
@@ -14,6 +13,7 @@ import pytest
 
 from cli.shop import stock
 from dura import DurableEngine
+from support import forked
 from support.claims import claim
 from support.counts import Count
 from support.searching import SOAK, SOAK_SEED
@@ -100,7 +100,7 @@ def try_mutants(
     (folder / "mutant").mkdir()
     program = Path(__file__).with_name("try_mutations.py")
     arguments = [kept, folder / "mutant", known, how, first, count, step]
-    done = subprocess.run(
+    done = forked.run(
         [sys.executable, str(program), *map(str, arguments)],
         check=False, capture_output=True, text=True, timeout=900 if SOAK else 300, cwd=folder,
     )  # fmt: skip

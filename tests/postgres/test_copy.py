@@ -6,7 +6,6 @@ import random
 import shutil
 import signal
 import sqlite3
-import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -46,7 +45,7 @@ from dura.workers.executor import process_task, run_handler
 from dura_tui.app import DuraApp
 from postgres import moving_app
 from postgres.server import LocalServer
-from support import conversations, stalled
+from support import conversations, forked, stalled
 from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import TABLES, dump, rows
@@ -116,7 +115,7 @@ def copy_until(pair: Pair, transaction: int, then: Any = sys.exit) -> bool:
 @contextmanager
 def workers(log: Path, *arguments: str) -> Iterator[None]:
     program = [sys.executable, moving_app.__file__, *arguments]
-    with log.open("w") as out, subprocess.Popen(program, stdout=out, stderr=out) as process:
+    with log.open("w") as out, forked.Popen(program, stdout=out, stderr=out) as process:
         try:
             yield
         finally:
@@ -442,7 +441,7 @@ def test_store_moves_under_live_workers_although_the_command_is_killed(
                 "holding" in old.read_text() and rows(source, "SELECT 1 FROM waits WHERE event_name = 'go'")
             )
         )
-        killed = subprocess.run(
+        killed = forked.run(
             [sys.executable, "-c", KILLED_AFTER_ONE_BATCH, "copy", *pair], check=False, timeout=60
         )
         assert killed.returncode == -signal.SIGKILL

@@ -24,6 +24,7 @@ from dura.reserved import MESSAGE_EVENT
 from programs.interpreter import Interpreter
 from programs.ledger import Entry, Ledger
 from programs.worker import ENDINGS
+from support import forked
 
 _SILENCE: Final = 40
 _LONGEST: Final = 300
@@ -186,7 +187,7 @@ class Batch:
             entries = self._random.randint(1, 10 * len(self._programs))
             arguments = interpreter.store, interpreter.folder, interpreter.began, ending, entries
             command = [sys.executable, str(Path(__file__).with_name("worker.py")), *map(str, arguments)]
-            self._workers.append(subprocess.Popen(command, stdin=subprocess.PIPE))
+            self._workers.append(forked.Popen(command, stdin=subprocess.PIPE))
 
     def _note_exits(self) -> None:
         for worker in [worker for worker in self._workers if worker.poll() is not None]:

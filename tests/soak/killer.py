@@ -16,6 +16,7 @@ from random import Random
 from typing import Final
 
 from soak.ledger import Ledger
+from support import forked
 from support.waiting import can_be_told_to_end, wait_until
 
 _LATELY: Final = 100
@@ -35,7 +36,7 @@ class Program:
 
     def _start(self) -> subprocess.Popen[bytes]:
         with self._log.open("a") as log:
-            return subprocess.Popen(self._command, stdout=log, stderr=log, start_new_session=True)
+            return forked.Popen(self._command, stdout=log, stderr=log, start_new_session=True)
 
     def start_again(self) -> None:
         self.process = self._start()

@@ -11,6 +11,7 @@ from typing import Final
 import pytest
 
 from soak.limited import LIMIT, make_app
+from support import forked
 from support.searching import SOAK
 from support.stores import Address
 from support.waiting import wait_until
@@ -28,7 +29,7 @@ def test_a_limit_is_reached_and_never_exceeded(path: Address, tmp_path: Path, ki
         app.tasks[kind].spawn()
 
     def start() -> subprocess.Popen[bytes]:
-        return subprocess.Popen([sys.executable, Path(__file__).with_name("limited.py"), path, tmp_path])
+        return forked.Popen([sys.executable, Path(__file__).with_name("limited.py"), path, tmp_path])
 
     def have_sent(mails: int) -> bool:
         return app.engine.task_counts_by_state().get("completed", 0) >= mails

@@ -15,6 +15,7 @@ import pytest
 
 from dura import Handle
 from soak.orders import make_app
+from support import forked
 from support.searching import SOAK, SOAK_SEED
 from support.stores import Address
 from support.waiting import wait_until
@@ -32,7 +33,7 @@ def test_each_effect_happens_once_and_is_undone_if_its_order_does_not_complete(
     order = app.tasks["order"]
 
     def start() -> subprocess.Popen[bytes]:
-        return subprocess.Popen([sys.executable, Path(__file__).with_name("orders.py"), path, tmp_path])
+        return forked.Popen([sys.executable, Path(__file__).with_name("orders.py"), path, tmp_path])
 
     app.engine.task_counts_by_state()
     workers, killed = [start(), start()], set()

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine
+from support import forked
 from support.stores import Address, rows
 from support.waiting import wait_until
 from tui.tmux import FOUND, Tmux
@@ -72,7 +73,7 @@ def start_pool(path: Address, tmp_path: Path) -> Iterator[StartPool]:
     pools: list[subprocess.Popen[bytes]] = []
 
     def start(queue: str) -> subprocess.Popen[bytes]:
-        pools.append(subprocess.Popen([sys.executable, "-c", POOL, path, queue, tmp_path]))
+        pools.append(forked.Popen([sys.executable, "-c", POOL, path, queue, tmp_path]))
         return pools[-1]
 
     yield start

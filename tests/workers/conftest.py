@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -21,10 +22,8 @@ def start(tmp_path: Path) -> Iterator[Callable[..., Program]]:
     """Starts Python programs, which are killed at the end of the test."""
     programs: list[Program] = []
 
-    def start_one(
-        *command: str, terminal: str = "/dev/null", within: tuple[str, ...] = (), folder: Path = tmp_path
-    ) -> Program:
-        programs.append(Program(folder, *command, terminal=terminal, within=within))
+    def start_one(*command: str, folder: Path = tmp_path, **options: Any) -> Program:
+        programs.append(Program(folder, *command, **options))
         return programs[-1]
 
     yield start_one
@@ -43,7 +42,7 @@ def start_pool(store: DurableEngine, tmp_path: Path, start: Callable[..., Progra
         grace: float = 30,
         processes: int = 1,
         workers: int | None = None,
-        terminal: str = "/dev/null",
+        terminal: str | None = None,
         within: tuple[str, ...] = (),
     ) -> Program:
         folder = next(folders)

@@ -13,22 +13,29 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine
+from support import forked
 from support.waiting import OWN_CONSOLE, ask_to_stop, kill, press_ctrl_c, wait_until
 
 POOL_PROGRAM = Path(__file__).with_name("pool_program.py")
 
 
 class Program:
-    """A Python program with the log `FOLDER/log`."""
+    """A Python program with the log `FOLDER/log`. It is forked, unless it has a terminal, a `within` or `forks=False`."""
 
     def __init__(
-        self, folder: Path, *command: str, terminal: str = "/dev/null", within: tuple[str, ...] = ()
+        self,
+        folder: Path,
+        *command: str,
+        terminal: str | None = None,
+        within: tuple[str, ...] = (),
+        forks: bool = True,
     ) -> None:
         self._log = folder / "log"
         # The first terminal that the leader of a session opens becomes the terminal of the session.
-        shell = [] if sys.platform == "win32" else ["sh", "-c", f'exec "$0" "$@" < {terminal}']
+        shell = [] if terminal is None else ["sh", "-c", f'exec "$0" "$@" < {terminal}']
+        start = forked.Popen if forks and not shell and not within else subprocess.Popen
         with self._log.open("a") as log:
-            self.process = subprocess.Popen(
+            self.process = start(
                 [*shell, *within, sys.executable, *command],
                 cwd=folder,
                 stdin=subprocess.DEVNULL,

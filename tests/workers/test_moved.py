@@ -10,6 +10,7 @@ import pytest
 
 from dura import AsyncContext, Context, Dura, StoreMoved, run_worker
 from dura.store.core.marks import Mark, mark_of, set_mark
+from support import forked
 from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -33,7 +34,7 @@ def test_the_command_exits(store, path, tmp_path, processes):
     (tmp_path / "moved_shop.py").write_text(PROGRAM.format(path=str(path)))
     store.spawn_task(name="job", params={})
     command = [sys.executable, "-m", "dura", "worker", "moved_shop:app", "--processes", processes]
-    with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as worker:
+    with forked.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as worker:
         try:
             wait_until(lambda: store.task_counts_by_state() == {"completed": 1})
             move(store)

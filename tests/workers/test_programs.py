@@ -155,7 +155,7 @@ def test_ctrl_c_in_an_application_that_handles_signals_gives_the_run_back(
 ) -> None:
     task = ledger.spawn(store)
     script = f"{_APPLICATION}run_workers(engine, handle_signals=False, **pool)"
-    program = start("-c", script, store.db_path, str(processes))
+    program = start("-c", script, store.db_path, str(processes), forks=False)
     begun(program, processes, ledger)
     program.interrupt()
     assert program.end() == INTERRUPTED
@@ -167,7 +167,7 @@ def test_a_program_that_exits_around_its_pool_gives_the_run_back(
 ) -> None:
     task = ledger.spawn(store)
     wait = "while not os.path.exists('leave'): time.sleep(0.01)"
-    program = start("-c", f"{_APPLICATION}thread.start()\n{wait}", store.db_path, "2")
+    program = start("-c", f"{_APPLICATION}thread.start()\n{wait}", store.db_path, "2", forks=False)
     begun(program, 2, ledger)
     (ledger.folder / "leave").touch()
     assert program.end() == 0
@@ -228,7 +228,7 @@ def test_the_program_of_the_how_to_does_what_it_says(start: Callable[..., Progra
     (tmp_path / "primes.py").write_text(program_text.text)
     engine = DurableEngine(tmp_path / "primes.db")
     task = engine.spawn_task(name="count_primes", params={"below": 100})
-    program = start("primes.py")
+    program = start("primes.py", forks=False)
     wait_until(lambda: engine.task_counts_by_state() == {"completed": 2})
     wait_until(lambda: len(program.processes()) == 2)
     assert engine.get_task(task.task_id).result == 25

@@ -52,7 +52,7 @@ def all_end(pids: list[int]) -> None:
     wait_until(lambda: not any(map(exists, pids)))
 
 
-def start_both(start: Start, terminal: str = "/dev/null") -> Program:
+def start_both(start: Start, terminal: str | None = None) -> Program:
     """A pool whose two processes are ready."""
     pool = start(CONVERTING, "2", terminal=terminal)
     pool.wait_for("is ready", 2)
