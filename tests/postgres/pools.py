@@ -12,7 +12,6 @@ from typing import Any, Final
 
 from dura import DurableEngine, run_workers
 from dura.workers.executor import Handler
-from support import forked
 from support.waiting import wait_until
 
 HOUR: Final = 3600
@@ -49,7 +48,7 @@ run_workers(DurableEngine(address), handlers=handlers, worker_count=2, claim_tim
 @contextmanager
 def machine(address: str, name: str, *, ahead: int = 0) -> Iterator[subprocess.Popen[bytes]]:
     """A pool in a process with a host name and a queue of its own, and a clock that is so many seconds ahead."""
-    with forked.Popen([sys.executable, "-c", _MACHINE, address, name, str(ahead)]) as process:
+    with subprocess.Popen([sys.executable, "-c", _MACHINE, address, name, str(ahead)]) as process:
         try:
             yield process
         finally:

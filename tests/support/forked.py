@@ -2,7 +2,8 @@
 
 Importing is most of what a short program costs. A forked program has a process, arguments, environment, folder and standard
 streams of its own, and ends as any other program does. But it finds all of dura imported, shares its hash seed with the
-other forked programs, and is not the child of the test. So a test of start-up, imports or terminals uses `subprocess`.
+other forked programs, and is not the child of the test. So a test of start-up, imports or terminals uses `subprocess`, and so
+does a program that patches something before it imports dura.
 
 Programs are forked only on Linux. Windows has no fork, and the system libraries of macOS do not survive one.
 """
@@ -63,7 +64,13 @@ class _Forked(subprocess.Popen):
         return self.returncode
 
 
-Popen = _Forked if sys.platform == "linux" else subprocess.Popen
+def Popen(command, **options):  # noqa: N802 - it stands in for that class
+    """Do what `subprocess.Popen` does. A program with a `sitecustomize` needs a new interpreter, so it gets one."""
+    folders = (options.get("env") or os.environ).get("PYTHONPATH", "").split(os.pathsep)
+    is_customized = any(Path(folder, "sitecustomize.py").exists() for folder in folders)
+    return (_Forked if sys.platform == "linux" and not is_customized else subprocess.Popen)(
+        command, **options
+    )
 
 
 def run(command, *, timeout, check=False, capture_output=False, **options):
@@ -86,7 +93,9 @@ def _server():
     """Start the server of this process, and return the socket that leads to it."""
     ours, theirs = socket.socketpair()
     with theirs:
-        process = subprocess.Popen([sys.executable, "-P", _SERVER], stdin=theirs, stdout=subprocess.DEVNULL)
+        # With -E, the server has nothing of the `PYTHONPATH` that the first of its tests has set.
+        command = [sys.executable, "-E", "-P", _SERVER]
+        process = subprocess.Popen(command, stdin=theirs, stdout=subprocess.DEVNULL)
 
     @atexit.register
     def stop():
