@@ -16,15 +16,13 @@ from dura import DurableEngine
 from released import history
 from support.stores import Address, rows
 
-pytestmark = pytest.mark.slow
-
 CHARGE = '    paid = ctx.step("charge"'
 ANNOUNCE = '    ctx.step("announce", app.emit, f"placed:{order_id}")\n'
 """Under 11dd368 this step stored None. Today `emit` returns a bool."""
 
 
 @pytest.mark.parametrize("first_step", ["", ANNOUNCE], ids=["as printed", "with emit as a step"])
-@pytest.mark.parametrize("release", ["11dd368", "d42fff8", "3d700cba"])
+@pytest.mark.parametrize("release", ["11dd368", "d42fff8", "3d700cba", "d281aee7"])
 def test_waiting_orders_finish_and_no_effect_is_repeated(
     release: str, first_step: str, path: Address, tmp_path: Path
 ) -> None:
