@@ -9,58 +9,54 @@ MINUTES ?= 60
 SOAK_PROCESSES ?= auto
 # On a server, tests with the mark `sampled` run only some of their cases. `SAMPLE=` runs all.
 SAMPLE ?= --sample
+# Of the tests beyond the core, `make check` runs one in so many. The commit decides which.
+ONE_IN ?= 15
+COMMIT ?= $(shell git rev-parse --short HEAD 2>/dev/null || echo none)
 # A list in tests/windows: `all` or `quick`.
 WINDOWS_TESTS ?= all
 VENV := .venv
 BIN := $(VENV)/bin
-STAMP := $(VENV)/.installed
+STAMP := $(VENV)/.ready-for-test
 # Without compiling, which would take most of the time: the tests import only a small part of their packages.
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile
 # In memory, if there is room. `make soak` uses the disk, and so does `TMPDIR=/tmp make test`.
 TEST_FILES := TMPDIR="$$(tests/support/temporary_folder.sh)"
 PYTEST = $(TEST_FILES) $(BIN)/pytest -n $(TEST_PROCESSES) -o tmp_path_retention_count=1 --cpu-time=$@
+LEAVING_NO_FILES := tests/support/leaving_no_files.sh
 
 # Containers often set this. Each of the many programs that the tests start would then compile dura again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-long test-postgres test-hosted test-windows test-versions lowest postgres check check-all samples sample-searches suites samples-as-nobody suites-as-nobody static test-root fmt format lint type imports compat test-released site images pictures ceilings keys soak counts bench bench-quick clean
+.PHONY: help demo test test-rest test-all test-postgres test-hosted test-windows test-versions lowest postgres check check-all samples suites samples-as-nobody suites-as-nobody static test-root fmt format lint type imports compat test-released site images pictures schema ceilings keys soak counts bench bench-quick clean
 
 help: ## Show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
-$(STAMP): pyproject.toml
-	@echo "Setting up $(VENV) (once; about half a minute) ..."
-	@$(BIN)/python -m pip --version >/dev/null 2>&1 || { \
-	    $(PYTHON) -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && \
-	    $(PYTHON) -m venv --clear $(VENV); \
-	} || { \
-	    echo "$(PYTHON) cannot make a virtual environment. dura needs Python 3.11 or later with venv:" >&2; \
-	    echo "apt install python3-venv, on Debian and Ubuntu. To use another Python: make PYTHON=python3.13" >&2; \
-	    exit 1; \
-	}
-	@$(INSTALL) 'pip>=25.1'
-	@$(INSTALL) --editable . --group dev
-	@touch $@
+$(VENV)/.ready-for-%: pyproject.toml
+	@$(PYTHON) make.py $* --set-up-only --venv $(VENV)
 
-demo: $(STAMP) ## Show the monitor on a live demo store
+demo: $(VENV)/.ready-for-demo ## Show the monitor on a live demo store
 	@$(BIN)/dura-tui --demo
 
-test: $(STAMP) ## Run the quick tests, which touch every part
-	@$(PYTEST) --suite=quick
+# These tests hardly wait, so more processes than cores would only collect them more often.
+test: $(STAMP) ## Run the core of the tests: the engine's rules, a kill, every view, and some of each other part
+	@$(PYTEST) -n auto --maxprocesses=$(TEST_PROCESSES) --suite=core
 
-test-long: $(STAMP) ## Run the others: searches for faults, slow programs, and the rest of the screens
-	@$(PYTEST) --suite=long
+test-rest: $(STAMP) ## Run the tests that are not in the core, on SQLite
+	@$(PYTEST) --suite=rest $(PART)
+
+test-all: test test-rest ## Run all tests on SQLite
 
 test-postgres: postgres ## Run those that depend on the database on PostgreSQL, with a server of their own
-	$(PYTEST) --postgres $(SAMPLE) --suite=server
+	$(PYTEST) --postgres $(SAMPLE) --suite=server $(PART)
 
 test-hosted: postgres ## Run the application tests on a PostgreSQL that is set up like a hosted one
 	@command -v pgbouncer >/dev/null || test -x /usr/sbin/pgbouncer || { \
 	    echo "These tests need PgBouncer: apt install pgbouncer, on Debian and Ubuntu; brew install pgbouncer, on macOS." >&2; \
 	    exit 1; \
 	}
-	$(PYTEST) --hosted $(SAMPLE) tests/app
+	$(PYTEST) --hosted $(SAMPLE) tests/app $(PART)
 
 test-windows: postgres ## Run tests against the wheel in Windows' Python, under Wine. WINDOWS_TESTS=quick runs a part
 	@PYTHONPATH=tests $(BIN)/python -m windows.run -n 2 @tests/windows/$(WINDOWS_TESTS).txt
@@ -72,9 +68,9 @@ test-versions: ## Run all tests on the newest Python, and on the oldest with the
 	    echo "If it is not in PATH: make test-versions NEWEST_PYTHON=/path/to/python OLDEST_PYTHON=/path/to/python" >&2; \
 	    exit 1; \
 	}; done
-	$(MAKE) VENV=$(VENV)/newest PYTHON='$(NEWEST_PYTHON)' test test-long test-postgres test-hosted
+	$(MAKE) VENV=$(VENV)/newest PYTHON='$(NEWEST_PYTHON)' test-all test-postgres test-hosted
 	PYTEST_ADDOPTS="--ignore-glob='*/test_pydantic_ai*' --ignore-glob='*/examples/test_chat.py' -k 'not agent and not test_names_and_parameters' $$PYTEST_ADDOPTS" \
-	    $(MAKE) VENV=$(VENV)/lowest PYTHON='$(OLDEST_PYTHON)' lowest test test-long test-postgres test-hosted
+	    $(MAKE) VENV=$(VENV)/lowest PYTHON='$(OLDEST_PYTHON)' lowest test-all test-postgres test-hosted
 
 lowest: $(STAMP)
 	@$(BIN)/python tests/support/lowest_versions.py >$(VENV)/lowest.txt
@@ -86,14 +82,14 @@ postgres: $(STAMP)
 	    $(INSTALL) --group postgres-server
 
 check: SUITES := samples
-check: ## Run the static checks, the quick tests, and a sample of PostgreSQL and of each search
+check: ## Run the static checks, the core, and a sample of all other tests that changes with the commit
 check-all: SUITES := suites
 check-all: ## Run everything that a change must pass, as CI does
 
 # For root, the two virtual environments are set up side by side.
 check check-all:
 ifeq ($(shell id -u),0)
-	$(MAKE) -j2 $(SUITES)-as-nobody static test-root
+	$(LEAVING_NO_FILES) $(MAKE) -j2 $(SUITES)-as-nobody static test-root
 else
 	$(MAKE) -j2 static
 	$(MAKE) $(SUITES)
@@ -103,20 +99,21 @@ static: imports format lint type
 
 # Side by side: many tests wait for processes, leases or the disk, and one suite alone leaves the cores idle then.
 # Collecting first compiles the tests and their imports once, not in each process. The suites report its errors.
-# The long tests end last, since they keep the cores busy alone. Make would put off a target whose prerequisite has yet to run, hence `-o postgres`.
+# The longest suites begin first. Make would put off a target whose prerequisite has yet to run, hence `-o postgres`.
 suites: postgres
 	@$(BIN)/pytest --collect-only >/dev/null || true
-	$(MAKE) -j2 -o postgres test-postgres test test-long test-hosted compat TEST_PROCESSES=3
+	$(LEAVING_NO_FILES) $(MAKE) -j2 -o postgres test-rest test-postgres test-hosted test compat TEST_PROCESSES=3
 
+# The judge of the alarms is one test of several minutes, so only `make check-all` runs it.
 samples: postgres
-	@$(BIN)/pytest --collect-only --suite=quick >/dev/null || true
-	$(MAKE) -j2 -o postgres test sample-searches test-postgres test-hosted TEST_PROCESSES=2 SAMPLE='--sample --suite=quick --one-in=10'
+	@echo "The sample of commit $(COMMIT) has one in $(ONE_IN) of the tests beyond the core. To repeat it: make check COMMIT=$(COMMIT)"
+	@$(BIN)/pytest --collect-only >/dev/null || true
+	$(LEAVING_NO_FILES) $(MAKE) -j2 -o postgres test-rest test test-postgres test-hosted TEST_PROCESSES=2 \
+	    PART='--one-in=$(ONE_IN) --commit=$(COMMIT) --ignore=tests/health/test_alarms.py'
 
-sample-searches: $(STAMP)
-	$(PYTEST) --suite=searches --one-in=5
-
+# The copy that `nobody` tests has no history.
 samples-as-nobody suites-as-nobody:
-	tests/support/as_ordinary_user.sh $(@:-as-nobody=)
+	tests/support/as_ordinary_user.sh $(@:-as-nobody=) COMMIT=$(COMMIT) ONE_IN=$(ONE_IN)
 
 # Collecting all tests would take as long as running these.
 test-root: $(STAMP)
@@ -133,10 +130,11 @@ lint: $(STAMP) ## Check code and spelling
 	$(BIN)/ruff check .
 	$(BIN)/codespell --skip '*.svg' src docs examples README.md CHANGELOG.md CONTRIBUTING.md AGENTS.md
 
+# The libraries behind `contrib` take most of mypy's time, so it reads them only once.
 type: $(STAMP) ## Check types, and that Windows and macOS have the names that are used on them
 	$(BIN)/mypy
-	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32
-	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
+	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 --exclude src/dura/contrib src
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin --exclude src/dura/contrib src
 
 imports: $(STAMP) ## Check imports
 	$(BIN)/lint-imports
@@ -168,6 +166,9 @@ images: $(STAMP) ## Update the images in docs/images
 
 pictures: $(STAMP) ## Update the stored pictures of the monitor's tests
 	DURA_TEST_PICTURES=take $(BIN)/pytest -n 2 tests/tui/test_pictures.py
+
+schema: $(STAMP) ## Generate the script that creates a new file, after a change to the migrations
+	DURA_TEST_SCHEMA=record $(BIN)/pytest tests/sqlite/test_newest_schema.py
 
 ceilings: postgres ## Record how many calls, statements and commits a task or a spawn may cost
 	DURA_TEST_CEILINGS=record $(BIN)/pytest tests/project/test_costs.py

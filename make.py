@@ -1,35 +1,50 @@
 """`python make.py demo` and `python make.py test`, for a machine without `make`.
 
-Both first install dura into `.venv`. The tests are a quick selection that runs on every system.
+Each command first installs what it needs into `.venv`. The Makefile lets this program do that too.
 """
 
+from __future__ import annotations
+
 import argparse
+import ast
+import os
 import subprocess
 import sys
 import sysconfig
+from importlib.util import find_spec
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent
-VENV = ROOT / ".venv"
-COMMANDS = {
-    "demo": ["dura_tui", "--demo"],
-    "test": ["pytest", "-n", "2", "@tests/windows/quick.txt"],
-}
+# Much of the core needs what only Linux and macOS have.
+TESTS = "@tests/windows/quick.txt" if sys.platform == "win32" else "--suite=core"
+COMMANDS = {"demo": ["dura_tui", "--demo"], "test": ["pytest", "-n", "2", TESTS]}
+
+UV = "uv==0.14.0"
+# pip can take over, so uv is not to wait long for a server that it cannot reach.
+UV_PATIENCE = {"UV_HTTP_RETRIES": "0", "UV_HTTP_CONNECT_TIMEOUT": "3", "UV_HTTP_TIMEOUT": "10"}
+PIP_WITH_GROUPS = "pip>=25.1"
+ANOTHER_PYTHON = "To use another Python, run `make PYTHON=python3.13 demo` or `python3.13 make.py demo`."
 
 
 def main() -> int:
     """Run the command, and return its exit code."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("command", choices=COMMANDS)
-    command = COMMANDS[parser.parse_args().command]
+    parser.add_argument("--venv", default=".venv", help="the folder of the virtual environment")
+    parser.add_argument("--set-up-only", action="store_true", help="install what the command needs, and stop")
+    options = parser.parse_args()
     if sys.version_info < (3, 11):  # noqa: UP036 - this is where an older Python is told
-        sys.exit(f"dura needs Python 3.11 or later, but {sys.executable} is older.")
-    python = str(Path(sysconfig.get_path("scripts", "venv", {"base": str(VENV)}), "python"))
+        sys.exit(f"dura needs Python 3.11 or later, but {sys.executable} is older. {ANOTHER_PYTHON}")
+    # Containers often set this. Each of the many programs that are started would then compile dura again.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    environment = Environment(ROOT / options.venv)
     try:
-        _set_up(python)
+        environment.set_up(options.command)
     except KeyboardInterrupt:
         return 130
-    with subprocess.Popen([python, "-m", *command], cwd=ROOT) as process:
+    if options.set_up_only:
+        return 0
+    with subprocess.Popen([environment.python, "-m", *COMMANDS[options.command]], cwd=ROOT) as process:
         while True:
             try:
                 return process.wait()
@@ -37,20 +52,75 @@ def main() -> int:
                 continue  # The command has got Ctrl-C too, and is cleaning up.
 
 
-def _set_up(python: str) -> None:
-    stamp = VENV / ".installed"
-    if stamp.exists() and stamp.stat().st_mtime >= (ROOT / "pyproject.toml").stat().st_mtime:
-        return
-    print("Setting up .venv (once; about a minute) ...", flush=True)
-    install = [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]
-    for step in (
-        [sys.executable, "-m", "venv", str(VENV)],
-        [*install, "pip>=25.1"],
-        [*install, "--editable", ".", "--group", "dev"],
-    ):
-        if subprocess.run(step, cwd=ROOT, check=False).returncode:
-            sys.exit(f"This failed: {' '.join(step)}")
-    stamp.touch()
+class Environment:
+    """A virtual environment, which may not exist yet."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.scripts = Path(sysconfig.get_path("scripts", "venv", {"base": str(folder)}))
+        self.python = str(self.scripts / "python")
+        # Without compiling, which would take most of the time: only a small part of the packages is ever imported.
+        self.pip = [self.python, "-m", "pip", "install", "-q", "--disable-pip-version-check", "--no-compile"]
+
+    def set_up(self, command: str) -> None:
+        """Install what a command needs, unless that has been done since `pyproject.toml` last changed."""
+        stamp = self.folder / f".ready-for-{command}"
+        if stamp.exists() and stamp.stat().st_mtime >= (ROOT / "pyproject.toml").stat().st_mtime:
+            return
+        print(f"Setting up {self.folder.name} for `{command}` (once; about 15 seconds) ...", flush=True)
+        if not _succeeds([self.python, "-c", "import pip"], stderr=subprocess.DEVNULL):
+            self._create()
+        if command == "demo":
+            _require([*self.pip, "--editable", "."])
+        elif not self._install_with_uv(["--editable", ".", "--group", "dev", PIP_WITH_GROUPS]):
+            print("uv cannot install the packages here, so pip does (about a minute) ...", flush=True)
+            _require([*self.pip, PIP_WITH_GROUPS])
+            _require([*self.pip, "--editable", ".", "--group", "dev"])
+        (self.folder / ".ready-for-demo").touch()
+        stamp.touch()
+
+    def _create(self) -> None:
+        if find_spec("ensurepip") is None:
+            sys.exit(
+                f"{sys.executable} cannot make a virtual environment. On Debian and Ubuntu, run "
+                f"`apt install python3-venv`. {ANOTHER_PYTHON}"
+            )
+        is_broken = (self.folder / "pyvenv.cfg").exists()
+        _require([sys.executable, "-m", "venv", *(["--clear"] if is_broken else []), str(self.folder)])
+
+    def _install_with_uv(self, packages: list[str]) -> bool:
+        """Return whether it has worked. For the many packages of the tests, uv needs a fifth of pip's time."""
+        settings = self._settings_of_pip()
+        if "no-index" in settings or not _succeeds([*self.pip, "--only-binary", "uv", UV]):
+            return False
+        # uv does not read pip's settings, and must not go around a mirror.
+        index = {"UV_DEFAULT_INDEX": settings["index-url"]} if "index-url" in settings else {}
+        # The home folder may be read-only, and from a cache on the same disk, uv links the files.
+        places = ["--python", self.python, "--cache-dir", str(self.folder / "uv-cache")]
+        command = [str(self.scripts / "uv"), "pip", "install", "--quiet", *places, *packages]
+        return _succeeds(command, env={**os.environ, **UV_PATIENCE, **index})
+
+    def _settings_of_pip(self) -> dict[str, str]:
+        command = [self.python, "-m", "pip", "config", "list"]
+        lines = subprocess.run(command, capture_output=True, text=True, check=False).stdout.splitlines()
+        return {
+            name[len(section) :]: ast.literal_eval(value)
+            for section in ("global.", "install.", ":env:.")  # A later one overrides an earlier one.
+            for name, _, value in (line.partition("=") for line in lines)
+            if name.startswith(section)
+        }
+
+
+def _succeeds(command: list[str], **options: object) -> bool:
+    try:
+        return subprocess.run(command, cwd=ROOT, check=False, **options).returncode == 0
+    except OSError:
+        return False
+
+
+def _require(command: list[str]) -> None:
+    if not _succeeds(command):
+        sys.exit(f"This failed: {' '.join(command)}")
 
 
 if __name__ == "__main__":

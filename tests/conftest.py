@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import shlex
 import shutil
 import signal
 import sys
@@ -25,6 +26,7 @@ from support.clocks import ManualClock
 from support.counts import Count, Counts, counter
 from support.cpu_time import CpuTime
 from support.distribution import Scheduler
+from support.hanging import Hanging
 from support.searching import SOAK, SOAK_SEED
 from support.stores import Address, NewStore, rows
 from support.suites import SUITES, belongs, one_in
@@ -47,6 +49,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="leave out the files that are not in this suite",
     )
     parser.addoption("--one-in", type=int, default=1, metavar="N", help="run every n-th test of each file")
+    parser.addoption("--commit", default="", help="decides which tests `--one-in` takes")
+    parser.addoption(
+        "--hung-after",
+        type=float,
+        metavar="SECONDS",
+        help="end a test after this time (120 in the core, else 1800)",
+    )
     parser.addoption(
         "--until", type=float, metavar="TIME", help="skip the tests that have not begun by this Unix time"
     )
@@ -85,6 +94,14 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(Counts(Path(file)))
     if config.getoption("--cpu-time"):
         config.pluginmanager.register(CpuTime(config))
+    config.pluginmanager.register(Hanging(config))
+
+
+def pytest_report_header(config: pytest.Config) -> str | None:
+    if (every := config.getoption("--one-in")) == 1:
+        return None
+    command = shlex.join([".venv/bin/pytest", *config.invocation_params.args, "--collect-only", "-q"])
+    return f"sample: one test in {every}, chosen by commit {config.getoption('--commit')}. To list them: {command}"
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -125,7 +142,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         items[:] = [item for item in items if not item.get_closest_marker("hosted")]
     if config.getoption("--sample"):
         items[:] = _sample(items)
-    items[:] = one_in(config.getoption("--one-in"), items)
+    items[:] = one_in(config.getoption("--one-in"), config.getoption("--commit"), items)
     if SOAK:
         # The time may end in the middle of a round, so each round begins with other files.
         items.sort(key=lambda item: Random(f"{SOAK_SEED} {item.nodeid.partition('::')[0]}").random())

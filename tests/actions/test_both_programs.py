@@ -30,6 +30,8 @@ from support.claims import claim
 from support.shells import split
 from support.stores import Address, rows
 
+pytestmark = pytest.mark.core
+
 
 def spawned(engine: DurableEngine) -> Target:
     ref = engine.spawn_task(name="job", params=None)

@@ -18,6 +18,8 @@ from support.sandboxes import sandbox_on
 if TYPE_CHECKING:
     from postgres.server import LocalServer
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def sandbox(server: LocalServer | None) -> Iterator[Sandbox]:

@@ -267,6 +267,6 @@ def test_a_late_schedule_leaves_those_of_a_newer_pool_alone(path: Address, done:
         (lambda app, task: list(app.added_schedules(None)), "prefix must be"),
     ],
 )
-def test_mistakes_are_refused(mistake: Callable[[Any, Any], object], message: str) -> None:
+def test_mistakes_are_refused(mistake: Callable[[Any, Any], object], message: str, sandbox: Sandbox) -> None:
     with pytest.raises(InvalidValue, match=message):
         mistake(*program([]))

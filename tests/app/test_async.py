@@ -13,6 +13,8 @@ from dura.testing import Sandbox
 from support.stores import Address
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def real(path: Address) -> Dura:

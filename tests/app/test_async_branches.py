@@ -17,6 +17,8 @@ from dura.workers.aio.async_runs import AsyncRuns
 from support.stores import Address
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def real(path: Address) -> Dura:

@@ -12,6 +12,8 @@ from dura.current import current
 from dura.testing import Sandbox
 from support.stores import rows
 
+pytestmark = pytest.mark.core
+
 Steps = Callable[[Context, Callable[[str], str]], list[str]]
 
 

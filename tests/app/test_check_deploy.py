@@ -223,9 +223,7 @@ def work_of(function):
 
 
 @pytest.mark.sqlite
-@pytest.mark.parametrize(
-    "steps", [("check", "store"), pytest.param(("check", "save"), marks=pytest.mark.slow)]
-)
+@pytest.mark.parametrize("steps", [("check", "store"), ("check", "save")])
 def test_the_work_for_a_changed_loop_grows_linearly_with_its_rounds(sandbox, app, steps):
     names = ("store",)
 

@@ -15,6 +15,8 @@ from dura.testing import Sandbox
 from model.families import PARTS, Program
 from support.stores import Address, plain
 
+pytestmark = pytest.mark.core
+
 
 def test_map_returns_the_results_in_the_order_of_the_items(
     app: Dura, sandbox: Sandbox, done: list[object]

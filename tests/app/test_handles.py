@@ -12,6 +12,8 @@ from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, InvalidValue
 from dura.testing import Sandbox
 from support.stores import Address
 
+pytestmark = pytest.mark.core
+
 
 def test_a_child_is_spawned_once_and_its_parent_is_parked_until_it_ends(
     app: Dura, sandbox: Sandbox, done: list[object]

@@ -11,7 +11,7 @@ from dura import DurableEngine
 from support import forked
 from support.stores import Address
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.core
 
 PROGRAM = Path(__file__).with_name("order.py")
 

@@ -14,6 +14,8 @@ from dura.cli import main
 from dura.testing import Sandbox
 from support.claims import claim
 
+pytestmark = pytest.mark.core
+
 AnyTask = Task[..., ..., Any]
 
 

@@ -11,6 +11,8 @@ from dura.store.lifecycle import mailbox
 from dura.store.operations import messages
 from support.kinds import both_kinds, task_of
 
+pytestmark = pytest.mark.core
+
 
 @dataclass
 class Order:

@@ -18,6 +18,8 @@ from support.clocks import ManualClock
 from support.pools import hurry
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def shop(engine: DurableEngine) -> Dura:

@@ -13,8 +13,6 @@ from support import forked
 from support.stores import Address, rows
 from support.waiting import ask_to_stop, can_be_told_to_end, wait_until
 
-pytestmark = pytest.mark.slow
-
 PROGRAM = Path(__file__).with_name("nightly.py")
 
 

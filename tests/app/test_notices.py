@@ -31,6 +31,8 @@ from support.claims import claim
 from support.kinds import both_kinds, task_of
 from support.stores import refusing
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def notices(app: Dura) -> list[Notice]:

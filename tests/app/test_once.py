@@ -29,6 +29,8 @@ from support.kinds import both_kinds, task_of
 from support.stores import rows
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.core
+
 ONCE = Step("charge", once=True)
 
 

@@ -13,8 +13,6 @@ from support import forked
 from support.kinds import both_kinds
 from support.stores import Address
 
-pytestmark = pytest.mark.slow
-
 PROGRAM = Path(__file__).with_name("charge_once.py")
 
 EXPECTED = {

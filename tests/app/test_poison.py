@@ -15,8 +15,6 @@ from support import forked
 from support.pools import hurry
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.crash
 @pytest.mark.session

@@ -21,6 +21,8 @@ from dura import (
 )
 from dura.testing import Sandbox
 
+pytestmark = pytest.mark.core
+
 
 class Size(Enum):
     SMALL = "small"

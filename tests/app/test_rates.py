@@ -19,8 +19,6 @@ from dura import (
     Transaction,
 )
 
-pytestmark = pytest.mark.slow
-
 TEN_A_SECOND = Rate("api", 10, per=1)
 
 

@@ -8,6 +8,8 @@ from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, Step, StepFa
 from dura.testing import Sandbox
 from support.kinds import both_kinds, task_of
 
+pytestmark = pytest.mark.core
+
 
 def test_a_step_whose_failure_was_dealt_with_is_not_repeated(
     app: Dura, sandbox: Sandbox, done: list[object]

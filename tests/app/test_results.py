@@ -13,6 +13,8 @@ from pydantic import BaseModel
 from dura import AsyncContext, Context, Dura, InvalidValue, Step, TaskFailed
 from dura.testing import Sandbox
 
+pytestmark = pytest.mark.core
+
 
 @dataclass
 class Receipt:

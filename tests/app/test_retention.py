@@ -16,6 +16,8 @@ from support.clocks import ManualClock
 from support.stores import Address, dump, rows, trace
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.core
+
 DAY = timedelta(days=1)
 
 

@@ -7,6 +7,8 @@ import pytest
 
 from dura import AsyncContext, Context, InvalidValue, RetryStrategy, Step, TaskFailed
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture(params=["task", "step", "async step"])
 def pauses(request, sandbox, app):

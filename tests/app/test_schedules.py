@@ -30,6 +30,8 @@ from support.scheduling import scheduled
 from support.stores import Address, plain, rows, trace
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.core
+
 HOUR = timedelta(hours=1)
 
 

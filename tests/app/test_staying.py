@@ -22,8 +22,6 @@ from support.pools import hurry
 from support.stores import Address, rows
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 LONG = 5
 TURNS = 10
 

@@ -11,6 +11,8 @@ import pytest
 from dura import Context, Dura, GiveUp, InvalidValue, RetryAfter, Step, StepFailed, TaskFailed
 from dura.testing import Sandbox
 
+pytestmark = pytest.mark.core
+
 
 def test_a_step_runs_once_however_often_the_function_begins(
     app: Dura, sandbox: Sandbox, done: list[object]

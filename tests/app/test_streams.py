@@ -22,6 +22,8 @@ from dura import (
 from dura.store.operations import streams
 from support.kinds import both_kinds, task_of
 
+pytestmark = pytest.mark.core
+
 
 @dataclass
 class Token:

@@ -22,6 +22,8 @@ from support.interrupting import Interrupted
 from support.searching import SOAK
 from support.stores import driver_of
 
+pytestmark = pytest.mark.core
+
 AnyTask = Task[..., ..., Any]
 MakeTask = Callable[..., AnyTask]
 

@@ -11,8 +11,6 @@ from dura import AsyncContext, Context, Dura, GiveUp, Rate, RetryAfter, Step
 from dura.store.operations import rates
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 HOURLY = Rate("api", 1, per=3600)
 
 

@@ -11,6 +11,8 @@ import pytest
 from dura import AsyncContext, Context, Dura, GiveUp, RetryAfter, Step, StepFailed, TaskFailed
 from dura.testing import Sandbox
 
+pytestmark = pytest.mark.core
+
 
 def booking(app: Dura, done: list[object], *, hotel: str) -> object:
     @app.task

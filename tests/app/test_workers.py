@@ -18,8 +18,6 @@ from support.clocks import ManualClock
 from support.stores import Address, plain, rows
 from support.waiting import ask_to_stop, wait_until
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def app(path: Address) -> Dura:

@@ -12,8 +12,6 @@ import pytest
 from support.stores import dump
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 PROGRAM = """\
 import asyncio, os, time
 from dura import AsyncContext, Context, Dura, GiveUp

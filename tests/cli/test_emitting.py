@@ -11,6 +11,8 @@ import pytest
 from cli.shop import Command, Shop
 from support.stores import dump, rows
 
+pytestmark = pytest.mark.core
+
 ENCODINGS = ("utf-8", "utf-16-le", "utf-16-be", "utf-32-le")
 
 

@@ -24,8 +24,6 @@ from support.shells import split
 from support.stores import Address, dump, plain
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 DURA = (sys.executable, "-m", "dura")
 
 

@@ -20,6 +20,8 @@ from support.stores import dump, rows
 if TYPE_CHECKING:
     from postgres.server import LocalServer
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def sandbox(server: LocalServer | None) -> Iterator[Sandbox]:

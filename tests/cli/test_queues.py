@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from cli.shop import Command, Shop
 from dura import DurableEngine
 from support.stores import dump, rows
+
+pytestmark = pytest.mark.core
 
 
 def test_a_paused_queue_is_named_with_who_paused_it_and_why(dura: Command, shop: Shop) -> None:

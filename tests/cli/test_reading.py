@@ -12,6 +12,8 @@ from cli.shop import NASTY, Command, Shop
 from dura import DurableEngine
 from support.stores import Address, plain
 
+pytestmark = pytest.mark.core
+
 LOOKS = ("status", "tasks", "leases", "sleeping", "events", "state", "audit")
 
 

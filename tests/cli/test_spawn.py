@@ -20,6 +20,8 @@ from support.claims import claim
 from support.registered import registered
 from support.stores import Address, rows
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def app(ready_store: Address) -> Iterator[Dura]:

@@ -26,7 +26,7 @@ from dura_tui.actions.requests import Target
 from dura_tui.actions.shell_commands import commands
 from support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.sqlite]
+pytestmark = pytest.mark.sqlite
 
 TEXT = "Zoë → 表 🚲"
 

@@ -15,6 +15,8 @@ from dura.address import is_server
 from support.shells import split
 from support.stores import dump, plain, rows
 
+pytestmark = pytest.mark.core
+
 
 @pytest.mark.parametrize("command", ["cleanup", "check", "upgrade"])
 def test_a_missing_path_stays_missing(dura: Command, tmp_path: Path, command: str) -> None:

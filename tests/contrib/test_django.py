@@ -21,8 +21,6 @@ from support.waiting import wait_until
 if TYPE_CHECKING:
     from postgres.server import LocalServer
 
-pytestmark = pytest.mark.slow
-
 
 @dataclass
 class Project:

@@ -9,12 +9,8 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-import pytest
-
 if TYPE_CHECKING:
     from postgres.server import LocalServer
-
-pytestmark = pytest.mark.slow
 
 
 def test_a_projects_tests_pass(server: LocalServer | None, tmp_path: Path) -> None:

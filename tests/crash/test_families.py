@@ -11,7 +11,7 @@ from dura import DurableEngine
 from support import forked
 from support.stores import Address, rows
 
-pytestmark = [pytest.mark.search, pytest.mark.crash]
+pytestmark = [pytest.mark.core, pytest.mark.search, pytest.mark.crash]
 
 PROGRAM = """
 import itertools, os, signal, sys

@@ -20,8 +20,6 @@ from support.pools import hurry
 from support.stores import Address, rows
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.crash
 @pytest.mark.session

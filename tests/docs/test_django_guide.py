@@ -12,7 +12,6 @@ from docs.pages import DOCS, ENVIRONMENT, blocks
 
 django = pytest.importorskip("django")
 
-pytestmark = pytest.mark.slow
 
 MODELS = """
 from django.db import models

@@ -14,8 +14,6 @@ import pytest
 from dura import DurableEngine
 from support.stores import Address
 
-pytestmark = pytest.mark.slow
-
 EXAMPLES = Path(__file__).parents[2] / "examples"
 GAVE_UP = r"order: task \w+ failed for good: nobody approved it\ndura.errors.GiveUp: nobody approved it\n"
 TOOK_OVER = r"worker \S+ no longer runs; another worker continues run \w+\n"

@@ -9,6 +9,8 @@ import pytest
 
 from docs.pages import DOCS, PAGES, PUBLIC_API, ROOT
 
+pytestmark = pytest.mark.core
+
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 
 GENERATED = {DOCS / "reference" / name for name in (*PUBLIC_API["PAGES"], "cli.md", "schema.md")}

@@ -16,8 +16,6 @@ from docs.pages import DOCS, ENVIRONMENT, blocks
 from dura import Context, Dura
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 
 def shop(path: Path, ledger: list[str]) -> tuple[Dura, Any]:
     app = Dura(path)

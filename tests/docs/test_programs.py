@@ -18,8 +18,6 @@ from dura.monitor import Monitor
 from support.stores import Address
 from support.waiting import can_be_told_to_end, wait_until
 
-pytestmark = pytest.mark.slow
-
 TUTORIAL = DOCS / "tutorial.md"
 README = ROOT / "README.md"
 

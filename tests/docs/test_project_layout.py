@@ -13,8 +13,6 @@ from docs.pages import DOCS, ENVIRONMENT, blocks
 from dura import DurableEngine
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 FACTORY = """# shop/factory.py
 from dura import Dura
 

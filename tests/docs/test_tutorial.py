@@ -21,7 +21,7 @@ from docs.pages import DOCS, ENVIRONMENT, Block, blocks, masked, on_a_terminal, 
 from dura import DurableEngine
 from support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.crash]
+pytestmark = pytest.mark.crash
 
 
 _SHORT_HOST: Final = 4

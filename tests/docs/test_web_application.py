@@ -5,14 +5,10 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-import pytest
-
 from docs.pages import DOCS, ENVIRONMENT, blocks
 from docs.test_programs import run_pytest
 from dura import DurableEngine
 from support.waiting import wait_until
-
-pytestmark = pytest.mark.slow
 
 IN_THE_SERVER = """
 import time

@@ -11,6 +11,8 @@ import pytest
 from docs.pages import DOCS, PAGES, ROOT
 from dura.states import SleepCause, State
 
+pytestmark = pytest.mark.core
+
 MACHINE = ("/work/", "/tmp/", "/root/", "localhost")
 SUFFIXES = ("py", "sql", "toml", "yml", "tcss", "sh", "service", "md")
 

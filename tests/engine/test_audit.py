@@ -12,6 +12,8 @@ from dura import DurableEngine, EngineError, InvalidValue
 from support.claims import started
 from support.stores import Address, refusing, rows
 
+pytestmark = pytest.mark.core
+
 
 def entries(engine: DurableEngine) -> list[dict[str, Any]]:
     return list(engine.list_state("dura.audit").values())

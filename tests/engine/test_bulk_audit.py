@@ -18,6 +18,8 @@ from support.clocks import ManualClock
 from support.stores import Address, rows
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.core
+
 CANCEL_ALL = """
 import sys
 from dataclasses import replace

@@ -23,6 +23,8 @@ from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows
 
+pytestmark = pytest.mark.core
+
 
 def unreachable() -> object:
     raise AssertionError("the step was computed again")

@@ -16,6 +16,8 @@ from support.clocks import ManualClock
 from support.stores import Address, commits, plain, queueing, rows
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.core
+
 
 def order(engine: DurableEngine, **wanted: Any) -> list[Any]:
     """The params of everything that can be claimed, in the order in which it is."""

@@ -17,6 +17,8 @@ from support.claims import at_once, claim, started
 from support.clocks import ManualClock
 from support.stores import Address, plain, rounds, rows, trace
 
+pytestmark = pytest.mark.core
+
 DAY = timedelta(days=1)
 
 

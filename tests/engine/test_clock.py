@@ -9,6 +9,8 @@ import pytest
 
 from dura.clock import add_seconds, present, system_clock, to_text
 
+pytestmark = pytest.mark.core
+
 FIRST, LAST = datetime(1, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
 
 

@@ -11,6 +11,8 @@ from dura import ClaimedTask, DurableEngine, process_task
 from support.claims import claim, started
 from support.clocks import ManualClock
 
+pytestmark = pytest.mark.core
+
 HOUR = 3600.0
 YEAR = 365 * 24 * HOUR
 

@@ -11,6 +11,8 @@ from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address, rows
 
+pytestmark = pytest.mark.core
+
 BACKOFF = RetryStrategy(kind="fixed", base_seconds=30, jitter_factor=0)
 
 

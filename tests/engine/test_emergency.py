@@ -11,6 +11,8 @@ from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import commits
 
+pytestmark = pytest.mark.core
+
 
 def test_a_paused_queue_hands_out_nothing_and_others_go_on(engine: DurableEngine) -> None:
     for queue in ("a", "mail", "z"):

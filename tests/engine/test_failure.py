@@ -13,6 +13,8 @@ from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address, dump, plain, rows
 
+pytestmark = pytest.mark.core
+
 
 def fail(engine: DurableEngine, task: ClaimedTask, **options: Any) -> None:
     engine.fail_run(run_id=task.run_id, reason={"message": "no"}, claim_token=task.claim_token, **options)

@@ -23,6 +23,8 @@ from support.claims import claim, holding, started
 from support.clocks import ManualClock
 from support.stores import Address, dump
 
+pytestmark = pytest.mark.core
+
 Call = Callable[[DurableEngine, ClaimedTask, dict[str, Any]], object]
 
 

@@ -11,6 +11,8 @@ from dura import ActionRefused, DurableEngine, InvalidValue, TaskNotFound
 from support.claims import started
 from support.stores import Address, dump
 
+pytestmark = pytest.mark.core
+
 CALLS: dict[str, Callable[[DurableEngine, Any], object]] = {
     "complete_run": lambda e, x: e.complete_run(run_id=x),
     "fail_run": lambda e, x: e.fail_run(run_id=x, reason={}),

@@ -14,6 +14,8 @@ from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows
 
+pytestmark = pytest.mark.core
+
 
 def at(seconds: float) -> datetime:
     """That many seconds after the manual clock's beginning."""

@@ -13,6 +13,8 @@ import pytest
 from dura.clock import system_clock
 from dura.ids import made_at, new_id, new_ids
 
+pytestmark = pytest.mark.core
+
 
 def test_ids_of_all_threads_are_different_and_each_thread_s_are_in_order() -> None:
     made: list[list[str]] = []

@@ -5,11 +5,15 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
+import pytest
+
 from dura import DurableEngine, RetryStrategy
 from dura.ids import new_id
 from dura.store.lifecycle.new_task import USES, NewTask, Rules
 from dura.store.lifecycle.spawn import spawn
 from support.stores import Address, rows
+
+pytestmark = pytest.mark.core
 
 COLUMNS: Final = (*(field for field, use in USES.items() if use.inserted), "kept_for", "meta", "priority")
 

@@ -22,6 +22,8 @@ from support.claims import claim, holding, started
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows
 
+pytestmark = pytest.mark.core
+
 BACKOFF = RetryStrategy(kind="fixed", base_seconds=100, jitter_factor=0)
 
 

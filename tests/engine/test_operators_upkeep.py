@@ -17,6 +17,8 @@ from support.claims import started
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows
 
+pytestmark = pytest.mark.core
+
 WHO: dict[str, Any] = {"actor": "ann@web1", "reason": "stuck"}
 
 

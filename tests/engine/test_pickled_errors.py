@@ -7,6 +7,8 @@ import pytest
 
 from dura import errors
 
+pytestmark = pytest.mark.core
+
 ERRORS = [
     each for _, each in inspect.getmembers(errors, inspect.isclass) if issubclass(each, errors.EngineError)
 ]

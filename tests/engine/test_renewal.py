@@ -19,6 +19,8 @@ from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address, rows, trace
 
+pytestmark = pytest.mark.core
+
 LEASE = 10.0
 
 Step = Callable[[DurableEngine, ClaimedTask, str], None]
@@ -99,8 +101,10 @@ def test_a_task_that_outlasts_its_lease_step_by_step_runs_once(
         stop = threading.Event()
 
         def last(engine: DurableEngine, task: ClaimedTask) -> None:
-            handler(engine, task)
-            stop.set()
+            try:
+                handler(engine, task)
+            finally:
+                stop.set()
 
         run_workers(
             engine, handlers={"long": last}, worker_count=2, claim_timeout_secs=LEASE, stop_event=stop

@@ -12,6 +12,8 @@ from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows
 
+pytestmark = pytest.mark.core
+
 STEPS = ("look", "pay", "ship", "tell")
 
 

@@ -13,8 +13,6 @@ from support.clocks import ManualClock
 from support.counts import Count
 from support.stores import Address, plain, rows
 
-pytestmark = pytest.mark.slow
-
 
 def copy(source: Path, target: Path) -> None:
     """What `.backup` and `.restore` do."""

@@ -12,6 +12,8 @@ from dura import InvalidValue, RetryStrategy
 from dura.clock import FOREVER, add_seconds
 from dura.retry import deferral_seconds, delay_seconds, next_delay
 
+pytestmark = pytest.mark.core
+
 
 def lowest(low: float, high: float) -> float:
     return low

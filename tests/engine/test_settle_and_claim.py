@@ -14,6 +14,8 @@ from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address, dump, plain, refusing, rows
 
+pytestmark = pytest.mark.core
+
 NEXT = ClaimRequest(worker_id="w1", lease_seconds=60, queues=None, max_priority=None)
 
 

@@ -11,6 +11,8 @@ from support.claims import claim, holding, started
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows
 
+pytestmark = pytest.mark.core
+
 
 def slept(engine: DurableEngine, task: ClaimedTask, seconds: float = 60, step: str = "nap") -> bool:
     """Whether the step has slept; else the run is parked now."""

@@ -14,6 +14,8 @@ from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows
 
+pytestmark = pytest.mark.core
+
 
 def test_a_spawned_task_is_pending_with_one_pending_run(engine: DurableEngine, path: Address) -> None:
     ref = engine.spawn_task(name="charge", params={"order": 1})

@@ -11,6 +11,8 @@ from dura import DurableEngine, InvalidValue
 from support.clocks import ManualClock
 from support.stores import Address, plain
 
+pytestmark = pytest.mark.core
+
 
 def test_tasks_are_spawned_in_the_order_given(engine: DurableEngine) -> None:
     refs = engine.spawn_many({"name": "job", "params": number} for number in range(50))

@@ -12,6 +12,8 @@ from support.claims import claim, holding, started
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows
 
+pytestmark = pytest.mark.core
+
 
 def test_a_value_comes_back_as_json_has_it(engine: DurableEngine) -> None:
     engine.set_state(namespace="n", key="k", value=(1, {2: None}))

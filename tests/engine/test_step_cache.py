@@ -18,6 +18,8 @@ from support.claims import claim, holding, started
 from support.clocks import ManualClock
 from support.stores import Address, plain, rows, trace
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def seconds(monkeypatch: pytest.MonkeyPatch) -> list[float]:

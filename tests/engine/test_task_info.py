@@ -15,6 +15,8 @@ from dura.records import FullTaskInfo
 from dura.store.operations.task_info import MOST_RUNS, full_info
 from dura.workers.executor import process_task
 
+pytestmark = pytest.mark.core
+
 
 class Order:
     class MissingError(json.JSONDecodeError): ...

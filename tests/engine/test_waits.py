@@ -20,6 +20,8 @@ from support.claims import claim, holding, started
 from support.clocks import ManualClock
 from support.stores import Address, dump, plain, rows
 
+pytestmark = pytest.mark.core
+
 
 def wait(
     engine: DurableEngine, task: ClaimedTask, event: str = "e", step: str = "s", **options: Any

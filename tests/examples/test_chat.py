@@ -24,8 +24,6 @@ from dura import Dura, DurableEngine
 from support.stores import Address
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 ASKING = ["> refund order 7", "I will ask a colleague to approve that."]
 REFUNDED = "Order 7 is refunded. Is there anything else that I can do for you today?"
 

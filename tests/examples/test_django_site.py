@@ -18,8 +18,6 @@ from dura import DurableEngine
 from support.stores import rows
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 EXAMPLE = Path(__file__).parents[2] / "examples" / "django_site"
 
 

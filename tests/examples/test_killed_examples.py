@@ -19,7 +19,7 @@ from support import forked
 from support.stores import Address, rows
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.core
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 

@@ -9,7 +9,7 @@ from health.judge import HARMFUL, HARMLESS, UNDECIDED, judge
 from health.simulation import Simulation, World
 from health.workloads import HOUR, Arrival, Job, generate
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.core, pytest.mark.search]
 
 
 def world_of_200_tasks():

@@ -13,6 +13,8 @@ from dura.filters import parse, to_line, why_nothing
 from dura.records import Condition
 from dura_tui.settings import saved
 
+pytestmark = pytest.mark.core
+
 
 def text(value: str) -> tuple[Condition, ...]:
     return (Condition(field="text", values=(value,)),)

@@ -19,6 +19,8 @@ from dura import InvalidValue
 from dura.forms import check_answer, describe, form_of, read_answer, shown_answer
 from dura.values import codec_of
 
+pytestmark = pytest.mark.core
+
 
 class Color(Enum):
     RED = "red"

@@ -11,6 +11,8 @@ from dura.stored_json.typed_json import InvalidJson, decode_json_file, read_json
 from dura.text.text_files import decode_text
 from support.odd_values import odd_text, odd_value
 
+pytestmark = pytest.mark.core
+
 
 def test_what_python_prints_reads_back() -> None:
     chance = Random(1)

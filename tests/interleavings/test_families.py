@@ -13,7 +13,7 @@ from interleavings.test_interleavings import seeds
 from model.families import PARTS, POLL_SECONDS, QUESTIONS, Program
 from support.stores import Address
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.core, pytest.mark.search]
 
 
 @pytest.fixture

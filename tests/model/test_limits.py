@@ -13,7 +13,7 @@ from support.counts import Count
 from support.searching import usual_or_new
 from support.stores import rounds
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.core, pytest.mark.search]
 
 CALLS = 200
 

@@ -7,6 +7,8 @@ import pytest
 from dura.records import Cause, Reason
 from dura.store.queries.why.chains import Node, Wait, chain, decide, rank
 
+pytestmark = pytest.mark.core
+
 ENDS = (Cause.RUNNING, Cause.QUESTION, Cause.HUNG)
 
 

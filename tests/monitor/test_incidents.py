@@ -18,8 +18,6 @@ from support.searching import SOAK
 from support.stores import rows
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 ROUNDS = 10 if SOAK else 2
 
 

@@ -26,6 +26,8 @@ from support.clocks import ManualClock
 from support.stores import Address, plain
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.core
+
 EVERYTHING = Want(
     leases=100,
     sleepers=100,

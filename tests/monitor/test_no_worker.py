@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+import pytest
+
 from dura import Dura, DurableEngine
 from dura.presentation.cells import plain
 from dura.presentation.documents import status_document
@@ -15,6 +17,8 @@ from dura.workers.worker import WorkerOptions
 from support.claims import claim
 from support.clocks import ManualClock
 from support.pools import seen
+
+pytestmark = pytest.mark.core
 
 
 def register(engine: DurableEngine, worker: str, *queues: str) -> None:

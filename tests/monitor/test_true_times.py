@@ -20,8 +20,6 @@ from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import Address
 
-pytestmark = pytest.mark.slow
-
 WANT = Want(leases=10, workers=True, queues=True)
 RETRY = RetryStrategy(kind="fixed", base_seconds=20, jitter_factor=0)
 

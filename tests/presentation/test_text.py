@@ -22,6 +22,8 @@ from dura.text.display import printable, printable_lines, size
 from dura.text.durations import duration, parse_duration
 from dura_tui.format import clip, clip_middle
 
+pytestmark = pytest.mark.core
+
 NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
 MOMENTS = (
     None,

@@ -30,6 +30,8 @@ from support.clocks import ManualClock
 from support.stores import Address
 from tui.harness import ask
 
+pytestmark = pytest.mark.core
+
 Look = Callable[[], Snapshot]
 
 ALIVE = f"{socket.gethostname()}:{os.getpid()}:worker_1"

@@ -14,7 +14,7 @@ from programs.generator import generate
 from programs.judge import judge
 from programs.ledger import Entry
 
-pytestmark = pytest.mark.search
+pytestmark = [pytest.mark.core, pytest.mark.search]
 
 
 def rules_broken_by(story: str, job: str = "job") -> set[str]:

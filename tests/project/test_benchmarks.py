@@ -19,8 +19,6 @@ import pytest
 
 from dura import DurableEngine
 
-pytestmark = pytest.mark.slow
-
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "benchmarks.md"
 

@@ -5,8 +5,6 @@ import sys
 
 import pytest
 
-pytestmark = pytest.mark.slow
-
 USES_THE_FIXTURE = """
 from dura import Dura
 

@@ -1,13 +1,16 @@
-"""The marks that put files into the suites of the Makefile."""
+"""The marks that put files into the suites of the Makefile, and the sample of `make check`."""
 
 from __future__ import annotations
 
 import re
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
-from support.suites import SUITES, belongs
+from support.suites import SUITES, belongs, one_in
+
+pytestmark = pytest.mark.core
 
 TESTS = Path(__file__).parents[1]
 
@@ -15,16 +18,16 @@ TESTS = Path(__file__).parents[1]
 @pytest.mark.parametrize(
     ("folder", "source", "suites"),
     [
-        ("engine", "", "quick server"),
-        ("engine", "pytestmark = pytest.mark.crash\n\n\n@pytest.mark.slow\n", "quick server"),
-        ("app", "import pytest\n\npytestmark = pytest.mark.slow\n", "long"),
+        ("engine", "", "rest server"),
+        ("engine", "pytestmark = pytest.mark.crash\n\n\n@pytest.mark.core\n", "rest server"),
+        ("app", "import pytest\n\npytestmark = pytest.mark.core\n", "core"),
         (
             "crash",
             "pytestmark = [\n    pytest.mark.crash,\n    pytest.mark.search,\n]\n",
-            "long searches server",
+            "rest searches server",
         ),
-        ("tui", "", "long"),
-        ("tui", "pytestmark = [pytest.mark.quick_screen, pytest.mark.server_screen]\n", "quick server"),
+        ("tui", "", "rest"),
+        ("tui", "pytestmark = [pytest.mark.core, pytest.mark.server_screen]\n", "core server"),
     ],
     ids=range(6),
 )
@@ -35,5 +38,21 @@ def test_the_marks_of_a_file_decide_its_suites(folder: str, source: str, suites:
 
 
 def test_no_single_test_has_a_mark_that_counts_only_for_files() -> None:
-    decorator = re.compile(r"^ *@pytest\.mark\.(slow|search|quick_screen|server_screen)\b", re.MULTILINE)
+    decorator = re.compile(r"^ *@pytest\.mark\.(core|search|server_screen)\b", re.MULTILINE)
     assert [file for file in TESTS.rglob("test_*.py") if decorator.search(file.read_text("utf-8"))] == []
+
+
+def test_the_core_has_a_file_of_each_folder_that_needs_no_server() -> None:
+    files = [file for file in TESTS.glob("*/test_*.py") if file.parent.name not in ("postgres", "windows")]
+    in_core = {file.parent.name for file in files if belongs(file, "core")}
+    assert {file.parent.name for file in files} - in_core == set()
+
+
+def test_each_commit_has_its_own_sample_and_together_they_have_every_test() -> None:
+    items = [SimpleNamespace(nodeid=f"test_{file}.py::{test}") for file in range(20) for test in range(10)]
+    samples = [[item.nodeid for item in one_in(5, str(commit), items)] for commit in range(50)]
+    assert {len(sample) for sample in samples} == {40}
+    assert len({tuple(sample) for sample in samples}) == 50
+    assert set().union(*samples) == {item.nodeid for item in items}
+    assert [item.nodeid for item in one_in(5, "0", items)] == samples[0]
+    assert list(one_in(1, "0", items)) == items

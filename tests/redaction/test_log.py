@@ -16,6 +16,8 @@ from dura.text.display import printable
 from support.claims import started
 from support.odd_values import odd_text
 
+pytestmark = pytest.mark.core
+
 SECRET = "hunter2"
 
 

@@ -23,6 +23,8 @@ from support.claims import claim
 from support.secret_store import SECRET, fill
 from support.stores import Address
 
+pytestmark = pytest.mark.core
+
 
 def look(path: Address, task_id: str, redaction: Redaction | None) -> list[Snapshot]:
     everything = Want(

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from dura.store.core.schema_version import VERSION
 from released import checksums
+
+pytestmark = pytest.mark.core
 
 
 def test_migrations_and_functions_change_only_with_a_new_version() -> None:

@@ -15,6 +15,8 @@ from support.stores import Address, plain, rows
 if TYPE_CHECKING:
     from postgres.server import LocalServer
 
+pytestmark = pytest.mark.core
+
 EARLIEST_FILE = (
     "DROP INDEX tasks_children",
     "CREATE INDEX tasks_children ON tasks (parent_id, terminal_at, parent_step) WHERE parent_id IS NOT NULL",

@@ -20,6 +20,8 @@ from released.world import World
 from support.claims import claim
 from support.stores import Address, plain, rows
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def f67ff24(tmp_path: Path) -> Iterator[sqlite3.Connection]:

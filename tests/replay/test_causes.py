@@ -17,6 +17,8 @@ import pytest
 from dura import GiveUp, RetryAfter
 from dura.app.replay.causes import rebuilt, stored_form
 
+pytestmark = pytest.mark.core
+
 
 class Stopped(BaseException):
     pass

@@ -5,6 +5,8 @@ import pytest
 from dura import EventTimeout, GiveUp, InvalidValue, NotStorable, RetryAfter, StepFailed, Unfit
 from dura.app.replay.failures import Next, classify, involves, is_for_good
 
+pytestmark = pytest.mark.core
+
 
 def nested(*errors):
     return BaseExceptionGroup("outer", [BaseExceptionGroup("inner", errors)])

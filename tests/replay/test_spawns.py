@@ -14,6 +14,8 @@ from dura.app.replay.state import Replay
 from dura.engine.tasks import new_task
 from dura.records.outcomes import History, of_spawn
 
+pytestmark = pytest.mark.core
+
 NOW = 1_800_000_000.0
 
 

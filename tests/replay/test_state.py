@@ -8,6 +8,8 @@ from dura.app.replay.order import Order
 from dura.app.replay.state import ENDED, RUN, SKIP, Replay, Stop
 from dura.records.outcomes import CANCELLED, Ending, History, Owed, Stored, of_spawn, of_write
 
+pytestmark = pytest.mark.core
+
 CANCELLING = Ending(is_cancelled=True, reason={})
 
 

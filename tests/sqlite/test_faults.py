@@ -21,6 +21,8 @@ from dura.stored_json.codec import decode
 from fuzz.test_other_calls import storing
 from support.stores import dump
 
+pytestmark = pytest.mark.core
+
 
 def locked(path: Path) -> None:
     with closing(sqlite3.connect(path)) as first, closing(sqlite3.connect(path, timeout=0)) as second:

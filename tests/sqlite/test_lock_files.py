@@ -28,8 +28,6 @@ from workers.conftest import ledger, start, start_pool  # noqa: F401
 from workers.program import Ledger, Program
 from workers.test_takeover import HOUR, left
 
-pytestmark = pytest.mark.slow
-
 removable = pytest.mark.posix(reason="Windows does not let anyone remove or replace a held lock file")
 
 _HOLD = """

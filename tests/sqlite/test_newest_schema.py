@@ -13,6 +13,8 @@ from dura import DurableEngine
 from dura.store.core.schema_version import VERSION
 from dura.store.sqlite import versions
 
+pytestmark = pytest.mark.core
+
 SCRIPT = versions.SCRIPTS / "newest" / f"{VERSION:04}.sql"
 HEADING = "-- Generated from the migrations by `make schema`. Do not edit it.\n"
 SCHEMA = "SELECT type, name, tbl_name, sql FROM sqlite_master ORDER BY rowid"

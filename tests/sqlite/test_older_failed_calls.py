@@ -5,15 +5,11 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 
-import pytest
-
 from dura import DurableEngine, Monitor
 from dura.records import FailedCall, Want
 from released.dumps import restore
 from support.clocks import ManualClock
 from support.stores import rows
-
-pytestmark = pytest.mark.slow
 
 
 def calls_of_all(path: Path, clock: ManualClock) -> list[FailedCall]:

@@ -30,6 +30,8 @@ from sqlite.openers import open_at
 from support.claims import started
 from support.stores import plain, rows
 
+pytestmark = pytest.mark.core
+
 
 def refused(path: Path | str, kind: type[StoreError] = StoreError, **options: Any) -> StoreError:
     with pytest.raises(kind) as error:

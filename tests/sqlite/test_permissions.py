@@ -20,8 +20,6 @@ from dura.cli import main
 from dura.cli.exits import Exit
 from support.claims import claim, started
 
-pytestmark = pytest.mark.slow
-
 FILES = ("store.db", "store.db-wal", "store.db-shm")
 UMASKS = [0o077, 0o022, 0o027, 0o002, 0o000]
 

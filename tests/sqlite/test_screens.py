@@ -19,8 +19,6 @@ from tui.harness import gone, monitor, running, says, table, text, tick, until, 
 from tui.test_alerts import look
 from tui.test_finding import names, type_filter
 
-pytestmark = pytest.mark.slow
-
 # Fixtures of the shared tests.
 still = test_trouble.still
 kept = test_finding.kept

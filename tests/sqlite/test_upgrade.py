@@ -24,6 +24,8 @@ from support.clocks import ManualClock
 from support.old_store import RELEASE_1_3_0, runs_of, task_of
 from support.stores import dump, plain, rows
 
+pytestmark = pytest.mark.core
+
 UPGRADED = "upgraded the store from dura 1.3.0"
 
 

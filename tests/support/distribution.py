@@ -18,6 +18,12 @@ class Scheduler(LoadScopeScheduling):
         module = nodeid.partition("::")[0]
         return module if _has_shared_fixtures(self.config.rootpath, module) else nodeid
 
+    def _pending_of(self, workload: dict[str, dict[str, bool]]) -> int:
+        # After each test, xdist would count all finished tests of that process again.
+        for scope in [scope for scope, tests in workload.items() if all(tests.values())]:
+            del workload[scope]
+        return super()._pending_of(workload)
+
 
 @cache
 def _has_shared_fixtures(root: Path, module: str) -> bool:

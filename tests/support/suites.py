@@ -9,20 +9,16 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from random import Random
 from typing import Final
 
 import pytest
 
 _PYTESTMARK: Final = re.compile(r"^pytestmark = .*(\n[ )\]].*)*", re.MULTILINE)
 
-
-def _is_long(folder: str, marks: set[str]) -> bool:
-    return bool(marks & {"slow", "search"}) or (folder == "tui" and "quick_screen" not in marks)
-
-
 SUITES: Final[dict[str, Callable[[str, set[str]], bool]]] = {
-    "quick": lambda folder, marks: not _is_long(folder, marks),
-    "long": _is_long,
+    "core": lambda _, marks: "core" in marks,
+    "rest": lambda _, marks: "core" not in marks,
     "searches": lambda _, marks: "search" in marks,
     "server": lambda folder, marks: folder != "app" and (folder != "tui" or "server_screen" in marks),
 }
@@ -35,10 +31,13 @@ def belongs(file: Path, suite: str) -> bool:
     return SUITES[suite](file.parent.name, marks)
 
 
-def one_in(every: int, items: list[pytest.Item]) -> Iterator[pytest.Item]:
-    """The first test of each file, and every n-th after it."""
-    seen: Counter[Path] = Counter()
+def one_in(every: int, commit: str, items: list[pytest.Item]) -> Iterator[pytest.Item]:
+    """Every n-th test of each file. The commit decides at which test each file begins."""
+    seen: Counter[str] = Counter()
     for item in items:
-        if seen[item.path] % every == 0:
+        file = item.nodeid.partition("::")[0]
+        if file not in seen:
+            seen[file] = Random(f"{commit} {file}").randrange(every)
+        if seen[file] % every == 0:
             yield item
-        seen[item.path] += 1
+        seen[file] += 1

@@ -37,7 +37,7 @@ from tui.harness import (
 )
 from tui.settling import LONGEST
 
-pytestmark = [pytest.mark.quick_screen, pytest.mark.server_screen]
+pytestmark = [pytest.mark.core, pytest.mark.server_screen]
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from support.scheduling import scheduled
 from support.stores import Address
 from tui.harness import Screen, fill, gone, monitor, running, says, table, text, until, view
 
-pytestmark = pytest.mark.quick_screen
+pytestmark = pytest.mark.core
 
 
 async def opened(pilot: Screen, key: ViewSpec) -> None:

@@ -24,7 +24,7 @@ from support.waiting import wait_until
 from tui.far_end import Terminal
 from tui.harness import fill, monitor, running
 
-pytestmark = pytest.mark.quick_screen
+pytestmark = pytest.mark.core
 
 PROGRAM = """
 import json, sys

@@ -18,6 +18,8 @@ from dura.stored_json.codec import decode, encode
 from dura.stored_json.jsontext import is_json
 from dura.values import as_json, codec_of
 
+pytestmark = pytest.mark.core
+
 
 @dataclass
 class Box:

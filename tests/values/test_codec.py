@@ -14,6 +14,8 @@ import pytest
 from dura import InvalidValue, NotStorable
 from dura.stored_json.codec import decode, encode
 
+pytestmark = pytest.mark.core
+
 
 @pytest.mark.parametrize(
     "value",

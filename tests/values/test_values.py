@@ -38,6 +38,8 @@ from dura.values import as_json, codec_of, functions, parameters, returns
 if TYPE_CHECKING:
     from fractions import Fraction as OnlyForCheckers
 
+pytestmark = pytest.mark.core
+
 T = TypeVar("T")
 UserId = NewType("UserId", int)
 

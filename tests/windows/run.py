@@ -21,7 +21,6 @@ def main(arguments):
             r"--basetemp=C:\dura tests",
             "-p",
             "no:cacheprovider",
-            "--max-worker-restart=0",  # After a worker had crashed in Wine, xdist would wait for its replacement without end.
             *arguments,
         ]
         return wine.show(command, ROOT, {"DURA_TEST_SERVER": url})

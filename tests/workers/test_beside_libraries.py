@@ -8,12 +8,9 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(
-        sys.version_info >= (3, 14), reason="policies are deprecated, and nest_asyncio does not work"
-    ),
-]
+pytestmark = pytest.mark.skipif(
+    sys.version_info >= (3, 14), reason="policies are deprecated, and nest_asyncio does not work"
+)
 
 
 @pytest.mark.parametrize(

@@ -13,10 +13,7 @@ import pytest
 from dura.system.programs import Programs
 from workers.program import exists
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="only Linux marks programs"),
-]
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux marks programs")
 
 PROGRAM = """
 import os, signal, sys

@@ -13,6 +13,8 @@ import pytest
 from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended, process_task
 from support.clocks import ManualClock
 
+pytestmark = pytest.mark.core
+
 
 def claimed(engine: DurableEngine, **spawn: Any) -> ClaimedTask:
     engine.spawn_task(name="job", params={"n": 1}, **spawn)

@@ -25,8 +25,6 @@ from support.waiting import (
     wait_until,
 )
 
-pytestmark = pytest.mark.slow
-
 HANGING = ["to_thread", "own_executor", "shared_executor", "process_executor", "joined_thread"]
 GIVEN_BACK = [("pending", 1)]
 

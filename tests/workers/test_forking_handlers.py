@@ -9,8 +9,6 @@ import pytest
 
 from support.stores import Address, rows
 
-pytestmark = pytest.mark.slow
-
 _PROGRAM = """
 import os, sys
 from dura import DurableEngine, process_task

@@ -11,6 +11,8 @@ from dura import ClaimedTask, DurableEngine, InvalidValue, keep_alive
 from support.clocks import ManualClock
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.core
+
 
 def claimed(engine: DurableEngine) -> ClaimedTask:
     engine.spawn_task(name="job", params=None)

@@ -13,8 +13,6 @@ from dura.store.core.marks import Mark, mark_of, set_mark
 from support import forked
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 PROGRAM = """
 import sys
 from dura import Dura

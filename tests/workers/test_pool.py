@@ -24,6 +24,8 @@ from support.stores import Address, commits, files_beside, lock_out, plain, rows
 from support.waiting import wait_until
 from workers.options import options_of
 
+pytestmark = pytest.mark.core
+
 
 class Pool:
     """A pool in a thread of its own, stopped at the end of the test."""

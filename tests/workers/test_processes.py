@@ -37,8 +37,6 @@ from workers.options import options_of
 from workers.pool_program import HANDLERS, pid
 from workers.program import Ledger
 
-pytestmark = pytest.mark.slow
-
 KILLED_IN_WORDS = "has ended with exit code 1" if sys.platform == "win32" else "was ended by SIGKILL"
 
 

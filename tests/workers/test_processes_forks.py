@@ -16,7 +16,7 @@ from dura import DurableEngine
 from support.stores import Address, files_beside, plain
 from support.waiting import INTERRUPTED, OWN_CONSOLE, press_ctrl_c, wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.crash]
+pytestmark = pytest.mark.crash
 
 forks = pytest.mark.posix(reason="Windows has no fork")
 

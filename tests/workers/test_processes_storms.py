@@ -16,8 +16,6 @@ from support.counts import Count
 from support.stores import Address, files_beside, rounds, rows
 from workers.storm import Ending, come_and_go, storm
 
-pytestmark = pytest.mark.slow
-
 PROCESSES = 4
 
 

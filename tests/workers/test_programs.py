@@ -22,7 +22,7 @@ from support.waiting import (
 )
 from workers.program import POOL_PROGRAM, Ledger, Program
 
-pytestmark = [pytest.mark.slow, pytest.mark.crash]
+pytestmark = pytest.mark.crash
 
 THREADS_OR_PROCESSES = pytest.mark.parametrize("processes", [1, 2])
 

@@ -25,8 +25,6 @@ from support.waiting import (
     wait_until,
 )
 
-pytestmark = pytest.mark.slow
-
 SHOP = """
 import os, pathlib, time
 from dura import Dura

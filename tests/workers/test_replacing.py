@@ -29,8 +29,6 @@ from support.waiting import (
 )
 from workers.program import exists
 
-pytestmark = pytest.mark.slow
-
 not_on_macos = pytest.mark.skipif(sys.platform == "darwin", reason="macOS has neither /proc nor jobs")
 
 AT_ONCE = RetryStrategy(kind="fixed", base_seconds=0)

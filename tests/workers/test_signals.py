@@ -17,8 +17,6 @@ from dura.workers.signals import SignalCounter
 from support.stores import Address
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 HANG = 30.0
 
 

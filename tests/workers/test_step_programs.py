@@ -21,7 +21,6 @@ from support.waiting import (
 from workers.program import Ledger, Program, exists
 
 pytestmark = [
-    pytest.mark.slow,
     pytest.mark.sqlite,
     pytest.mark.skipif(sys.platform == "darwin", reason="macOS has neither /proc nor jobs"),
 ]

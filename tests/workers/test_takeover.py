@@ -27,6 +27,8 @@ from support.waiting import (
 )
 from workers.program import Ledger, Program
 
+pytestmark = pytest.mark.core
+
 HOUR = 3600.0
 
 DEAD = "elsewhere:1:worker_0~00000f"
