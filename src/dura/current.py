@@ -66,10 +66,18 @@ class Run(Protocol):
     def keyed(self, new: NewTask) -> NewTask:
         """Give a new task a key by which later runs of the function find it."""
 
+    @property
+    def end(self) -> EndOfRun:
+        """What ends the run."""
+
+
+class EndOfRun(Protocol):
+    """What a worker may ask about the end of such a run."""
+
     def expire(self) -> None:
         """End the run, because its deadline has passed. It does not block, and may be called again."""
 
-    def report_end(self) -> None:
+    def report(self) -> None:
         """Call the final hooks, if the task has ended. It raises nothing."""
 
 

@@ -36,6 +36,18 @@ def from_callers_code(error: BaseException) -> bool:
     return False
 
 
+ON_PURPOSE: Final = "__on_purpose__"
+"""The attribute of one of dura's errors that says whether the application has chosen the failure, where its class does not."""
+
+_Error = TypeVar("_Error", bound=BaseException)
+
+
+def mark(error: _Error, *, on_purpose: bool) -> _Error:
+    """Record in an error that dura raises whether the application has chosen the failure. Returns the error."""
+    vars(error)[ON_PURPOSE] = on_purpose
+    return error
+
+
 def raised_by_dura(*classes: type[E]) -> tuple[type[E], ...]:
     """For an `except` clause: these classes, unless the application's code raised the exception.
 

@@ -197,7 +197,7 @@ def test_a_run_does_not_stay_at_a_wait_while_another_task_needs_its_place(
     engine: DurableEngine, monkeypatch: pytest.MonkeyPatch, is_async: bool
 ) -> None:
     hurry(monkeypatch)
-    monkeypatch.setattr("dura.app.running.run._LONG_HISTORY", 0)
+    monkeypatch.setattr("dura.app.running.waiting._LONG_HISTORY", 0)
     monkeypatch.setattr(async_work, "_LONGEST_STAY", 600.0)
     monkeypatch.setattr(async_work.Work, "rest", _after_a_long_replay(async_work.Work.rest))
     for name in ("_PARKING_SECONDS", "_LONGEST_STAY", "_LEASE_PART"):

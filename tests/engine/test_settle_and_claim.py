@@ -20,11 +20,11 @@ NEXT = ClaimRequest(worker_id="w1", lease_seconds=60, queues=None, max_priority=
 
 
 def completed(task: ClaimedTask) -> Settlement:
-    return Settlement.of(task, result='"done"')
+    return Settlement.completion(task, '"done"')
 
 
 def failed(task: ClaimedTask, **options: Any) -> Settlement:
-    return Settlement.of(task, reason='{"a": 1}', **options)
+    return Settlement.failure(task, '{"a": 1}')._replace(**options)
 
 
 def test_the_run_is_settled_and_the_next_is_claimed(engine: DurableEngine) -> None:

@@ -199,7 +199,9 @@ def cleanup(hours: float) -> Call:
 
 
 def _settlement(task: ClaimedTask, value: Any) -> Settlement:
-    return Settlement.of(task, result=None if value == "fails" else json.dumps(value), reason="{}")
+    return (
+        Settlement.failure(task, "{}") if value == "fails" else Settlement.completion(task, json.dumps(value))
+    )
 
 
 def _settled(reference: Reference, task: ClaimedTask, value: Any) -> type[EngineError] | None:

@@ -141,8 +141,10 @@ class CrowdMoves(TaskMoves):
         if part.what == "fail":
             return engine.fail_run(**run, reason={"n": chosen["result"]})
         result = chosen["result"]
-        settlement = Settlement.of(
-            task, result=None if result == "fails" else json.dumps(result), reason="{}"
+        settlement = (
+            Settlement.failure(task, "{}")
+            if result == "fails"
+            else Settlement.completion(task, json.dumps(result))
         )
         queues, ceiling = terms(chosen["wanted"])
         lease = chosen["wanted"]["timeout_secs"]

@@ -193,7 +193,7 @@ def test_no_run_is_settled_twice_in_a_storm_of_cancels_and_expired_leases(
                     claim_token=task.claim_token,
                 )
             outcome = task.task_id, str(task.claim_token)
-            lost, task = engine.settle_and_claim(Settlement.of(task, result=outcome[1]), wanted)
+            lost, task = engine.settle_and_claim(Settlement.completion(task, outcome[1]), wanted)
             if lost is None:
                 settled.append(outcome)
 

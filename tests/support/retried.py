@@ -54,7 +54,7 @@ def fail(
     reason = _fail_call(engine, task, "flight", number, error, took=took, delay=delay)
     line = f"{engine.now():%H:%M:%S} INFO asking airline {number}\n"
     engine.database.write(lambda tx: note_progress(tx, task.run_id, None, line))
-    engine.settle(Settlement.of(task, reason=json.dumps(reason | {"step": "flight"}), delay=delay))
+    engine.settle(Settlement.failure(task, json.dumps(reason | {"step": "flight"}), delay=delay))
 
 
 def restarted(engine: DurableEngine, clock: ManualClock) -> str:

@@ -146,7 +146,7 @@ class AsyncContext(BaseContext):
     def _wait(
         self, name: str, what: str, event: str, timeout: float | None, *, again: bool = False, **how: Any
     ) -> Awaitable[Stored]:
-        return self._calls.wait(what, self._run.wanted(name, event, timeout, **how), again=again)
+        return self._calls.wait(what, self._run.waits.wanted(name, event, timeout, **how), again=again)
 
     @needs_await
     async def transaction(
@@ -402,7 +402,7 @@ class _Block:
 
     async def _call(self) -> None:
         try:
-            await self._step(self._undo.as_exit())
+            await self._step(self._undo.as_exit(self._run.definition.app.attempts))
         except asyncio.CancelledError:
             with suppress(Stop):  # It has not finished, so it is still owed if the task fails.
                 self._run.replay.register(self._undo, is_exit=True)

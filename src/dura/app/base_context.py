@@ -232,16 +232,16 @@ class BaseContext:
         if slip := slip_in(name, fn, kwargs):
             replay = self._run.replay
             stored_name = replay.stored_name(self._name(name), was and self._name(was))
-            if replay.phase is WORKING and not self._run.is_left and replay.call(stored_name) is RUN:
+            if replay.phase is WORKING and not self._run.end.is_left and replay.call(stored_name) is RUN:
                 refuse(self._run, slip)
 
     def _first_name(self, name: str, was: str | None) -> str:
         try:
             first_name = self._run.replay.first_name(name, was)
         except Unfit as error:
-            raise self._run.leave_to_others(error) from None
+            raise self._run.end.leave_to_others(error) from None
         if was is not None:
-            names = self._run.former_names = self._run.former_names or FormerNames()
+            names = self._run.parts.get(FormerNames) or self._run.parts.setdefault(FormerNames, FormerNames())
             names.note(self._run.store, name, first_name)
         return first_name
 
@@ -256,9 +256,12 @@ class BaseContext:
         """`first` stands for the arguments that the function gets in front of `args`."""
         if kwargs or not callable(fn):
             self._check_function(step, fn, kwargs)
+        attempts = self._run.definition.app.attempts
         if not isinstance(step, Step):
             name = self._name(step)
-            return StepCall(name, None, name, None, None, returns(fn), fn, args, kwargs, self._prefix)
+            return StepCall(
+                name, None, name, None, None, returns(fn), fn, args, kwargs, attempts, self._prefix
+            )
         name, was = self._name(step.name), step.was and self._name(step.was)
         if step.discard_result:
             codec = NO_RESULT
@@ -269,7 +272,18 @@ class BaseContext:
         first_name = name if was is None else self._first_name(name, was)
         timeout, demand = timeout_of(step.timeout), demand_of(step, fn, (*first, *args), kwargs)
         return StepCall(
-            name, was, first_name, step, timeout, codec, fn, args, kwargs, self._prefix, demand=demand
+            name,
+            was,
+            first_name,
+            step,
+            timeout,
+            codec,
+            fn,
+            args,
+            kwargs,
+            attempts,
+            self._prefix,
+            demand=demand,
         )
 
     def _read_poll(
@@ -308,7 +322,7 @@ class BaseContext:
         except Unfit as error:
             if run.unfit_values is not None and run.collects_undos:
                 return run.unfit_values.placeholder(error)
-            raise run.leave_to_others(error) from error
+            raise run.end.leave_to_others(error) from error
 
     def _payload(self, name: str, stored: Stored, default: Any, load: Callable[[Any], Any]) -> Any:
         """The payload of an event that was waited for, or the default."""
@@ -323,7 +337,7 @@ class BaseContext:
     def _receiving(self, name: str, kind: Any, topic: str, timeout: Duration | None) -> Wait:
         """The wait for the next message of a topic."""
         event = message_event(self.task_id, check_label(topic, "topic"))
-        receiving = self._run.wanted(self._name(name), event, timeout_of(timeout), message_type=kind)
+        receiving = self._run.waits.wanted(self._name(name), event, timeout_of(timeout), message_type=kind)
         numbers = offered(self._run, receiving)
         return replace(receiving, offered=numbers) if numbers else receiving
 
@@ -334,7 +348,7 @@ class BaseContext:
         """The wait for the answer to a question."""
         step = self._name(asked.name)
         event, stored = new_question(step, asked.question, asked.kind, asked.details, asked.to)
-        return self._run.wanted(step, event, timeout_of(timeout), question=stored, together=together)
+        return self._run.waits.wanted(step, event, timeout_of(timeout), question=stored, together=together)
 
     def _answer(self, asked: Question, asking: Wait, stored: Stored) -> Any:
         return self._payload(
@@ -352,7 +366,7 @@ def new_params(run: TaskRun, args: tuple[Any, ...], kwargs: dict[str, Any]) -> t
 
 
 def end_of_sleep(run: TaskRun, duration: Duration | datetime) -> dict[str, Any]:
-    """The arguments of `TaskRun.wanted` for a sleep."""
+    """The arguments of `Waits.wanted` for a sleep."""
     end = time_or_seconds(duration, "duration")
     if isinstance(end, str):
         return {"timeout": seconds_between(run.engine.database.now(), end), "until": end}

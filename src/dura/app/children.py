@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from dura.app.declaring.hooks import AroundSpawn
+from dura.app.replay.failures import is_on_purpose
 from dura.app.replay.matching import match_items, plain
 from dura.app.replay.placeholders import read_value
 from dura.app.replay.state import SKIPPED
@@ -15,7 +16,7 @@ from dura.app.running.calling_code import meta_of
 from dura.app.running.discrepancies import report
 from dura.app.running.reasons import failure_of
 from dura.app.running.run import TaskRun
-from dura.errors import InvalidValue, TaskFailed, Unfit
+from dura.errors import InvalidValue, TaskFailed, Unfit, mark
 from dura.records.discrepancy_kinds import DiscrepancyKind
 from dura.records.outcomes import Stored, failed_in
 from dura.store.lifecycle.discrepancies import NewDiscrepancy
@@ -64,10 +65,13 @@ class Outcomes(Generic[R]):
         first = self.failures[0]
         cause = str(first).removesuffix(_ADVICE).removesuffix(".")
         count, total = len(self.failures), len(self.failures) + len(self.results)
-        raise TaskFailed(
+        error = TaskFailed(
             f"{count} of the {total} tasks of {name!r} did not complete. The first one: {cause}.{_ADVICE}",
             task_id=first.task_id, kind=first.kind, message=first.message, index=first.index,
-        ) from first.__cause__  # fmt: skip
+        )  # fmt: skip
+        raise mark(
+            error, on_purpose=any(is_on_purpose(each, ()) for each in self.failures)
+        ) from first.__cause__
 
 
 class Children(Generic[R]):
@@ -84,10 +88,10 @@ class Children(Generic[R]):
             try:
                 self._group, rest = self._begin() if stored is None else self._resume(stored)
             except Unfit as error:
-                raise run.leave_to_others(error) from error
+                raise run.end.leave_to_others(error) from error
             for start in range(0, len(rest), BATCH):
                 run.store.continue_group(self._group, rest[start : start + BATCH])
-        self.wait = run.wanted(f"result of {step}", self._group.event, None)
+        self.wait = run.waits.wanted(f"result of {step}", self._group.event, None)
         """For the end of all of them."""
 
     def _begin(self) -> tuple[Group, list[NewTask]]:

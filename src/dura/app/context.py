@@ -118,7 +118,7 @@ class Context(BaseContext):
             cause = attempt.error
             if isinstance(result, Stored):
                 stored = result
-            elif run.threads.alone(run.look, [result]).outcomes[step.name] == TIMED_OUT:
+            elif run.threads.alone(run.waits.look, [result]).outcomes[step.name] == TIMED_OUT:
                 stored = TIMED_OUT
         return self._result(step, stored, cause, default)
 
@@ -203,7 +203,7 @@ class Context(BaseContext):
         """
         full = self._name(name)
         self._run.begin(full, "sleep")
-        self._run.wait(full, SLEEP_EVENT, **end_of_sleep(self._run, duration))
+        self._run.waits.wait(full, SLEEP_EVENT, **end_of_sleep(self._run, duration))
 
     @overload
     def wait_for_event(self, event: str, *, timeout: Duration | None = None) -> Any: ...
@@ -236,7 +236,7 @@ class Context(BaseContext):
         name = self._name(check_unreserved_name(event, "an event's name"))
         self._run.begin(name, "event")
         form = payload_form(kind)
-        stored = self._run.wait(name, event, timeout_of(timeout), payload_form=form)
+        stored = self._run.waits.wait(name, event, timeout_of(timeout), payload_form=form)
         return self._payload(name, stored, default, partial(read_event, codec, name, form))
 
     @overload
@@ -283,7 +283,7 @@ class Context(BaseContext):
         codec, receiving = codec_of(kind), self._receiving(name, kind, topic, timeout)
         self._run.begin(receiving.step, "receive")
         try:
-            return self._message(receiving.step, codec, self._run.wait_for_all([receiving])[0], default)
+            return self._message(receiving.step, codec, self._run.waits.wait_for_all([receiving])[0], default)
         except Misfit as misfit:
             set_aside(self._run, receiving, misfit)
 
@@ -368,7 +368,7 @@ class Context(BaseContext):
         asked = Question(name, question, kind, details, to, default)
         asking = self._asking(asked, timeout)
         self._run.begin(asking.step, "question", arguments=asking.question)
-        return self._answer(asked, asking, self._run.wait_for_all([asking])[0])
+        return self._answer(asked, asking, self._run.waits.wait_for_all([asking])[0])
 
     def ask_all(self, *questions: Question, timeout: Duration | None = None) -> list[Any]:
         """Ask several questions at once, and wait for all answers.
@@ -386,7 +386,7 @@ class Context(BaseContext):
         waits = [self._asking(each, timeout, "questions") for each in questions]
         for asking in waits:
             self._run.begin(asking.step, "question", arguments=asking.question)
-        return list(map(self._answer, questions, waits, self._run.wait_for_all(waits)))
+        return list(map(self._answer, questions, waits, self._run.waits.wait_for_all(waits)))
 
     def poll(
         self,
@@ -472,7 +472,7 @@ class Context(BaseContext):
             return run.placeholder(step)  # type: ignore[no-any-return]
         group = Children(run, step, task, items, stored)
         run.begin(group.wait.step)
-        return group.outcomes(run.wait_for_all([group.wait])[0])
+        return group.outcomes(run.waits.wait_for_all([group.wait])[0])
 
     @overload
     def gather(self, first: Handle[A], second: Handle[B], /) -> tuple[A, B]: ...
@@ -496,8 +496,8 @@ class Context(BaseContext):
         for handle in handles:
             name, event = handle.awaited(run)
             run.begin(name, again=True)
-            waits[name] = run.wanted(name, event, None, together="results")
-        ends = dict(zip(waits, run.wait_for_all(list(waits.values())), strict=True))
+            waits[name] = run.waits.wanted(name, event, None, together="results")
+        ends = dict(zip(waits, run.waits.wait_for_all(list(waits.values())), strict=True))
         return tuple(
             handle.read_in(run, (name := handle.awaited(run)[0]), ends[name], None) for handle in handles
         )
@@ -519,7 +519,7 @@ class _Block:
 
     def __enter__(self) -> None:
         self._exits, self._block = self._run.enter_block(
-            self._undo, partial(self._step, self._undo.as_exit())
+            self._undo, partial(self._step, self._undo.as_exit(self._run.definition.app.attempts))
         )
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:

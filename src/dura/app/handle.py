@@ -121,7 +121,7 @@ class Handle(Generic[R]):
             if run.loop is None:  # An ordinary task that has an event loop of its own.
                 return self._join(run, seconds)
             name, event = self.awaited(run)
-            stored = await run.loop.wait("result", run.wanted(name, event, seconds), again=True)
+            stored = await run.loop.wait("result", run.waits.wanted(name, event, seconds), again=True)
             return self.read_in(run, name, stored, seconds)
         import asyncio  # Takes long to load.
 
@@ -364,7 +364,7 @@ class Handle(Generic[R]):
             raise InvalidRunState("in an async task, wait with `await handle.aresult()`")
         name, event = self.awaited(run)
         run.begin(name, "result", again=True)
-        return self.read_in(run, name, run.wait(name, event, seconds), seconds)
+        return self.read_in(run, name, run.waits.wait(name, event, seconds), seconds)
 
     def read_in(self, run: TaskRun, name: str, stored: Stored, seconds: float | None) -> R:
         """The result that a step of another task has waited for. After a timeout, the next call waits again."""

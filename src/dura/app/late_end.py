@@ -32,15 +32,16 @@ def report_late(definition: Definition, engine: DurableEngine, late: Ended, info
     claim.notes = ClaimNotes(fresh=True, meta=json.dumps(info.meta))
     claim.end(ClaimEnd.SETTLED)
     run = TaskRun(definition, engine, claim)
-    run.stop()
-    run.error, run.is_released = DeadlineExceeded(late.message), True
+    run.end.stop()
+    run.end.note_error(DeadlineExceeded(late.message))
+    run.end.release()
     if definition.is_async:
         from dura.app.async_context import AsyncContext  # It loads asyncio, which takes long.
 
-        run.context = AsyncContext(run, cast("Any", _NoCalls()))
+        run.end.keep_context(AsyncContext(run, cast("Any", _NoCalls())))
     else:
-        run.context = Context(run)
-    run.report_end(info)
+        run.end.keep_context(Context(run))
+    run.end.report(info)
 
 
 class _NoCalls:

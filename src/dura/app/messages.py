@@ -40,7 +40,7 @@ def keyed(run: TaskRun | None, new: NewMessage) -> NewMessage:
 
 def is_step(run: TaskRun) -> bool:
     """Whether a message that is sent now is a step of the run."""
-    is_between_steps = attempt_in(run) is None and not run.is_reported
+    is_between_steps = attempt_in(run) is None and not run.end.is_reported
     return run.definition.takes_context and is_between_steps and not run.engine.database.in_transaction()
 
 

@@ -33,16 +33,14 @@ def offered(run: TaskRun, receiving: Wait) -> tuple[int, ...]:
     """The numbers of the messages that were set aside, and that a receive may take. Call it for each receive, also in a replay."""
     if not run.claim.notes.has_refusals or run.replay.ending is not None:
         return ()
-    if (offers := run.offers) is None:
+    if (offers := run.parts.get(_Offers)) is None:
         try:
-            offers = run.offers = _Offers(run.task_id, run.definition.fn, run.store.on_offer())
+            offers = run.parts[_Offers] = _Offers(run.task_id, run.definition.fn, run.store.on_offer())
         except Stop:
             if run.loop is not None:
                 run.loop.give_up()
             raise
-    return offers.for_receive(  # type: ignore[no-any-return]
-        receiving.step, wait_target(receiving.event).subject, receiving.message_type
-    )
+    return offers.for_receive(receiving.step, wait_target(receiving.event).subject, receiving.message_type)
 
 
 class _Offers:

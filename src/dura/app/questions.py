@@ -68,7 +68,7 @@ def read_answer(run: TaskRun, asking: Wait, kind: Any, payload: Any) -> Any:
             raise
         why = error.about("it")
         run.store.ask_again(replace(asking, question=asked_again(asking.question, why)))
-        raise run.pause() from error
+        raise run.end.pause() from error
     # Asking again would be wrong here, since the approved step itself may have changed the details.
     if "content" in payload and payload["content"] != checksum_of_content(asking.question):
         changed = encode(content(asking.question), "the question")

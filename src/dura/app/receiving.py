@@ -66,4 +66,4 @@ def set_aside(run: TaskRun, receiving: Wait, misfit: Misfit) -> NoReturn:
         "%s: task %s has set aside a message that does not fit %r. `dura task` shows why",
         *(run.claim.task.name, run.task_id, receiving.step),
     )
-    raise run.pause()
+    raise run.end.pause()

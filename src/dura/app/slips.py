@@ -45,7 +45,7 @@ def slip_in(name: str, fn: Any, kwargs: Mapping[str, Any]) -> str | None:
 
 def refuse_if_new(run: TaskRun, slip: str, frame: FrameType | None = None) -> None:
     """`refuse` a call that leaves no outcome, unless an earlier run has got past it."""
-    if run.replay.phase is not WORKING or run.is_left:
+    if run.replay.phase is not WORKING or run.end.is_left:
         return
     if run.executing() is not None or run.replay.is_past_history(run.store.retrying_steps):
         refuse(run, slip, frame)
@@ -62,10 +62,9 @@ def refuse(run: TaskRun, slip: str, frame: FrameType | None = None) -> NoReturn:
             frame = frame.f_back
     error = InvalidValue(slip if frame is None else f"{slip} See {frame.f_code.co_filename}:{frame.f_lineno}")
     if run.executing() is not None:
-        run.misused = True
-        raise error
-    run.note_failure(None, error)
-    stop = run.fail_at_slip(error)
+        raise run.misuse(error)
+    run.end.note_failure(None, error)
+    stop = run.end.fail_at_slip(error)
     if run.loop is not None:
         run.loop.give_up()
     raise stop

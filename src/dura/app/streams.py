@@ -64,10 +64,8 @@ def publish(run: TaskRun, value: Any, stream: str) -> None:
     attempt, ordinal = attempt_in(run), None
     check_label(stream, "stream")
     if run.engine.database.in_transaction():
-        run.misused = True
-        raise TransactionError(
-            "publish was called inside a transaction, whose rollback would not undo it. Publish the transaction's result after it."
-        )
+        why = "publish was called inside a transaction, whose rollback would not undo it. Publish the transaction's result after it."
+        raise run.misuse(TransactionError(why))
     if attempt is not None:
         if attempt.is_abandoned or attempt.has_returned:
             return

@@ -30,7 +30,7 @@ _LONGEST_TARGET: Final = 200
 def writing_run(app: Application) -> TaskRun | None:
     """The run between whose steps the calling code is, if its task is in this application's store."""
     run = in_function.get()
-    if run is None or run.is_left or run.executing() is not None:
+    if run is None or run.end.is_left or run.executing() is not None:
         return None
     return run if app is run.definition.app or run.definition.is_in(app.engine) else None
 

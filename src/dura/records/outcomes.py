@@ -122,13 +122,21 @@ class Ending(NamedTuple):
     """Steps without an outcome that an operator has allowed to run first."""
     is_undone: bool = False
     """This is true once the undoing is over, so that a requeue has to spawn a new task."""
+    is_intact: bool = False
+    """Whether it is certain that no undo step was called. Versions before 18 have not recorded that."""
 
     @classmethod
     def read(cls, text: str) -> Ending:
         """Parse the column `tasks.ending`."""
         found = json.loads(text)
         is_cancelled, is_undone = found["state"] == State.CANCELLED, bool(found.get("undone"))
-        return cls(is_cancelled, found["reason"] or {}, found.get("may_run", ()), is_undone)
+        return cls(
+            is_cancelled,
+            found["reason"] or {},
+            found.get("may_run", ()),
+            is_undone,
+            bool(found.get("intact")),
+        )
 
 
 # --- the JSON of each kind --------------------------------------------------------------------------------------------

@@ -37,7 +37,7 @@ from dura.app import application
 from dura.app.application import Dura
 from dura.app.handle import Handle
 from dura.app.running.calling_code import run_in_context
-from dura.app.running.run import watching_failures
+from dura.app.running.run_end import watching_failures
 from dura.app.task import Task, as_task
 from dura.checks import check_path
 from dura.current import CurrentClaim, current

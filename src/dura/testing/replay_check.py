@@ -137,7 +137,7 @@ class ReplayCheck(Policy):
         self._replays = self._replays - 1 if self._replays else _REPLAYS * (len(self._events) <= _FIRST_CALLS)
         if has_returned and self._ends:
             self._ends -= 1
-            return Settlement.of(task, interrupted=True)
+            return Settlement.interruption(task)
         return settlement
 
     def note_call(self, name: str, what: str, arguments: object) -> None:  # noqa: ARG002

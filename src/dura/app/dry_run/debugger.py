@@ -193,7 +193,7 @@ class _Session:
         if debugger.calls_step:
             debugger.say("No step was called, because the function did not come to one.")
         if end is None:
-            has_returned = trace.run.is_left
+            has_returned = trace.run.end.is_left
             if not self._has_stopped and self._frames:
                 debugger.say(
                     "The function has returned." if has_returned else "The task has not made this call."

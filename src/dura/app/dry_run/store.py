@@ -55,7 +55,7 @@ class DryStore(RunStore):
     def _ignore(self, *_: Any, **__: Any) -> None:
         """Store nothing."""
 
-    continue_group = forget = note_owed = note_unreached = _end = _ignore
+    continue_group = forget = note_owed = note_undo_begins = note_unreached = _end = _ignore
 
     # --- steps --------------------------------------------------------------------------------------------------------
 

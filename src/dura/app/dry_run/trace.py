@@ -190,7 +190,7 @@ class Trace:
         if self._in_a_row > _MOST_IN_A_ROW:
             raise self.stop(Incident(FindingKind.NEEDS_RESULT, call.lines, name))
         if may_stop and run.replay.ending is None and not self.is_curious():
-            raise run.stop()
+            raise run.end.stop()
         self.passed += 1
 
     def result_if_renamed(self, name: str) -> Stored | None:
@@ -235,7 +235,7 @@ class Trace:
         run, self.end = self._run(), self.end or why
         if run.loop is not None:
             run.loop.give_up()
-        return run.stop()
+        return run.end.stop()
 
     # --- how far it has come ------------------------------------------------------------------------------------------
 

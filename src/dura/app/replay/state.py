@@ -487,6 +487,14 @@ class Replay:
         """Whether the function has registered undo steps."""
         return bool(self._undos)
 
+    def has_exits(self) -> bool:
+        """Whether the function has entered a block of `on_exit`."""
+        return bool(self._exits)
+
+    def takes_back_steps(self) -> bool:
+        """Whether the task owes an undo step that may be one of `on_failure`, and not only those of `on_exit`."""
+        return not self._exits.issuperset(self._undos) or bool(self.unregistered())
+
     def has_all_undos(self) -> bool:
         """Whether the function has registered all that it had when it hung. If it went on, it would hang again."""
         is_collecting = self.phase is COLLECTING_UNDOS

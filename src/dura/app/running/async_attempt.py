@@ -62,7 +62,7 @@ class AsyncAttempt(Attempt):
         except GeneratorExit:
             raise
         except BaseException as raised:  # A cancellation that nobody has asked for is a failure too.
-            if isinstance(raised, Stop) and (self.is_abandoned or not self.run.is_failure(raised)):
+            if isinstance(raised, Stop) and (self.is_abandoned or not self.run.end.is_failure(raised)):
                 raise
             error = raised.error if isinstance(raised, Carried) else raised
             if self._interrupted:

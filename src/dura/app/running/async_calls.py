@@ -51,12 +51,9 @@ _PAUSE: Final = 0.01
 
 
 class Calls:
-    """The open calls of one function. `changed` is called when the run has something to do, and `expire` at its deadline."""
+    """The open calls of one function. `changed` is called when the run has something to do."""
 
-    def __init__(
-        self, run: TaskRun, call: Call, changed: Callable[[], None], expire: Callable[[], None]
-    ) -> None:
-        self.expire = expire
+    def __init__(self, run: TaskRun, call: Call, changed: Callable[[], None]) -> None:
         self.open: dict[str, OpenCall] = {}
         self.activity = Activity(changed, self._cancel_timer)
         self.work = Work(
@@ -399,10 +396,10 @@ class Calls:
 
     def detach(self) -> None:
         """Undo the circles of references after the function has returned, so that its run need not wait for the garbage collector."""
-        self._changed = self.expire = _ignore
+        self._changed = _ignore
         self.work.detach(_ignore)
         # Code that outlives the function has its context, which keeps this alive.
-        self._run.loop = proxy(self)
+        self._run.attach(proxy(self))
 
     def _bridge_gap(self, *, is_patient: bool) -> float | None:
         """Help the function to the next outcome, which it does not wait for. Returns as `deliver`."""

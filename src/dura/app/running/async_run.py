@@ -57,7 +57,8 @@ class AsyncRun:
         self.run = run
         self.call = call
         """Calls a function that waits for the store, on another thread."""
-        self.calls = run.loop = Calls(run, call, self._wake, self.expire)
+        self.calls = Calls(run, call, self._wake)
+        run.attach(self.calls)
         self._work, self._activity = self.calls.work, self.calls.activity
         self._is_woken = False
         self._paused: asyncio.Future[None] | None = None
@@ -80,7 +81,7 @@ class AsyncRun:
             await self._drive(main)
         except asyncio.CancelledError:
             # The pool stops, the claim has ended, or the task is to be cancelled.
-            self.run.stop()
+            self.run.end.stop()
             self._work.interrupt()
             await self._drive(main)
             raise
@@ -103,7 +104,7 @@ class AsyncRun:
 
     def _expire(self) -> None:
         if not self._activity.closed:
-            self.run.fail_late(in_step=bool(self.calls.open))
+            self.run.end.fail_late(in_step=bool(self.calls.open))
             self._work.interrupt()
             self._abandons_at = monotonic() + _CLEAN_UP_SECONDS
             self._wake()
@@ -159,7 +160,7 @@ class AsyncRun:
                 return None
             if calls.restart is not None and not work.new and not work.retrying:
                 await self.call(calls.restart)
-            if work.has_calls() and (run.is_draining() or not calls.awaits_request()):
+            if work.has_calls() and (run.end.is_draining() or not calls.awaits_request()):
                 grown = _SECONDS_PER_OUTCOME * len(run.replay.finished)
                 grown += _SECONDS_PER_WAIT * len(work.waiting)
                 return await work.rest(

@@ -163,7 +163,7 @@ class Work:
             now = self._run.engine.database.now()
             for name in [name for name, (_, retry) in self.retrying.items() if retry.due_at <= now]:
                 self.new[name] = self.retrying.pop(name)[0]
-        if self.new and not self._run.is_draining():
+        if self.new and not self._run.end.is_draining():
             for name, call in self.new.items():
                 assert call.step is not None
                 assert call.variables is not None
@@ -273,7 +273,7 @@ class Work:
         run, activity, began = self._run, self._activity, monotonic()
         calls, run.claim.listening = self._watched(), None
         waits = [call.wait for call in calls.values() if call.wait is not None] + [
-            run.wanted(
+            run.waits.wanted(
                 name, SLEEP_EVENT, min(timer.due_at - began, 0 if timer.has_rung else math.inf), is_timer=True
             )
             for name, timer in activity.named.items()
@@ -290,7 +290,7 @@ class Work:
         few = len(waits) <= _FEW_WAITS
         try:
             found: Look = await self._call(
-                partial(run.look, waits, parks=parks, until=self._retry_at(), first_only=few)
+                partial(run.waits.look, waits, parks=parks, until=self._retry_at(), first_only=few)
             )
         except Exception as error:
             if not calls:
@@ -332,7 +332,9 @@ class Work:
             if await self.look():
                 return 0.0
             # Events do not end the pause after a failed attempt. The next run parks itself instead.
-            raise run.pause(None if self.new or has_events else min(self._retry_at(), self._due_at), failed)
+            raise run.end.pause(
+                None if self.new or has_events else min(self._retry_at(), self._due_at), failed
+            )
         stay = min(_PARKING_SECONDS + replay_seconds, _LONGEST_STAY)
         if self._stays_until is None:
             ends_soon = any(

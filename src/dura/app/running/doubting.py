@@ -19,6 +19,7 @@ from dura.log import logger_of
 from dura.records.outcomes import CANCELLED, Entry, Stored
 from dura.reserved import ANSWER
 from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.undo_question import AGAIN, FAIL
 from dura.store.operations import doubts
 from dura.store.operations.asked import about_call, asked_again
 from dura.store.operations.doubts import Doubt
@@ -27,8 +28,6 @@ from dura.stored_json.codec import decode, encode
 
 logger = logger_of("dura.app")
 
-_AGAIN: Final = "again"
-_FAIL: Final = "fail"
 _DONE: Final = "done"
 """The answer that gives the result of a step which returns nothing."""
 
@@ -67,7 +66,7 @@ class Doubts:
     def resolve(self, step: StepCall, wanted: Callable[..., Wait]) -> Stored | Wait | None:
         """The outcome that people have chosen, which the caller has to store, or the wait for their answer; None if the step may be called.
 
-        `wanted` is `TaskRun.wanted`.
+        `wanted` is `Waits.wanted`.
         """
         store = self._store
 
@@ -85,15 +84,15 @@ class Doubts:
         if asked.answer is None:
             return waiting(asked.question, asked.event)
         answer, by = asked.answer["answer"], asked.answer["by"] or "a program"
-        if answer == _AGAIN:
+        if answer == AGAIN:
             self.permit_call(step)
             return None
-        if answer == _FAIL:
+        if answer == FAIL:
             # Its effect is still unknown, so the doubt stays for a requeue.
             self.to_end.pop(step.name, None)
             error = GiveUp(f"{by} chose to let it fail, after this: {doubt.error or _INTERRUPTED}")
             calls = max(store.replay.attempts(step.first_name).failures, 1)
-            return outcome_of_failure(error, calls, undoes=store.replay.ending is not None)
+            return outcome_of_failure(error, calls, undoes=store.replay.ending is not None, on_purpose=True)
         try:
             result = step.codec.load_payload(None if answer == _DONE else answer["result"])
             outcome = Stored(encode(step.codec.dump(result), "the result", dumped=True))
@@ -157,7 +156,7 @@ def _question(step: StepCall, doubt: Doubt) -> str:
         lines.append("The call may still be executing, and have its effect later.")
     form: dict[str, Any]
     if step.codec.kinds == {NoneType}:
-        form = {"enum": [_DONE, _AGAIN, _FAIL]}
+        form = {"enum": [_DONE, AGAIN, FAIL]}
         lines.append(f'If it did, answer "{_DONE}".')
     else:
         result = decode(step.result_form()) or {}
@@ -168,11 +167,11 @@ def _question(step: StepCall, doubt: Doubt) -> str:
             "additionalProperties": False,
         }
         # Behind a reference, the object gets no JSON editor in the monitor, where the two words would need quotes.
-        form = {"anyOf": [{"enum": [_AGAIN, _FAIL]}, {"$ref": "#/$defs/given"}], "$defs": {"given": given}}
+        form = {"anyOf": [{"enum": [AGAIN, FAIL]}, {"$ref": "#/$defs/given"}], "$defs": {"given": given}}
         from dura.forms import describe  # A spawn needs no forms.
 
         fields = "an object with " if result.get("properties") else ""
         lines.append(f'If it did, answer {{"result": X}}, where X is {fields}{describe(result)}.')
-    lines.append(f'"{_AGAIN}" calls it again, and "{_FAIL}" lets it fail.')
+    lines.append(f'"{AGAIN}" calls it again, and "{FAIL}" lets it fail.')
     asked = {"question": "\n".join(lines), "details": {"began_at": doubt.begun_at}, "form": form, "to": None}
     return about_call(asked, doubt.begun_at)

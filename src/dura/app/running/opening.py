@@ -23,7 +23,7 @@ async def after_opening(run: TaskRun, awaitable: Awaitable[Any]) -> Any:
     """Await what an ordinary function has returned, once the `serving` hooks are open."""
     try:
         if (left := await open_or_leave(run)) is not None:
-            raise run.stop(left)
+            raise run.end.stop(left)
     except BaseException:
         if iscoroutine(awaitable):
             awaitable.close()
@@ -48,7 +48,7 @@ async def open_or_leave(run: TaskRun) -> Settlement | None:
             if hooks.outage is None:
                 if (sandbox := shared_loop.get()) is None:
                     raise
-                run.note_failure(None, error)
+                run.end.note_failure(None, error)
                 if (delay := sandbox.left_runs.add(run.engine, task)) is not None:
                     logger.warning(
                         "%s: task %s waits, and keeps its attempt: %s", task.name, task.task_id, error
@@ -57,7 +57,7 @@ async def open_or_leave(run: TaskRun) -> Settlement | None:
             return None
     if hooks.outage is not None and hooks.outage.error is not None:
         hooks.outage.leave(task.name)
-    return Settlement.of(task, interrupted=True, delay=delay)
+    return Settlement.interruption(task, delay)
 
 
 async def open_for_undoing(run: TaskRun) -> None:

@@ -8,10 +8,9 @@ from typing import Any, Final
 
 from dura.app.replay.causes import rebuilt, stored_form
 from dura.app.replay.withheld import Missing
-from dura.errors import GiveUp, StepFailed, TaskFailed
+from dura.errors import GiveUp, StepFailed, TaskFailed, mark
 from dura.records import ClaimedTask
 from dura.records.outcomes import Stored, exception_in, failure_in, of_failure
-from dura.store.core.settlement import Settlement
 from dura.store.lifecycle import failure_reasons
 from dura.stored_json.codec import encode
 from dura.workers.exception_chain import chain_of
@@ -34,8 +33,10 @@ class UndoFailed(Exception):  # noqa: N818 - named as it is shown
         self.facts = facts
 
 
-def failure(task: ClaimedTask, error: BaseException, facts: dict[str, Any], **how: Any) -> Settlement:
-    """The settlement of a failed attempt. `facts` are added to its reason; `how`: further fields of `Settlement`."""
+def reason_of(
+    task: ClaimedTask, error: BaseException, facts: dict[str, Any], *, on_purpose: bool = False
+) -> str:
+    """The reason (JSON) of a failed attempt, with these facts. `on_purpose` is kept for the parent of a task that fails."""
     reason: dict[str, Any] = dict(describe(error))
     cause: BaseException | None = error
     if isinstance(error, StepFailed):
@@ -49,10 +50,10 @@ def failure(task: ClaimedTask, error: BaseException, facts: dict[str, Any], **ho
     elif isinstance(error, UndoFailed):
         reason |= error.facts
     if cause is not None and failure_reasons.is_final(facts):
-        reason["exception"] = stored_form(cause, message_of)
-    return Settlement.of(
-        task, reason=encode(reason | facts, f"the failure reason of task {task.task_id}"), **how
-    )
+        reason["exception"] = stored_form(cause, message_of) | failure_reasons.of_purpose(
+            on_purpose=on_purpose
+        )
+    return encode(reason | facts, f"the failure reason of task {task.task_id}")
 
 
 def failure_of(
@@ -65,7 +66,8 @@ def failure_of(
 ) -> TaskFailed:
     """The error for a task that did not complete. `why` is the reason of its failure; `missing` returns that of `causes.rebuilt`."""
     if state == "cancelled":
-        return TaskFailed(f"task {task_id} ({name}) was cancelled", task_id=task_id, kind=None, index=index)
+        error = TaskFailed(f"task {task_id} ({name}) was cancelled", task_id=task_id, kind=None, index=index)
+        return mark(error, on_purpose=True)
     reason = why if isinstance(why, dict) else {"message": why}
     kind = str(reason.get("type", "failed"))
     message = str(reason.get("message"))
@@ -75,14 +77,20 @@ def failure_of(
         cause := rebuilt(reason.get("exception"), message, None if missing is None else missing())
     ) is not None:
         error.__cause__ = cause
-    return error
+    return mark(error, on_purpose=failure_reasons.is_on_purpose(reason.get("exception")))
 
 
 def outcome_of_failure(
-    error: BaseException, attempts: int, *, undoes: bool, decisive: BaseException | None = None
+    error: BaseException,
+    attempts: int,
+    *,
+    undoes: bool,
+    decisive: BaseException | None = None,
+    on_purpose: bool = False,
 ) -> Stored:
     """The outcome of a step whose last attempt has raised this. `decisive`: the member that has decided it, if it is a group."""
-    form, message = stored_form(error, message_of), message_of(error)
+    form = stored_form(error, message_of) | failure_reasons.of_purpose(on_purpose=on_purpose)
+    message = message_of(error)
     if isinstance(error, BaseExceptionGroup) and decisive is not None:
         message = f"{message}: {in_one_line(decisive)}"
     return of_failure(type(error).__name__, message, attempts, undoes=undoes, exception=form)
@@ -90,9 +98,9 @@ def outcome_of_failure(
 
 def step_failure(step: str, outcome: Stored, live: BaseException | None, missing: Missing) -> StepFailed:
     """The error in such an outcome. `live`: the step's exception, if it was raised in this run."""
-    error = failure_in(step, outcome)
-    error.__cause__ = rebuilt(exception_in(outcome), error.message, missing) if live is None else live
-    return error
+    error, stored = failure_in(step, outcome), exception_in(outcome)
+    error.__cause__ = rebuilt(stored, error.message, missing) if live is None else live
+    return mark(error, on_purpose=failure_reasons.is_on_purpose(stored))
 
 
 def note_wrong_loop(error: BaseException) -> None:

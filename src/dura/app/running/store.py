@@ -50,6 +50,7 @@ from dura.store.operations import (
     events,
     failed_calls,
     history,
+    intact,
     messages,
     payloads,
     positions,
@@ -652,6 +653,10 @@ class RunStore(ClaimedStore):
         ) is not None:
             raise owner.pause(until)
         self._end(lambda tx: restart(tx, run_id, token, params, limit_key))
+
+    def note_undo_begins(self) -> None:
+        """Record that an undo step may be called from now on."""
+        self.write(lambda tx: intact.note_undo_begins(tx, self.held(tx)))
 
     def end_undone(self, reason: str | None) -> None:
         """End a task whose steps were undone: it fails for a reason (JSON), or is cancelled."""

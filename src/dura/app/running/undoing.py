@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from dura.app.declaring.steps import ATTEMPTS, Undo
+from dura.app.declaring.steps import Undo
 from dura.app.replay.failures import decisive
 from dura.app.replay.withheld import GUESSES
 from dura.app.running.reasons import UndoFailed, in_one_line
@@ -35,11 +35,11 @@ def begin_again(run: TaskRun, error: BaseException | None) -> bool:
         return False
     if error is not None and not unfit.hides_errors and isinstance(decisive(error), Unfit):
         unfit.hides_errors = True
+        run.collect_again(guesses_anew=False)
     elif run.has_causes and run.guess + 1 < len(GUESSES):
-        run.guess += 1
+        run.collect_again(guesses_anew=True)
     else:
         return False
-    run.collect_again()
     return True
 
 
@@ -57,7 +57,8 @@ class Undoing:
         self._held: dict[str, Unfit] = {}
         """The undo steps that would get a value which does not fit."""
         self._ending = run.replay.ending
-        self._error = run.error = error and decisive(error)
+        self._error = error and decisive(error)
+        run.end.note_error(self._error)
 
     def steps(self) -> list[Undo]:
         """The undo steps that can run with this code, the latest first.
@@ -77,21 +78,23 @@ class Undoing:
         if not (undos or reason.get("type") == DeadlineExceeded.__name__):
             return undos
         if (until := run.store.abandoned.held_back_until(None, run.replay.history)) is not None:
-            raise run.pause(until)
+            raise run.end.pause(until)
         executing = run.store.abandoned.executing(run.replay.history)
         for undo in registered:
             if undo.options is not None and undo.options.timeout is not None:
                 executing.pop(undo.step, None)  # After its own timeout, it is tried again like any step.
         if not executing:
+            if undos and self._ending.is_intact:
+                run.store.note_undo_begins()
             return undos
         if undos and (until := run.store.abandoned.undoing_waits_until(executing)) is not None:
-            raise run.pause(until)
+            raise run.end.pause(until)
         message = (
             f"{reason.get('message', 'the task was cancelled')}. Step {', '.join(map(repr, executing))} still executes, so its outcome "
             "is unknown, and nothing was undone. The task undoes its steps when that one returns, or when you requeue it."
         )
         kind = "UndoFailed" if undos else reason["type"]
-        raise run.stop(
+        raise run.end.stop(
             self._failure(type=kind, message=message, step=next(iter(executing)), unknown=list(executing))
         )
 
@@ -103,7 +106,7 @@ class Undoing:
         cancelled = self._ending.is_cancelled
         missed = self._missed()
         if self._unfit.first is not None and (missed or self._held or self._may_hide_steps()):
-            run.leave_to_others(self._holdup(self._unfit.used or self._unfit.first))
+            run.end.leave_to_others(self._holdup(self._unfit.used or self._unfit.first))
         elif missed is not None:
             message = (
                 f"the task was to undo its steps, but its function ended before it came to {missed}. What it would have registered there "
@@ -111,24 +114,26 @@ class Undoing:
             )
             if self._error is not None and not self._has_ended_as_before():
                 message += f" It raised {in_one_line(self._error)}"
-            function_failed(run, UndoFailed(message, facts), ATTEMPTS)
+            function_failed(run, UndoFailed(message, facts), run.definition.app.attempts)
         elif self.failures:
             message = (
                 f"{'; '.join(map(str, self.failures))}. The task {'was cancelled' if cancelled else 'had failed'}, and this should have "
                 f"undone its steps. {runs_it if facts else 'Requeue it to try that again.'}"
             )
-            run.error = self.failures[0]
-            run.stop(self._failure(type="UndoFailed", message=message, step=self.failures[0].step, **facts))
+            run.end.note_error(self.failures[0])
+            run.end.stop(
+                self._failure(type="UndoFailed", message=message, step=self.failures[0].step, **facts)
+            )
         elif not (run.replay.has_undos() or run.replay.unregistered()):
             run.store.end_intact(None if cancelled else json.dumps(self._ending.reason))
-            run.stop()
+            run.end.stop()
         else:
             for step in run.replay.unregistered():
                 logger.warning(
                     "%s: task %s no longer registers its undo step %r", run.claim.task.name, run.task_id, step
                 )
             run.store.end_undone(None if cancelled else json.dumps(self._ending.reason))
-            run.stop()
+            run.end.stop()
 
     def _holdup(self, stopped_by: Unfit) -> Unfit:
         """Which undo step waits for which value. `stopped_by` has kept the function from registering the rest."""
@@ -171,4 +176,4 @@ class Undoing:
         text = encode(
             reason | failure_reasons.of_failed_undoing(self._ending.reason or None), "the failure reason"
         )
-        return Settlement.of(task, reason=text, retryable=False, undone=True)
+        return Settlement.final_failure(task, text, undone=True)

@@ -21,12 +21,16 @@ _UNHANDLED: Final = "unhandled"
 _RAISED_FROM: Final = "raised_from"
 _HANDLERS: Final = "handlers"
 _HANDLED: Final = "handled"
+_ADVICE: Final = "advice"
+_ON_PURPOSE: Final = "on_purpose"
+"""A key of the stored exception, since the failure of a step has one too."""
 
 _EXCEPTION: Final = "exception"
 """The class, attributes and arguments from which a replay rebuilds an exception."""
 
 _GIVE_UP: Final = "dura.errors:GiveUp"
 _POISON_RUN: Final = "dura.app.running.suspects:PoisonRun"
+_TOO_LATE: Final = ("dura.errors:EventTimeout", "dura.errors:DeadlineExceeded")
 _PASSED_ON: Final = ("dura.errors:TaskFailed", "dura.errors:StepFailed")
 """Classes, as a stored exception lists them."""
 
@@ -71,15 +75,26 @@ def of_handled(handled: Mapping[str, str]) -> dict[str, Any]:
     return {_HANDLED: dict(handled)} if handled else {}
 
 
+def of_advice(text: str) -> dict[str, Any]:
+    """The facts that tell people how such a failure can be avoided."""
+    return {_ADVICE: text}
+
+
+def of_purpose(*, on_purpose: bool) -> dict[str, Any]:
+    """What a stored exception says about whether the application has chosen the failure."""
+    return {_ON_PURPOSE: on_purpose}
+
+
 def of_failed_undoing(cause: Any) -> dict[str, Any]:
     """The facts of a run that could not undo its task's steps. `cause` is the reason for which they were to be undone."""
     return of_final() | {_CAUSE: cause}
 
 
-def of_class(kind: type[Exception]) -> dict[str, Any]:
+def of_class(kind: type[Exception], *, on_purpose: bool) -> dict[str, Any]:
     """The facts from which a replay rebuilds an exception of this class that has only a message."""
     classes = [each for each in kind.__mro__ if each not in (BaseException, object)]
-    return {_EXCEPTION: {"classes": [f"{each.__module__}:{each.__qualname__}" for each in classes]}}
+    paths = [f"{each.__module__}:{each.__qualname__}" for each in classes]
+    return {_EXCEPTION: {"classes": paths} | of_purpose(on_purpose=on_purpose)}
 
 
 def step_in(reason: Any) -> str | None:
@@ -128,6 +143,13 @@ def has_unseen(reason: Any) -> bool:
 def is_failed_undoing(reason: Any) -> bool:
     """Whether the run could not undo its task's steps."""
     return isinstance(reason, dict) and _CAUSE in reason
+
+
+def is_on_purpose(exception: Any) -> bool:
+    """See `of_purpose`. Earlier releases have only stored the classes."""
+    if isinstance(recorded := _fact(exception, _ON_PURPOSE), bool):
+        return recorded
+    return is_give_up(exception) or any(each in steps_under(exception, "classes") for each in _TOO_LATE)
 
 
 def is_give_up(exception: Any) -> bool:

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from dura.clock import FOREVER, add_seconds
-from dura.errors import ActionRefused, GiveUp, InvalidValue, StepConflict, TaskNotFound
+from dura.errors import ActionRefused, GiveUp, InvalidValue, StepConflict, TaskNotFound, mark
 from dura.records.outcomes import FIRED, REMOVED, TIMED_OUT, Stored
 from dura.reserved import (
     ALL_EVENTS,
@@ -183,10 +183,11 @@ def look(
     if run.linked == LIMITED:
         blocked = [_blocked_key(tx, each) for each in wanted]
         if any(blocked) if together else all(blocked):
-            raise GiveUp(
+            deadlock = GiveUp(
                 f"task {run.task_id} has the only place of {next(filter(None, blocked))!r}, and would wait for ever for a task that "
                 "needs it. Give their limits different keys, or do not wait for that task."
             )
+            raise mark(deadlock, on_purpose=False)
     if gathered:
         # The last one never ends if it is blocked, and the run must look again to find that out.
         _note_gathered(tx, run.task_id, [] if any(blocked) else gathered)

@@ -1,0 +1,147 @@
+"""The checks that a run has to pass before its function is called. Each one admits the run, or ends it and raises `Stop`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from dura.app.replay.placeholders import arguments_that_fit
+from dura.app.running.asking import follow_answer
+from dura.app.running.discrepancies import note_start
+from dura.app.running.patching import leave_to_newer
+from dura.app.running.rate_limiting import admit_task
+from dura.app.running.run import TaskRun
+from dura.app.running.suspects import admit_suspect
+from dura.errors import InvalidValue, Unfit
+from dura.log import logger_of
+from dura.reserved import UNDO_QUESTION
+from dura.store.lifecycle.new_task import Rules
+from dura.store.operations.definitions import apply_limit, lacks_limit
+from dura.store.operations.rates import Demand
+from dura.store.operations.streams import BETWEEN_STEPS
+
+logger = logger_of("dura.app")
+
+_ONLY_UNDOES: Final = Rules(undoes=1)
+"""What a task lacks if it was spawned by code in which its function took no context."""
+
+
+class Admission:
+    """The checks of one run, and what they have found out."""
+
+    __slots__ = ("_args", "_checks", "_demand", "_kwargs", "_rules", "_run")
+
+    # `_read_arguments` sets these.
+    _args: list[Any]
+    _kwargs: dict[str, Any]
+    _rules: Rules
+    _demand: Demand | None
+
+    def __init__(self, run: TaskRun) -> None:
+        self._run = run
+        task, notes, history = run.definition, run.claim.notes, run.replay.history
+        crashes, works = run.claim.task.reclaims, run.replay.ending is None
+        # Without a context, the limit of crashes alone is only worth a write after the first crash.
+        lacks_rules = (
+            not notes.undoes if task.takes_context else notes.by_name and (task.has_own_rules or crashes)
+        )
+        self._checks: tuple[tuple[object, Callable[[Admission], None], bool], ...] = (
+            (history.patched_by, Admission._leave_to_newer, True),
+            (UNDO_QUESTION in history.waits, Admission._follow_answer, True),
+            # Reading the arguments may be what kills the process.
+            (crashes, Admission._admit_suspect, True),
+            (True, Admission._read_arguments, False),
+            (lacks_rules, Admission._fill_in, True),
+            (works and (notes.deadline_at or lacks_rules), Admission._check_deadline, False),
+            (works and task.limit, Admission._follow_limit, True),
+            (works and task.rate, Admission._wait_for_rate, True),
+            (not (task.takes_context or notes.fresh), Admission._begin_again, True),
+        )
+        """In order: whether a check applies to this run, the check, and whether it waits for the store."""
+
+    def uses_store(self) -> bool:
+        """Whether `admit` waits for the store, in which case it must not be called on an event loop."""
+        for applies, _, uses_store in self._checks:  # noqa: SIM110 - a generator would cost a call for each check
+            if applies and uses_store:
+                return True
+        return False
+
+    def admit(self) -> tuple[list[Any], dict[str, Any]]:
+        """Make the checks, and return the function's arguments.
+
+        Raises:
+            Stop: The function must not be called.
+        """
+        for applies, check, _ in self._checks:
+            if applies:
+                check(self)
+        return self._args, self._kwargs
+
+    def _leave_to_newer(self) -> None:
+        if (left := leave_to_newer(self._run.store, self._run.definition)) is not None:
+            raise self._run.end.stop(left)
+
+    def _follow_answer(self) -> None:
+        follow_answer(self._run)
+
+    def _admit_suspect(self) -> None:
+        admit_suspect(self._run)
+
+    def _read_arguments(self) -> None:
+        run = self._run
+        task, params = run.definition, run.claim.task.params
+        try:
+            self._args, self._kwargs = args, kwargs = task.parameters.load(params)
+            self._rules = task.rules(args, kwargs) if run.claim.notes.by_name else _ONLY_UNDOES
+            self._demand = (
+                None if task.rate is None else task.rate.demand(task.key_of(task.rate, args, kwargs))
+            )
+        except (Unfit, InvalidValue) as error:
+            if run.unfit_values is not None and isinstance(error, Unfit) and task.takes_context:
+                placeholder = run.unfit_values.placeholder(error)
+                if found := arguments_that_fit(task.parameters, params, placeholder):
+                    (self._args, self._kwargs), self._rules, self._demand = found, _ONLY_UNDOES, None
+                    return
+            raise run.end.leave_to_others(error) from error
+
+    def _fill_in(self) -> None:
+        """Store what the task lacks of its definition. A task that gets a limit has to take its turn."""
+        self._run.store.fill_in(self._rules)
+        if self._rules.limit_key is not None:
+            raise self._run.end.park()
+
+    def _check_deadline(self) -> None:
+        if self._run.claim.notes.deadline_at:
+            self._run.end.check_deadline()
+
+    def _follow_limit(self) -> None:
+        """Apply a limit that was added or lowered after the spawn, unless the function has made a call."""
+        run, limit = self._run, self._run.definition.limit
+        if limit is None or run.replay.has_begun() or (run.policy is not None and run.policy.is_dry):
+            return
+        try:
+            key = run.definition.key_of(limit, self._args, self._kwargs)
+        except InvalidValue as error:
+            # No worker could run the task if it were left to others.
+            logger.warning(
+                "%s: task %s keeps the limit of its spawn: %s", run.claim.task.name, run.task_id, error
+            )
+            return
+        store = run.store
+        if store.read(partial(lacks_limit, task_id=run.task_id, key=key, count=limit.count)) and store.write(
+            partial(
+                apply_limit, holder=store.holder, key=key, count=limit.count, only_running=limit.only_running
+            )
+        ):
+            raise run.end.park()
+
+    def _wait_for_rate(self) -> None:
+        if self._demand is not None:
+            admit_task(self._run, self._demand)
+
+    def _begin_again(self) -> None:
+        """Prepare another call of a function without a context, which begins again as a whole."""
+        note_start(self._run.store)
+        if self._run.replay.history.published is not None:
+            self._run.store.outbox.withdraw(BETWEEN_STEPS)

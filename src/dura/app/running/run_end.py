@@ -1,0 +1,437 @@
+"""How a run ends: what its worker tells the store, its deadline, and the hooks that follow the end of its task."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import ContextVar
+from functools import partial
+from threading import Thread, current_thread, main_thread
+from typing import Any, Final, Protocol
+from weakref import ref
+
+from dura.app.declaring.definition import Definition
+from dura.app.replay.state import COLLECTING_UNDOS, ENDED, Replay, Stop
+from dura.app.running.policy import Policy
+from dura.app.running.reasons import failure_of, in_one_line, reason_of, root_cause
+from dura.app.running.step_threads import StepThreads
+from dura.app.running.store import RunStore
+from dura.clock import seconds_between
+from dura.current import ClaimEnd, CurrentClaim
+from dura.engine import DurableEngine
+from dura.errors import (
+    DeadlineExceeded,
+    EngineError,
+    StepFailed,
+    StoreError,
+    TaskCancelledError,
+    WorkflowSuspended,
+)
+from dura.log import logger_of
+from dura.records import FullTaskInfo
+from dura.states import State
+from dura.store.core.settlement import Settlement
+from dura.store.lifecycle import failure_reasons, held_slots
+from dura.store.operations.deadlines import message_for
+from dura.store.operations.insisting import may_last
+from dura.workers import django_connections
+from dura.workers.exception_chain import chain_of
+from dura.workers.executor import message_of, settle
+
+logger = logger_of("dura.app")
+
+_STORE_PAUSE: Final = 1.0
+"""Seconds before a run goes on that has ended because the store could not be used."""
+
+_ASK_FIRST: Final = "with ask_before_undo=True, it would ask a person first"
+
+watching_failures: Final[ContextVar[Callable[[str, str | None, BaseException], None] | None]] = ContextVar(
+    "dura_watching_failures", default=None
+)
+"""Is told the task's id, the step (None: between the steps) and the exception of each failed attempt. `dura.testing` sets it."""
+
+
+class Expiring(Protocol):
+    """The event loop's side of an async run."""
+
+    def expire(self) -> None:
+        """End the run at the task's deadline. Any thread may call this."""
+
+
+class RunEnd:
+    """Ends one run. Any thread may call it, and the first way in which the run ends counts.
+
+    It opens the run's store, since an error of the store ends the run. It does not refer to the `TaskRun`, so a run
+    that has ended need not wait for the garbage collector.
+    """
+
+    __slots__ = (
+        "__weakref__",
+        "_failure_watcher",
+        "_has_unseen",
+        "_holds_schedule",
+        "_hung",
+        "_loop",
+        "_may_expire",
+        "_on_purpose",
+        "_process",
+        "_settlement",
+        "_unfit",
+        "claim",
+        "context",
+        "definition",
+        "engine",
+        "error",
+        "is_left",
+        "is_released",
+        "is_reported",
+        "policy",
+        "replay",
+        "store",
+        "task_id",
+        "threads",
+    )  # fmt: skip
+
+    def __init__(
+        self, definition: Definition, engine: DurableEngine, claim: CurrentClaim, threads: StepThreads
+    ) -> None:
+        self.definition, self.engine, self.claim, self.threads = definition, engine, claim, threads
+        self.policy: Policy | None = claim.policy
+        open_store = RunStore if self.policy is None else self.policy.open_store
+        self.store: RunStore = open_store(engine, claim, ref(self))
+        self.replay: Replay = self.store.replay
+        self.task_id: str = self.store.task_id
+        self.context: Any = None
+        """What the hooks are given. Only a run with hooks keeps it, since it refers to the run."""
+        self.error: BaseException | None = None
+        """Why the task fails, for its hooks."""
+        self.is_left = False
+        """Whether the function has returned or restarted its task, so that it is not replayed."""
+        self.is_released = False
+        """Whether the function and the hooks around it have ended."""
+        self.is_reported = False
+        """Whether the hooks were told of the task's end."""
+        self._may_expire = False
+        """Whether the deadline ends the run, whatever it is doing."""
+        self._holds_schedule = False
+        """Whether the deadline has ended the run, and its schedule waits for the function (see `held_slots`)."""
+        self._loop: Expiring | None = None
+        self._settlement: Settlement | None = None
+        self._unfit: Exception | None = None
+        self._hung = self._has_unseen = self._on_purpose = False
+        self._process = os.getpid()
+        self._failure_watcher = watching_failures.get()
+
+    def keep_context(self, context: Any) -> None:
+        """Keep the function's context for the hooks."""
+        self.context = context
+
+    def watch_deadline(self, loop: Expiring | None = None) -> None:
+        """Let the deadline end the run from now on, whatever the function is doing. An async run gives its `loop`."""
+        self._loop, self._may_expire = loop, True
+
+    def leave(self) -> None:
+        """Note that the function has returned or restarted its task."""
+        self.is_left = True
+
+    def release(self) -> None:
+        """Note that the function and the hooks around it have ended."""
+        self._may_expire, self._loop, self.is_released = False, None, True
+        if self._holds_schedule:
+            self._free_schedule()
+
+    def note_error(self, error: BaseException | None) -> None:
+        """Note the error that the hooks get if the task has failed."""
+        self.error = error
+
+    def note_unseen(self) -> None:
+        """Note that a step has finished without the function seeing it, so that it may lack an undo step."""
+        self._has_unseen = True
+
+    def has_failed(self) -> bool:
+        """Whether the function has ended the run with a failure, and does not hang."""
+        return self._settlement is not None and not (self._settlement.interrupted or self._hung)
+
+    def note_failure(self, step: str | None, error: BaseException) -> None:
+        """Tell a dry run or a test of a failed attempt."""
+        if self.policy is not None:
+            self.policy.note_failure(step, error)
+        if self._failure_watcher is not None:
+            self._failure_watcher(self.task_id, step, error)
+
+    def is_failure(self, error: BaseException) -> bool:
+        """Whether this exception is a failure of the function, unlike the run's own `Stop`, and Ctrl-C on the main thread."""
+        if os.getpid() != self._process or isinstance(error, WorkflowSuspended):
+            return False
+        if isinstance(error, Stop):
+            # A run ends before it raises `Stop`, unless it collects its undo steps. So any other `Stop` belongs to another run.
+            return self.replay.phase not in (ENDED, COLLECTING_UNDOS)
+        return not isinstance(error, KeyboardInterrupt) or current_thread() is not main_thread()
+
+    def is_draining(self) -> bool:
+        """Whether the run has to be handed back before its next step."""
+        pool = self.claim.pool
+        if pool is None or not self.definition.takes_context or not pool.is_stopping():
+            return False
+        # A function that outgrows each process before its first new step would be handed back for ever.
+        return bool(self.replay.finished) or pool.supervision is None or not pool.supervision.is_too_large
+
+    def note_unreached(self) -> None:
+        """Note the finished steps that the function did not call, for the monitor."""
+        replay = self.replay
+        if replay.history.outcomes and replay.ending is None:
+            unreached = replay.unreached()
+            if unreached != list(replay.history.unreached):
+                self.store.note_unreached(unreached)
+
+    def note_owed(self) -> None:
+        """Store the undo steps of a run that ends without being parked."""
+        replay = self.replay
+        may_owe = replay.has_undos() or self._hung or replay.has_exits()
+        if (may_owe or self._notes_that_nothing_is_owed()) and replay.ending is None:
+            self.store.note_owed(replay.owed(hung=self._hung))
+
+    def _notes_that_nothing_is_owed(self) -> bool:
+        """Whether a task without undo steps has to record that it has none, because it may be ended before its next run.
+
+        At a deadline, any pool can then end the task. After a cancellation, it needs no replay of a step that a deploy has removed.
+        """
+        settlement = self._settlement
+        if not (
+            self.definition.takes_context and settlement and (settlement.interrupted or settlement.retryable)
+        ):
+            return False
+        noted = self.replay.history.owed
+        return bool(self.claim.notes.deadline_at) or self.replay.owed().after != (noted and noted.after)
+
+    def stop(self, settlement: Settlement | None = None) -> Stop:
+        """End the run. Returns the exception that ends the function."""
+        if self.replay.phase is not ENDED:
+            self._settlement = settlement
+            self.replay.end()
+        return Stop()
+
+    def park(self) -> Stop:
+        """`stop`, after a write that has parked the run or given it back."""
+        self.claim.end(ClaimEnd.PARKED)
+        return self.stop()
+
+    def pause(self, until: str | None = None, failed: Settlement | None = None) -> Stop:
+        """Stop, and resume at a time or as soon as possible. `failed`: a failure that people should see as an attempt."""
+        delay = None if until is None else seconds_between(self.engine.database.now(), until)
+        if failed is not None:
+            return self.stop(failed._replace(delay=delay or 0.0))
+        return self.stop(Settlement.interruption(self.claim.task, delay))
+
+    def lose(self, error: BaseException) -> Stop:
+        """Stop because the claim has ended, the task is to be cancelled, or the store cannot be used."""
+        if self.replay.phase is not ENDED:
+            task = self.claim.task
+            logger.info("%s: task %s stopped: %s", task.name, self.task_id, error)
+            if self.store.is_outage(error):
+                return self.pause()
+            if may_last(error) and self.replay.ending is None:
+                with suppress(StoreError):
+                    return self.fail_attempt(error, self.definition.attempts)
+            if isinstance(error, StoreError):
+                reason = reason_of(task, error, failure_reasons.of_pause(_STORE_PAUSE))
+                return self.stop(Settlement.failure(task, reason, _STORE_PAUSE))
+            if isinstance(error, TaskCancelledError) and self.replay.ending is None:
+                return self.pause()  # The next run undoes its steps.
+            self.claim.end(ClaimEnd.LOST)
+        return self.stop()
+
+    def leave_to_others(self, why: Exception) -> Stop:
+        """Leave the run to workers with a version of the code that the stored values fit."""
+        if self.replay.phase is not ENDED:
+            self._unfit = why
+            if self.policy is not None:
+                self.policy.note_unfit(why)
+        return self.stop()
+
+    def check_deadline(self) -> None:
+        """End the run if the task's deadline has passed."""
+        if self.engine.database.now() >= self.claim.notes.deadline_at:
+            # The function has not come to all that it registers with `on_failure`. The store knows whether it has ever begun.
+            final = self._late()
+            raise self.stop(final._replace(not_called=not self.replay.calls))
+
+    def expire(self) -> None:
+        """End a run that is still busy at its task's deadline. This does not block."""
+        if self._may_expire:
+            self._may_expire = False
+            if not self.definition.is_async:
+                Thread(
+                    target=self.go_on_without, args=(self._expire,), name="dura-deadline", daemon=True
+                ).start()
+            elif (loop := self._loop) is not None:  # Or else the function has just returned.
+                loop.expire()
+
+    def fail_late(self, *, in_step: bool) -> None:
+        """Let the task fail because of its deadline, whatever else was to become of the run."""
+        self._hung, self._unfit, self._settlement = not in_step, None, self._late()
+        self.replay.end()
+
+    def go_on_without(self, end: Callable[[], None]) -> None:
+        """End a run whose thread hangs, settle it once the steps on other threads have ended, and give its worker another thread."""
+        claim = self.claim
+        try:
+            with suppress(Stop):
+                end()
+            if (settlement := self.outcome()) is not None:
+                claim.end(ClaimEnd.SETTLED)
+                settle(claim, settlement)
+        except EngineError as lost:
+            # If the run is still this worker's, its lease runs out.
+            logger.info("%s: task %s: %s", claim.task.name, self.task_id, lost)
+        finally:
+            self.stop()
+            claim.end(ClaimEnd.LOST)
+            if claim.abandon is not None:
+                claim.abandon()
+            django_connections.close()
+            self.engine.close()
+
+    def _free_schedule(self) -> None:
+        """Let the task's schedule go on, since the function has returned. If that cannot be written, the pools do it later."""
+        task = self.claim.task
+        with suppress(StoreError):
+            self.engine.database.write(
+                partial(held_slots.note_return, run_id=task.run_id, token=task.claim_token)
+            )
+
+    def _expire(self) -> None:
+        self.fail_late(in_step=bool(self.threads.busy))
+        for thread, attempt in self.threads.busy.copy().items():
+            if attempt.abandon(keeps_result=True):
+                self.threads.leave(thread)
+        with suppress(StoreError):
+            hold = partial(held_slots.hold, run_id=self.claim.task.run_id, of_limit=False)
+            self._holds_schedule = self.engine.database.write(hold)
+        if self._holds_schedule and self.is_released:
+            self._free_schedule()
+
+    def _late(self) -> Settlement:
+        error = DeadlineExceeded(message_for(self.claim.notes.deadline_at))
+        return self._final(error, undone=False, on_purpose=True)
+
+    def fail_attempt(
+        self, error: BaseException, attempts: int, least_delay: float = 0.0, *, on_purpose: bool = False
+    ) -> Stop:
+        """Stop, and use up an attempt of the code between the steps."""
+        task, self._on_purpose = self.claim.task, on_purpose
+        if (made := 1 + self.store.failed_attempts()) >= attempts:
+            return self.fail_for_good(error, on_purpose=on_purpose)
+        delay = max(self.store.retry_delay(made, default=self.definition.retry), least_delay)
+        logger.warning(
+            "%s: task %s failed, attempt %d of %d; %s: %s",
+            *(task.name, task.task_id, made, attempts, self.next_attempt(delay), in_one_line(error)),
+        )
+        return self.stop(Settlement.failure(task, reason_of(task, error, {}), delay))
+
+    def next_attempt(self, delay: float) -> str:
+        """What the log says about the attempt that follows a failure."""
+        if self.store.is_cancelled():
+            return "there is no next one, because the task is cancelled"
+        return f"the next one is in {round(delay, 3) if 0 < delay < 1 else round(delay)} s"
+
+    def fail_for_good(
+        self, error: BaseException, *, undone: bool | None = None, on_purpose: bool = False
+    ) -> Stop:
+        """Stop, and let the task fail once its steps are undone.
+
+        Args:
+            error: Why it fails.
+            undone: Whether nothing is left to undo. By default, the run knows that.
+            on_purpose: Whether the application has chosen the failure. See `failures.is_on_purpose`.
+        """
+        if undone is None:
+            undone = self.replay.owes_nothing()
+        return self.stop(self._final(error, undone=undone, on_purpose=on_purpose))
+
+    def fail_at_slip(self, error: BaseException) -> Stop:
+        """`fail_for_good`, at a line that may have an effect. As after a hang, the replay ends at the last undo step."""
+        self._hung = self.replay.has_undos()
+        return self.fail_for_good(error)
+
+    def _final(self, error: BaseException, *, undone: bool, on_purpose: bool) -> Settlement:
+        task, replay = self.claim.task, self.replay
+        self.error, self._on_purpose, undone = error, on_purpose, undone and not self._has_unseen
+        facts = failure_reasons.of_final(unseen=self._has_unseen)
+        what, message = "failed for good", message_of(error) or type(error).__name__
+        if replay.ending is None:
+            chain = () if isinstance(error, StepFailed) else chain_of(error)
+            failed = [each.step for each in chain if isinstance(each, StepFailed)]
+            handlers = replay.replayed_after(error.step) if isinstance(error, StepFailed) else ()
+            facts |= failure_reasons.of_stored_failures(replay.unhandled_failures(), failed, handlers)
+            facts |= failure_reasons.of_handled(replay.handled_failures())
+            if self._would_ask() and not undone:
+                what = "has failed, and asks before it undoes its steps"
+            elif not on_purpose and replay.takes_back_steps():
+                message = f"{message} (It is undone now; {_ASK_FIRST}.)"
+                facts |= failure_reasons.of_advice(f"The task was undone after an accident; {_ASK_FIRST}.")
+        logger.error("%s: task %s %s: %s", task.name, self.task_id, what, message, exc_info=root_cause(error))
+        reason = reason_of(task, error, facts, on_purpose=on_purpose)
+        return Settlement.final_failure(task, reason, undone=undone)
+
+    def _would_ask(self) -> bool:
+        """Whether the task asks people if this run's failure is its last, and it may owe undo steps."""
+        return self.definition.asks_before_undo and self.replay.ending is None and not self._on_purpose
+
+    def will_undo(self) -> bool:
+        """Whether the task has failed for good, and its next run undoes its steps."""
+        return self._settlement is not None and not (self._settlement.retryable or self._settlement.undone)
+
+    def outcome(self) -> Settlement | None:
+        """What becomes of a run that has stopped, once its steps have ended; None if its claim has ended."""
+        self.threads.wait()
+        task, settlement = self.claim.task, self._settlement
+        if self.claim.ended:
+            return None
+        if self._unfit is not None:
+            # A function that a value has stopped has not come to all its undo steps, so they are not noted.
+            delay = self.store.defer(self._unfit)
+            logger.warning(
+                "%s: task %s is left to other workers for %.1f s: %s",
+                task.name,
+                task.task_id,
+                delay,
+                self._unfit,
+            )
+            return None
+        if self.claim.notes.has_called or self._hung:
+            self.note_owed()
+        elif settlement is not None:
+            settlement = settlement._replace(not_called=True)
+        if settlement is None or settlement.interrupted or not self._would_ask():
+            return settlement
+        # The store may find that a failed attempt was the last one, if the task was spawned with `max_attempts`.
+        return settlement._replace(asks=not (settlement.retryable and self.replay.owes_nothing()))
+
+    def report(self, info: FullTaskInfo | None = None) -> None:
+        """Call the `ended` hooks, if the task has ended with this claim, or as `info` says, and they have not been called."""
+        hooks, task = self.definition.app.hooks.ended, self.claim.task
+        if not hooks or self.is_reported:
+            return
+        try:
+            info = info or self.store.ended_task()
+        except EngineError as unreadable:
+            logger.warning(
+                "%s: the hooks for the end of task %s are not called: %s", task.name, task.task_id, unreadable
+            )
+            return
+        # It may have been reported meanwhile, by the thread that has ended the run at its timeout, or by the one that hung.
+        if info is None or self.is_reported:
+            return
+        self.is_reported, error = True, None
+        if info.state == State.FAILED:
+            error = self.error or failure_of(task.name, task.task_id, info.state, info.failure_reason)
+        # The thread of an async task's hooks serves the store otherwise, and must not keep a connection.
+        release = django_connections.close if self.definition.is_async else django_connections.renew
+        for hook in hooks:
+            try:
+                hook(self.context, info, error)
+            except (Exception, SystemExit):
+                logger.exception("%s: a hook has failed after the end of task %s", task.name, task.task_id)
+        release()

@@ -1,0 +1,130 @@
+"""The waits of a run: it gets their outcomes, stays at them for a moment, or is parked."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from dura.app.replay.state import ENDED, Stop
+from dura.app.running.run_end import RunEnd
+from dura.checks import check_wait_name
+from dura.clock import seconds_between
+from dura.errors import (
+    StoreError,
+)
+from dura.records.outcomes import Stored
+from dura.reserved import WaitKind
+from dura.store.core.connection import Connection
+from dura.store.lifecycle.limits import is_place_wanted
+from dura.store.operations.events import Look, Wait
+from dura.store.operations.stays import has_happened, may_stay
+
+_LONG_HISTORY: Final = 50
+"""From so many outcomes on, a replay costs more than the additional write of a stay."""
+
+_DEADLINE_MARGIN: Final = 1.0
+"""A run that stays is parked so many seconds before its task's deadline. At the deadline, its pool would take it for one that hangs."""
+
+
+class Waits:
+    """Carries out the waits of a run. It has no state of its own, so `TaskRun.waits` makes one for each use.
+
+    `recorded` is `TaskRun.recorded`.
+    """
+
+    __slots__ = ("_end", "_recorded")
+
+    def __init__(self, end: RunEnd, recorded: Callable[[str], Stored | None]) -> None:
+        self._end, self._recorded = end, recorded
+
+    def wanted(self, name: str, event: str, timeout: float | None, **how: Any) -> Wait:
+        """What the store needs to know about a step that waits. `how`: further fields of `Wait`."""
+        task = self._end.claim.task
+        check_wait_name(name, has_rate=self._end.definition.rate is not None)
+        return Wait(
+            run_id=task.run_id, token=task.claim_token, task_id=task.task_id, step=name, event=event,
+            timeout_seconds=timeout, lease_seconds=self._end.claim.notes.lease_seconds, **how,
+        )  # fmt: skip
+
+    def look(self, waits: Sequence[Wait], **how: Any) -> Look:
+        """Find out which waits have ended. If the run is parked instead, it stops. `how`: see `RunStore.look`."""
+        if self._end.replay.phase is ENDED:
+            raise Stop  # A step on another thread has failed, and must be tried again first.
+        limit, would_stay = self._end.definition.limit, how.get("parks", True) is None
+        if would_stay and limit is not None and limit.only_running and self._keeps_others_waiting():
+            how["parks"] = True
+        found = self._end.store.look(
+            waits, notes_owed=self._end.definition.takes_context and self._end.replay.ending is None, **how
+        )
+        if found.parked:
+            self._end.note_unreached()
+            raise self._end.stop()
+        return found
+
+    def wait_for_all(self, waits: Sequence[Wait]) -> list[Stored]:
+        """The outcomes of steps that wait together. If one has none, park the run."""
+        found = {each.step: outcome for each in waits if (outcome := self._recorded(each.step)) is not None}
+        if wanted := [each for each in waits if each.step not in found]:
+            found |= self._stay_or_park(wanted).outcomes
+        return [found[each.step] for each in waits]
+
+    def wait(self, name: str, event: str, timeout: float | None, **how: Any) -> Stored:
+        """A waiting step's outcome. If it has none, park the run. `how`: further fields of `Wait`."""
+        return (
+            self._recorded(name)
+            or self._stay_or_park([self.wanted(name, event, timeout, **how)]).outcomes[name]
+        )
+
+    def _stay_or_park(self, waits: Sequence[Wait]) -> Look:
+        """Return the outcomes of all these waits, or park the run.
+
+        Parking at every wait would make a long task quadratic. So a run with a long history keeps its worker for a moment, as long as the
+        pool does not need it. A stay has two writes: one look begins the waits, and another one stores their outcomes or parks the run.
+        """
+        pool, replay, seconds = self._end.claim.pool, self._end.replay, 0.0
+        if pool is not None and len(replay.history.outcomes) + len(replay.finished) >= _LONG_HISTORY:
+            with suppress(StoreError):  # The look meets the error again, and deals with it.
+                seconds = pool.seconds_to_stay()
+        if pool is None or not seconds or not all(_may_end_within(each, seconds) for each in waits):
+            return self._end.threads.alone(self.look, waits)
+        first = self._end.threads.alone(partial(self.look, waits, parks=None))
+        if not (left := [each for each in waits if each.step not in first.outcomes]):
+            return first
+        with suppress(StoreError):
+            pool.stay(seconds, partial(self._is_stay_over, left.copy(), first.due_at))
+        last = self._end.threads.alone(self.look, left)
+        return last._replace(outcomes=first.outcomes | last.outcomes)
+
+    def _is_stay_over(self, left: list[Wait], due_at: str) -> bool:
+        """Return whether the waits have ended, or the run has to leave. Ended waits are removed from `left`, so that each is read once."""
+        database, deadline = self._end.engine.database, self._end.claim.notes.deadline_at
+        now = database.now()
+        if (
+            self._end.replay.phase is ENDED
+            or now >= due_at
+            or (deadline and seconds_between(now, deadline) <= _DEADLINE_MARGIN)
+        ):
+            return True
+
+        def read(connection: Connection) -> bool:
+            while left and has_happened(connection, left[-1]):
+                left.pop()
+            return not left or not may_stay(connection, left[-1], self._end.claim.task.queue)
+
+        return database.read(read)
+
+    def _keeps_others_waiting(self) -> bool:
+        """Return whether another task waits for the place under a limit that this run would give up if it were parked."""
+        with suppress(StoreError):  # The look meets the error again, and deals with it.
+            return self._end.engine.database.read(
+                partial(is_place_wanted, task_id=self._end.claim.task.task_id)
+            )
+        return False
+
+
+def _may_end_within(wait: Wait, seconds: float) -> bool:
+    if wait.kind is WaitKind.SLEEP:
+        return wait.timeout_seconds is not None and wait.timeout_seconds <= seconds
+    return wait.question is None  # People take longer.

@@ -1,0 +1,74 @@
+"""Carries out the answer to the question in `lifecycle/undo_question.py`."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from dura.clock import FOREVER
+from dura.reserved import UNDO_QUESTION
+from dura.states import SleepCause, State
+from dura.store.core.connection import Connection
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import kept_times
+from dura.store.lifecycle.transitions import put_to_sleep, require_held, undo_first
+from dura.store.lifecycle.undo_question import FAIL, failed_run_in
+from dura.store.lifecycle.waking import make_pending
+from dura.store.operations import attempts, doubts
+from dura.store.operations.checkpoints import Holder
+from dura.store.operations.operators import drop_outcomes
+from dura.store.operations.rewinding import Past, Rewind
+from dura.stored_json.codec import decode
+
+
+class Asking(NamedTuple):
+    """The question of a task that asks before it undoes its steps."""
+
+    event: str
+    failed_run: str
+    answer: str | None
+    by: str | None
+    """Who has answered; None for a program."""
+
+
+def find(connection: Connection, task_id: str) -> Asking | None:
+    """Return the task's question, or None if it does not ask this one."""
+    row = connection.execute(
+        "SELECT w.event_name, w.question, (SELECT e.payload FROM events e WHERE e.event_name = w.event_name) "
+        "FROM waits w WHERE w.task_id = ? AND w.step_name = ?",
+        (task_id, UNDO_QUESTION),
+    ).fetchone()
+    if row is None or (failed_run := failed_run_in(row[1])) is None:
+        return None
+    given = decode(row[2]) or {}
+    return Asking(row[0], failed_run, given.get("answer"), given.get("by"))
+
+
+def follow(tx: Transaction, holder: Holder, seen: Asking) -> None:
+    """End the caller's claim. The next one resumes the task or undoes it. Without an answer, the run sleeps again."""
+    run = require_held(tx, holder.run_id, holder.token)
+    ending, deadline = tx.execute(
+        "SELECT ending, deadline_at FROM tasks WHERE task_id = ?", (run.task_id,)
+    ).fetchone()
+    if ending is not None or find(tx.connection, run.task_id) != seen:
+        # A cancellation or an answer has come since the caller has looked.
+        make_pending(tx, run, State.RUNNING, available_at=tx.now)
+    elif seen.answer is None:
+        put_to_sleep(tx, run, SleepCause.EVENT, deadline or FOREVER, wake_event=seen.event)
+    elif seen.answer == FAIL:
+        doubts.withdraw_question(tx, run.task_id, UNDO_QUESTION)
+        (reason,) = tx.execute(
+            "SELECT failure_reason FROM runs WHERE run_id = ?", (seen.failed_run,)
+        ).fetchone()
+        undo_first(tx, run, State.RUNNING, State.FAILED, reason)
+    else:
+        resume(tx, run.task_id, seen, Rewind())
+        make_pending(tx, run, State.RUNNING, available_at=tx.now)
+
+
+def resume(tx: Transaction, task_id: str, asking: Asking, rewind: Rewind) -> None:
+    """Withdraw the question, and do to the task's history what a requeue does. The caller makes its run due."""
+    doubts.withdraw_question(tx, task_id, UNDO_QUESTION)
+    kept_times.resume(tx, task_id, anew=False)
+    past = Past.read(tx.connection, task_id, asking.failed_run, takes_context=True)
+    drop_outcomes(tx, past, rewind, has_failed=False, resumes=True)
+    attempts.reset(tx, task_id)
