@@ -43,7 +43,7 @@ class Shop:
             if error is None:
                 self.engine.complete_run(run_id=task.run_id, result=None)
             else:
-                reason = {"type": error.__name__, "message": "no"} | of_class(error)
+                reason = {"type": error.__name__, "message": "no"} | of_class(error, on_purpose=True)
                 self.engine.fail_run(run_id=task.run_id, reason=reason)
 
     def said(self) -> list[str]:

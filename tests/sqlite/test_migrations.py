@@ -88,6 +88,7 @@ ADDED = {
         ("waits", "line_queue"),
         ("waits", "line_priority"),
     ),
+    18: (("tasks", "first_claim"),),
 }
 """Columns by the version that has added them."""
 

@@ -67,30 +67,9 @@ class RunEnd:
     """
 
     __slots__ = (
-        "__weakref__",
-        "_failure_watcher",
-        "_has_unseen",
-        "_holds_schedule",
-        "_hung",
-        "_loop",
-        "_may_expire",
-        "_on_purpose",
-        "_process",
-        "_settlement",
-        "_unfit",
-        "claim",
-        "context",
-        "definition",
-        "engine",
-        "error",
-        "is_left",
-        "is_released",
-        "is_reported",
-        "policy",
-        "replay",
-        "store",
-        "task_id",
-        "threads",
+        "__weakref__", "_failure_watcher", "_has_unseen", "_holds_schedule", "_hung", "_loop", "_may_expire",
+        "_on_purpose", "_process", "_settlement", "_unfit", "claim", "context", "definition", "engine",
+        "error", "is_left", "is_released", "is_reported", "policy", "replay", "store", "task_id", "threads",
     )  # fmt: skip
 
     def __init__(
@@ -132,7 +111,13 @@ class RunEnd:
         self._loop, self._may_expire = loop, True
 
     def leave(self) -> None:
-        """Note that the function has returned or restarted its task."""
+        """Note that the function has returned or restarted its task.
+
+        Raises:
+            Stop: The run has ended before.
+        """
+        if self.replay.phase is ENDED:
+            raise Stop
         self.is_left = True
 
     def release(self) -> None:

@@ -1,0 +1,72 @@
+"""A worker of 2.3.0 on a store that today's code upgrades. Needs the git history."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from dura import Context, Dura, process_task
+from released import history
+from support.claims import claim
+
+OLD_WORKER = """
+import sys
+from dura import Context, Dura, StoreTooNew, process_task
+
+app = Dura(sys.argv[1])
+
+@app.task
+def order(ctx: Context) -> None:
+    ctx.on_failure("refund", print, "refunded")
+    ctx.wait_for_event("packed")
+
+def work():
+    process_task(app.engine, handlers=app.handlers(), task=app.engine.claim_task(worker_id="old"))
+
+waiting = order.spawn()
+work()
+deferred = order.spawn()
+task = app.engine.claim_task(worker_id="without the code")
+app.engine.defer_run(run_id=task.run_id, claim_token=task.claim_token)
+print(waiting.task_id, deferred.task_id, flush=True)
+input()
+try:
+    work()
+except StoreTooNew:
+    print("refused")
+"""
+
+
+def test_it_cannot_serve_a_task_that_has_asked_and_its_own_tasks_owe_what_they_did(path, tmp_path):
+    if problem := history.missing("d281aee7"):
+        pytest.skip(problem)
+    history.extract("d281aee7", tmp_path, "src")
+    app, effects, has_bug = Dura(path, attempts=1, ask_before_undo=True), [], True
+
+    @app.task(name="order")
+    def order(ctx: Context) -> None:
+        ctx.on_failure("refund", effects.append, "refund")
+        ctx.wait_for_event("packed")
+        if has_bug:
+            raise NameError("numbr")
+
+    def work():
+        process_task(app.engine, handlers=app.handlers(), task=claim(app.engine))
+
+    with subprocess.Popen(
+        [sys.executable, "-c", OLD_WORKER, str(path)], env=os.environ | {"PYTHONPATH": str(tmp_path / "src")},
+        stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+    ) as old:  # fmt: skip
+        waiting, deferred = map(order.handle, old.stdout.readline().split())
+        deferred.cancel()
+        assert deferred.status() == "cancelled"
+        app.emit("packed")
+        work()
+        app.answer(waiting, "again")
+        assert old.communicate("\n", timeout=60)[0] == "refused\n"
+    has_bug = False
+    work()
+    work()
+    assert (waiting.status(), effects, app.engine.check()) == ("completed", [], ())
+    app.engine.close()
