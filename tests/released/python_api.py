@@ -148,5 +148,5 @@ def _parameters(function: Any) -> Iterator[str]:
             yield f"{place}:{each.name}"
         if each.default is each.empty:
             yield f"needs {each.name}"
-        elif type(each.default) in (bool, int, float, str):
+        elif isinstance(each.default, int | float | str) and not isinstance(each.default, Enum):
             yield f"{each.name}={each.default!r}"

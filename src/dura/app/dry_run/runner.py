@@ -62,8 +62,10 @@ class DryPolicy(Policy):
         self, engine: DurableEngine, claim: CurrentClaim, owner: Callable[[], Owner | None]
     ) -> DryStore:
         """A store that keeps nothing."""
-        self.trace.run = cast("TaskRun", owner())
         return DryStore(self.trace, engine, claim, owner)
+
+    def note_run(self, run: object) -> None:
+        self.trace.run = cast("TaskRun", run)
 
     def note_call(self, name: str, what: str, arguments: object) -> None:
         """See `Trace.note_call`."""

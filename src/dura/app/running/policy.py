@@ -25,6 +25,9 @@ class Policy:
         """The run's way to the store."""
         return RunStore(engine, claim, owner)
 
+    def note_run(self, run: object) -> None:
+        """Note the `TaskRun` that this policy watches, before its function is called."""
+
     def note_call(self, name: str, what: str, arguments: object) -> None:
         """Note that the function makes a call. `what` is its kind, as messages name it: `step`, `sleep`, `task` and so on."""
 
