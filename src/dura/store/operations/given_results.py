@@ -4,6 +4,8 @@ The store knows a step only once it has failed, waits, or is slow, so only such 
 typing error, and its result would never be used. A running task is refused, because its run has read the history already.
 
 An event is emitted once, so a payload that the waiting code refuses can be replaced too, for that task alone.
+
+A task that asks before it undoes its steps is treated like a failed one. The result takes the place of an answer.
 """
 
 from __future__ import annotations
@@ -25,14 +27,16 @@ from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.failure_reasons import is_final, step_in
 from dura.store.lifecycle.outcomes import forget, write
+from dura.store.lifecycle.undo_question import FAIL, failed_run_in
 from dura.store.lifecycle.waking import IS_STEP_WAIT, make_pending
-from dura.store.operations import streams
+from dura.store.operations import streams, undo_answer
 from dura.store.operations.asked import doubted_call
 from dura.store.operations.cancelling import Seen, Task, find_task
 from dura.store.operations.operators import requeue, shortened
 from dura.store.operations.payloads import UnfitPayload, unfit_payload
 from dura.store.operations.pools import heartbeat_ended
 from dura.store.operations.rewinding import Past, Rewind
+from dura.store.operations.undo_answer import Asking
 from dura.stored_json.codec import decode, encode
 
 _MOST_NAMED: Final = 20
@@ -97,7 +101,8 @@ def set_result(
     """Store a JSON value as the result of a step, and let the task resume. `gone`: the stray workers whose processes have ended."""
     task, action = find_task(tx, task_id), f"set the result of step {name!r} of"
     task.check(seen, action)
-    if why := _task_objection(task):
+    asking = undo_answer.find(tx.connection, task_id)
+    if why := _task_objection(task, asking):
         raise task.refused(action, why)
     steps = _steps(tx, task)
     if (step := next((each for each in steps if name in (each.name, each.first_name)), None)) is None:
@@ -112,14 +117,14 @@ def set_result(
     if step.outcome is not None and (step.outcome.given_by is not None or step.unfit is not None):
         (old,) = tx.execute("SELECT state FROM checkpoints WHERE rowid = ?", (step.outcome.row,)).fetchone()
         before = _audited(step, old)
-    ref = _resume(tx, task, step)
+    ref = _resume(tx, task, step, asking)
     _store(tx, ref, step, text, by)
     after = _audited(step, text)
     record(tx, by, "set-result", task_id, run_id=ref.run_id, before=before, after=after, on_task=True)
     return ref
 
 
-def _task_objection(task: Task) -> str | None:
+def _task_objection(task: Task, asking: Asking | None) -> str | None:
     if task.ending is not None:
         return "it has begun to undo its steps, and never goes on after that. Once it has ended, `dura requeue` says what it can still do."
     if task.state == State.RUNNING:
@@ -129,6 +134,11 @@ def _task_objection(task: Task) -> str | None:
         )
     if task.state == State.CANCELLED:
         return "it is cancelled. To resume it with this result, pause its queue and requeue it first."
+    if asking is not None and asking.answer == FAIL:
+        return (
+            f'its question has the answer "{FAIL}", so it is about to undo its steps. '
+            "Once it has ended, `dura requeue` says what it can still do."
+        )
     return "it is completed." if task.state == State.COMPLETED else None
 
 
@@ -140,7 +150,8 @@ def _steps(tx: Transaction, task: Task) -> list[_Step]:
     ids = (task.run.task_id,)
     # A requeue deletes the attempts, but not the failed calls.
     failed = tx.execute(
-        "SELECT step_name, run_id FROM dura_failed_calls WHERE task_id = ? ORDER BY position", ids
+        "SELECT step_name, run_id FROM dura_failed_calls WHERE task_id = ? AND rewound IS NULL ORDER BY position",
+        ids,
     ).fetchall()
     steps = {name: _Step(name, name) for name, _ in failed}
     for name, form, mark, worker in tx.execute(
@@ -173,6 +184,7 @@ def _steps(tx: Transaction, task: Task) -> list[_Step]:
         f"SELECT step_name, event_name, question FROM waits WHERE task_id = ? AND {IS_STEP_WAIT} AND step_name != ?",  # noqa: S608 - a constant
         (*ids, RATE_STEP),
     ).fetchall()
+    waits = [each for each in waits if failed_run_in(each[2]) is None]
     for name, event, _ in waits:
         steps.setdefault(name, _Step(name, name)).wait = event
     for name, _, question in waits:
@@ -214,10 +226,11 @@ def _join_doubt(steps: dict[str, _Step], name: str, begun_at: str, *, is_parked:
 
 def _interrupted(connection: Connection, task_id: str) -> dict[str, str | None]:
     """The steps that were executing when the task was taken from its worker, as far as they are known, with that worker."""
+    asking = undo_answer.find(connection, task_id)
     row = connection.execute(
-        "SELECT r.lost, r.activity, r.claim_token FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run "
+        "SELECT r.lost, r.activity, r.claim_token FROM tasks t JOIN runs r ON r.run_id = COALESCE(?, t.last_attempt_run) "
         "WHERE t.task_id = ? AND r.lost IS NOT NULL",
-        (task_id,),
+        (asking and asking.failed_run, task_id),
     ).fetchone()
     if row is None:
         return {}
@@ -277,8 +290,9 @@ def _objection(tx: Transaction, task: Task, step: _Step, steps: list[_Step]) -> 
 def _repeated_by_requeue(tx: Transaction, task: Task) -> set[int]:
     """The failures that have ended the task. They still count while the task waits for a worker with other results that were given."""
     run = task.run
-    if task.state == State.FAILED:
-        past = Past.read(tx.connection, run.task_id, run.run_id, takes_context=task.undoes)
+    if (asking := undo_answer.find(tx.connection, run.task_id)) is not None or task.state == State.FAILED:
+        failed_run = run.run_id if asking is None else asking.failed_run
+        past = Past.read(tx.connection, run.task_id, failed_run, takes_context=task.undoes)
         return {each.row for each in past.last_failures()}
     before = tx.execute(
         "SELECT run_id FROM runs WHERE task_id = ? AND attempt = ?", (run.task_id, run.attempt - 1)
@@ -334,10 +348,14 @@ def _fitted(step: _Step, value: Any, *, is_strict: bool) -> Any:
 # --- giving it --------------------------------------------------------------------------------------------------------
 
 
-def _resume(tx: Transaction, task: Task, step: _Step) -> TaskRef:
+def _resume(tx: Transaction, task: Task, step: _Step, asking: Asking | None) -> TaskRef:
     run = task.run
     if task.state == State.FAILED:
         return requeue(tx, run.task_id, Seen(), Actor(), Rewind(given_step=step.name))
+    if asking is not None:
+        # If a person has answered `again` already, the other failed steps are tried again too.
+        rewind = Rewind(given_step=step.name) if asking.answer is None else Rewind()
+        undo_answer.resume(tx, run.task_id, asking, rewind)
     if step.outcome is not None and step.outcome.kind == OutcomeKind.FAILURE:
         forget(tx, run.task_id, step.name)
     tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (run.task_id, step.name))

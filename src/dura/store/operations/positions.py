@@ -10,6 +10,7 @@ from dura.records.outcomes import Ending, History
 from dura.reserved import RATE_STEP
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
+from dura.store.lifecycle.undo_question import failed_run_in
 from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.operations.history import read_history
 from dura.stored_json.codec import decode
@@ -185,7 +186,8 @@ def _waits(connection: Connection, task_id: str) -> dict[str, OpenWait]:
         """,  # noqa: S608 - a constant
         (task_id, RATE_STEP),
     )
-    return {step: OpenWait(*rest) for step, *rest in rows.fetchall()}
+    waits = {step: OpenWait(*rest) for step, *rest in rows.fetchall()}
+    return {step: wait for step, wait in waits.items() if failed_run_in(wait.question) is None}
 
 
 def _failed(connection: Connection, task_id: str) -> list[str]:
