@@ -8,6 +8,7 @@ import re
 import runpy
 from collections.abc import Iterator
 from contextlib import suppress
+from enum import Enum
 from functools import cache
 from importlib import import_module
 from pathlib import Path

@@ -65,6 +65,7 @@ class DryPolicy(Policy):
         return DryStore(self.trace, engine, claim, owner)
 
     def note_run(self, run: object) -> None:
+        """Let the trace read the run."""
         self.trace.run = cast("TaskRun", run)
 
     def note_call(self, name: str, what: str, arguments: object) -> None:
