@@ -291,7 +291,97 @@ def test_a_tasks_own_options_come_first(sandbox: Sandbox, configure: Callable[..
     assert replace(decline, func=insist, attempts=2).enqueue().attempts == 2
 
 
+@pytest.mark.parametrize(
+    ("options", "attempts"),
+    [
+        ({}, 1),
+        ({"attempts": 4}, 4),
+        ({"attempts": 4, "defaults": {"attempts": 2}}, 2),
+        (
+            {"attempts": 4, "defaults": {"attempts": 2}, "tasks": {"site_tests.decline": {"attempts": None}}},
+            4,
+        ),
+    ],
+)
+def test_the_backends_attempts_come_last(
+    sandbox: Sandbox, configure: Callable[..., None], options: dict[str, Any], attempts: int
+) -> None:
+    configure(**options)
+    assert checks.run_checks() == []
+    assert decline.enqueue().attempts == attempts
+
+
+ledger: list[str] = []
+
+
+def _decline(what: str) -> None:
+    ledger.append(what)
+    raise DeclinedError
+
+
+@task
+def order(ctx: dura.Context):
+    ctx.on_failure("refund", _decline, "refund")
+    ctx.step("ship", _decline, "ship")
+
+
+def test_steps_take_the_backends_attempts_and_pauses_while_they_are_set(
+    dura_sandbox: Sandbox, configure: Callable[..., None]
+) -> None:
+    hourly = dura.RetryStrategy(kind="fixed", base_seconds=3600)
+    for options, soon, in_all in (({"attempts": 7, "retry": hourly}, 1, 7), ({}, 5, 5)):
+        ledger.clear()
+        configure(defaults={"attempts": 1}, **options)
+        order.enqueue()
+        dura_sandbox.advance(minutes=10)
+        assert ledger.count("ship") == soon
+        dura_sandbox.advance(days=2)
+        assert ledger == ["ship"] * in_all + ["refund"] * in_all
+
+
+@pytest.mark.parametrize(
+    ("options", "asks"),
+    [
+        ({}, False),
+        ({"ask_before_undo": True}, True),
+        ({"defaults": {"ask_before_undo": True}}, True),
+        ({"ask_before_undo": True, "tasks": {"site_tests.order": {"ask_before_undo": False}}}, False),
+    ],
+)
+def test_the_settings_let_a_task_ask_before_it_undoes(
+    sandbox: Sandbox, configure: Callable[..., None], options: dict[str, Any], asks: bool
+) -> None:
+    ledger.clear()
+    configure(**options)
+    result = order.enqueue()
+    assert (result.status, "refund" in ledger) == (("READY", False) if asks else ("FAILED", True))
+    if asks:
+        get_app().answer(result.id, "fail")
+        result.refresh()
+        assert (result.status, "refund" in ledger) == ("FAILED", True)
+
+
+def test_tasks_of_the_application_itself_take_the_backends_options(configure: Callable[..., None]) -> None:
+    configure(attempts=9, ask_before_undo=True)
+    assert (get_app().attempts, get_app().ask_before_undo) == (9, True)
+    configure()
+    assert (get_app().attempts, get_app().ask_before_undo) == (5, False)
+
+
+@pytest.mark.parametrize("options", [{"attempts": 0}, {"retry": 60}, {"ask_before_undo": "false"}])
+def test_the_checks_report_a_wrong_option_of_the_backend(
+    configure: Callable[..., None], options: dict[str, Any]
+) -> None:
+    configure(**options)
+    [error] = checks.run_checks()
+    assert error.id == "dura.E001"
+    assert f"in the OPTIONS of DuraBackend, {next(iter(options))} must be" in error.msg
+
+
 WRONG_OPTIONS = [
+    ({"attempts": "3"}, "OPTIONS.*attempts must be"),
+    ({"ask_before_undo": 1}, "OPTIONS.*True or False"),
+    ({"defaults": {"ask_before_undo": "yes"}}, "True or False.*OPTIONS"),
     ({"defaults": {"retries": 3}}, 'unknown option "retries"'),
     ({"defaults": {"was": "old"}}, "former name of one task"),
     ({"defaults": 3}, '"defaults" must be a dict'),

@@ -8,17 +8,19 @@ These keys go into `"OPTIONS"` of the backend's entry in `TASKS`:
 | --- | --- | --- |
 | `"database"` | `"default"` | The alias in `DATABASES` of the database that holds the store, such as `"jobs"`. It must be SQLite, or PostgreSQL with psycopg 3. |
 | `"path"` | none | A file, such as `BASE_DIR / "tasks.db"`, or a `postgresql://` address. It gives the store a place of its own, for example beside MySQL. You cannot combine it with `"database"`. |
+| `"attempts"`, `"retry"` | none | As in `Dura`: the attempts and the pauses of every step, undo step and task that does not set its own. |
+| `"ask_before_undo"` | `False` | As in `Dura`: a task that fails by accident asks a person before it runs its undo steps. |
 | `"retention"` | none | How long ended tasks are kept before they are removed, such as `"30d"`. |
 | `"failure_retention"` | none | A separate time for failed tasks, such as `"90d"`, to keep them longer. |
-| `"defaults"` | none | Options for all tasks. |
+| `"defaults"` | none | Options for all tasks, but not for their steps. |
 | `"tasks"` | none | Options for single tasks, by their dotted path. |
 
 **Options of a task**
 
-Besides Django's own options, `@task` takes these options of `app.task`: `attempts`, `crashes`, `retry`, `give_up_on`, `rate`,
-`debounce`, `limit`, `deadline`, `was`, `retention` and `failure_retention`. The default of `attempts` is 1. The options apply to
-the task, and not to its steps. Without `retry`, the pauses between a task's attempts are 1, 4, 16, 64 and 256 seconds, and then
-five minutes each.
+Besides Django's own options, `@task` takes these options of `app.task`: `attempts`, `ask_before_undo`, `crashes`, `retry`,
+`give_up_on`, `rate`, `debounce`, `limit`, `deadline`, `was`, `retention` and `failure_retention`. The options apply to the task,
+and not to its steps. Unless the backend sets `"attempts"`, a task has one attempt and a step has five. Without `retry`, the pauses
+between a task's attempts are 1, 4, 16, 64 and 256 seconds, and then five minutes each.
 
 **Options in the settings**
 
@@ -36,8 +38,9 @@ TASKS["default"]["OPTIONS"] = {
 
 For a renamed task, put `{"was": "shop.tasks.old_name"}` under its new name.
 
-An option of the decorator wins over the same option under the task's name, and that wins over `"defaults"`. To remove a default for
-one task, set the option to `None` under the task's name.
+An option of the decorator wins over the same option under the task's name, and that wins over `"defaults"`. The backend's own
+`"attempts"`, `"retry"` and `"ask_before_undo"` come last. So `{"attempts": 300, "defaults": {"attempts": 1}}` gives the 300 attempts
+only to steps and undo steps. To remove an entry of `"defaults"` for one task, set the option to `None` under the task's name.
 
 **Management commands**
 
@@ -91,7 +94,7 @@ Both `enqueue` and `spawn` go through your `spawning` hooks. Only `enqueue` send
 
 | Status | Meaning |
 | --- | --- |
-| `READY` | The task is waiting for one of its attempts to begin. |
+| `READY` | The task is waiting for one of its attempts to begin. That includes a task that asks before its undo steps. |
 | `RUNNING` | An attempt of the task has begun. The task may be sleeping, or waiting for an answer or for a worker that has its code. |
 | `SUCCESSFUL` | The task has returned its result. |
 | `FAILED` | The task has failed for good or was cancelled. A cancelled task has failed with `TaskCancelledError`, which Django logs as an error. |

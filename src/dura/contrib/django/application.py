@@ -59,7 +59,7 @@ class ProjectApp(AppWithProjectStore):
     def register(self, task: Any) -> None:
         """Make a task of dura for one of Django, unless it has one."""
         name, options = task.module_path, own_options(task)
-        from_settings = options_in_settings(task_backends[self.alias].options, task)
+        from_settings = self.follow_settings() | options_in_settings(task_backends[self.alias].options, task)
         if (known := self._defined.get(name)) is not None:
             if known.task.func is task.func:
                 if own_options(known.task) != options:

@@ -31,6 +31,7 @@ def get_app(alias: str = "default") -> Dura:
         raise ImproperlyConfigured(
             f'the backend {alias!r} is not dura\'s. Set TASKS = {{"{alias}": {{"BACKEND": "dura.contrib.django.DuraBackend"}}}}.'
         )
+    backend.app.follow_settings()
     return backend.app
 
 
@@ -39,6 +40,7 @@ class DuraTask(base.Task):  # type: ignore[misc, name-defined]
     """What Django's `@task` returns. It also takes these options of `Dura.task`; `attempts` is 1 by default."""
 
     attempts: int | None = None
+    ask_before_undo: bool | None = None
     crashes: int | None = None
     retry: RetryStrategy | None = None
     give_up_on: tuple[type[BaseException], ...] | None = None

@@ -12,6 +12,7 @@ from django.utils.module_loading import import_string
 
 OPTIONS: Final = (
     "attempts",
+    "ask_before_undo",
     "crashes",
     "retry",
     "give_up_on",

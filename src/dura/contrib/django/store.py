@@ -29,6 +29,9 @@ _OF_PSYCOPG: Final = ("context", "cursor_factory", "prepare_threshold")
 
 _RETENTIONS: Final = ("retention", "failure_retention")
 
+_FOR_TASKS: Final = ("attempts", "retry", "ask_before_undo")
+"""The arguments of `Dura` that tasks and steps take if they do not set their own."""
+
 _USE_PATH: Final = 'Give the backend a store of its own: "OPTIONS": {"path": BASE_DIR / "tasks.db"}.'
 
 _DIVERTED: Final = (
@@ -45,6 +48,8 @@ class AppWithProjectStore(Dura):
         super().__init__(f"TASKS[{alias}]", name=f"django.{alias}")
         self.alias = alias
         self._chosen_for: object = None
+        self._followed: dict[str, Any] = {}
+        """Those of `_FOR_TASKS` that the settings had when they were last read."""
         self._paths: WeakKeyDictionary[DurableEngine, str] = WeakKeyDictionary()
         """For which path each engine was opened. The end of a sandbox brings back an earlier engine."""
 
@@ -60,10 +65,28 @@ class AppWithProjectStore(Dura):
             self.adopt = database_of(options) is not None
             for name, retention in retentions_of(options).items():
                 setattr(self, name, retention)
+            self.follow_settings()
             self._chosen_for = options, testing
         while self._paths.setdefault(engine := super().engine, self.path) != self.path:
             self.use(None)
         return engine
+
+    def follow_settings(self) -> dict[str, Any]:
+        """Take `attempts`, `retry` and `ask_before_undo` from the settings, and return those that are set there.
+
+        Tasks need them when they are defined, which is before the store is opened.
+
+        Raises:
+            ImproperlyConfigured: A value is invalid.
+        """
+        options = task_backends[self.alias].options
+        given = {name: options[name] for name in _FOR_TASKS if name in options}
+        if given != self._followed:
+            checked = _checked(given)
+            for name in given | self._followed:
+                setattr(self, name, getattr(checked, name))
+            self._followed = given
+        return given
 
     def connection(self) -> Any:
         """Django's connection to the store's database; None if it has none."""
@@ -86,11 +109,12 @@ class AppWithProjectStore(Dura):
 
 def database_of(options: dict[str, Any]) -> str | None:
     """The alias of the project's database that holds the store; None if the store has a path of its own."""
-    store = {key: value for key, value in options.items() if key not in (*_RETENTIONS, "defaults", "tasks")}
+    others = (*_RETENTIONS, *_FOR_TASKS, "defaults", "tasks")
+    store = {key: value for key, value in options.items() if key not in others}
     if store.keys() - {"database", "path"} or len(store) > 1 or not all(store.values()):
         raise ImproperlyConfigured(
-            'the OPTIONS of DuraBackend take "retention", "failure_retention", "defaults", "tasks", and either "database", an alias in '
-            'DATABASES, or "path", a file or a postgresql:// address. '
+            'the OPTIONS of DuraBackend take "attempts", "retry", "ask_before_undo", "retention", "failure_retention", '
+            '"defaults", "tasks", and either "database", an alias in DATABASES, or "path", a file or a postgresql:// address. '
             f"The value must not be empty. They have: {', '.join(options)}."
         )
     alias: str | None = None if "path" in options else options.get("database", DEFAULT_DB_ALIAS)
@@ -102,11 +126,20 @@ def database_of(options: dict[str, Any]) -> str | None:
 def retentions_of(options: dict[str, Any]) -> dict[str, timedelta | None]:
     """The retentions among the options, by the rules of `Dura`."""
     given = {name: options[name] for name in _RETENTIONS if name in options}
+    checked = _checked(given)
+    return {name: getattr(checked, name) for name in given}
+
+
+def check_arguments(options: dict[str, Any]) -> None:
+    """Raise `ImproperlyConfigured` if `Dura` refuses one of its arguments among the options."""
+    _checked({name: options[name] for name in (*_RETENTIONS, *_FOR_TASKS) if name in options})
+
+
+def _checked(arguments: dict[str, Any]) -> Dura:
     try:
-        checked = Dura("never opened", **given)
+        return Dura("never opened", **arguments)
     except InvalidValue as error:
         raise ImproperlyConfigured(f"in the OPTIONS of DuraBackend, {error}") from None
-    return {name: getattr(checked, name) for name in given}
 
 
 def address_of(options: dict[str, Any]) -> str:

@@ -11,7 +11,7 @@ from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from dura.contrib.django.store import address_of, database_of, retentions_of, uses_scratch
+from dura.contrib.django.store import address_of, check_arguments, database_of, uses_scratch
 
 _AUTOCHECKPOINT: Final = re.compile(r"""(?i)wal_autocheckpoint\s*[=(]\s*['"]?([-+]?\w+)""")
 
@@ -22,7 +22,7 @@ def check_store(options: dict[str, Any]) -> Iterator[Any]:
     """Report settings that do not work, or that are unsafe when workers share a SQLite file."""
     try:
         alias = database_of(options)
-        retentions_of(options)
+        check_arguments(options)
         if alias is None or uses_scratch(options):
             return
         address_of(options)
