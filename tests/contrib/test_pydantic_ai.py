@@ -295,6 +295,39 @@ def test_provider_cannot_postpone_a_step_for_ever(app: Dura, sandbox: Sandbox) -
     assert (handle.status(), len(model.seen)) == ("failed", 22)
 
 
+@pytest.mark.parametrize(("attempts", "requests"), [(1, 1), (2, 22), (7, 27)])
+def test_a_request_has_the_attempts_of_the_application(
+    sandbox: Sandbox, attempts: int, requests: int
+) -> None:
+    model = Script(ModelHTTPError(429, "a", retry_after=60))
+    handle = start(Dura("agents.db", attempts=attempts), support(model)[0])
+    sandbox.advance(hours=2)
+    assert (handle.status(), len(model.seen)) == ("failed", requests)
+
+
+@pytest.mark.parametrize("broken", ["tool", "model"])
+def test_an_accident_in_an_agent_asks_before_the_undo_steps(sandbox: Sandbox, broken: str) -> None:
+    app, outage = Dura("agents.db", attempts=2, ask_before_undo=True), ModelHTTPError(503, "a")
+    agent, done = support(Script(*[outage] * 2 * (broken == "model"), ["ship"], "done"))
+    bugs = [NameError("adress")] * 2 * (broken == "tool")
+
+    @agent.tool_plain
+    def ship(order: str) -> None:
+        if bugs:
+            raise bugs.pop()
+        done.append(f"ship {order}")
+
+    @app.task
+    async def sell(ctx: AsyncContext) -> str:
+        ctx.on_failure("refund", done.append, "refund")
+        return (await agent.run("sell")).output
+
+    handle = sell.spawn()
+    sandbox.advance(hours=1)
+    app.answer(handle, "again")
+    assert (handle.result(), done) == ("done", ["ship o0"])
+
+
 def test_usage_of_an_agent_in_a_tool_counts_in_replays(app: Dura, sandbox: Sandbox) -> None:
     model, inner = Script(["expert", "expert"], ["refund"], "done"), Script("advice")
     agent, _ = support(model, Approvals())

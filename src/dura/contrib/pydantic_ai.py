@@ -26,12 +26,15 @@ and make steps of its own.
 
 | Failure | What dura does |
 | --- | --- |
-| An outage or a broken connection | The step uses up one of its attempts, of which it has five by default. |
+| An outage or a broken connection | The step uses up one of its attempts, of which it has as many as `Dura` gives a step: five by default. |
 | A refused request, for example with a wrong key | The step fails at once. |
 | An answer with `Retry-After` | The task is suspended for that time, up to five minutes. The first 20 such pauses of a request do not use up an attempt of the step. |
 
 If the agent has the capability `ModelFallback` or `RetryOnModelErrors`, a model's step has one attempt by default. These
 capabilities therefore act on the first error, even if it happens in the middle of an answer.
+
+An error of Pydantic AI that leaves your function uses up the task's attempts, although each of them only replays the failed step.
+If the application has many attempts, give the task few, as in `@app.task(attempts=1)`.
 
 Fallbacks and hooks get the error with its original class. In a replay, the error is rebuilt from the store, and an error of your
 application then has only its short attributes. Pydantic AI's own errors come without HTTP headers, and their bodies are cut if they
@@ -39,8 +42,8 @@ are long.
 
 **When a tool fails**
 
-A tool that raises an error has five attempts by default. It is not tried again if Pydantic AI says that another attempt would not
-help, as it does after a workspace's timeout.
+A tool that raises an error has as many attempts as `Dura` gives a step. It is not tried again if Pydantic AI says that another
+attempt would not help, as it does after a workspace's timeout. Such an error counts as being in `give_up_on`.
 
 If an error is not one of Pydantic AI's own, `agent.run` and `on_run_error` get a `StepFailed` that has the error as its
 `__cause__`.
@@ -452,8 +455,7 @@ class _Operation:
         run = _run_of(params)
         step = Step(self._name(run), **self._options(run, config))
         # A tool may have had effects before its error, so each of its calls costs an attempt.
-        may_pause = step.attempts > 1 and self.operation.config_role == "model"
-        stored = await self._call(step, params, may_pause=may_pause)
+        stored = await self._call(step, params, may_pause=self.operation.config_role == "model")
         # `RetryAfter` would let a provider postpone the step for ever.
         for pauses in range(1, _MOST_PAUSES + 1):
             if "retry_after" not in stored:
@@ -516,7 +518,9 @@ class _Operation:
                 with suppress(Exception):  # The step calls a broken function too, and logs its error.
                     is_hopeless = is_hopeless or _matches(step.give_up_on, error)
                 seconds = durable.model_error_retry_after(error, maximum=_LONGEST_PAUSE)
-                if is_own and seconds is not None and may_pause and not is_hopeless:
+                # Only the call knows the attempts of a step that leaves them to the application.
+                is_retried = attempt is not None and attempt.attempts > 1
+                if is_own and seconds is not None and may_pause and is_retried and not is_hopeless:
                     await asyncio.to_thread(_task().withdraw)
                     return {"retry_after": max(seconds, 1)} | traces()
                 is_last = is_hopeless or (attempt is not None and attempt.is_last)
@@ -524,7 +528,9 @@ class _Operation:
                     raise
                 if is_own:
                     raise attach(AgentError(error), traces()) from error
-                final = attach(error, traces())
+                attach(error, traces())
+                # The last attempt ends the step by itself. In `give_up_on`, its error would count as deliberate.
+                final = error if is_hopeless else None
                 raise
 
         def gives_up(error: BaseException) -> bool:
