@@ -85,7 +85,10 @@ def program(*words: str) -> subprocess.Popen[str]:
 def test_unchanged_code_is_safe(dura: Command, deploy: Deploy) -> None:
     done = dura("replay", "orders:app")
     assert (done.code, done.err) == (0, "")
-    assert done.out == "Safe: 3 tasks replayed, and none would repeat an effect or get stuck.\n"
+    assert done.out.splitlines() == [
+        "Safe: 3 tasks replayed, and none would repeat an effect or get stuck.",
+        "Only the code up to where each task stands was checked, and no step was called.",
+    ]
     assert files_beside(deploy.store) in ([], ["code"])
 
 

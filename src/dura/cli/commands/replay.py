@@ -20,6 +20,7 @@ from dura.cli.find import find_task
 from dura.cli.importing import find_app, locate_app, only_reading
 from dura.cli.output import abandon_result, diverting_output, note, progress
 from dura.command_line import address
+from dura.presentation.cells import FAINT
 from dura.presentation.documents import document, written
 from dura.presentation.text import bar
 from dura.records.dry_run import DeployReport, Judgement
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
 _BAR_WIDTH: Final = 20
 
 _NOT_SAFE: Final = (Judgement.UNSAFE, Judgement.UNDECIDED)
+
+_LIMIT: Final = "Only the code up to where each task stands was checked, and no step was called."
 
 _NOT_WITH: Final = {"task": ("filter", "timeout"), "pdb": ("allow", "json")}
 
@@ -75,7 +78,8 @@ def _filter_line(value: str) -> str:
     name="replay",
     about=(
         "Imports MODULE, replays every unfinished task against its code, and says what would go wrong after a "
-        "deploy. It calls no step and writes nothing. For failed and cancelled tasks, which --filter selects, "
+        "deploy. It calls no step and writes nothing, and checks only the code up to where each task stands. A task "
+        "that asks before its undo steps is judged by what the answer `again` would do. For failed and cancelled tasks, which --filter selects, "
         "it also says what a requeue would do, and which finished steps it may repeat. That does not change the exit code.\n\n"
         "The code between the steps does run, and so does the module. Neither can change a store through "
         "dura, but their other effects happen. What they print is discarded, unless you pass --task.\n\n"
@@ -222,6 +226,8 @@ def _print(args: Namespace, report: DeployReport, path: str, out: TextIO) -> Non
         page = Page()
     for line in report_cells(report, None if page.piped else _width(out)):
         page.line(*line)
+    if report.is_safe:
+        page.line((_LIMIT, FAINT))
     # Without a line of code, there is nothing to step through.
     examples = [each.example for each in report.findings if each.file and each.judgement in _NOT_SAFE]
     if examples and not args.pdb:
