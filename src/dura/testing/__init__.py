@@ -51,6 +51,7 @@ from dura.store.core.held_writes import HeldWrites, Markers
 from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import Transaction
 from dura.store.sqlite.markers import FileMarkers
+from dura.testing.asking import explained, undo_question_in
 from dura.testing.immediate import Immediate, postponing
 from dura.testing.live_failures import LiveFailures
 from dura.testing.replay_check import ReplayCheck
@@ -94,6 +95,8 @@ class Sandbox:
     - If the task needs time, an answer, a message or an event, it raises `EventTimeout` at once.
     - If the task or one of its children waits for another attempt, it raises `EventTimeout`, which names the
       step or the function, and has its last exception as the cause.
+    - If the task or one of its children asks before its undo steps, it raises `EventTimeout`, which says so and
+      has the exception as the cause. Continue with `app.answer(handle, "again")`, or with `"fail"`.
 
     These causes are for the test's code. Code inside a task gets the same causes as it does with real
     workers. `handle.stream()` drains too. If the task has to wait, it yields the items so far, and then
@@ -446,6 +449,9 @@ def check_deploy(
     process alone. It therefore cannot stop the code between steps from writing through a thread or a
     `DurableEngine` of its own.
 
+    It checks only the code up to where each task stands. A task that asks before its undo steps is judged by
+    what the answer `again` would do. If its function would fail by accident again, it is undecided.
+
     These kinds of findings are unsafe. To accept a finding, pass the name that its entry mentions to `allow`.
 
     - `renamed`: A new step or spawn would be made in the place of one that the task has finished or begun.
@@ -608,6 +614,11 @@ class _Endings:
         task = engine.get_task(task_id)
         if task.state in ("completed", "failed", "cancelled"):
             future.set_result(None)
+        elif (question := undo_question_in(engine, task_id)) is not None:
+            late = EventTimeout(f"task {task_id} has not ended. {explained(question, task_id)}")
+            if run_in_context() is None and (failed := self._failures.retrying(engine, question.task_id)):
+                late.__cause__ = failed[1]
+            future.set_exception(late)
         elif (retrying := self._failures.retrying(engine, task_id)) is not None:
             what, error = retrying
             late = EventTimeout(

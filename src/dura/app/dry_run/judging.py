@@ -16,7 +16,9 @@ from dis import opmap
 from itertools import accumulate
 from typing import Final, NamedTuple
 
+from dura.app.dry_run.resumed import Resumed
 from dura.app.dry_run.trace import Call, Incident, Line, Trace
+from dura.app.replay.failures import is_on_purpose
 from dura.app.replay.state import patch_name
 from dura.app.running.reasons import UndoFailed, in_one_line
 from dura.errors import EventTimeout, GiveUp, RetryAfter, StepFailed, TaskFailed
@@ -62,7 +64,8 @@ class Observation(NamedTuple):
     recorded: str | None = None
     line: Line | None = None
     what: str = "step"
-    """The kind of the call; `end` for what happens behind the place where the task stands."""
+    """The kind of the call; `end` for what happens behind the place where the task stands, and `again` for a step
+    that the answer `again` would repeat."""
     detail: str = ""
     was: str | None = None
     """The `was=` that would give a step the recorded outcome; None if there is none."""
@@ -202,11 +205,18 @@ class _Judging:
         yield from self._of_inserted()
         if end is None:
             yield from self._of_executing()
+            yield from self._of_failed_steps()
 
     def _is_expected(self, end: Incident) -> bool:
         """Whether the old code would probably end so too: it writes, or raises on purpose, or as in the last attempt."""
         if end.kind is not FindingKind.RAISES or (error := end.error) is None:
             return end.kind is not FindingKind.HANGS
+        if isinstance(self._position, Resumed):
+            # The task would only ask again, and people run this check to learn whether they can answer.
+            assert self._trace.run is not None
+            return isinstance(error, RetryAfter) or is_on_purpose(
+                error, self._trace.run.definition.give_up_on
+            )
         if isinstance(error, _DECISIONS) or type(error).__name__ == self._position.last_failure().get("type"):
             return True
         last = error.__traceback__
@@ -325,6 +335,12 @@ class _Judging:
             call = self._successor(recorded)
             if call is not None and not self._follows(recorded, call.name):
                 yield self._replaced(recorded, call)._replace(detail="unfinished")
+
+    def _of_failed_steps(self) -> Iterator[Observation]:
+        """The failed steps of an asking task are not called, so the verdict says nothing about their repair."""
+        for step in self._position.failed_steps if isinstance(self._position, Resumed) else ():
+            if step not in self._unreached:
+                yield Observation(FindingKind.RAISES, Judgement.SAFE, recorded=step, what="again")
 
     def _of_undoing(self, end: Incident | None) -> Iterator[Observation]:
         """For a task that is being undone. It skips new calls, so only its undo steps matter."""

@@ -31,6 +31,7 @@ from dura.app.dry_run.judging import (
     removed_patch,
 )
 from dura.app.dry_run.removed_patches import RemovedPatches
+from dura.app.dry_run.resumed import position_to_judge
 from dura.app.dry_run.runner import DryPolicy, Runner
 from dura.app.dry_run.trace import Incident, Trace
 from dura.app.dry_run.wording import allowed_by, sentences
@@ -47,7 +48,7 @@ from dura.records.plans import Plan
 from dura.redaction import Redaction
 from dura.states import TERMINAL, OutcomeKind, State
 from dura.store.operations.plans import plan_requeue
-from dura.store.operations.positions import Position, follows, read_position
+from dura.store.operations.positions import Position, follows
 from dura.store.operations.rewinding import Rewind
 from dura.stored_json.codec import decode
 from dura.text.display import plural
@@ -143,7 +144,7 @@ class Survey:
         Raises:
             TaskNotFound: It does not exist.
         """
-        if (position := self.engine.database.read(partial(read_position, task_id=task_id))) is None:
+        if (position := self.engine.database.read(partial(position_to_judge, task_id=task_id))) is None:
             raise TaskNotFound.of(task_id)
         return position
 

@@ -181,6 +181,12 @@ def _cut_short(seen: Observation, they: str, their: str, s: str) -> tuple[str, s
                 f"hang{s} between steps{before}{detail}.",
                 "Put what takes long into a step, or raise the timeout.",
             )
+        case _ if seen.what == "again":
+            return (
+                f"would call the failed step `{seen.recorded}` after the answer `again`. No step is called here, so this "
+                "does not show whether you have repaired it.",
+                "",
+            )
         case _ if seen.judgement is Judgement.SAFE and seen.recorded is not None:
             return (
                 f"would get the stored failure of `{seen.recorded}`. No step is called here, so this does not show "

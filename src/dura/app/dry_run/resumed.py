@@ -1,0 +1,48 @@
+"""A task that asks before its undo steps is judged by what the answer `again` would do.
+
+A dry run cannot write that answer. So it changes its own copy of the task's position, as `undo_answer.resume` changes
+the store.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, fields, replace
+
+from dura.reserved import UNDO_QUESTION
+from dura.states import OutcomeKind
+from dura.store.core.connection import Connection
+from dura.store.operations import undo_answer
+from dura.store.operations.positions import Position, read_position
+from dura.store.operations.rewinding import Past, Rewind
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Resumed(Position):
+    """The position that an asking task would have after the answer `again`."""
+
+    failed_steps: Sequence[str]
+    """The steps whose failures the answer would delete, so that they are called again."""
+
+
+def position_to_judge(connection: Connection, task_id: str) -> Position | None:
+    """Read a task in the caller's read transaction, without its question about undo steps. Returns None if it does not exist."""
+    position = read_position(connection, task_id)
+    if position is None or UNDO_QUESTION not in position.history.waits:
+        return position
+    position = replace(
+        position, waits={step: each for step, each in position.waits.items() if step != UNDO_QUESTION}
+    )
+    history = position.history
+    del history.waits[UNDO_QUESTION]
+    # After a cancellation, the task runs its undo steps whatever the answer is.
+    if position.ending or (asking := undo_answer.find(connection, task_id)) is None:
+        return position
+    dropped = Past.read(connection, task_id, asking.failed_run, takes_context=True).dropped(Rewind())
+    for each in dropped:
+        history.outcomes.pop(each.step, None)
+        history.waits[each.step] = False  # For `ctx.patched`, the task has already made this call.
+    history.attempts = {step: each._replace(failures=0, pauses=0) for step, each in history.attempts.items()}
+    failed = [each.step for each in dropped if each.kind == OutcomeKind.FAILURE]
+    known = {each.name: getattr(position, each.name) for each in fields(position)}
+    return Resumed(**known | {"retrying": [*position.retrying, *failed]}, failed_steps=failed)
