@@ -19,6 +19,7 @@ from dura.app.running.run import TaskRun
 from dura.errors import InvalidValue, TaskFailed, Unfit, mark
 from dura.records.discrepancy_kinds import DiscrepancyKind
 from dura.records.outcomes import Stored, failed_in
+from dura.reserved import result_step
 from dura.store.lifecycle.discrepancies import NewDiscrepancy
 from dura.store.lifecycle.spawn import NewTask
 from dura.store.operations.children import BATCH, Group
@@ -91,7 +92,7 @@ class Children(Generic[R]):
                 raise run.end.leave_to_others(error) from error
             for start in range(0, len(rest), BATCH):
                 run.store.continue_group(self._group, rest[start : start + BATCH])
-        self.wait = run.waits.wanted(f"result of {step}", self._group.event, None)
+        self.wait = run.waits.wanted(result_step(step), self._group.event, None)
         """For the end of all of them."""
 
     def _begin(self) -> tuple[Group, list[NewTask]]:

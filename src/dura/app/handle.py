@@ -22,7 +22,7 @@ from dura.errors import EventTimeout, InvalidRunState, TaskNotFound, Transaction
 from dura.log import logger_of
 from dura.records import FullTaskInfo
 from dura.records.outcomes import Stored, task_in
-from dura.reserved import ENDED
+from dura.reserved import ENDED, result_step
 from dura.states import TERMINAL
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.lookup import task_end
@@ -357,7 +357,7 @@ class Handle(Generic[R]):
     def awaited(self, run: TaskRun) -> tuple[str, str]:
         """The step and the event by which another task's run waits for its end."""
         event = f"{ENDED}{self.task_id}"
-        return run.replay.waiting_again(f"result of {self._step}"), event
+        return run.replay.waiting_again(result_step(self._step)), event
 
     def _join(self, run: TaskRun, seconds: float | None) -> R:
         if run.loop is not None:

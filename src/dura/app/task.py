@@ -21,6 +21,7 @@ from dura.checks import check_integer, check_name, seconds_of, time_or_seconds, 
 from dura.clock import seconds_between
 from dura.errors import EngineError, InvalidValue, shown
 from dura.ids import new_ids
+from dura.reserved import result_step
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.stored_json.codec import encode
 from dura.text.durations import Duration
@@ -241,7 +242,7 @@ class Task(Generic[F, P, R]):
         def decide() -> Spawn:
             run.decide(spawns)
             if not requested.task_id:
-                run.needs(f"result of {self.name}")
+                run.needs(result_step(self.name))
             return requested
 
         return Handle(

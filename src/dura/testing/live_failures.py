@@ -9,11 +9,12 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import NamedTuple
 
-from dura.app.running.reasons import UndoFailed, in_one_line
+from dura.app.running.reasons import in_one_line
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine
 from dura.errors import StepFailed, TaskFailed, TaskNotFound
 from dura.states import TERMINAL
+from dura.store.lifecycle.failure_reasons import Origin, origin_in
 from dura.store.lifecycle.outcomes import peek
 from dura.store.operations.task_info import full_info
 from dura.workers.executor import message_of
@@ -32,6 +33,8 @@ class LiveFailures:
     def __init__(self) -> None:
         self._failures: dict[str, dict[str | None, _Failure]] = {}
         """By task and step, the latest last."""
+        self._engines: dict[str, DurableEngine] = {}
+        """The engine of each of those tasks."""
 
     def watcher(self, claim: CurrentClaim) -> Callable[[str, str | None, BaseException], None]:
         """The function that keeps the exceptions of a run which is about to begin."""
@@ -42,6 +45,7 @@ class LiveFailures:
         def keep(task_id: str, step: str | None, error: BaseException) -> None:
             if step is not None or not undoes:
                 failures = self._failures.setdefault(task_id, {})
+                self._engines[task_id] = claim.engine
                 failures.pop(step, None)
                 failures[step] = _Failure(step, error, undoes)
 
@@ -83,12 +87,20 @@ class LiveFailures:
     def _cause_of(self, failed: TaskFailed) -> BaseException | None:
         """The exception that the stored reason describes. A task can also fail by a deadline, after other exceptions."""
         failures = list(self._failures.get(failed.task_id, {}).values())
-        if failures and failed.kind == UndoFailed.__name__:
+        if failures and _origin_of(self._engines[failed.task_id], failed.task_id) is Origin.UNDOING:
             return failures[-1].error
         failures.sort(key=lambda each: not each.is_undo)
         errors = [error for each in reversed(failures) for error in _with_members(each.error)]
         same = [each for each in errors if type(each).__name__ == failed.kind]
         return min(same, key=lambda each: message_of(each) != failed.message, default=None)
+
+
+def _origin_of(engine: DurableEngine, task_id: str) -> Origin | None:
+    """Return where the error of a failed task comes from, or None if cleanup has removed the task."""
+    try:
+        return origin_in(engine.database.read(partial(full_info, task_id=task_id)).failure_reason)
+    except TaskNotFound:
+        return None
 
 
 def _with_members(error: BaseException) -> Iterator[BaseException]:

@@ -22,7 +22,7 @@ from dura.app.replay.placeholders import Placeholder
 from dura.app.replay.requeued import Requeued
 from dura.errors import Unfit
 from dura.records.outcomes import FAILED_CALLS, Attempts, Ending, History, Owed, Stored, write_in
-from dura.reserved import RATE_STEP
+from dura.reserved import RATE_STEP, next_result_step
 from dura.states import OutcomeKind
 
 _NO_CALLS: Final = (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
@@ -244,7 +244,7 @@ class Replay:
     def waiting_again(self, name: str) -> str:
         """The step that waits for another task's end. After each timeout it has a new name."""
         while name in self._counts:
-            name += " again"
+            name = next_result_step(name)
         return name
 
     def note_timeout(self, name: str) -> None:

@@ -8,10 +8,11 @@ from typing import Any, Final
 
 from dura.app.replay.causes import rebuilt, stored_form
 from dura.app.replay.withheld import Missing
-from dura.errors import GiveUp, StepFailed, TaskFailed, mark
+from dura.errors import DeadlineExceeded, EventTimeout, GiveUp, StepFailed, TaskFailed, mark
 from dura.records import ClaimedTask
 from dura.records.outcomes import Stored, exception_in, failure_in, of_failure
 from dura.store.lifecycle import failure_reasons
+from dura.store.lifecycle.failure_reasons import Origin
 from dura.stored_json.codec import encode
 from dura.workers.exception_chain import chain_of
 from dura.workers.executor import class_of, describe, message_of, users_part
@@ -33,6 +34,15 @@ class UndoFailed(Exception):  # noqa: N818 - named as it is shown
         self.facts = facts
 
 
+_ORIGINS: Final[dict[type, Origin]] = {
+    DeadlineExceeded: Origin.DEADLINE,
+    EventTimeout: Origin.TIMEOUT,
+    TaskFailed: Origin.OTHER_TASK,
+    UndoFailed: Origin.UNDOING,
+}
+"""The errors that dura raises itself."""
+
+
 def reason_of(
     task: ClaimedTask, error: BaseException, facts: dict[str, Any], *, on_purpose: bool = False
 ) -> str:
@@ -49,11 +59,20 @@ def reason_of(
             cause = None
     elif isinstance(error, UndoFailed):
         reason |= error.facts
+    reason |= failure_reasons.of_origin(_origin_of(cause), reason["type"])
     if cause is not None and failure_reasons.is_final(facts):
         reason["exception"] = stored_form(cause, message_of) | failure_reasons.of_purpose(
             on_purpose=on_purpose
         )
     return encode(reason | facts, f"the failure reason of task {task.task_id}")
+
+
+def _origin_of(error: BaseException | None) -> Origin:
+    # A rebuilt exception may be of a subclass with the same name. Other subclasses are the application's.
+    for kind, origin in _ORIGINS.items():
+        if isinstance(error, kind) and type(error).__name__ == kind.__name__:
+            return origin
+    return Origin.APPLICATION
 
 
 def failure_of(

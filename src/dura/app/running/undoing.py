@@ -14,10 +14,11 @@ from dura.app.replay.withheld import GUESSES
 from dura.app.running.reasons import UndoFailed, in_one_line
 from dura.app.running.retrying import function_failed
 from dura.app.running.run import TaskRun
-from dura.errors import DeadlineExceeded, StepFailed, Unfit
+from dura.errors import StepFailed, Unfit
 from dura.log import logger_of
 from dura.store.core.settlement import Settlement
 from dura.store.lifecycle import failure_reasons
+from dura.store.lifecycle.failure_reasons import Origin
 from dura.stored_json.codec import encode
 
 logger = logger_of("dura.app")
@@ -75,7 +76,7 @@ class Undoing:
         undos = [undo for undo in registered if undo.step not in self._held]
         reason = self._ending.reason
         # After a deadline, the result of such a step is kept, and the function may register its undo step then.
-        if not (undos or reason.get("type") == DeadlineExceeded.__name__):
+        if not (undos or failure_reasons.origin_in(reason) is Origin.DEADLINE):
             return undos
         if (until := run.store.abandoned.held_back_until(None, run.replay.history)) is not None:
             raise run.end.pause(until)
@@ -93,9 +94,9 @@ class Undoing:
             f"{reason.get('message', 'the task was cancelled')}. Step {', '.join(map(repr, executing))} still executes, so its outcome "
             "is unknown, and nothing was undone. The task undoes its steps when that one returns, or when you requeue it."
         )
-        kind = "UndoFailed" if undos else reason["type"]
+        origin = Origin.UNDOING if undos else Origin.DEADLINE
         raise run.end.stop(
-            self._failure(type=kind, message=message, step=next(iter(executing)), unknown=list(executing))
+            self._failure(origin, message, step=next(iter(executing)), unknown=list(executing))
         )
 
     def end(self) -> None:
@@ -121,9 +122,7 @@ class Undoing:
                 f"undone its steps. {runs_it if facts else 'Requeue it to try that again.'}"
             )
             run.end.note_error(self.failures[0])
-            run.end.stop(
-                self._failure(type="UndoFailed", message=message, step=self.failures[0].step, **facts)
-            )
+            run.end.stop(self._failure(Origin.UNDOING, message, step=self.failures[0].step, **facts))
         elif not (run.replay.has_undos() or run.replay.unregistered()):
             run.store.end_intact(None if cancelled else json.dumps(self._ending.reason))
             run.end.stop()
@@ -168,11 +167,12 @@ class Undoing:
         kind = error.kind if isinstance(error, StepFailed) else type(error).__name__
         return error is None or kind == self._ending.reason.get("type")
 
-    def _failure(self, **reason: Any) -> Settlement:
+    def _failure(self, origin: Origin, message: str, **facts: Any) -> Settlement:
+        """Return the end of a run that has not undone the task's steps."""
+        kind = UndoFailed.__name__ if origin is Origin.UNDOING else self._ending.reason["type"]
+        reason = {"type": kind, "message": message, **facts} | failure_reasons.of_origin(origin, kind)
         task, error = self._run.claim.task, next(iter(self.failures), None)
-        logger.error(
-            "%s: task %s failed for good: %s", task.name, task.task_id, reason["message"], exc_info=error
-        )
+        logger.error("%s: task %s failed for good: %s", task.name, task.task_id, message, exc_info=error)
         text = encode(
             reason | failure_reasons.of_failed_undoing(self._ending.reason or None), "the failure reason"
         )

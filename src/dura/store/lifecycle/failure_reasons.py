@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
+from enum import StrEnum
 from typing import Any, Final, TypeVar
 
 from dura.stored_json import jsontext
@@ -22,6 +23,7 @@ _RAISED_FROM: Final = "raised_from"
 _HANDLERS: Final = "handlers"
 _HANDLED: Final = "handled"
 _ADVICE: Final = "advice"
+_ORIGIN: Final = "origin"
 _ON_PURPOSE: Final = "on_purpose"
 """A key of the stored exception, since the failure of a step has one too."""
 
@@ -35,6 +37,39 @@ _PASSED_ON: Final = ("dura.errors:TaskFailed", "dura.errors:StepFailed")
 """Classes, as a stored exception lists them."""
 
 Text = TypeVar("Text", str, str | None)
+
+
+class Origin(StrEnum):
+    """Where the error of a failed run comes from. Its name does not tell, since a library may use the same names."""
+
+    APPLICATION = "application"
+    """The error is none of those below."""
+    DEADLINE = "deadline"
+    """The task has missed its deadline."""
+    TIMEOUT = "timeout"
+    """A wait has timed out."""
+    OTHER_TASK = "task"
+    """A task that this one has waited for has failed or was cancelled."""
+    UNDOING = "undoing"
+    """The task could not undo its steps."""
+
+
+_ORIGINS_BY_NAME: Final = {
+    "DeadlineExceeded": Origin.DEADLINE,
+    "EventTimeout": Origin.TIMEOUT,
+    "TaskFailed": Origin.OTHER_TASK,
+    "UndoFailed": Origin.UNDOING,
+}
+"""The types that dura's own errors have in reasons. Earlier releases have not stored an origin."""
+
+
+def of_origin(origin: Origin, error_type: str) -> dict[str, Any]:
+    """The facts that say where an error of this type comes from.
+
+    They are empty for an error of the application, unless its type is also that of one of dura's errors.
+    """
+    is_plain = origin is Origin.APPLICATION and error_type not in _ORIGINS_BY_NAME
+    return {} if is_plain else {_ORIGIN: origin.value}
 
 
 def of_step(step: str) -> dict[str, Any]:
@@ -95,6 +130,21 @@ def of_class(kind: type[Exception], *, on_purpose: bool) -> dict[str, Any]:
     classes = [each for each in kind.__mro__ if each not in (BaseException, object)]
     paths = [f"{each.__module__}:{each.__qualname__}" for each in classes]
     return {_EXCEPTION: {"classes": paths} | of_purpose(on_purpose=on_purpose)}
+
+
+def origin_in(reason: Any) -> Origin:
+    """Where the run's error comes from.
+
+    If the reason has no origin, its class decides whether the error is dura's own. The type alone only counts if the
+    class is missing too.
+    """
+    if (recorded := _fact(reason, _ORIGIN)) in tuple(Origin):
+        return Origin(recorded)
+    name, path = _fact(reason, "type"), _fact(reason, "class")
+    is_own = not isinstance(path, str) or (path.startswith("dura.") and path.endswith(f".{name}"))
+    if is_own and isinstance(name, str):
+        return _ORIGINS_BY_NAME.get(name, Origin.APPLICATION)
+    return Origin.APPLICATION
 
 
 def step_in(reason: Any) -> str | None:
