@@ -9,7 +9,8 @@ import time
 
 from dura import AlreadyAnswered, Context, Dura, GiveUp, TaskFailed
 
-app = Dura("approval.db")  # Replaced below by the argument, or by a temporary file.
+# A bug or an outage refunds nothing: the order is retried for a day, and then asks a person.
+app = Dura("approval.db", attempts=300, ask_before_undo=True)  # `__main__` replaces the path.
 
 
 @app.task

@@ -8,7 +8,8 @@ import tempfile
 
 from dura import Context, Dura
 
-app = Dura("quickstart.db")  # Replaced below by the argument, or by a temporary file.
+# With 300 attempts, a step outlasts an outage of a day.
+app = Dura("quickstart.db", attempts=300)  # `__main__` replaces the path.
 
 
 @app.task

@@ -7,7 +7,12 @@ ROOT_URLCONF = "expenses.views"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 
 INSTALLED_APPS = ["dura.contrib.django", "expenses"]
-TASKS = {"default": {"BACKEND": "dura.contrib.django.DuraBackend"}}
+TASKS = {
+    "default": {
+        "BACKEND": "dura.contrib.django.DuraBackend",
+        "OPTIONS": {"attempts": 300, "ask_before_undo": True},
+    }
+}
 DATABASES = {
     "default": {
         "ENGINE": "django.db.backends.sqlite3",
