@@ -70,7 +70,7 @@ class Answer(Request):
             task_id=self.target.task_id or "",
             answer=self.value,
             step=self.step,
-            actor=person(actor),
+            actor=actor,
             reason=reason,
             seen_event=self.seen_event,
         )

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 from dura.actions.perform import Counts, perform, perform_all
 from dura.actions.request import Outcome, Request, Target
-from dura.actions.tasks import PlannedRequest, Requeue, TaskRequest, plans_of
+from dura.actions.tasks import PlannedRequest, Requeue, plans_of
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import Found, find_task, matching_tasks
 from dura.cli.json_output import say_json
@@ -49,6 +49,8 @@ class Matching:
     """Continues `3 tasks`, for the audit."""
     goal: tuple[State, ...] = ()
     """A task that has reached one of these states since the search needs nothing more, and counts as done."""
+    options: Callable[[TaskRow], dict[str, Any]] = lambda _: {}
+    """The fields of the request that differ from task to task."""
 
 
 def act(args: Namespace, request: Request) -> Outcome:
@@ -66,7 +68,7 @@ def act(args: Namespace, request: Request) -> Outcome:
 
 def act_on_tasks(
     args: Namespace,
-    action: type[TaskRequest],
+    action: type[Request],
     *,
     claims: Claims = "never",
     matching: Matching | None = None,
@@ -88,7 +90,14 @@ def act_on_tasks(
                 targets = _find_targets(monitor, action.name, args.ids, claims, results)
             else:
                 targets = _all_matching(monitor, action.name, matching)
-            requests = [action(target=_seen(found, claims), **options) for found in targets.values()]
+            requests = [
+                action(
+                    target=_seen(found, claims),
+                    **options,
+                    **(matching.options(found.task) if matching else {}),
+                )
+                for found in targets.values()
+            ]
             requests = _confirmed(args, engine, requests, list(targets.values()))
             named = list(targets.items())
 
@@ -166,8 +175,8 @@ def _all_matching(monitor: Monitor, name: str, matching: Matching) -> dict[str, 
 
 
 def _confirmed(
-    args: Namespace, engine: DurableEngine, requests: list[TaskRequest], targets: list[Found]
-) -> list[TaskRequest]:
+    args: Namespace, engine: DurableEngine, requests: list[Request], targets: list[Found]
+) -> list[Request]:
     """On a terminal, ask before acting on several tasks, or carrying out a plan that may repeat an effect.
 
     Returns the requests, with the plans that were shown.
@@ -183,17 +192,20 @@ def _confirmed(
         return requests
     from dura.presentation.plans import sentences
 
+    targets = [found for found, request in zip(targets, requests, strict=True) if request.objection is None]
+    if not targets:
+        return requests
     _list(targets)
     for sentence in sentences(plans, engine.db_path, engine.now()):
         note(f"warning: {sentence.text}" if sentence.is_warning else sentence.text)
-    which = "this task" if is_single else f"these {plural(len(targets), 'task')}"
+    which = "this task" if len(targets) == 1 else f"these {plural(len(targets), 'task')}"
     answer = ask(f"{first.name} {which}? [y/N] ")
     if not (is_boolean(answer) and parse_boolean(answer)):
         raise CommandFailed(f"nothing was done: {first.name} was not confirmed")
     return requests
 
 
-def _planned(engine: DurableEngine, requests: list[TaskRequest]) -> tuple[list[TaskRequest], list[Plan]]:
+def _planned(engine: DurableEngine, requests: list[Request]) -> tuple[list[Request], list[Plan]]:
     """The requests with their plans, and those plans. A refusal is reported when its request is tried."""
     planned = list(requests)
     plannable = {place: each for place, each in enumerate(requests) if isinstance(each, PlannedRequest)}

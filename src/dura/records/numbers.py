@@ -96,3 +96,5 @@ class FailureGroup:
     """The type and message of the latest failure, shortened."""
     burst: FailureBurst
     """The group's latest series of failures."""
+    asking: int = 0
+    """How many tasks ask before undo after an attempt in this group. They have not ended, so `tasks` does not count them."""

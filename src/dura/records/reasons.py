@@ -140,7 +140,10 @@ class Holdup:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class OpenFailures:
-    """Tasks that failed with the same type of error in the last day, and that nobody has dealt with."""
+    """Tasks that failed with the same type of error in the last day, and that nobody has dealt with.
+
+    In `Snapshot.asking`, they are the tasks that ask before undo after that type of error, however long ago it was.
+    """
 
     error_type: str
     """The type of the error."""
@@ -157,3 +160,5 @@ class OpenFailures:
     """True if all their error messages are the same."""
     usual: bool = False
     """True if the tasks gave up, and are no more than the share that usually does so. They raise no alarm."""
+    latest_reason: str | None = None
+    """For tasks that ask before undo, the reason of the latest failure with its traceback, as JSON text. Otherwise None."""

@@ -146,7 +146,9 @@ def _audit_entry(rules: Redaction, _: Any, value: str) -> str:
     try:
         entry = json.loads(value)
         texts = {
-            name: entry[name] for name in ("before", "after", "reason") if isinstance(entry.get(name), str)
+            name: entry[name]
+            for name in ("before", "after", "each", "reason")
+            if isinstance(entry.get(name), str)
         }
         on_task = entry.get("on_task") is True or entry.get("action") in ON_TASKS
         about = entry.get("action"), str(entry.get("target")), on_task or entry.get("total") is not None
@@ -190,7 +192,7 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     FailureInfo: {"failure_reason": _decoded, "reason_text": _json, "params": _json},
     Lease: {"params": _json},
     MessageRow: {"value": _message, "refusal": _refusal},
-    OpenFailures: {"latest_error": _text},
+    OpenFailures: {"latest_error": _text, "latest_reason": _json},
     OtherArguments: {"used": _json, "unused": _json},
     Passage: {"value": _json},
     PausedQueue: {"reason": _text},

@@ -182,7 +182,7 @@ class Want:
     are included. This also fills `queues`, `workers` and `pools`.
     """
     open_failures: bool = False
-    """The failed tasks of the last day that nobody has dealt with, as `OpenFailures` records."""
+    """The failed tasks of the last day that nobody has dealt with, as `OpenFailures` records. This also fills `asking`."""
     other_arguments: bool = False
     """The tasks with a discrepancy in the last day, as `TasksWithDiscrepancy` records, and for spawns also as `TasksWithOtherArguments`."""
     symptoms: bool = False

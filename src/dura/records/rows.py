@@ -189,6 +189,8 @@ class Question:
     """When the time for an answer ends, or None if there is no limit."""
     in_doubt: bool = False
     """True if the question is about a call of a step with `once=True`, whose effect is unknown."""
+    before_undo: bool = False
+    """True if the task has failed by accident, and asks whether to resume or to undo its steps."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -333,6 +335,14 @@ class TaskDetail:
     """If the task's code refuses an event's payload that `dura set-result` can replace, the step and its form. An unknown form is
     `{}`.
     """
+    can_skip_undo: bool = False
+    """True if the task has failed with `UndoFailed` before it called any undo step, so `dura requeue --no-undo` resumes it."""
+
+    @property
+    def undo_question(self) -> Question | None:
+        """The question with which the task asks before undo, or None if the task does not wait for that answer."""
+        asked = (wait.question for wait in self.waits if wait.event_name == self.task.wake_event)
+        return next((question for question in asked if question and question.before_undo), None)
 
     def result_form(self, step: str) -> str | None:
         """The form (JSON text) of a step's result, if it is known."""
@@ -350,6 +360,8 @@ class SeenTask:
     task_id: str
     run_id: str
     name: str
+    undo_question: str | None = None
+    """If the task asks before undo, the `event_name` of that question. Otherwise None."""
 
 
 # --- runs, workers and queues -----------------------------------------------------------------------------------------

@@ -54,6 +54,8 @@ class TaskPage:
     """If only the newest matching tasks were sorted, their number. That happens when many tasks match and no index has the order that
     you asked for. Otherwise None.
     """
+    undo_questions: tuple[str, ...] = ()
+    """The `wake_event` of each task of this page that asks before undo."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -102,6 +104,8 @@ class FailedTasks:
     """Up to 20,000 failed tasks of that group. The task that failed last comes first."""
     capped: bool
     """True if the group may have more tasks."""
+    asking: tuple[SeenTask, ...] = ()
+    """The tasks that ask before undo after an attempt in that group."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -182,6 +186,8 @@ class Snapshot:
     write_faults: tuple[WriteFault, ...] = ()
     """What keeps the store from being written. It is filled if you ask for `holdups`."""
     open_failures: tuple[OpenFailures, ...] = ()
+    asking: tuple[OpenFailures, ...] = ()
+    """The tasks that ask before undo, by the type of their error. It is filled if you ask for `open_failures`."""
     other_arguments: tuple[TasksWithOtherArguments, ...] = ()
     discrepancies: tuple[TasksWithDiscrepancy, ...] = ()
     """It is filled if you ask for `other_arguments`, and includes those."""

@@ -10,7 +10,7 @@ from dura.actions.request import Outcome
 from dura.presentation.documents import escaped
 from dura.states import State
 from dura.stored_json.bounds import with_deep_stack
-from dura_tui.actions.requests import Target
+from dura_tui.actions.requests import Selection, Target
 
 
 class Action:
@@ -63,6 +63,10 @@ class Action:
         if state is not None and self.states and state not in self.states:
             return f"{self.needs}: these are {state}"
         return None
+
+    def why_not_selection(self, selection: Selection) -> str | None:
+        """The same for many targets that are yet to be looked up."""
+        return self.why_not_many(selection.state)
 
     def is_likely(self, target: Target) -> bool:  # noqa: ARG002
         """Whether the key line of every view offers it for a target that it applies to."""

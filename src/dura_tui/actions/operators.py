@@ -29,7 +29,7 @@ from dura_tui import format as fmt
 from dura_tui import store_uses
 from dura_tui.actions import shell_commands as commands
 from dura_tui.actions.action import Action
-from dura_tui.actions.registry import ACTIONS
+from dura_tui.actions.registry import ACTIONS, action_for
 from dura_tui.actions.requests import Selection, Target, seen
 
 if TYPE_CHECKING:
@@ -86,8 +86,9 @@ class Operator:
         """
         if (reason := self.why_read_only) is not None:
             return fmt.printable(f"{action.label} is refused: {reason}")
+        action = action_for(action, subject)
         if isinstance(subject, Selection):
-            return action.why_not_many(subject.state)
+            return action.why_not_selection(subject)
         return None if subject is None else action.why_not(subject)
 
     def command(self, requests: Sequence[Request], reason: str | None = None) -> str | None:

@@ -21,7 +21,7 @@ from dura.states import LIVE, WAKEABLE, SleepCause, State
 from dura.text.shell import json_word
 from dura_tui import format as fmt
 from dura_tui.actions.action import Action, as_json
-from dura_tui.actions.requests import TITLE_CELLS, Target, seen
+from dura_tui.actions.requests import TITLE_CELLS, Selection, Target, seen
 from dura_tui.actions.scheduling import Pause, Resume, RunNow
 from dura_tui.actions.spawning import Rerun, Spawn
 
@@ -62,10 +62,20 @@ class _Answer(Action):
     label = "answer"
     help = "Answer a question that a task asks"
     title = "Answer a question"
-    allows_many = False
+
+    def why_not_selection(self, selection: Selection) -> str | None:
+        """Only the question before undo means the same for every task."""
+        return (
+            "answer works on one at a time, except for tasks that ask before undo"
+            if selection.asking == "none"
+            else None
+        )
+
+    def why_not_one_of_many(self, target: Target) -> str | None:
+        return None if target.undo_question else f"{target.title} does not ask before undo"
 
     def why_not(self, target: Target) -> str | None:
-        if target.question is not None:
+        if target.question is not None or target.undo_question:
             return None
         if (
             target.state == State.SLEEPING
@@ -80,9 +90,10 @@ class _Answer(Action):
 
     def arguments(self, request: events.Answer) -> tuple[list[str], list[str]]:
         question = seen(request).question
-        assert question is not None
-        answer = _typed(json.loads(question.form), request.value)
-        return [request.target.task_id or "", answer], [f"--question={question.event_name}"]
+        answer = request.value if question is None else _typed(json.loads(question.form), request.value)
+        return [request.target.task_id or "", answer], [
+            f"--question={question.event_name if question else request.seen_event}"
+        ]
 
 
 class _Send(Action):
@@ -137,8 +148,11 @@ class _Requeue(Action):
     states = frozenset({State.FAILED, State.CANCELLED})
     needs = "only a failed or cancelled task can be requeued"
 
+    def kind(self, target: Target) -> str:
+        return "asking before undo" if target.undo_question else super().kind(target)
+
     def arguments(self, request: tasks.Requeue) -> tuple[list[str], list[str]]:
-        options = [] if request.keep_checkpoints else ["--from-scratch"]
+        options = ["--from-scratch"] * (not request.keep_checkpoints) + ["--no-undo"] * (not request.undo)
         if request.from_step is not None:
             options = [f"--from-step={request.from_step}"]
         options += {"all": ["--with-children"], "none": ["--alone"]}.get(request.children, [])
@@ -420,6 +434,12 @@ OFFERED: Final[dict[str, tuple[str, ...]]] = {
     "approvals": ("emit", "cancel"),
 }
 """By the name of a view, the actions that it offers for marked rows and for all that match its filter."""
+
+
+def action_for(action: Action, subject: Target | Selection | None) -> Action:
+    """The action that the key of `action` begins. Tasks that ask before undo cannot be requeued, so they get their answer."""
+    asks = subject.asking == "all" if isinstance(subject, Selection) else subject and subject.undo_question
+    return ACTIONS["answer"] if asks and action.name == "requeue" else action
 
 
 def _run(request: Request) -> str:

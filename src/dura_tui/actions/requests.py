@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Literal
 
 from dura.actions import request
 from dura.records import Question, RegisteredTask, Snapshot, Want
@@ -21,6 +21,8 @@ class Target(request.Target):
     sleep_cause: str | None = None
     question: Question | None = None
     """What the task asks people there."""
+    undo_question: str | None = None
+    """If the task asks before undo, the event of that question."""
     step: str | None = None
     """On a task's page, the step that can be given a result."""
     result_form: str | None = None
@@ -96,6 +98,8 @@ class Selection:
     """The state that all of them have; None if it differs, or if they have none."""
     count: int | None = None
     """How many they are, as far as the screen shows; None if only a search can tell."""
+    asking: Literal["none", "some", "all"] = "none"
+    """How many of them ask before undo, as far as the screen shows."""
 
     @property
     def quantity(self) -> str:

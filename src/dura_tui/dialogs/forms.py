@@ -30,6 +30,7 @@ from dura_tui.dialogs.result import ResultDialog
 from dura_tui.dialogs.send import SendDialog
 from dura_tui.dialogs.spawn import RerunDialog, SpawnDialog
 from dura_tui.dialogs.state import DeleteDialog, EditDialog
+from dura_tui.dialogs.undo_question import UndoQuestionDialog
 from dura_tui.widgets.entry import Entry
 
 _DEFAULT_SECS: Final = "120"
@@ -241,4 +242,6 @@ _DIALOGS: Final[dict[str, type[ActionDialog]]] = {
 
 def dialog_for(action: Action, subject: Target | Selection, **options: Any) -> ActionDialog:
     """The dialog of an action; the arguments are those of `ActionDialog`."""
+    if action.name == "answer" and (isinstance(subject, Selection) or subject.undo_question):
+        return UndoQuestionDialog(action, subject, **options)
     return _DIALOGS.get(action.name, ActionDialog)(action, subject, **options)

@@ -14,6 +14,7 @@ from textual.widgets.option_list import Option
 
 from dura.actions.tasks import Children, Requeue
 from dura.records import Snapshot, StepCount, TaskDetail, TaskRow, Want
+from dura.states import State
 from dura_tui import format as fmt
 from dura_tui.actions.requests import Target
 from dura_tui.dialogs.plan import PlanDialog
@@ -24,7 +25,7 @@ _ASKED: Final = 2_000
 
 _DIGITS: Final = frozenset("123456789")
 
-_KEEP, _SCRATCH, _STEP = "keep", "scratch", "step:"
+_KEEP, _SCRATCH, _STEP, _NO_UNDO = "keep", "scratch", "step:", "no-undo"
 
 _CHILDREN: Final[dict[Children, str]] = {
     "causes": "with the children that made it fail",
@@ -104,8 +105,9 @@ class RequeueDialog(PlanDialog):
             done = {task.undo.done for task in undoing if task.undo}
             texts = {True: "begin from scratch as a new task", False: "go on undoing"}
             ways.add_option(Option(", or ".join(texts[each] for each in texts if each in done), id=_KEEP))
-            ways.highlighted = 0
-            self.field_keys = "y does it · r reason · esc leaves"
+            self._offer_no_undo()
+            ways.highlighted = int(chosen == _NO_UNDO and ways.option_count > 1)
+            self.field_keys = f"y does it · {'↓ ↑ choose · ' * (ways.option_count > 1)}r reason · esc leaves"
             self._draw_keys()
             return
         ways.add_option(Option("keep every finished step and go on", id=_KEEP))
@@ -116,8 +118,20 @@ class RequeueDialog(PlanDialog):
             digit = f"  ({number})" if number < 10 else ""
             ways.add_option(Option(Text(f"again from step {fmt.printable(name)}{digit}"), id=_STEP + name))
         ways.add_option(Option("from scratch: drop every finished step", id=_SCRATCH))
+        self._offer_no_undo()
         ids = [option.id for option in ways.options]
         ways.highlighted = ids.index(chosen) if chosen in ids else 0
+
+    def _offer_no_undo(self) -> None:
+        """Offer to resume after `UndoFailed`. Of many tasks, only the plan tells which ones have called no undo step."""
+        if self._detail is not None:
+            applies = self._detail.can_skip_undo
+        else:
+            applies = any(
+                task.state == State.FAILED and task.undo and not task.undo.done for task in self._undoing()
+            )
+        if applies:
+            self._ways.add_option(Option("resume with the finished steps, and undo nothing", id=_NO_UNDO))
 
     def on_key(self, event: Key) -> None:
         """Choose the step with this digit."""
@@ -161,4 +175,10 @@ class RequeueDialog(PlanDialog):
         way = self._way()
         step = way.removeprefix(_STEP) if way.startswith(_STEP) else None
         children = list(_CHILDREN)[self._family.highlighted or 0]
-        return Requeue(target=target, keep_checkpoints=way != _SCRATCH, from_step=step, children=children)
+        return Requeue(
+            target=target,
+            keep_checkpoints=way != _SCRATCH,
+            from_step=step,
+            undo=way != _NO_UNDO,
+            children=children,
+        )

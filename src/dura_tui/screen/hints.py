@@ -45,7 +45,7 @@ def _actions(view: View, operator: Operator) -> list[Hint]:
     """The actions that apply to the marked rows or to that under the cursor, and the keys for marks."""
     marked, target = view.marked(), view.target() or Target()
     if marked is not None:
-        offered = [ACTIONS[name] for name in view.acts]
+        offered = [ACTIONS[name] for name in ("answer", *view.acts)]
         return [*_allowed(offered, marked, operator), ("u", "unmark", "screen.unmark")]
     likely = [action for action in ACTIONS.values() if action.name in view.acts or action.is_likely(target)]
     found = _allowed(likely, target.many or target, operator)

@@ -23,7 +23,7 @@ from dura.records import Snapshot, Want
 from dura.text import shown_time
 from dura_tui import dialogs, views
 from dura_tui import format as fmt
-from dura_tui.actions.registry import ACTIONS
+from dura_tui.actions.registry import ACTIONS, action_for
 from dura_tui.actions.requests import Target
 from dura_tui.actions.shell_commands import debug_command
 from dura_tui.dialogs.dialog import Dialog, Result
@@ -467,8 +467,9 @@ class MainScreen(Screen[None]):
             self.tell(reason, done=False)
             return
 
+        action = action_for(action, subject)
         filtered = self.view.all_filtered() if marks is None and name in self.view.acts else None
-        if filtered is not None and self.dura_app.operator.why_not(action, filtered):
+        if filtered is not None and action.why_not_selection(filtered):
             filtered = None
 
         def closed(done: bool) -> None:

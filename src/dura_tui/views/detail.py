@@ -344,6 +344,7 @@ class DetailView(View):
         return replace(
             target,
             question=under_cursor or next(asked, None),
+            undo_question=undoing.event_name if (undoing := self._last.undo_question) else None,
             converses=converses,
             step=step,
             result_form=self._last.result_form(step or ""),

@@ -10,6 +10,7 @@ from textual.app import ComposeResult
 
 from dura.presentation.cells import FAINT
 from dura.presentation.lists.failures import FAILURE_GROUPS
+from dura.presentation.problems.asking_problems import ASKING
 from dura.presentation.text import ago, at_least
 from dura.records import Condition, FailureGroup, FailureGroups, TaskQuery, Want
 from dura.states import State
@@ -41,6 +42,8 @@ class FailuresView(FilteredView[FailureGroup]):
         "FAILED counts tasks that are failed now, ATTEMPTS all failed attempts, including those that were "
         "tried again. The bars show attempts in the last hour (5 minutes each) and the last day (1 hour "
         "each).",
+        "A group also says how many tasks ask before undo. {answer} resumes or undoes them all, and so does "
+        "{requeue} if the group has no failed tasks.",
         "{other-way}  groups by error or by step    enter  its failed tasks    {requeue}  requeues the "
         "group's failed tasks    {acknowledge}  acknowledges them",
     )
@@ -73,6 +76,8 @@ class FailuresView(FilteredView[FailureGroup]):
         if not self.where:
             failed, capped = self.snapshot.totals().get(State.FAILED, 0), not self.snapshot.counts_exact
         text.append(at_least(plural(failed, "failed task"), capped), "bold")
+        if asking := sum(group.asking for group in found.groups):
+            text.append(f"   {asking:,} {'asks' if asking == 1 else 'ask'} before undo", "bold yellow")
         self.append_filter(text, len(found.groups))
         text.append(f"   by {found.by}", "cyan")
         which = "the latest " if found.capped else ""
@@ -103,18 +108,29 @@ class FailuresView(FilteredView[FailureGroup]):
         return True
 
     def target_of(self, record: FailureGroup) -> Target | None:
-        return Target(many=failed_in_group(record, self.where)) if record.tasks else None
+        return Target(many=failed_in_group(record, self.where)) if record.tasks or record.asking else None
 
     def matching(self) -> Selection | None:
-        groups = [failed_in_group(group, self.where) for group in self.table.records.values() if group.tasks]
+        groups = [
+            failed_in_group(group, self.where)
+            for group in self.table.records.values()
+            if group.tasks or group.asking
+        ]
         found = self.snapshot.failure_groups if self.snapshot else None
-        count = sum(group.tasks for group in found.groups) if found and not found.tasks_capped else None
+        count = (
+            sum(group.tasks + group.asking for group in found.groups)
+            if found and not found.tasks_capped
+            else None
+        )
         return replace(together(self.all_of("failed tasks"), "task", groups), count=count) if groups else None
 
     def open(self) -> None:
-        """List the failed tasks of the group; show the task if there is one only, or the latest if none is failed now."""
+        """List the failed tasks of the group; show the task if there is one only, or the latest if none is failed now.
+
+        If tasks of the group ask before undo and none has failed, they are listed instead.
+        """
         group = self.table.record
-        if group is None or group.tasks <= 1:
+        if group is None or (group.tasks <= 1 and not group.asking):
             super().open()
         else:
             where = (each for each in self.where if each.values != (group.key,))  # The group says the same.
@@ -137,7 +153,8 @@ class FailuresView(FilteredView[FailureGroup]):
 
 def _conditions(group: FailureGroup) -> list[Condition]:
     """What the failed tasks of a group have in common, as a filter of tasks."""
-    found = [Condition(field="state", values=(State.FAILED,))]
+    only_asks = group.asking and not group.tasks
+    found = [ASKING if only_asks else Condition(field="state", values=(State.FAILED,))]
     if group.by == "error":
         # The text that is searched begins with the type.
         return (
@@ -148,6 +165,8 @@ def _conditions(group: FailureGroup) -> list[Condition]:
     [name] = group.names
     place = group.key.removeprefix(f"{name} ")
     found.append(Condition(field="name", values=(name,)))
+    if only_asks:
+        return found  # Their current step is that of the question.
     if place in _NO_STEP:
         return [*found, Condition(field="step", values=("*",), negated=True)]
     return [*found, Condition(field="step", values=(place.partition(" ")[2],))]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from rich.cells import cell_len, set_cell_size
@@ -79,9 +79,19 @@ def _target(problem: Problem, snapshot: Snapshot) -> Target | None:
         found = [target_of(row) for row in snapshot.schedules if row.name == problem.subject]
     elif problem.kind in (Kind.FAILED, Kind.UNDO_FAILED) and snapshot.failure_groups is not None:
         found = [
-            Target(many=failed_in_group(group, () if group.tasks == problem.tasks else _NOT_ACKNOWLEDGED))
+            Target(
+                many=failed_in_group(
+                    replace(group, asking=0), () if group.tasks == problem.tasks else _NOT_ACKNOWLEDGED
+                )
+            )
             for group in snapshot.failure_groups.groups
             if group.key == problem.subject
+        ]
+    elif problem.kind is Kind.ASKS_BEFORE_UNDO and snapshot.failure_groups is not None:
+        found = [
+            Target(many=failed_in_group(replace(group, tasks=0)))
+            for group in snapshot.failure_groups.groups
+            if group.key == problem.subject and group.asking
         ]
     return next(iter(found), None)
 

@@ -14,7 +14,7 @@ from dura.text.display import plural, printable
 from dura_tui.actions.requests import Found, Selection, Target
 from dura_tui.format import clip_middle
 from dura_tui.settings.view_specs import VIEW_FILTERS
-from dura_tui.views.targets import target_of
+from dura_tui.views.targets import target_of, task_target
 
 PART: Final = 500
 """Marked tasks that are checked in one read."""
@@ -36,11 +36,21 @@ def marked(noun: str, found: Iterable[Target | None]) -> Selection | None:
     title = plural(len(targets), f"marked {noun}")
     groups = [target.many for target in targets if target.many is not None]
     if groups:
-        return together(title, groups[0].noun, groups)
+        return with_asking(together(title, groups[0].noun, groups), targets)
     if any(target.task_id is None for target in targets):
         return Selection(title, noun, lambda want, _: want, lambda _, __: Found(tuple(targets)))
     parts = [tuple(targets[start : start + PART]) for start in range(0, len(targets), PART)]
-    return together(title, noun, [_unchanged(title, noun, part) for part in parts])
+    return with_asking(together(title, noun, [_unchanged(title, noun, part) for part in parts]), targets)
+
+
+def with_asking(selection: Selection, shown: Iterable[Target | None]) -> Selection:
+    """The selection, with the note of how many of its rows ask before undo."""
+    found = {
+        target.many.asking if target.many else "all" if target.undo_question else "none"
+        for target in shown
+        if target
+    }
+    return replace(selection, asking="none" if found <= {"none"} else "all" if found == {"all"} else "some")
 
 
 def _unchanged(title: str, noun: str, targets: tuple[Target, ...]) -> Selection:
@@ -102,7 +112,7 @@ def all_tasks(query: TaskQuery, title: str, count: int | None) -> Selection:
         page = snapshot.tasks
         if page is None or page.query != replace(asked, after=part):
             return None
-        return Found(_targets(page.tasks), page.next_page)
+        return Found(tuple(task_target(row, page.undo_questions) for row in page.tasks), page.next_page)
 
     def reads(want: Want, part: str | None) -> Want:
         return replace(want, tasks=replace(asked, after=part))
@@ -111,7 +121,7 @@ def all_tasks(query: TaskQuery, title: str, count: int | None) -> Selection:
 
 
 def failed_in_group(group: FailureGroup, where: tuple[Condition, ...] = ()) -> Selection:
-    """The failed tasks of a group that match a filter."""
+    """The tasks of a group that match a filter, and have failed or ask before undo, as far as the group counts any."""
     key = FailureKey(by=group.by, key=group.key, where=where)
     how = "with" if group.by == "error" else "in"
     title = f"failed {how} {clip_middle(printable(group.key), _TITLE_CELLS)}"
@@ -124,12 +134,25 @@ def failed_in_group(group: FailureGroup, where: tuple[Condition, ...] = ()) -> S
         if found is None or found.key != key:
             return None
         targets = (
-            Target(task_id=task.task_id, run_id=task.run_id, name=task.name, state=State.FAILED)
-            for task in found.tasks
+            Target(
+                task_id=task.task_id,
+                run_id=task.run_id,
+                name=task.name,
+                state=State.SLEEPING if task.undo_question else State.FAILED,
+                undo_question=task.undo_question,
+            )
+            for task in (*(found.tasks if group.tasks else ()), *(found.asking if group.asking else ()))
         )
         return Found(tuple(targets), capped=found.capped)
 
-    return Selection(title, "task", lambda want, _: replace(want, failed_tasks=key), finds, State.FAILED)
+    selection = Selection(title, "task", lambda want, _: replace(want, failed_tasks=key), finds, State.FAILED)
+    if group.asking:
+        return replace(
+            selection,
+            asking="some" if group.tasks else "all",
+            state=State.FAILED if group.tasks else State.SLEEPING,
+        )
+    return selection
 
 
 def together(title: str, noun: str, selections: Sequence[Selection]) -> Selection:

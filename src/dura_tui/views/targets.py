@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
+from dataclasses import replace
 from functools import singledispatch
 from typing import Any
 
@@ -11,6 +13,7 @@ from dura.records import (
     AwaitedEvent,
     EventRow,
     Lease,
+    Question,
     QueueRow,
     ScheduleRow,
     Sleeper,
@@ -32,6 +35,15 @@ def target_of(record: Any) -> Target | None:  # noqa: ARG001
 def _emitted(event: str | None) -> str | None:
     """The event if people can emit it: the engine's own events stand for something else."""
     return None if event is None or event.startswith(RESERVED) else event
+
+
+def _undo_question(question: Question | None) -> str | None:
+    return question.event_name if question is not None and question.before_undo else None
+
+
+def task_target(row: TaskRow, undo_questions: Container[str]) -> Target:
+    """What an action on a task of a list would act on. `undo_questions` are those of its `TaskPage`."""
+    return replace(_task(row), undo_question=row.wake_event if row.wake_event in undo_questions else None)
 
 
 @target_of.register
@@ -76,6 +88,7 @@ def _sleeper(row: Sleeper) -> Target:
         event_name=event,
         waiting_run_id=row.run_id if event else None,
         question=row.question,
+        undo_question=_undo_question(row.question),
     )
 
 
@@ -92,6 +105,7 @@ def _waiter(row: Waiter | Approval) -> Target:
         event_name=_emitted(row.event_name),
         waiting_run_id=row.run_id if waiting and _emitted(row.event_name) else None,
         question=row.question,
+        undo_question=_undo_question(row.question),
     )
 
 

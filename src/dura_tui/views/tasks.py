@@ -13,10 +13,11 @@ from dura.presentation.task.steps import retry_wait
 from dura.records import Condition, TaskPage, TaskQuery, TaskRow, Want
 from dura.states import State
 from dura.text.display import printable
-from dura_tui.actions.requests import Selection
+from dura_tui.actions.requests import Selection, Target
 from dura_tui.settings.view_filters import total
 from dura_tui.views.filtered import PagedView, new_caption
 from dura_tui.views.selections import all_tasks
+from dura_tui.views.targets import task_target
 from dura_tui.views.view import show_records
 
 PAGE: Final = 200
@@ -45,6 +46,8 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
     def __init__(self, *, id: str) -> None:  # noqa: A002
         super().__init__(id=id)
         self._differences = Differences()
+        self._undo_questions: set[str] = set()
+        """Those of all pages that were shown, since marks outlast their page."""
 
     def ask(self) -> None:
         self._differences = Differences()
@@ -62,6 +65,7 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
         if isinstance(page, TaskPage):
             assert self.snapshot is not None
             self._differences.compare(page.tasks)
+            self._undo_questions.update(page.undo_questions)
             table = tasks_with(self._differences, _NARROW_NAME if self.size.width < _NARROW else None)
             show_records(self.table, table, page.tasks, CellContext(self.snapshot, now))
             self._draw_caption(page)
@@ -105,6 +109,9 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
     def total(self) -> int | None:
         is_exact = self.snapshot is not None and self.snapshot.counts_exact
         return (self._counted if is_exact else None) or super().total
+
+    def target_of(self, record: TaskRow) -> Target | None:
+        return task_target(record, self._undo_questions)
 
     def matching(self) -> Selection:
         return all_tasks(self.query_now, self.all_of("tasks"), self.total)

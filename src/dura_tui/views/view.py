@@ -20,7 +20,7 @@ from dura.text.display import number
 from dura_tui.actions.registry import OFFERED
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.running_app import dura_app
-from dura_tui.views.selections import marked
+from dura_tui.views.selections import marked, with_asking
 from dura_tui.views.targets import target_of
 from dura_tui.widgets.live_table import LiveTable, Row
 
@@ -166,8 +166,15 @@ class View(Vertical):
 
     def all_filtered(self) -> Selection | None:
         """The same if a filter is in force, and more than one row matches it."""
-        matching = self.matching() if self.filter_now else None
+        matching = self._everything() if self.filter_now else None
         return matching if matching and matching.count not in (0, 1) else None
+
+    def _everything(self) -> Selection | None:
+        """`matching`, which is taken to ask before undo as the rows that are shown do."""
+        matching, table = self.matching(), self.marking()
+        if matching is None or table is None:
+            return matching
+        return with_asking(matching, map(self.target_of, table.records.values()))
 
     # --- marks -------------------------------------------------------------------------------------------------------
 
@@ -177,7 +184,7 @@ class View(Vertical):
         if table is None or not table.marks:
             return None
         if table.marks.everything:
-            return self.matching()
+            return self._everything()
         return marked(self.NOUN, map(self.target_of, table.marks.records))
 
     def describe_marks(self) -> str:

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import json
 from argparse import ArgumentParser, Namespace
 from datetime import datetime
+from typing import Any, Final
 
 from dura.actions.events import Answer
 from dura.actions.perform import perform
 from dura.actions.request import Target
-from dura.cli import arguments
+from dura.cli import arguments, values
+from dura.cli.acting import Matching, act_on_tasks
 from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import Found, find_task
@@ -16,15 +19,21 @@ from dura.cli.json_output import JSON_WIDTH, say_json
 from dura.cli.opening import open_engine, open_monitor
 from dura.cli.output import note, say
 from dura.cli.showing import show_list
+from dura.errors import InvalidValue
+from dura.filters import to_line
 from dura.forms import read_answer
 from dura.presentation.cells import plain
 from dura.presentation.documents import document
 from dura.presentation.lists.questions import QUESTIONS, heading, wanted
 from dura.presentation.text import details, json_lines
-from dura.records import Question, Want
+from dura.records import Condition, Question, TaskQuery, Want
 from dura.redaction import MARK, holds_mark
+from dura.states import LIVE
 from dura.text.display import printable, prose_lines, short_id
 from dura.text.shell import quoted, quoted_path
+
+_ALL: Final = 1_000_000
+"""More questions than one command can answer."""
 
 
 def _questions_arguments(parser: ArgumentParser) -> None:
@@ -47,7 +56,8 @@ def _answer_arguments(parser: ArgumentParser) -> None:
     help_text = (
         "at least 4 characters of its id, if no other task's id contains them, or the whole id of its run"
     )
-    arguments.add(parser, "task", "TASK", help_text)
+    # With nargs="?", argparse would not find a task that follows both an option and `--`.
+    parser.add_argument("task", metavar="TASK", type=values.text, help=help_text).required = False
     arguments.add(
         parser,
         "answer",
@@ -55,9 +65,12 @@ def _answer_arguments(parser: ArgumentParser) -> None:
         "yes, no, one of the question's choices, a plain value, or a JSON object if the question is a form",
         nargs="?",
     )
+    help_text = "in place of TASK: all tasks that match and ask a question, for example 'step:dura.undo error:timeout'"
+    arguments.add(parser, "--filter", "LINE", help_text, values.conditions, default=None)
     arguments.add(parser, "--step", "STEP", "the step that asks, if the task asks several questions")
     help_text = "the event_name of the question that you saw; refused if the task asks something else by now"
     arguments.add(parser, "--question", "EVENT", help_text)
+    arguments.yes(parser)
     arguments.reveal(parser)
     arguments.operator(parser)
 
@@ -68,18 +81,29 @@ def _answer_arguments(parser: ArgumentParser) -> None:
         "Answers the question that a task asks. Without ANSWER, the command shows the question, its details "
         "and what can be answered.\n\n"
         "An answer that does not fit the question exits with 2. Only the first answer counts, and a second "
-        "answer exits with 1."
+        "answer exits with 1.\n\n"
+        "--filter gives the same answer to many tasks. The filter step:dura.undo selects the tasks that have "
+        "failed by accident and ask before undo. The answer `again` resumes them with their finished steps, "
+        "and `fail` undoes their steps.\n\n"
+        "With --filter, a task is skipped and reported if the answer does not fit its question, or if it asks "
+        "several. So is a step in doubt, unless --step names it, because repeating that step may repeat its "
+        "effect. The exit code is 1 if a task was skipped, or if nothing matches."
     ),
-    takes="TASK [ANSWER]",
+    takes="(TASK [ANSWER] | --filter LINE ANSWER)",
     arguments=_answer_arguments,
     examples=(
         "dura answer orders.db 7f3a9c12",
         "dura answer orders.db 7f3a9c12 yes --reason 'phoned'",
         """dura answer orders.db 7f3a9c12 '{"hotel": "Ritz", "nights": 2}' --step book""",
+        "dura answer orders.db --filter 'step:dura.undo error:NameError' again",
     ),
 )
 def answer(args: Namespace) -> Exit:
     """Show what a task asks, or answer it."""
+    if args.filter is not None:
+        return _answer_matching(args)
+    if args.task is None:
+        raise CommandFailed("give either TASK, or --filter and ANSWER", Exit.USAGE)
     with open_monitor(args) as monitor:
         found = find_task(monitor, args.task)
         if args.answer is None:
@@ -112,6 +136,49 @@ def answer(args: Namespace) -> Exit:
     else:
         say(printable(f"answered {found.task.name} {task_id}: {args.answer}"))
     return Exit.DONE
+
+
+def _answer_matching(args: Namespace) -> Exit:
+    text = args.task  # Without a task, the answer is the first argument.
+    if not args.filter or text is None or args.answer is not None or args.question is not None:
+        raise CommandFailed(
+            "--filter takes at least one term and ANSWER, but no TASK and no --question", Exit.USAGE
+        )
+    if holds_mark(text):
+        raise CommandFailed(f"{MARK} stands for a value that was not shown: nothing was done", Exit.USAGE)
+    # The questions are read before the tasks, so that one which a task asks after it has matched gets no answer.
+    asked: dict[str, list[Question]] = {}
+    with open_monitor(args) as monitor:
+        for row in monitor.snapshot(Want(questions=_ALL, complete=True)).questions:
+            if row.question is not None and args.step in (None, row.step_name):
+                asked.setdefault(row.task_id, []).append(row.question)
+    matching = Matching(
+        TaskQuery(where=(*args.filter, Condition(field="state", values=tuple(LIVE)))),
+        lambda task: task.task_id in asked,
+        f"that match {to_line(args.filter)}",
+        options=lambda task: _answer_to(asked[task.task_id], text, args.step),
+    )
+    return act_on_tasks(args, Answer, matching=matching)
+
+
+def _answer_to(asked: list[Question], text: str, step: str | None) -> dict[str, Any]:
+    """The fields of the `Answer` for one of many tasks, with an objection if the task is to be skipped."""
+    question, value, objection = asked[0], None, None
+    if len(asked) > 1:
+        objection = f"it asks several questions: give --step, one of {', '.join(quoted(each.step_name) for each in asked)}"
+    elif question.in_doubt and step is None:
+        objection = f"its step is in doubt and may have taken effect: check that, then give --step {quoted(question.step_name)}"
+    else:
+        try:
+            value = read_answer(json.loads(question.form), text)
+        except InvalidValue as error:
+            objection = str(error)
+    return {
+        "value": value,
+        "step": question.step_name,
+        "seen_event": question.event_name,
+        "objection": objection,
+    }
 
 
 def _show(args: Namespace, found: Found, asked: tuple[Question, ...], now: datetime, *, hidden: bool) -> Exit:

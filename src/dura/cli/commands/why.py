@@ -46,7 +46,9 @@ def why(args: Namespace) -> Exit:
     ended = f"{printable(task.name)} {short_id(task_id)} ended {ago(task.ended_at, now)} ago: {task.state}"
     text = words.sentence(chain, now) or ((ended, ""),)
     if task.error and (
-        task.state == State.FAILED or (chain and chain[0].cause is Cause.RETRY and not chain[0].note)
+        task.state == State.FAILED
+        or snapshot.task.undo_question
+        or (chain and chain[0].cause is Cause.RETRY and not chain[0].note)
     ):
         text = (*text, (f", after {printable(task.error)}", ""))
     advice = words.task_advice(snapshot.task, snapshot.file.path)

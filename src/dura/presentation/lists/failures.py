@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from dura.presentation import cells
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.parameters import differences_in
-from dura.presentation.table import CellContext, Column, Table, age, attempt, task_id, text
+from dura.presentation.table import CellContext, Column, Table, age, attempt, task_id
 from dura.presentation.text import NOTHING, ago, at_least, compact, failure
 from dura.records import FailureGroup, FailureInfo, Snapshot, Want
 from dura.text.display import printable
@@ -18,6 +18,11 @@ def _failed_tasks(group: FailureGroup, context: CellContext) -> Cell:
     groups = context.snapshot.failure_groups
     number = at_least(compact(group.tasks), groups and groups.tasks_capped)
     return cell(number, "bold red" if group.tasks else FAINT)
+
+
+def _group(group: FailureGroup, _: CellContext) -> Cell:
+    asking = f"  {compact(group.asking)} {'asks' if group.asking == 1 else 'ask'}"
+    return (*cell(printable(group.key), "bold"), *(cell(asking, "bold yellow") if group.asking else ()))
 
 
 def _failed_attempts(group: FailureGroup, context: CellContext) -> Cell:
@@ -56,7 +61,7 @@ FAILURE_GROUPS: Final[Table[FailureGroup]] = Table(
             sort_key="attempts",
             largest_first=True,
         ),
-        text("GROUP", "key", 0, "bold", sort="group"),
+        Column("GROUP", 0, _group, sort="group", sort_key="key"),
         _chart("LAST HOUR", 12, "hour", 50),
         _chart("LAST DAY", 24, "day", 120),
         age("LATEST", "latest_at", min_width=40, sort="age"),

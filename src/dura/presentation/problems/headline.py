@@ -21,7 +21,7 @@ from dura.text.durations import duration
 
 _LATELY_SECONDS: Final = 600.0
 
-_JUDGED: Final = ("counts", "holdups", "open_failures", "failing", "symptoms")
+_JUDGED: Final = ("counts", "holdups", "open_failures", "asking", "failing", "symptoms")
 """The parts of a snapshot in which a problem could hide."""
 
 _OLDEST_NAMES: Final = 2

@@ -48,6 +48,7 @@ class Kind(StrEnum):
     SCHEDULE_STUCK = "schedule_stuck"
     FAILED = "failed"
     UNDO_FAILED = "undo_failed"
+    ASKS_BEFORE_UNDO = "asks_before_undo"
     RETRYING = "retrying"
     QUESTIONS = "questions"
     OTHER_ARGUMENTS = "other_arguments"

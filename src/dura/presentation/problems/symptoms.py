@@ -59,6 +59,12 @@ def with_symptoms(others: Sequence[Problem], snapshot: Snapshot, now: datetime) 
     } & found.keys():
         if found[name].kind in (Kind.RETRYING, Kind.FAILED) and found[name].tasks < MANY_RETRIES:
             found[name] = replace(found[name], severity=Severity.NOTICE)
+    # The failed attempts of tasks that ask before undo have their warning already.
+    for name in {name for each in snapshot.asking for name in each.names} & found.keys():
+        if found[name].kind in (Kind.RETRYING, Kind.FAILED) and all(
+            each.name != name for each in snapshot.failing
+        ):
+            del found[name]
     unproven = only_failing(snapshot)
     for failing in snapshot.failing:
         if failing.name not in found and (failing.tasks >= MANY_RETRIES or failing in unproven):

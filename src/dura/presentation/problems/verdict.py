@@ -12,6 +12,7 @@ from datetime import datetime
 from typing import Final
 
 from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.problems.asking_problems import asking_problems
 from dura.presentation.problems.crash_loop import crash_loop
 from dura.presentation.problems.discrepancy_problems import discrepancy_problems
 from dura.presentation.problems.failure_problems import failure_problems
@@ -102,6 +103,7 @@ def problems(snapshot: Snapshot, now: datetime, *, merged: bool = True) -> list[
         *crash_loop(snapshot, now),
         *write_problems(snapshot),
         *failure_problems(snapshot, now),
+        *asking_problems(snapshot),
         *_pauses(snapshot, now),
         *schedule_problems(snapshot, now),
         *_pools(snapshot, now),
@@ -222,7 +224,8 @@ def _retries(snapshot: Snapshot) -> Iterator[Problem]:
 
 
 def _questions(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    asked = snapshot.questions
+    """A notice for the open questions, except for those before undo, which have a warning."""
+    asked = [each for each in snapshot.questions if not (each.question and each.question.before_undo)]
     if not asked:
         return
     expires = min((each.timeout_at for each in asked if each.timeout_at is not None), default=None)

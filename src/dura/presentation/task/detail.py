@@ -14,7 +14,7 @@ from dura.presentation.table import Column, Table
 from dura.presentation.task import calls, pacing, why
 from dura.presentation.task.attempts import attempt_facts, has_rounds, position
 from dura.presentation.task.discrepancies import discrepancy_facts
-from dura.presentation.task.error import leading_call, step_under_way
+from dura.presentation.task.error import failure_advice, leading_call, step_under_way
 from dura.presentation.task.fact import Fact, section, step_key
 from dura.presentation.task.family import about, branches, whose
 from dura.presentation.task.periods import periods
@@ -295,9 +295,12 @@ def _unfinished(name: str, failed: Sequence[FailedCall]) -> Fact:
 
 
 def why_lines(detail: TaskDetail, now: datetime, path: str) -> list[Cell]:
-    """The chain of a task, the line of code at its end, and what helps. Empty if the summary says it all."""
+    """The chain of a task, the line of code at its end, and what helps, or the advice of its failure. Empty if the summary says it all."""
+    if detail.can_skip_undo:
+        return [cell(f"→ {why.task_advice(detail, path)}", FAINT)]
     if why.is_plain(detail.why):
-        return []
+        advice = failure_advice(detail)
+        return [cell(f"→ {advice}", FAINT)] if advice else []
     end = detail.why[-1]
     lines = [why.sentence(detail.why, now)]
     if end.stack:

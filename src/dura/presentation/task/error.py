@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -14,6 +15,7 @@ from dura.presentation.task.steps import failure_of_step, named_step
 from dura.presentation.text import ago
 from dura.records import AttemptRow, FailedCall, TaskDetail
 from dura.states import SleepCause, State
+from dura.store.lifecycle.failure_reasons import of_advice
 from dura.stored_json import jsontext
 from dura.text.display import plural, printable, printable_lines
 
@@ -95,12 +97,14 @@ def _errors(traceback: str) -> list[_Raised]:
 
 
 def failed_attempt(detail: TaskDetail) -> AttemptRow | None:
-    """The attempt whose error is shown first in a task's detail: the last one, if the task has failed or will be tried again."""
+    """The attempt whose error is shown first in a task's detail: the last one, if the task has failed, asks before undo or will be tried again."""
     task = detail.task
     # A run that has begun sleeps for a reason of its own, whatever failed before it.
     has_begun = bool(detail.attempts and detail.attempts[-1].started_at)
     follows_failure = task.sleep_cause == SleepCause.BACKOFF and not has_begun
-    if not (task.state == State.FAILED or task.ending == State.FAILED or follows_failure):
+    if not (
+        task.state == State.FAILED or task.ending == State.FAILED or follows_failure or detail.undo_question
+    ):
         return None
     return next((attempt for attempt in reversed(detail.attempts) if attempt.failure_reason), None)
 
@@ -124,6 +128,14 @@ def error_lines(detail: TaskDetail, now: datetime) -> list[Cell]:
     if call is not None and any(retry.step_name == call.step_name for retry in detail.retries):
         return call_lines(call, now)
     return [] if attempt is None else attempt_lines(attempt, detail, now)
+
+
+def failure_advice(detail: TaskDetail) -> str:
+    """What the reason of the task's failure says about avoiding such a failure; empty if it has no advice."""
+    attempt, [key] = failed_attempt(detail), of_advice("")
+    parts = jsontext.parts(attempt.failure_reason or "") if attempt else ()
+    text = next((part.text for part in parts if part.name == key and part.text.startswith('"')), None)
+    return "" if text is None else printable(" ".join(json.loads(text).split()))
 
 
 def call_lines(call: FailedCall, now: datetime) -> list[Cell]:

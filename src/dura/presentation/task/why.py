@@ -13,12 +13,15 @@ from dura.presentation.task.steps import givable_steps
 from dura.presentation.text import ago, countdown, worker_process
 from dura.records import Cause, Reason, ResultForm, StackFrame, TaskDetail
 from dura.records.constants import MOST_UNREAD, UNFIT_PAYLOAD
+from dura.reserved import UNDO_QUESTION
 from dura.states import State
 from dura.text.display import number, plural, printable, short_id
 from dura.text.durations import duration
 from dura.text.shell import quoted, quoted_path
 
 SERVING_ADVICE: Final = "correct the cause; the worker tries the hook again by itself"
+
+_ANSWERS: Final = "`again` resumes it with its finished steps, and `fail` undoes them"
 
 _MOST_LINKS: Final = 8
 """Of a longer chain, the middle is left out."""
@@ -82,8 +85,15 @@ def sentence(chain: Sequence[Reason], now: datetime) -> Cell:
 def is_plain(chain: Sequence[Reason]) -> bool:
     """Whether a chain says no more than the state of its task does."""
     return not chain or (
-        len(chain) == 1 and chain[0].cause in _MOVING and not (chain[0].stack or chain[0].count)
+        len(chain) == 1
+        and chain[0].cause in _MOVING
+        and not (chain[0].stack or chain[0].count or asks_before_undo(chain[0]))
     )
+
+
+def asks_before_undo(reason: Reason) -> bool:
+    """Whether the task has failed by accident, and waits for the answer whether to resume or to undo its steps."""
+    return reason.cause is Cause.QUESTION and reason.subject == UNDO_QUESTION
 
 
 def who(reason: Reason) -> Cell:
@@ -104,6 +114,8 @@ def advice(reason: Reason) -> str:
         return "replace the payload with the command that `dura why` prints for that task, or start a worker with code that fits"
     if reason.cause is Cause.CANNOT_RUN and reason.note:
         return "start a worker with code that fits, or cancel only the tasks that do not fit"
+    if asks_before_undo(reason):
+        return f"answer its question: {_ANSWERS}"
     if reason.cause is Cause.MESSAGE:
         return _sending_advice(reason)
     return _ADVICE.get(reason.cause, "")
@@ -131,6 +143,11 @@ def task_advice(detail: TaskDetail, path: str) -> str:
     if detail.unfit_payload is not None:
         return _replacing_advice(detail.task.task_id, detail.unfit_payload, path)
     chain, steps = detail.why, givable_steps(detail)
+    if chain and asks_before_undo(chain[-1]):
+        return f"{_ANSWERS}: `dura answer {quoted_path(path)} {short_id(chain[-1].task_id)} again`"
+    if detail.can_skip_undo:
+        line = f"dura requeue {quoted_path(path)} {short_id(detail.task.task_id)} --no-undo"
+        return f"nothing was undone yet: correct the cause, then resume it with `{line}`; a plain requeue undoes its steps"
     if steps and detail.task.state == State.FAILED:
         return printable(f"requeue it, or give step {steps[0]!r} its result with `dura set-result`")
     is_given = any(step.given_by and step.name in steps for step in detail.checkpoints)
@@ -216,6 +233,11 @@ def predicate(reason: Reason, now: datetime) -> Cell:
             topic = "" if reason.subject == "default" else f" on {subject}"
             unread = f"; it has {number(reason.count)} unread on {note}" if reason.count else ""
             return (("waits for ", ""), (f"a message{topic}", "cyan"), (f"{at_most}{unread}", ""))
+        case Cause.QUESTION if asks_before_undo(reason):
+            return (
+                ("has failed by accident", "red"),
+                (f", has undone nothing, and has waited{since} for an answer", ""),
+            )
         case Cause.QUESTION:
             return ((f"has waited{since} for an answer to ", ""), (f"“{note}”", "cyan"), (at_most, ""))
         case Cause.PAUSED:

@@ -18,7 +18,7 @@ from dura.ids import ID_LENGTH, SHORT_ID_LENGTH, pasted_id
 from dura.records import Condition, KnownWords
 from dura.records.constants import NOT_STEPS
 from dura.records.outcomes import FAILURES
-from dura.reserved import RATE_STEP, RESERVED, RESERVED_END, StateNamespace
+from dura.reserved import RATE_STEP, RESERVED, RESERVED_END, UNDO_QUESTION, StateNamespace
 from dura.states import State
 from dura.store.lifecycle.failure_reasons import sql_step
 from dura.store.lifecycle.outcomes import has_kind
@@ -88,9 +88,17 @@ _FAILED_STEP: Final = f"""
      WHERE f.run_id = t.last_attempt_run AND +f.state = 'failed')
 """  # noqa: S608 - constants
 
+ASKS_BEFORE_UNDO: Final = f"""
+    (+t.state = 'sleeping' AND t.attempts > 1 AND (
+        SELECT 1 FROM waits u WHERE u.run_id = t.last_attempt_run AND u.step_name = '{UNDO_QUESTION}'
+        AND u.question IS NOT NULL) IS NOT NULL)
+"""  # noqa: S608 - a constant
+"""Whether the task `t` waits for the answer whether to resume or to undo its steps."""
+
 _STEP: Final = f"""
     CASE WHEN t.state IN ('completed', 'cancelled') THEN NULL
          WHEN {_FAILED_STEP} IS NOT NULL THEN {_FAILED_STEP}
+         WHEN {ASKS_BEFORE_UNDO} THEN '{UNDO_QUESTION}'
          WHEN json_valid(t.steps) THEN (
              SELECT s.value FROM json_each(t.steps) s WHERE NOT EXISTS (
                  SELECT 1 FROM checkpoints c WHERE c.task_id = t.task_id AND c.checkpoint_name = s.value AND {IS_STEP}) LIMIT 1)
@@ -108,7 +116,7 @@ _STEP: Final = f"""
     END
 """  # noqa: S608 - constants
 """The task's current step: the one that it failed in, if the reason names it, or the first declared one that has not finished; without a declaration, the one that it waits in or retries, else
-the one that finished last, which for a failed task is never an undo step."""
+the one that finished last, which for a failed task is never an undo step. A task that asks before undo is in the step of that question."""
 
 _EVENT: Final = f"""
     (SELECT CASE WHEN x.wake_event IN {SEVERAL_EVENTS} THEN (

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from functools import lru_cache
 from typing import Final, NamedTuple
 
@@ -16,7 +17,7 @@ from dura.clock import add_seconds
 from dura.records import Condition, FailureBurst, FailureGroup, FailureGroups
 from dura.store.core.connection import Row
 from dura.store.core.counts import MESSAGE
-from dura.store.queries.failures import NO_TYPE, attempts_with_tasks, group_key
+from dura.store.queries.failures import NO_TYPE, asking_attempts, attempts_with_tasks, group_key
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 
 _SAMPLE: Final = 5_000
@@ -45,12 +46,17 @@ class _Part(NamedTuple):
 
 
 def failure_groups(tx: ReadTransaction, by: str, where: Sequence[Condition] = ()) -> FailureGroups:
-    """Group failed attempts by `error` or by `step`: groups with the most failed tasks first, then those with the most attempts.
+    """Group failed attempts by `error` or by `step`: groups with the most failed or asking tasks first, then those with the most attempts.
 
     `where` are conditions on their tasks; `error` is that of the attempt.
     """
+    asking = asking_attempts(tx, by, where)
     counted = _counted(tx) if by == "error" and not where and tx.counts_failures else None
-    return counted or _sampled(tx, by, where)
+    found = counted or _sampled(tx, by, where, asking)
+    counts = Counter(group_key(row, by) for row in asking)
+    groups = (replace(group, asking=counts[group.key]) for group in found.groups)
+    order = sorted(groups, key=lambda group: (-group.tasks - group.asking, -group.attempts, group.key))
+    return replace(found, groups=tuple(order))
 
 
 def _counted(tx: ReadTransaction) -> FailureGroups | None:
@@ -90,8 +96,10 @@ def _counted(tx: ReadTransaction) -> FailureGroups | None:
     return _groups("error", groups, sum(group.attempts for group in groups), oldest[0] if oldest else None)
 
 
-def _sampled(tx: ReadTransaction, by: str, where: Sequence[Condition]) -> FailureGroups:
-    """Group the latest attempts."""
+def _sampled(
+    tx: ReadTransaction, by: str, where: Sequence[Condition], asking: Sequence[Row]
+) -> FailureGroups:
+    """Group the latest attempts, and those after which tasks ask before undo."""
     attempts = list(attempts_with_tasks(tx, by, where, _SAMPLE))
     capped = len(attempts) == _SAMPLE or tx.truncated
     since = attempts[-1]["failed_at"] if attempts else None
@@ -100,7 +108,7 @@ def _sampled(tx: ReadTransaction, by: str, where: Sequence[Condition]) -> Failur
         tx.restart_clock()
         tasks = list(attempts_with_tasks(tx, by, where, _SAMPLE, latest=True))
     rows_of: defaultdict[str, list[Row]] = defaultdict(list)
-    for row in {row["run_id"]: row for row in (*attempts, *tasks)}.values():
+    for row in {row["run_id"]: row for row in (*attempts, *tasks, *asking)}.values():
         rows_of[group_key(row, by)].append(row)
     groups = [
         _group(
@@ -144,7 +152,7 @@ def _groups(
 ) -> FailureGroups:
     return FailureGroups(
         by=by,
-        groups=tuple(sorted(groups, key=lambda group: (-group.tasks, -group.attempts, group.key))),
+        groups=tuple(groups),
         attempts=attempts,
         capped=capped,
         tasks_capped=tasks_capped,

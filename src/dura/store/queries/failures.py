@@ -1,4 +1,4 @@
-"""Attempts that failed lately, and the failed tasks of a group of them.
+"""Attempts that failed lately, the failed tasks of a group of them, and the tasks that ask before undo after one.
 
 The step that an attempt failed in is the one that its reason names. Without that it is the first declared step that had not
 finished when the attempt failed; if the task declares none, it is what followed the step that finished last.
@@ -6,21 +6,24 @@ finished when the attempt failed; if the task declares none, it is what followed
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Generator, Sequence
 from contextlib import closing
 from typing import Any, Final
 
-from dura.records import Condition, FailedTasks, FailureInfo, FailureKey, SeenTask
+from dura.records import Condition, FailedTasks, FailureInfo, FailureKey, OpenFailures, SeenTask
+from dura.reserved import ANSWER, UNDO_QUESTION
 from dura.store.core.connection import Row
 from dura.store.core.counts import ERROR, FAILED_AT, IS_LAST, MESSAGE, PERIOD
 from dura.store.lifecycle.failure_reasons import sql_step, without_exception
-from dura.store.queries.conditions import IS_STEP, IS_UNDO_STEP, matches
+from dura.store.queries.conditions import ASKS_BEFORE_UNDO, IS_STEP, IS_UNDO_STEP, matches
 from dura.store.queries.list_params import ParamsCache
 from dura.store.queries.read_transaction import (
     OutOfTimeError,
     ReadTransaction,
     declared_steps,
     json_of,
+    moment_of,
     record,
 )
 from dura.store.queries.recent import failed_attempts
@@ -30,6 +33,12 @@ _SAMPLE_1_3_0: Final = 2_000
 
 _MOST_SEEN: Final = 20_000
 """Maximum number of failed tasks that are returned for one group."""
+
+_MOST_QUESTIONS: Final = 10_000
+"""How many of the latest questions are searched for those before undo. No index tells them apart."""
+
+_MOST_ASKING: Final = 2_000
+"""Maximum number of tasks that ask before undo and are read."""
 
 _ROUND: Final = """
     COALESCE((
@@ -74,7 +83,41 @@ def failed_tasks(tx: ReadTransaction, key: FailureKey) -> FailedTasks:
                     tx.truncated = True
                     break
                 found.append(record(SeenTask, row, name=row["task_name"]))
-    return FailedTasks(key=key, tasks=tuple(found), capped=tx.truncated)
+    asking = tuple(
+        record(SeenTask, row, name=row["task_name"])
+        for row in asking_attempts(tx, key.by, key.where)
+        if group_key(row, key.by) == key.key
+    )
+    return FailedTasks(key=key, tasks=tuple(found), capped=tx.truncated, asking=asking)
+
+
+def asking_tasks(tx: ReadTransaction) -> tuple[OpenFailures, ...]:
+    """Return the tasks that ask before undo, by the type of their error."""
+    rows = asking_attempts(tx, "error", ())
+    capped = tx.truncated or len(rows) == tx.at_most(_MOST_ASKING)
+    groups: defaultdict[str, list[Row]] = defaultdict(list)
+    for row in rows:
+        groups[group_key(row, "error")].append(row)
+    found = []
+    for kind, alike in groups.items():
+        latest = alike[0]
+        run = tx.first("SELECT failure_reason FROM runs WHERE run_id = ?", (latest["run_id"],))
+        found.append(
+            OpenFailures(
+                error_type=kind,
+                names=tuple(
+                    name for name, _ in Counter(str(row["task_name"]) for row in alike).most_common()
+                ),
+                tasks=len(alike),
+                capped=capped,
+                first_at=moment_of(alike[-1]["failed_at"]),
+                latest_at=moment_of(latest["failed_at"]),
+                latest_error=": ".join(str(part) for part in (latest["type"], latest["message"]) if part),
+                alike=len({row["message"] for row in alike}) == 1,
+                latest_reason=without_exception(str(run[0])) if run else None,
+            )
+        )
+    return tuple(found)
 
 
 # --- attempts and their groups ----------------------------------------------------------------------------------------
@@ -118,6 +161,24 @@ def attempts_with_tasks(
         yield from tx.stream(sql, values | {"limit": limit})
     except OutOfTimeError:
         return
+
+
+def asking_attempts(tx: ReadTransaction, by: str, where: Sequence[Condition]) -> list[Row]:
+    """Return the failed attempts after which tasks ask before undo, the latest first, in the form of `attempts_with_tasks`."""
+    matching, values = matches(tx, where, "r")
+    limits = {"questions": tx.at_most(_MOST_QUESTIONS), "limit": tx.at_most(_MOST_ASKING)}
+    rows = tx.rows(
+        f"""
+        {_COLUMNS}, {_FINISHED_STEPS if by == "step" else "NULL"} AS finished, q.event_name AS undo_question
+        FROM (SELECT task_id, step_name, event_name FROM waits WHERE event_name >= :answer AND event_name < :end
+              ORDER BY event_name DESC LIMIT :questions) q
+        CROSS JOIN tasks t ON t.task_id = q.task_id
+        CROSS JOIN runs r ON r.task_id = t.task_id AND r.attempt = t.attempts - 1
+        WHERE q.step_name = '{UNDO_QUESTION}' AND {ASKS_BEFORE_UNDO} AND {matching} LIMIT :limit
+        """,  # noqa: S608 - the conditions bind their values
+        values | limits | {"answer": ANSWER, "end": ANSWER + chr(0x10FFFF)},
+    )
+    return sorted(rows, key=lambda row: (str(row["failed_at"]), row["run_id"]), reverse=True)
 
 
 def group_key(row: Row, by: str) -> str:

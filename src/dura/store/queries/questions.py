@@ -9,7 +9,7 @@ from typing import Final
 
 from dura.clock import FOREVER
 from dura.records import Question
-from dura.reserved import ANSWER, WaitKind, wait_target
+from dura.reserved import ANSWER, UNDO_QUESTION, WaitKind, wait_target
 from dura.store.core.connection import Row
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of, shortened
 from dura.store.queries.text_search import containing
@@ -18,17 +18,20 @@ from dura.stored_json.bounds import with_deep_stack
 _MOST_READ: Final = 1_000
 """Maximum number of questions that are read."""
 
+_LAST: Final = f"{FOREVER}+"
+"""Sorts the questions before undo last. They come in large numbers, and would push all others out of a short list."""
+
 Wait = tuple[str, str]
 """The run that waits, and the event."""
 
 
 def open_questions(tx: ReadTransaction, part: str | None) -> dict[Wait, str]:
-    """Return when each question expires whose text contains `part`."""
+    """Return when each question expires whose text contains `part`, as text by which the questions can be sorted."""
     has_part, values = containing("question", part, is_json=True)
     most = tx.at_most(_MOST_READ)
     rows = tx.rows(
         f"""
-        SELECT w.run_id, w.event_name, w.timeout_at
+        SELECT w.run_id, w.event_name, w.timeout_at, w.step_name
         FROM (SELECT * FROM waits WHERE event_name >= :answer AND event_name < :end
               AND {has_part} ORDER BY event_name LIMIT :limit) w
         WHERE w.question IS NOT NULL AND (w.timeout_at IS NULL OR w.timeout_at >= :now)
@@ -37,7 +40,12 @@ def open_questions(tx: ReadTransaction, part: str | None) -> dict[Wait, str]:
         values | {"answer": ANSWER, "end": ANSWER + chr(0x10FFFF), "now": tx.now, "limit": most},
     )
     tx.truncated = tx.truncated or len(rows) == most
-    return {(row["run_id"], row["event_name"]): str(row["timeout_at"] or FOREVER) for row in rows}
+    return {
+        (row["run_id"], row["event_name"]): _LAST
+        if row["step_name"] == UNDO_QUESTION
+        else str(row["timeout_at"] or FOREVER)
+        for row in rows
+    }
 
 
 def questions_of(tx: ReadTransaction, events: Iterable[str | None]) -> dict[str, Question]:
@@ -71,4 +79,5 @@ def question_in(wait: Row) -> Question | None:
         asked_at=moment_of(wait["asked_at"]),
         expires_at=moment_of(wait["timeout_at"]),
         in_doubt="doubted_call" in asked,
+        before_undo=wait["step_name"] == UNDO_QUESTION,
     )

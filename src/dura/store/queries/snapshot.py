@@ -22,7 +22,7 @@ from dura.store.queries.events import (
     questions,
 )
 from dura.store.queries.failure_groups import failure_groups
-from dura.store.queries.failures import failed_tasks, failures
+from dura.store.queries.failures import asking_tasks, failed_tasks, failures
 from dura.store.queries.headline import unfinished_since, usual_throughput
 from dura.store.queries.health.measuring import failing_tasks
 from dura.store.queries.health.symptoms import SAMPLE, recording_lags, symptoms
@@ -123,6 +123,7 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         read("recording_lags", recording_lags, parts["pools"])
     if want.open_failures:
         read("open_failures", open_failures)
+        read("asking", asking_tasks)
     if want.other_arguments:
         read("discrepancies", tasks_with_discrepancies)
         parts["other_arguments"] = tasks_with_other_arguments(parts.get("discrepancies", ()))

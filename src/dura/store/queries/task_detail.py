@@ -24,7 +24,7 @@ from dura.reserved import FAILURE_KEY, NOTICE_OF
 from dura.states import OutcomeKind, State
 from dura.store.core.connection import Row
 from dura.store.core.statement import with_fragments
-from dura.store.lifecycle.failure_reasons import without_exception
+from dura.store.lifecycle.failure_reasons import steps_under, without_exception
 from dura.store.lifecycle.transitions import LONGEST_LOG
 from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.queries import families
@@ -87,7 +87,8 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
     row = tx.first(
         f"""
         SELECT rowid AS seq, substr(params, 1, ?) AS params, substr(completed_payload, 1, ?) AS result, steps,
-               retry_strategy AS retry, max_reclaims, limit_key, restarts, substr(meta, 1, ?) AS meta, {has_children} AS has_children
+               retry_strategy AS retry, max_reclaims, limit_key, restarts, ending, owed,
+               substr(meta, 1, ?) AS meta, {has_children} AS has_children
         FROM tasks WHERE task_id = ?
         """,  # noqa: S608 - constants
         (*[_DETAIL_VALUE_LIMIT + 1] * 3, task_id),
@@ -134,8 +135,17 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
         other_arguments=other_arguments(noted),
         result_forms=result_forms(tx, task_id),
         unfit_payload=unfit_payload(tx, tasks[0]),
+        can_skip_undo=tasks[0].state == State.FAILED and _can_skip_undo(row, checkpoints),
         app=next((each.app for each in registered_tasks(tx) if each.name == tasks[0].name), None),
     )
+
+
+def _can_skip_undo(row: Row, checkpoints: Sequence[CheckpointRow]) -> bool:
+    """Whether a requeue without undo steps is worth offering. `operations/intact.py` decides."""
+    ending, owed = json_of(row["ending"]), steps_under(json_of(row["owed"]), "steps")
+    if not isinstance(ending, dict) or ending.get("undone") or ending.get("state") != State.FAILED:
+        return False
+    return bool(ending.get("intact")) and not any(step.name in owed for step in checkpoints)
 
 
 def _family(tx: ReadTransaction, task_id: str, totals: StepTotals) -> Family:

@@ -34,6 +34,7 @@ from dura.ids import ID_LENGTH, pasted_id
 from dura.records import TASK_SORTS, Condition, TaskPage, TaskQuery
 from dura.states import TERMINAL, State
 from dura.store.queries.conditions import ERROR, STEPS_DONE, end_bound, matches, single_value
+from dura.store.queries.questions import questions_of
 from dura.store.queries.read_transaction import LAST_ROWID, OutOfTimeError, ReadTransaction, distinct
 from dura.store.queries.tasks import StepTotals, task_rows
 
@@ -80,9 +81,12 @@ def task_page(tx: ReadTransaction, query: TaskQuery, totals: StepTotals) -> Task
         found, last, sorted_of = _sorted_page(search, scan, sort, after, limit)
     truncated = tx.truncated
     tx.restart_clock()
+    tasks = task_rows(tx, found, totals)
+    asked = questions_of(tx, (task.wake_event for task in tasks))
     return TaskPage(
         query=query,
-        tasks=task_rows(tx, found, totals),
+        tasks=tasks,
+        undo_questions=tuple(event for event, question in asked.items() if question.before_undo),
         next_page=None if last is None else urlsafe_b64encode(json.dumps([order, *last]).encode()).decode(),
         truncated=truncated,
         sorted_of=sorted_of,

@@ -1,0 +1,69 @@
+"""Tasks that have failed by accident and ask before undo, as problems."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from dura.filters import to_line
+from dura.presentation.cells import Cell
+from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter
+from dura.presentation.task.error import raised_at
+from dura.presentation.task.why import where
+from dura.records import Condition, OpenFailures, Snapshot, StackFrame
+from dura.reserved import UNDO_QUESTION
+from dura.text.display import printable
+from dura.text.shell import quoted, quoted_path
+
+ASKING: Final = Condition(field="step", values=(UNDO_QUESTION,))
+"""Selects the tasks that ask before undo. A task whose step is in doubt does not match, although it takes the same answers."""
+
+
+def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
+    """A warning for each type of error after which tasks ask before undo."""
+    for group in snapshot.asking:
+        # The text that a filter searches begins with the type.
+        error = Condition(field="error", values=(f"{group.error_type}: *",))
+        them = "it" if group.tasks == 1 else "them"
+        yield Problem(
+            kind=Kind.ASKS_BEFORE_UNDO,
+            severity=Severity.WARNING,
+            weight=640,
+            key=f"asking {group.error_type}",
+            text=_text(group),
+            view="failures",
+            filter=field_filter("error", group.error_type),
+            tasks=group.tasks,
+            advice=f"correct the cause, then resume {them} with `{resuming_command(snapshot.file.path, [error])}`; "
+            f"the answer `fail` undoes {them}",
+            actions=("requeue",),
+            subject=group.error_type,
+        )
+
+
+def resuming_command(path: str, conditions: Sequence[Condition]) -> str:
+    """The command that resumes the tasks which ask before undo and meet the conditions."""
+    line = to_line(dict.fromkeys((ASKING, *conditions)))
+    return printable(f"dura answer {quoted_path(path)} --filter {quoted(line)} again")
+
+
+def _text(group: OpenFailures) -> Cell:
+    """For example `order: 50 ask before undo, all NameError: name 'numbr' is not defined, at shop.py:31, ship(numbr)`."""
+    first, *others = group.names
+    names = f"{first} and {len(others)} more" if len(others) > 1 else ", ".join(group.names)
+    many = bound(group.tasks, capped=group.capped)
+    line: Cell = ()
+    if frame := raised_at(group.latest_reason or ""):
+        place = StackFrame(
+            path=frame.path, line=frame.line, function=frame.function, code=frame.code, own=True
+        )
+        line = ((", at ", ""), *where([place]))
+    error = printable(" ".join(group.latest_error.split()))
+    if group.tasks > 1:
+        error = f"all {error}" if group.alike else f"the latest with {error}"
+    return (
+        (f"{printable(names)}: ", "bold"),
+        (f"{many} {'asks' if many == '1' else 'ask'} before undo, ", "red"),
+        (error, ""),
+        *line,
+    )

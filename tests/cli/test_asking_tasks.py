@@ -1,0 +1,157 @@
+"""The commands report the tasks that ask before undo, and answer many of them at once."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from typing import Any
+
+import pytest
+
+from cli.shop import Command
+from dura import DurableEngine
+from dura.cli import acting
+from support.asking_orders import Orders
+from support.stores import Address
+
+TYPO = NameError("name 'numbr' is not defined")
+
+
+@pytest.fixture
+def orders(path: Address, store: DurableEngine) -> Orders:
+    return Orders(path, store)
+
+
+def problems(dura: Command, path: Address) -> list[dict[str, Any]]:
+    return list(json.loads(dura("status", path, "--json").out)["problems"])
+
+
+def advised(text: str, path: Address) -> list[str]:
+    """The arguments of the first command in a text. An address is printed without its password."""
+    _, command, _, *rest = shlex.split(re.findall(r"`(dura [^`]+)`", text)[0])
+    return [command, str(path), *rest]
+
+
+def test_fifty_asking_orders_are_one_warning_whose_advice_ships_them(
+    dura: Command, orders: Orders, path: Address
+) -> None:
+    orders.run(50, TYPO)
+    [warning] = problems(dura, path)
+    assert (warning["kind"], warning["severity"], warning["tasks"]) == ("asks_before_undo", "warning", 50)
+    assert re.fullmatch(
+        rf"order: 50 ask before undo, all NameError: {TYPO}, at asking_orders.py:\d+, raise copy\(self.bug\)",
+        warning["text"],
+    )
+    assert dura("status", path, "--check").code == 1
+    assert dura(*advised(warning["advice"], path)).code == 0
+    assert problems(dura, path) == []
+    orders.drain()
+    assert orders.ledger == {"charge": 50, "ship": 50}
+    [entry] = json.loads(dura("audit", path, "--json").out)["entries"]
+    assert (entry["action"], entry["after"]) == ("answer", "changed 50 of 50")
+
+
+def test_each_error_has_its_warning_and_other_questions_keep_their_notice(
+    dura: Command, orders: Orders, path: Address
+) -> None:
+    orders.run(50, TYPO)
+    orders.run(1, KeyError("NameError: password=tulip"))
+    orders.run(1, None, "approve")
+    typo, key, notice = problems(dura, path)
+    assert notice["text"].startswith("1 question waits")
+    assert key["text"].startswith("order: 1 asks before undo, KeyError")
+    assert "tulip" not in dura("status", path, "--json").out
+    assert dura(*advised(typo["advice"], path)[:-1], "fail").code == 0
+    orders.drain()
+    assert orders.ledger == {"charge": 51, "refund": 50}
+
+
+def test_a_step_in_doubt_is_only_answered_if_it_is_named(
+    dura: Command, orders: Orders, path: Address
+) -> None:
+    [doubted] = orders.run(1, TimeoutError("no reply"), "pay")
+    orders.run(2, TimeoutError("no reply"))
+    warning, _ = problems(dura, path)
+    done = dura(*advised(warning["advice"], path))
+    assert (done.code, len(done.out.splitlines())) == (0, 2)
+    done = dura("answer", path, "--filter", "name:*", "again")
+    assert done.code == 1
+    assert f"{doubted}: its step is in doubt" in done.err
+    assert len(orders.engine.open_questions()) == 1
+    assert dura("answer", path, "--filter", "name:*", "again", "--step", "transfer").code == 0
+
+
+def test_a_question_that_the_answer_does_not_fit_is_skipped(
+    dura: Command, orders: Orders, path: Address
+) -> None:
+    [asking], approved = orders.run(1, TYPO), orders.run(2, None, "approve")
+    done = dura("answer", path, "yes", "--filter", "name:*", "--json")
+    outcomes = {each["task_id"]: each["done"] for each in json.loads(done.out)["outcomes"]}
+    assert (done.code, outcomes) == (1, {asking: False} | dict.fromkeys(approved, True))
+    orders.drain()
+    assert orders.ledger == {"charge": 1, "approved": 2}
+
+
+def test_a_terminal_asks_before_many_are_answered(
+    dura: Command, orders: Orders, path: Address, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    orders.run(2, TYPO)
+    monkeypatch.setattr(acting, "is_terminal", lambda _: True)
+    monkeypatch.setattr(acting, "ask", lambda _: "n")
+    assert "not confirmed" in dura("answer", path, "--filter", "step:dura.undo", "fail").err
+    assert len(orders.engine.open_questions()) == 2
+    assert dura("answer", path, "--filter", "step:dura.undo", "fail", "--yes").code == 0
+    assert dura("answer", path, "--filter", "step:dura.undo", "fail").code == 1
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        (),
+        ("--filter", "name:x"),
+        ("--filter", "", "again"),
+        ("--filter", "name:x", "7f3a9c12", "again"),
+        ("--filter", "name:x", "again", "--question", "e"),
+    ],
+)
+def test_a_filter_needs_a_term_and_only_an_answer(
+    dura: Command, orders: Orders, path: Address, words: tuple[str, ...]
+) -> None:
+    assert dura("answer", path, *words).code == 2
+
+
+def test_why_task_and_requeue_lead_to_the_answer(dura: Command, orders: Orders, path: Address) -> None:
+    [task_id] = orders.run(1, TYPO)
+    why, page = (" ".join(dura(command, path, task_id).out.split()) for command in ("why", "task"))
+    for text in (why, page):
+        assert "has failed by accident, has undone nothing" in text
+        assert "`again` resumes it with its finished steps, and `fail` undoes them" in text
+        assert str(TYPO) in text
+    assert "raise copy(self.bug)" in page
+    assert "`dura answer`" in dura("requeue", path, task_id).err
+    assert "--filter 'step:dura.undo name:order' again" in dura("requeue", path, "--filter", "name:order").err
+    assert dura(*advised(json.loads(dura("why", path, task_id, "--json").out)["advice"], path)).code == 0
+    orders.drain()
+    assert orders.ledger == {"charge": 1, "ship": 1}
+
+
+def test_the_advice_after_undo_failed_resumes_the_task(dura: Command, orders: Orders, path: Address) -> None:
+    [task_id] = orders.run(1, TYPO, "hasty", at_once=True)
+    assert "--no-undo" in dura("task", path, task_id).out
+    done = dura(*advised(json.loads(dura("why", path, task_id, "--json").out)["advice"], path))
+    assert "without undoing its steps" in done.out
+    orders.drain()
+    assert orders.ledger == {"charge": 1, "ship": 1}
+
+
+def test_an_undone_task_shows_its_advice_and_cannot_skip_the_undoing(
+    dura: Command, orders: Orders, path: Address
+) -> None:
+    [task_id] = orders.run(1, TYPO, "hasty")
+    page = dura("task", path, task_id, "--failures", "0").out
+    assert "→ The task was undone after an accident" in page
+    assert "--no-undo" not in page
+    done = dura("requeue", path, task_id, "--no-undo")
+    assert done.code == 1
+    assert "its steps were undone" in done.err

@@ -1,0 +1,119 @@
+"""One action of the monitor resumes or undoes all tasks that ask before undo, wherever an operator finds them."""
+
+from __future__ import annotations
+
+import pytest
+
+from dura import DurableEngine
+from support.asking_orders import Orders
+from support.clocks import ManualClock
+from support.stores import Address
+from tui.harness import Screen, go_to, in_dialog, monitor, running, says, unbroken, until
+
+pytestmark = pytest.mark.server_screen
+
+TYPO = NameError("name 'numbr' is not defined")
+
+
+@pytest.fixture
+def orders(path: Address, engine: DurableEngine) -> Orders:
+    return Orders(path, engine)
+
+
+async def confirm(pilot: Screen, count: int) -> None:
+    await says(pilot, f"Type {count} to go on")
+    await pilot.press(str(count), "y")
+    await says(pilot, f"changed {count}")
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        pytest.param(["R"], id="warning"),
+        pytest.param(["7", "R"], id="group"),
+        pytest.param(["7", "space", "R"], id="marked group"),
+        pytest.param(["7", "enter", "asterisk", "R"], id="tasks of the group"),
+        pytest.param(["7", "enter", "space", "space", "space", "R"], id="marked tasks"),
+        pytest.param(["8", "asterisk", "i"], id="approvals"),
+    ],
+)
+async def test_one_action_resumes_them_all(
+    orders: Orders, path: Address, clock: ManualClock, keys: list[str]
+) -> None:
+    orders.run(3, TYPO)
+    orders.run(1, None, "approve")
+    async with running(path, clock) as pilot:
+        await says(pilot, "order: 3 ask before undo, all NameError")
+        await pilot.press(*keys)
+        await confirm(pilot, 3)
+    orders.drain()
+    assert orders.ledger == {"charge": 3, "ship": 3}
+
+
+async def test_a_group_with_failed_tasks_has_a_key_for_each_kind(
+    orders: Orders, path: Address, clock: ManualClock
+) -> None:
+    orders.run(2, TYPO, "hasty")
+    orders.run(3, TYPO)
+    orders.run(1, KeyError("other"))
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "7", "NameError")
+        await says(pilot, "2 failed tasks   4 ask before undo", "NameError  3 ask")
+        await pilot.press("R")
+        await says(pilot, "Type 2 to go on", "3 asking before undo")
+        await pilot.press("escape", "i", "down")
+        await confirm(pilot, 3)
+    orders.drain()
+    assert orders.ledger == {"charge": 6, "refund": 5}
+
+
+async def test_the_page_of_an_asking_task_explains_it_and_takes_the_requeue_key(
+    orders: Orders, path: Address, clock: ManualClock
+) -> None:
+    [task_id] = orders.run(1, TYPO)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        await pilot.press("enter")
+        await says(pilot, "has failed by accident", "raise copy(self.bug)", "`fail` undoes them")
+        await pilot.press("R")
+        await says(pilot, "Resume or undo?")
+        await pilot.press("y")
+        await says(pilot, "answered order")
+    orders.drain()
+    assert orders.ledger == {"charge": 1, "ship": 1}
+
+
+async def test_requeue_offers_to_undo_nothing_after_undo_failed(
+    orders: Orders, path: Address, clock: ManualClock
+) -> None:
+    [task_id] = orders.run(1, TYPO, "hasty", at_once=True)
+    [undone] = orders.run(1, TYPO, "hasty")
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", undone)
+        await pilot.press("enter")
+        await until(pilot, lambda: "The task was undone after an accident" in unbroken(pilot))
+        await pilot.press("R")
+        await says(pilot, "begin from scratch as a new task")
+        assert "undo nothing" not in in_dialog(pilot)
+        await pilot.press("escape")
+        await go_to(pilot, "4", task_id)
+        await pilot.press("R")
+        await says(pilot, "and undo nothing")
+        await pilot.press("down")
+        await until(pilot, lambda: "It will resume, keeping the finished step" in in_dialog(pilot))
+        assert "--no-undo" in monitor(pilot).screen.command()  # type: ignore[attr-defined]
+        await pilot.press("y")
+        await says(pilot, "without undoing its steps")
+    orders.drain()
+    assert orders.ledger == {"charge": 2, "refund": 1, "ship": 1}
+
+
+async def test_a_group_resumes_after_undo_failed(orders: Orders, path: Address, clock: ManualClock) -> None:
+    orders.run(2, TYPO, "hasty", at_once=True)
+    async with running(path, clock) as pilot:
+        await pilot.press("R")
+        await says(pilot, "and undo nothing")
+        await pilot.press("down")
+        await confirm(pilot, 2)
+    orders.drain()
+    assert orders.ledger == {"charge": 2, "ship": 2}
