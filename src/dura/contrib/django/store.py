@@ -125,7 +125,7 @@ def database_of(options: dict[str, Any]) -> str | None:
 
 def retentions_of(options: dict[str, Any]) -> dict[str, timedelta | None]:
     """The retentions among the options, by the rules of `Dura`."""
-    given = {name: options[name] for name in _RETENTIONS if name in options}
+    given: dict[str, Any] = {name: options[name] for name in _RETENTIONS if name in options}
     checked = _checked(given)
     return {name: getattr(checked, name) for name in given}
 
