@@ -45,8 +45,8 @@ def test_fifty_asking_orders_are_one_warning_whose_advice_ships_them(
     )
     assert dura("status", path, "--check").code == 1
     assert dura(*advised(warning["advice"], path)).code == 0
-    assert problems(dura, path) == []
     orders.drain()
+    assert problems(dura, path) == []
     assert orders.ledger == {"charge": 50, "ship": 50}
     [entry] = json.loads(dura("audit", path, "--json").out)["entries"]
     assert (entry["action"], entry["after"]) == ("answer", "changed 50 of 50")

@@ -72,6 +72,12 @@ class Shop:
             if row % 2:
                 raise GiveUp("a bad row")
 
+        @app.task(name="paid_order", ask_before_undo=True, attempts=1)
+        def paid_order(ctx: Context) -> None:
+            ctx.step("charge", str)
+            ctx.on_failure("refund", str)
+            raise NameError("a typo")
+
         @app.task(name="import_rows")
         def import_rows(ctx: Context) -> None:
             ctx.try_map("rows", parse, range(4))
@@ -326,7 +332,18 @@ def failed_task(shop, dice):
     return "failed", "1 task failed earlier", None, None
 
 
+def asking_orders(shop, dice):
+    orders = [shop.spawn("paid_order") for _ in range(dice.randint(10, 30))]
+    shop.settle()
+    return (
+        "asks_before_undo",
+        f"paid_order: {len(orders)} ask before undo, all NameError",
+        orders[0],
+        "question",
+    )
+
+
 INCIDENTS = (
     hung_step, all_workers_hang, blocked_loop, deadlock, line_behind_a_question, paused_queue, unknown_name, dead_pool,
-    dead_pool_with_nothing_due, queue_without_pool, failed_task,
+    dead_pool_with_nothing_due, queue_without_pool, failed_task, asking_orders,
 )  # fmt: skip

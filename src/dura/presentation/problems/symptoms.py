@@ -61,9 +61,7 @@ def with_symptoms(others: Sequence[Problem], snapshot: Snapshot, now: datetime) 
             found[name] = replace(found[name], severity=Severity.NOTICE)
     # The failed attempts of tasks that ask before undo have their warning already.
     for name in {name for each in snapshot.asking for name in each.names} & found.keys():
-        if found[name].kind in (Kind.RETRYING, Kind.FAILED) and all(
-            each.name != name for each in snapshot.failing
-        ):
+        if found[name].kind is Kind.RETRYING and all(each.name != name for each in snapshot.failing):
             del found[name]
     unproven = only_failing(snapshot)
     for failing in snapshot.failing:

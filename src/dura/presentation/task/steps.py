@@ -184,7 +184,8 @@ def givable_steps(detail: TaskDetail) -> list[str]:
         *(each.step_name for each in detail.abandoned),
         *([name for name in detail.steps if name not in ended][:1] if task.error else ()),
     ]
-    failed = [name for name, step in reversed(ended.items()) if step.failed and task.state == State.FAILED]
+    has_failed = task.state == State.FAILED or detail.undo_question is not None
+    failed = [name for name, step in reversed(ended.items()) if step.failed and has_failed]
     latest = takewhile(lambda step: step.given_by or not step.is_step, reversed(detail.checkpoints))
     names = [
         *([detail.unfit_payload.step_name] if detail.unfit_payload else ()),
