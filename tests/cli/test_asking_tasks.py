@@ -48,8 +48,8 @@ def test_fifty_asking_orders_are_one_warning_whose_advice_ships_them(
     orders.drain()
     assert problems(dura, path) == []
     assert orders.ledger == {"charge": 50, "ship": 50}
-    [entry] = json.loads(dura("audit", path, "--json").out)["entries"]
-    assert (entry["action"], entry["after"]) == ("answer", "changed 50 of 50")
+    [entry] = json.loads(dura("audit", path, "--json").out)["audit"]
+    assert (entry["value"]["action"], entry["value"]["after"]) == ("answer", "changed 50 of 50")
 
 
 def test_each_error_has_its_warning_and_other_questions_keep_their_notice(
@@ -80,6 +80,21 @@ def test_a_step_in_doubt_is_only_answered_if_it_is_named(
     assert f"{doubted}: its step is in doubt" in done.err
     assert len(orders.engine.open_questions()) == 1
     assert dura("answer", path, "--filter", "name:*", "again", "--step", "transfer").code == 0
+
+
+def test_a_bug_in_a_step_is_reported_with_its_line(dura: Command, orders: Orders, path: Address) -> None:
+    orders.run(2, TYPO, "boxed")
+    [warning] = problems(dura, path)
+    assert warning["text"].endswith(", raise copy(self.bug)")
+    assert dura(*advised(warning["advice"], path)).code == 0
+    orders.drain()
+    assert orders.ledger == {"charge": 2, "ship": 2}
+
+
+def test_the_audit_hides_a_secret_in_the_answer_to_many(dura: Command, orders: Orders, path: Address) -> None:
+    orders.run(2, None, "log_in")
+    assert dura("answer", path, "--filter", "name:log_in", '{"password": "tulip"}').code == 0
+    assert "tulip" not in dura("audit", path, "--json").out
 
 
 def test_a_question_that_the_answer_does_not_fit_is_skipped(

@@ -37,6 +37,15 @@ class Orders:
             meet_bug()
             ctx.step("ship", effect, "ship")
 
+        def boxed(ctx: Context, number: int) -> None:
+            ctx.step("charge", effect, "charge")
+            ctx.on_failure("refund", effect, "refund")
+            ctx.step("box", meet_bug)
+            ctx.step("ship", effect, "ship")
+
+        def log_in(ctx: Context, number: int) -> None:
+            ctx.ask("account", "Which account?", dict[str, str])
+
         def pay(ctx: Context, number: int) -> None:
             ctx.step(Step("transfer", once=True), meet_bug)
 
@@ -47,6 +56,8 @@ class Orders:
         self.tasks: dict[str, Any] = {
             "order": self.app.task(name="order", ask_before_undo=True)(order),
             "hasty": self.app.task(name="hasty")(order),
+            "boxed": self.app.task(name="boxed", ask_before_undo=True)(boxed),
+            "log_in": self.app.task(name="log_in")(log_in),
             "pay": self.app.task(name="pay")(pay),
             "approve": self.app.task(name="approve")(approve),
         }

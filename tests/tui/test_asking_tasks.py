@@ -73,6 +73,7 @@ async def test_the_page_of_an_asking_task_explains_it_and_takes_the_requeue_key(
     [task_id] = orders.run(1, TYPO)
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", task_id)
+        await says(pilot, "resume or undo?")
         await pilot.press("enter")
         await says(pilot, "has failed by accident", "raise copy(self.bug)", "`fail` undoes them")
         await pilot.press("R")

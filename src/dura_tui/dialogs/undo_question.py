@@ -12,13 +12,12 @@ from textual.widgets import OptionList
 from dura.actions.events import Answer
 from dura.presentation.cells import Cell, cell
 from dura.reserved import UNDO_QUESTION
-from dura.store.lifecycle.undo_question import AGAIN, FAIL
 from dura_tui.actions.requests import Target
 from dura_tui.dialogs.action import ActionDialog
 
 _ANSWERS: Final = {
-    AGAIN: ("Resume", "resume, and keep the finished steps"),
-    FAIL: ("Undo", "run the undo steps, then fail"),
+    "again": ("Resume", "resume, and keep the finished steps"),
+    "fail": ("Undo", "run the undo steps, then fail"),
 }
 """For each answer, the label of the button and what the answer does."""
 

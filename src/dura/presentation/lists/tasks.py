@@ -65,6 +65,8 @@ _NEXT_WORDS: Final = {
 
 def next_cell(task: TaskRow, context: CellContext) -> Cell:
     """When the task moves next by itself, or when it ended."""
+    if (page := context.snapshot.tasks) is not None and task.wake_event in page.undo_questions:
+        return cell("resume or undo?", "yellow")
     now = context.now
     if task.ending is not None:
         return cell("undoing steps", "yellow")
