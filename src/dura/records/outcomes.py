@@ -10,10 +10,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from dura.errors import StepFailed, Unfit
+from dura.errors import UNREADABLE, StepFailed, Unfit, raised_by_dura
 from dura.records.places import Place
 from dura.reserved import FAILURE_KEY, GROUP_KEY
 from dura.states import OutcomeKind, State
+from dura.stored_json import jsontext
 from dura.stored_json.codec import decode, encode
 
 SPAWNS: Final = (OutcomeKind.SPAWN, OutcomeKind.STEP_SPAWN)
@@ -113,7 +114,10 @@ class History:
 
 
 class Ending(NamedTuple):
-    """How a task will end once its steps are undone."""
+    """How a task will end once its steps are undone, or has ended then.
+
+    This is the column `tasks.ending`. Only this class and `SQL_ENDING_CLAIM` spell the keys of its JSON.
+    """
 
     is_cancelled: bool
     reason: dict[str, Any]
@@ -124,19 +128,88 @@ class Ending(NamedTuple):
     """This is true once the undoing is over, so that a requeue has to spawn a new task."""
     is_intact: bool = False
     """Whether it is certain that no undo step was called. Versions before 18 have not recorded that."""
+    undo_steps: Sequence[str] = ()
+    """The undo steps that have run, once the undoing is over. Versions before 16 have not recorded them."""
+    only_exits: bool = False
+    """Whether all of those belong to `on_exit`."""
+    replaced_by: str | None = None
+    """The id of the task that a requeue has spawned in this task's place."""
+
+    @property
+    def state(self) -> State:
+        """The state in which the task ends."""
+        return State.CANCELLED if self.is_cancelled else State.FAILED
 
     @classmethod
     def read(cls, text: str) -> Ending:
-        """Parse the column `tasks.ending`."""
-        found = json.loads(text)
-        is_cancelled, is_undone = found["state"] == State.CANCELLED, bool(found.get("undone"))
+        """Parse the column. If it is damaged, this raises one of `UNREADABLE`."""
+        found = decode(text)
+        return cls._of(found, found["state"])
+
+    @classmethod
+    def if_readable(cls, text: str | None) -> Ending | None:
+        """Parse the column for a reader that damage must not stop. Returns None unless it holds a JSON object."""
+        try:
+            found = decode(text)
+        except raised_by_dura(*UNREADABLE):
+            return None
+        return cls._of(found, found.get("state")) if isinstance(found, dict) else None
+
+    @staticmethod
+    def first_text(state: State, reason: str, claim: int | None) -> str:
+        """Return the column of a task that is about to undo its steps.
+
+        Args:
+            state: The state in which the task ends.
+            reason: Why it fails, as JSON, which is stored as it is.
+            claim: The fencing token of the claim during which it is cancelled, if that claim goes on.
+        """
+        return f'{{"state":"{state}","reason":{reason},"claim":{json.dumps(claim)},"intact":true}}'
+
+    @staticmethod
+    def changed_text(text: str, **fields: object) -> str:
+        """Return the column with new values for some fields of this class. A damaged column is returned unchanged.
+
+        All other keys keep their text, since decoding and encoding a reason could change its numbers.
+        """
+        if not (text.lstrip().startswith("{") and jsontext.is_json(text)):
+            return text
+        values = dict(jsontext.parts(text))
+        for name, value in fields.items():
+            values[_ENDING_KEYS[name]] = json.dumps(value, separators=(",", ":"))
+        return "{" + ",".join(f"{json.dumps(key)}:{value}" for key, value in values.items()) + "}"
+
+    @classmethod
+    def _of(cls, found: dict[str, Any], state: object) -> Ending:
+        stored = {name: found.get(key) for name, key in _ENDING_KEYS.items()}
         return cls(
-            is_cancelled,
-            found["reason"] or {},
-            found.get("may_run", ()),
-            is_undone,
-            bool(found.get("intact")),
+            is_cancelled=state == State.CANCELLED,
+            reason=found.get("reason") or {},
+            may_run=_names_in(stored["may_run"]),
+            is_undone=bool(stored["is_undone"]),
+            is_intact=bool(stored["is_intact"]),
+            undo_steps=_names_in(stored["undo_steps"]),
+            only_exits=bool(stored["only_exits"]),
+            replaced_by=str(stored["replaced_by"]) if stored["replaced_by"] else None,
         )
+
+
+_ENDING_KEYS: Final = {
+    "may_run": "may_run",
+    "is_undone": "undone",
+    "is_intact": "intact",
+    "undo_steps": "undo_steps",
+    "only_exits": "only_exits",
+    "replaced_by": "replaced_by",
+}
+"""The keys of the fields of `Ending` that can change."""
+
+SQL_ENDING_CLAIM: Final = "CAST(json_extract(ending, '$.claim') AS INTEGER)"
+"""The SQL that reads the `claim` of `Ending.first_text` from a row of `tasks`."""
+
+
+def _names_in(steps: object) -> tuple[str, ...]:
+    return tuple(each for each in steps if isinstance(each, str)) if isinstance(steps, list) else ()
 
 
 # --- the JSON of each kind --------------------------------------------------------------------------------------------

@@ -479,9 +479,9 @@ class Replay:
         """Whether a step belongs to an `on_exit`."""
         return name in self._exits
 
-    def undone(self) -> dict[str, object]:
-        """What the task's `ending` records of the undo steps that have run: their names, and whether all belong to `on_exit`."""
-        return {"undo_steps": list(self._undos), "only_exits": self._exits.issuperset(self._undos)}
+    def undone(self) -> tuple[list[str], bool]:
+        """Return the names of the undo steps that have run, and whether all belong to `on_exit`."""
+        return list(self._undos), self._exits.issuperset(self._undos)
 
     def has_undos(self) -> bool:
         """Whether the function has registered undo steps."""

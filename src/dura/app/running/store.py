@@ -661,8 +661,9 @@ class RunStore(ClaimedStore):
     def end_undone(self, reason: str | None) -> None:
         """End a task whose steps were undone: it fails for a reason (JSON), or is cancelled."""
         run_id, token, _ = self.holder
-        facts = self.replay.undone()
-        self._end(lambda tx: transitions.end_undone(tx, require_held(tx, run_id, token), reason, facts))
+        steps, only_exits = self.replay.undone()
+        end = partial(transitions.end_undone, reason=reason, undo_steps=steps, only_exits=only_exits)
+        self._end(lambda tx: end(tx, require_held(tx, run_id, token)))
 
     def end_intact(self, reason: str | None) -> None:
         """The same for a task that had nothing to undo, so that a requeue keeps its steps."""

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from dura.errors import UNREADABLE, StoreMoved, TaskCancelledError, TaskNotFound, raised_by_dura
 from dura.records import FailureInfo, TaskInfo
-from dura.records.outcomes import Stored, of_group_end, of_task
+from dura.records.outcomes import Ending, Stored, of_group_end, of_task
 from dura.reserved import StateNamespace
 from dura.retry import delay_seconds
 from dura.states import State
@@ -142,9 +142,7 @@ def group_members(
         (parent_id, step),
     ).fetchall()
     states = {task_id: state for task_id, state, _ in rows}
-    replaced = {
-        task_id: new for task_id, _, ending in rows if (new := replaced_by(readable(ending))) in states
-    }
+    replaced = {task_id: new for task_id, _, ending in rows if (new := replaced_by(ending)) in states}
     replacements, members = set(replaced.values()), {}
     for first in states:
         if first not in replacements:
@@ -155,10 +153,10 @@ def group_members(
     return members
 
 
-def replaced_by(ending: object) -> str | None:
-    """The id of the task that a requeue has spawned in place of one with this decoded `ending`, or None."""
-    found = ending.get("replaced_by") if isinstance(ending, dict) else None
-    return str(found) if found else None
+def replaced_by(ending: str | None) -> str | None:
+    """Return the id of the task that a requeue has spawned in place of one with this `ending` (JSON), or None."""
+    found = None if ending is None else Ending.if_readable(ending)
+    return None if found is None else found.replaced_by
 
 
 def readable(text: str | None) -> Any:

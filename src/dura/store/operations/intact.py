@@ -6,20 +6,17 @@ one, so neither a crash nor a stop can hide a call.
 
 from __future__ import annotations
 
-import json
-
 from dura.records.outcomes import Ending
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.failure_reasons import steps_under
 from dura.store.lifecycle.lookup import readable
+from dura.store.lifecycle.transitions import change_ending
 
 
 def note_undo_begins(tx: Transaction, task_id: str) -> None:
     """Record that an undo step of a task may be called from now on. The caller holds the task's run."""
-    (ending,) = tx.execute("SELECT ending FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
-    text = json.dumps(json.loads(ending) | {"intact": False})
-    tx.execute("UPDATE tasks SET ending = ? WHERE task_id = ?", (text, task_id))
+    change_ending(tx, task_id, is_intact=False)
 
 
 def objection_to_resuming(connection: Connection, task_id: str) -> str | None:

@@ -32,7 +32,7 @@ from dura.store.core.connection import Connection
 from dura.store.core.damage import fetch
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import held_slots
-from dura.store.lifecycle.lookup import readable, replaced_by
+from dura.store.lifecycle.lookup import replaced_by
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.stored_json.codec import decode, encode
 from dura.timing import Cron, Every, Missed, Overlap, times_to_run
@@ -332,7 +332,7 @@ def _live_task(tx: Transaction, schedule: Schedule) -> str | None:
         if live := [task_id for task_id, ended_at, _ in rows if ended_at is None]:
             return str(min(live))
         ended.update(ids)
-        if not (ids := [other for *_, ending in rows if ending and (other := replaced_by(readable(ending)))]):
+        if not (ids := [other for *_, ending in rows if ending and (other := replaced_by(ending))]):
             break
     return held_slots.make_skip(tx, ended)
 

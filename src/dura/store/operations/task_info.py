@@ -12,7 +12,7 @@ from dura.records import AttemptInfo, FullTaskInfo
 from dura.states import State
 from dura.store.core.connection import Connection
 from dura.store.lifecycle.failure_reasons import step_in
-from dura.store.lifecycle.lookup import readable, replaced_by
+from dura.store.lifecycle.lookup import replaced_by
 from dura.stored_json.codec import decode, encode
 
 MOST_RUNS: Final = 100
@@ -60,7 +60,7 @@ def full_info(connection: Connection, task_id: str) -> FullTaskInfo:
         ended_at=moment_or_never(ended_at),
         available_at=moment_or_never(available_at),
         runs=tuple(_attempt(*row[:_RUN_COLUMNS]) for row in rows),
-        replaced_by=replaced_by(readable(ending)),
+        replaced_by=replaced_by(ending),
     )
 
 

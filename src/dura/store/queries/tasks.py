@@ -17,10 +17,11 @@ from dura.records import (
     TaskRow,
     UndoStatus,
 )
+from dura.records.outcomes import Ending
 from dura.states import TERMINAL, State
 from dura.store.core.connection import Row
 from dura.store.lifecycle.failure_reasons import is_final, step_in
-from dura.store.lifecycle.lookup import OLDEST_LIVE, replaced_by
+from dura.store.lifecycle.lookup import OLDEST_LIVE
 from dura.store.queries import families
 from dura.store.queries.conditions import ACKNOWLEDGED, IS_STEP, LATEST_FAILURE, STEPS_DONE
 from dura.store.queries.list_params import ParamsCache
@@ -154,23 +155,23 @@ def _ended_with_a_step(row: Row) -> bool:
 
 
 def _ending(row: Row) -> str | None:
-    ending = json_of(row["ending"]) if row["state"] not in TERMINAL else None
-    return str(ending.get("state")) if isinstance(ending, dict) else None
+    ending = Ending.if_readable(row["ending"]) if row["ending"] and row["state"] not in TERMINAL else None
+    return None if ending is None else ending.state.value
 
 
 def _undo(row: Row) -> UndoStatus | None:
-    ending = json_of(row["ending"]) if row["state"] in (State.FAILED, State.CANCELLED) else None
-    if not isinstance(ending, dict):
+    ending = Ending.if_readable(row["ending"]) if row["state"] in (State.FAILED, State.CANCELLED) else None
+    if ending is None:
         return None
     reason = json_of(row["reason"]) if row["state"] == State.FAILED else None
     needs, unknown = (
         (reason.get("needs"), reason.get("unknown")) if isinstance(reason, dict) else (None, None)
     )
     return UndoStatus(
-        done=bool(ending.get("undone")),
+        done=ending.is_undone,
         needs=needs if isinstance(needs, str) else None,
         unknown=tuple(map(str, unknown)) if isinstance(unknown, list) else (),
-        replaced_by=replaced_by(ending),
+        replaced_by=ending.replaced_by,
     )
 
 
