@@ -3,11 +3,61 @@
 import pytest
 
 from dura import ActionRefused, AsyncContext, GiveUp
+from dura.records.open_calls import Source
+from dura.store.operations.history import read_history
+from dura.store.operations.open_calls import read_last_finished, read_open_calls
 from support.kinds import both_kinds, task_of
 
 
 def refuse() -> str:
     raise GiveUp("no")
+
+
+def position_of(app, handle):
+    """Return the last finished call, and the current calls of each source that has some."""
+
+    def read(connection):
+        (run_id,) = connection.execute(
+            "SELECT last_attempt_run FROM tasks WHERE task_id = ?", (handle.task_id,)
+        ).fetchone()
+        outcomes = read_history(connection, handle.task_id, run_id).outcomes
+        calls = read_open_calls(connection, handle.task_id, run_id, outcomes, list(Source))
+        assert read_last_finished(connection, handle.task_id)[0] == calls.last_finished()
+        return calls.last_finished(), {each.name: names for each in Source if (names := calls.current(each))}
+
+    return app.engine.database.read(read)
+
+
+def test_the_sources_follow_a_task_through_a_failure_a_requeue_and_a_deploy(sandbox, app):
+    code = {"ship": refuse, "event": "delivery"}
+
+    @app.task
+    async def order(ctx: AsyncContext) -> None:
+        await ctx.step("charge", str)
+        await ctx.step("ship", code["ship"])
+        await ctx.wait_for_event(code["event"], timeout=60)
+
+    handle = order.spawn()
+    sandbox.drain()
+    assert position_of(app, handle) == ("ship", {})
+
+    app.engine.requeue_task(handle.task_id)
+    assert position_of(app, handle) == ("charge", {"FAILED_CALLS": ["ship"], "REQUEUE": ["ship"]})
+
+    code["ship"] = str
+    sandbox.drain()
+    last, calls = position_of(app, handle)
+    assert (last, calls["WAITS"], calls["OWED"]) == ("ship", ["delivery"], ["delivery"])
+    assert "FAILED_CALLS" not in calls
+
+    code["event"] = "receipt"
+    sandbox.advance(seconds=61)
+    assert position_of(app, handle)[1]["WAITS"] == ["receipt"]
+
+    handle.cancel()
+    sandbox.drain()
+    app.engine.requeue_task(handle.task_id, keep_checkpoints=False)
+    assert position_of(app, handle) == (None, {})
 
 
 @both_kinds

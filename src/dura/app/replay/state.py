@@ -11,7 +11,7 @@ skipped, and a placeholder stands for its result. If the function needs the real
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, KeysView, Sequence, ValuesView
+from collections.abc import Callable, Iterable, KeysView, Sequence, ValuesView
 from enum import Enum, auto
 from itertools import dropwhile
 from typing import Final
@@ -21,12 +21,11 @@ from dura.app.replay.handlers import Handlers
 from dura.app.replay.placeholders import Placeholder
 from dura.app.replay.requeued import Requeued
 from dura.errors import Unfit
+from dura.records.constants import NOT_STEPS
+from dura.records.open_calls import OpenCalls, Source, finished_calls
 from dura.records.outcomes import FAILED_CALLS, Attempts, Ending, History, Owed, Stored, write_in
 from dura.reserved import RATE_STEP, next_result_step
 from dura.states import OutcomeKind
-
-_NO_CALLS: Final = (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
-"""Outcomes that say nothing about how far the function has come."""
 
 _RAISING: Final = (*FAILED_CALLS, OutcomeKind.TIMEOUT)
 
@@ -109,7 +108,7 @@ class Replay:
 
     __slots__ = (
         "_answers", "_asked", "_calls", "_counts", "_delivered", "_exits", "_finished", "_handlers", "_has_finished",
-        "_has_new_outcome", "_key_names", "_replayed", "_requeued", "_seen_at", "_undos", "_withdrawn", "ending", "history", "phase", "skipping",
+        "_has_new_outcome", "_key_names", "_open", "_replayed", "_requeued", "_seen_at", "_undos", "_withdrawn", "ending", "history", "phase", "skipping",
         "task_id",
     )  # fmt: skip
 
@@ -134,6 +133,7 @@ class Replay:
         self._has_new_outcome = False
         """Whether one of those belongs to a call that no earlier run has left open."""
         self._requeued = None if history.requeued_from is None else Requeued(history, history.requeued_from)
+        self._open: OpenCalls | None = None
         self._handlers: Handlers | None = None
         self._answers: dict[str, bool] = {}
         """What this run has decided about patches, by their writes."""
@@ -313,13 +313,15 @@ class Replay:
             if not (outcome.kind == OutcomeKind.TIMER or self.has_reached(step) or step in history.unreached):
                 return False
         # A drain has stopped the last run at a call that is yet to come, behind an undo step that is yet to come too.
-        stopped_at = () if finished else self._owed_before().open
+        calls = self._open_calls()
+        stopped_at = () if finished else calls.names(Source.OWED)
         if stopped_at and self._asked.isdisjoint(stopped_at) and self.unregistered():
             return False
-        waits = (step for step in self.waits() if not history.waits[step])
+        waits = (step for step in calls.current(Source.WAITS) if step != RATE_STEP)
+        # Of the calls in `REQUEUE`, only those count that come after the function's present place.
         left_open = () if requeued is None else requeued.left_open(self._replayed)
         known = (
-            *(() if finished else (*history.last_writes, *history.in_progress, *left_open)),
+            *(() if finished else (*history.last_writes, *calls.names(Source.ACTIVITY), *left_open)),
             *waits,
         )
         return all(map(self.has_reached, known)) and all(map(self.has_reached, retrying()))
@@ -411,7 +413,7 @@ class Replay:
         A call that never began, or was cancelled, does not count. The other branches of a `gather` make such calls while the task fails.
         """
         kinds = {step: each.kind for step, each in self.history.outcomes.items()} | self._finished.copy()
-        made = [step for step, kind in kinds.items() if kind not in _NO_CALLS]
+        made = [step for step, kind in kinds.items() if kind not in NOT_STEPS]
         # A write has no entry in `_asked`, and is made at once.
         unmade = self._asked.difference(made)
         calls = max((count for count, step in enumerate(self._calls, 1) if step not in unmade), default=0)
@@ -429,7 +431,7 @@ class Replay:
 
     def unreached(self) -> list[str]:
         """The finished steps that the function has not called."""
-        return sorted(set(self._earlier_calls()) - self._asked)
+        return sorted(set(finished_calls(self.history.outcomes, self._undo_steps())) - self._asked)
 
     def unreached_waits(self) -> dict[str, bool]:
         """Whether the function has left a wait behind, for those where that has changed in this run."""
@@ -453,8 +455,9 @@ class Replay:
 
     def was_open(self, name: str) -> bool:
         """Whether an earlier run has made this call and not finished it."""
-        history = self.history
-        return name in history.waits or name in history.attempts or name in self._owed_before().open
+        # `ACTIVITY` only has slow steps, so the answer would depend on timing. The other two sources outlast a
+        # requeue, after which the function may take another way.
+        return self._open_calls().includes(name, Source.WAITS, Source.ATTEMPTS, Source.OWED)
 
     # --- undo steps ---------------------------------------------------------------------------------------------------
 
@@ -538,7 +541,7 @@ class Replay:
     def owed(self, *, hung: bool = False) -> Owed:
         """The undo steps of this run and of all before it."""
         finished = reversed(self._finished.copy().items())
-        latest = (step for step, kind in finished if kind not in _NO_CALLS and step not in self._exits)
+        latest = (step for step, kind in finished if kind not in NOT_STEPS and step not in self._exits)
         unfinished = self._asked.difference(self.history.outcomes, self._finished, self._undos)
         # The step of a block that was left is no undo step any more, but would become one again if the task failed now.
         exits = sorted(self._exits.intersection(unfinished))
@@ -594,12 +597,15 @@ class Replay:
     def _owed_before(self) -> Owed:
         return self.history.owed or Owed()
 
-    def _last(self) -> str | None:
-        return next(self._earlier_calls(), None)
+    def _open_calls(self) -> OpenCalls:
+        """Return the open calls of earlier runs. A first run rarely needs them, so they are collected on demand."""
+        if self._open is None:
+            self._open = OpenCalls.in_history(self.history)
+        return self._open
 
-    def _earlier_calls(self) -> Iterator[str]:
-        """The calls that earlier runs have finished, the latest first, without undo steps."""
-        undo_steps = {*self._undos, *self._exits, *self._owed_before().steps}
-        for step, outcome in reversed(self.history.outcomes.items()):
-            if outcome.kind not in _NO_CALLS and step not in undo_steps:
-                yield step
+    def _last(self) -> str | None:
+        """Return the last call that earlier runs have finished, other than an undo step."""
+        return self._open_calls().last_finished(self._undo_steps()) if self.history.outcomes else None
+
+    def _undo_steps(self) -> set[str]:
+        return {*self._undos, *self._exits, *self._owed_before().steps}

@@ -371,7 +371,7 @@ class RunStore(ClaimedStore):
         """See `positions.retrying_steps`."""
         if not (self.replay.history.attempts or self.claim.task.attempt > 1):
             return ()
-        return self.read(partial(positions.retrying_steps, task_id=self.task_id))
+        return self.read(partial(positions.retrying_steps, task_id=self.task_id, run_id=self.holder.run_id))
 
     def durations(self, steps: Iterable[str]) -> dict[str, int]:
         """For how many microseconds the functions of these steps have been executing. A poll counts as a wait."""

@@ -19,19 +19,21 @@ from dura.errors import InvalidValue
 from dura.forms.payloads import payload_objection
 from dura.forms.results import fit_result
 from dura.records import TaskRef
+from dura.records.open_calls import Source
 from dura.records.outcomes import Stored
-from dura.reserved import RATE_STEP, WaitKind, wait_target
+from dura.reserved import WaitKind, wait_target
 from dura.states import OutcomeKind, SleepCause, State
 from dura.store.core.audit import Actor, record
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.failure_reasons import is_final, step_in
 from dura.store.lifecycle.outcomes import forget, write
-from dura.store.lifecycle.undo_question import FAIL, failed_run_in
-from dura.store.lifecycle.waking import IS_STEP_WAIT, make_pending
+from dura.store.lifecycle.undo_question import FAIL
+from dura.store.lifecycle.waking import make_pending
 from dura.store.operations import streams, undo_answer
 from dura.store.operations.asked import doubted_call
 from dura.store.operations.cancelling import Seen, Task, find_task
+from dura.store.operations.open_calls import read_open_calls
 from dura.store.operations.operators import requeue, shortened
 from dura.store.operations.payloads import UnfitPayload, unfit_payload
 from dura.store.operations.pools import heartbeat_ended
@@ -148,12 +150,10 @@ def _task_objection(task: Task, asking: Asking | None) -> str | None:
 def _steps(tx: Transaction, task: Task) -> list[_Step]:
     """All steps of a task that the store knows."""
     ids = (task.run.task_id,)
-    # A requeue deletes the attempts, but not the failed calls.
-    failed = tx.execute(
-        "SELECT step_name, run_id FROM dura_failed_calls WHERE task_id = ? AND rewound IS NULL ORDER BY position",
-        ids,
-    ).fetchall()
-    steps = {name: _Step(name, name) for name, _ in failed}
+    # The other sources name calls without telling whether they are steps. `_interrupted` adds the slow steps.
+    sources = (Source.FAILED_CALLS, Source.WAITS)
+    calls = read_open_calls(tx.connection, task.run.task_id, task.run.run_id, {}, sources)
+    steps = {name: _Step(name, name) for name in calls.names(Source.FAILED_CALLS)}
     for name, form, mark, worker in tx.execute(
         "SELECT step_name, result_form, begun_at, CASE WHEN abandoned > 0 THEN COALESCE(abandoned_by, '?') END "
         "FROM step_attempts WHERE task_id = ? AND step_name != ''",
@@ -175,20 +175,15 @@ def _steps(tx: Transaction, task: Task) -> list[_Step]:
         "SELECT run_id, failure_reason FROM runs WHERE task_id = ? AND attempt >= ? AND failure_reason IS NOT NULL",
         (*ids, task.run.attempt - 1),
     ).fetchall():
-        _rename(steps, step_in(decode(reason)), {name for name, run in failed if run == run_id})
+        _rename(steps, step_in(decode(reason)), calls.failed_in.get(run_id, ()))
     for name, worker in _interrupted(tx.connection, *ids).items():
         if not any(name in (each.name, each.first_name) and each.outcome for each in steps.values()):
             step = steps.setdefault(name, _Step(name, name))
             step.worker = step.worker or worker
-    waits = tx.execute(
-        f"SELECT step_name, event_name, question FROM waits WHERE task_id = ? AND {IS_STEP_WAIT} AND step_name != ?",  # noqa: S608 - a constant
-        (*ids, RATE_STEP),
-    ).fetchall()
-    waits = [each for each in waits if failed_run_in(each[2]) is None]
-    for name, event, _ in waits:
-        steps.setdefault(name, _Step(name, name)).wait = event
-    for name, _, question in waits:
-        if begun_at := doubted_call(question):
+    for name, wait in calls.waits.items():
+        steps.setdefault(name, _Step(name, name)).wait = wait.event
+    for name, wait in calls.waits.items():
+        if begun_at := doubted_call(wait.question):
             _join_doubt(steps, name, begun_at, is_parked=task.sleep_cause == SleepCause.EVENT)
     if (unfit := unfit_payload(tx.connection, task.run.run_id)) is not None and unfit.step in steps:
         steps[unfit.step].unfit = unfit

@@ -9,9 +9,8 @@ import json
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from dura.errors import UNREADABLE, LeaseLost, TaskNotFound, raised_by_dura
+from dura.errors import LeaseLost, TaskNotFound
 from dura.records.outcomes import CANCELLED, Attempts, Entry, History, Owed, Stored
-from dura.records.places import Place
 from dura.states import OutcomeKind, SleepCause, State
 from dura.store.core.connection import Connection
 from dura.store.core.statement import with_fragments
@@ -22,6 +21,7 @@ from dura.store.lifecycle.transitions import cancel, fail, require_held
 from dura.store.lifecycle.waking import IS_STEP_WAIT, make_pending
 from dura.store.operations.cancelling import find_task
 from dura.store.operations.checkpoints import Holder, check_holder
+from dura.store.operations.open_calls import place_in, slow_steps_in
 from dura.store.operations.streams import published_between_steps
 from dura.stored_json.codec import decode
 
@@ -39,7 +39,7 @@ def read_history(connection: Connection, task_id: str, run_id: str) -> History:
     if row[2]:
         history.published = published_between_steps(connection, task_id)
     if row[3]:
-        history.in_progress = steps_in_progress(row[3])
+        history.in_progress = [each.first_name for each in slow_steps_in(row[3])]
     if row[4]:
         history.requeued_from = place_in(row[4])
     outcomes = connection.execute(
@@ -79,27 +79,6 @@ def read_history(connection: Connection, task_id: str, run_id: str) -> History:
     )
     history.waits = {step: bool(unreached) for step, unreached in waits.fetchall()}
     return history
-
-
-def steps_in_progress(activity: str | None) -> list[str]:
-    """The first names of the steps in the column `runs.activity`, whichever claim has written it; none if it is damaged."""
-    try:
-        # The code between steps has no first name, nor has a step that an earlier release has recorded.
-        return [str(step["first_name"]) for step in decode(activity)["steps"] if "first_name" in step]
-    except raised_by_dura(*UNREADABLE):
-        return []
-
-
-def place_in(stored: str | None) -> Place | None:
-    """Parse the column `tasks.requeued_from`. Damage must not keep a task from being requeued."""
-    try:
-        begun, handled = Place(**decode(stored))
-        return Place(
-            {call: None if before is None else str(before) for call, before in begun.items()},
-            {call: str(of) for call, of in handled.items()},
-        )
-    except raised_by_dura(*UNREADABLE):
-        return None
 
 
 def append(

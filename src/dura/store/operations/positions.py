@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from dura.records.open_calls import OpenWait as OpenWait
+from dura.records.open_calls import Source
 from dura.records.outcomes import Ending, History
-from dura.reserved import RATE_STEP
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
-from dura.store.lifecycle.undo_question import failed_run_in
-from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.operations.history import read_history
+from dura.store.operations.open_calls import TRIES, read_open_calls
 from dura.stored_json.codec import decode
 
 _MOST_CHILDREN: Final = 1_000
@@ -20,16 +20,6 @@ _MOST_CHILDREN: Final = 1_000
 
 _MOST_WITNESSES: Final = 2_000
 """Unfinished tasks, and completed ones, in which `follows` looks."""
-
-
-class OpenWait(NamedTuple):
-    """A row of `waits`."""
-
-    event: str
-    timeout_at: str | None
-    question: str | None
-    payload: str | None
-    """JSON, if its event has come in time."""
 
 
 class ChildResult(NamedTuple):
@@ -80,23 +70,9 @@ class Position:
         return reason if isinstance(reason, dict) else {}
 
 
-def retrying_steps(connection: Connection, task_id: str) -> list[str]:
-    """The first names of the steps that have begun and have no outcome, unless the task has gone on without them.
-
-    After a requeue, only its failed calls show that a step had begun.
-    """
-    rows = connection.execute(
-        """
-        SELECT DISTINCT a.step_name FROM (
-            SELECT step_name, COALESCE(begun_at, due_at, abandoned_at) AS at FROM step_attempts WHERE task_id = :task AND step_name != ''
-            UNION ALL SELECT step_name, ended_at FROM dura_failed_calls WHERE task_id = :task AND rewound IS NULL
-        ) a WHERE NOT EXISTS (
-            SELECT 1 FROM checkpoints c WHERE c.task_id = :task
-            AND (c.checkpoint_name = a.step_name OR c.was = a.step_name OR (c.updated_at > a.at AND COALESCE(c.kind, '') != 'write')))
-        """,
-        {"task": task_id},
-    )
-    return [step for (step,) in rows.fetchall()]
+def retrying_steps(connection: Connection, task_id: str, run_id: str) -> list[str]:
+    """The first names of the steps that have begun and have no outcome, unless the task has gone on without them."""
+    return read_open_calls(connection, task_id, run_id, {}, TRIES).current(*TRIES)
 
 
 def read_position(connection: Connection, task_id: str) -> Position | None:
@@ -107,19 +83,25 @@ def read_position(connection: Connection, task_id: str) -> Position | None:
                (SELECT f.failure_reason FROM runs f WHERE f.task_id = t.task_id AND f.attempt >= r.attempt - 1 AND f.failed_at IS NOT NULL
                 ORDER BY f.attempt DESC LIMIT 1), t.undoes,
                t.attempts > 1, (SELECT 1 FROM dura_messages WHERE task_id = t.task_id AND read_at IS NULL LIMIT 1),
-               r.activity, r.claim_token, t.first_started_at
+               t.first_started_at
         FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?
         """,
         (task_id,),
     ).fetchone()
     if row is None:
         return None
-    *facts, activity, token, started_at = row
+    *facts, started_at = row
     run_id, name, params, state, attempt, queue, meta, ending, reason, undoes, has_failed, has_unread = facts
     history = read_history(connection, task_id, run_id)
     has_children = any(
         each.kind in (OutcomeKind.SPAWN, OutcomeKind.GROUP) for each in history.outcomes.values()
     )
+    # A dry run reads many tasks, so the sources that must be empty are not read. `OWED` and `REQUEUE` are only
+    # needed by the replay, which has them in its history.
+    is_needed = dict.fromkeys(TRIES, bool(history.attempts or has_failed))
+    is_needed |= {Source.WAITS: bool(history.waits), Source.ACTIVITY: bool(history.in_progress)}
+    sources = [source for source, needed in is_needed.items() if needed]
+    calls = read_open_calls(connection, task_id, run_id, history.outcomes, sources)
     return Position(
         task_id=task_id,
         run_id=run_id,
@@ -134,10 +116,10 @@ def read_position(connection: Connection, task_id: str) -> Position | None:
         had_context=bool(undoes),
         started_at=started_at,
         history=history,
-        waits=_waits(connection, task_id) if history.waits else {},
-        retrying=retrying_steps(connection, task_id) if history.attempts or has_failed else (),
-        tried=frozenset(history.attempts).union(_failed(connection, task_id) if has_failed else ()),
-        executing=_executing(activity, token, history),
+        waits={step: calls.waits[step] for step in calls.current(Source.WAITS)} if history.waits else {},
+        retrying=calls.current(*TRIES) if is_needed[Source.ATTEMPTS] else (),
+        tried=frozenset(history.attempts).union(calls.names(Source.FAILED_CALLS) if has_failed else ()),
+        executing=frozenset(calls.current(Source.ACTIVITY) if history.in_progress else ()),
         timed=_timed(connection, task_id) if history.outcomes else frozenset(),
         unread=_unread(connection, task_id) if has_unread else (),
         children=_children(connection, task_id) if has_children else (),
@@ -174,36 +156,6 @@ def follows(connection: Connection, task_name: str, one: str, other: str) -> boo
         if found:
             return True
     return False
-
-
-def _waits(connection: Connection, task_id: str) -> dict[str, OpenWait]:
-    rows = connection.execute(
-        f"""
-        SELECT step_name, event_name, timeout_at, question,
-               (SELECT COALESCE(e.payload, 'null') FROM events e
-                WHERE e.event_name = waits.event_name AND e.emitted_at <= COALESCE(waits.timeout_at, e.emitted_at))
-        FROM waits WHERE task_id = ? AND {IS_STEP_WAIT} AND unreached IS NULL AND step_name != ? ORDER BY step_name
-        """,  # noqa: S608 - a constant
-        (task_id, RATE_STEP),
-    )
-    waits = {step: OpenWait(*rest) for step, *rest in rows.fetchall()}
-    return {step: wait for step, wait in waits.items() if failed_run_in(wait.question) is None}
-
-
-def _failed(connection: Connection, task_id: str) -> list[str]:
-    rows = connection.execute(
-        "SELECT step_name FROM dura_failed_calls WHERE task_id = ? AND rewound IS NULL", (task_id,)
-    )
-    return [step for (step,) in rows.fetchall()]
-
-
-def _executing(activity: str | None, token: int, history: History) -> frozenset[str]:
-    stored = decode(activity) or {}
-    steps = stored["steps"] if stored.get("claim") == token else ()
-    # The code between steps has no first name, nor has a step that an earlier release has recorded.
-    return frozenset(
-        step["first_name"] for step in steps if "first_name" in step and step["name"] not in history.outcomes
-    )
 
 
 def _timed(connection: Connection, task_id: str) -> frozenset[str]:
