@@ -4,7 +4,10 @@ import asyncio
 
 import pytest
 
-from dura import ActionRefused, AsyncContext, Step
+from dura import ActionRefused, AsyncContext, Step, StepFailed
+from dura.actions.perform import perform
+from dura.actions.request import Target
+from dura.actions.tasks import SetResult
 from dura.store.operations import undo_answer
 from dura.store.operations.positions import read_position
 from support.kinds import both_kinds, task_of
@@ -94,6 +97,23 @@ def test_no_result_overrules_the_answer_fail(sandbox, app, done, order):
         app.engine.set_step_result(order.task_id, "ship", "by hand")
     sandbox.drain()
     assert (order.status(), done) == ("failed", ["charge", "refund"])
+
+
+def test_a_result_warns_of_the_handler_that_has_run(sandbox, app, done):
+    @app.task(ask_before_undo=True)
+    async def order(ctx: AsyncContext) -> None:
+        ctx.on_failure("refund", done.append, "refund")
+        try:
+            await ctx.step(Step("ship", attempts=1), down)
+        except StepFailed:
+            await ctx.step("apologise", str)
+            raise
+
+    handle = order.spawn()
+    sandbox.drain()
+    request = SetResult(target=Target(task_id=handle.task_id), step="ship", value="by hand")
+    assert "'apologise'" in perform(app.engine, request, "ann").warning
+    handle.result()
 
 
 def test_a_result_that_has_made_the_task_ask_again_can_be_corrected(sandbox, app, done):

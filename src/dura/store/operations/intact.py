@@ -6,12 +6,18 @@ one, so neither a crash nor a stop can hide a call.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from dura.records.open_calls import Source
 from dura.records.outcomes import Ending
+from dura.states import State
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.failure_reasons import steps_under
 from dura.store.lifecycle.lookup import readable
 from dura.store.lifecycle.transitions import change_ending
+from dura.store.operations.open_calls import TRIES, read_open_calls
+from dura.store.operations.rewinding import Past
 
 
 def note_undo_begins(tx: Transaction, task_id: str) -> None:
@@ -19,19 +25,39 @@ def note_undo_begins(tx: Transaction, task_id: str) -> None:
     change_ending(tx, task_id, is_intact=False)
 
 
-def objection_to_resuming(connection: Connection, task_id: str) -> str | None:
-    """Return why a task cannot resume in place of undoing its steps; None if it can."""
-    row = connection.execute("SELECT ending, owed FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
+def objection_to_resuming(connection: Connection, task_id: str, *, goes_back: bool = False) -> str | None:
+    """Return why a task cannot resume in place of undoing its steps; None if it can, or has nothing to undo.
+
+    Args:
+        connection: The store.
+        task_id: The task.
+        goes_back: Whether it is to begin again from an earlier step, or from scratch.
+    """
+    row = connection.execute(
+        "SELECT ending, owed, state, cancellation, last_attempt_run FROM tasks WHERE task_id = ?", (task_id,)
+    ).fetchone()
     if row is None or row[0] is None:
         return None
-    ending, owed = Ending.read(row[0]), steps_under(readable(row[1]), "steps")
+    text, owed, state, cancellation, run_id = row
+    ending = Ending.if_readable(text) or Ending(is_cancelled=False, reason={})
     instead = "A plain requeue lets it undo its steps"
     if ending.is_undone:
         return "its steps were undone. A plain requeue begins it from scratch"
-    if ending.is_cancelled:
+    # A task that is cancelled while it undoes its steps keeps the `ending` of its failure.
+    if ending.is_cancelled or state == State.CANCELLED or cancellation is not None:
         return f"it was cancelled, so it does not resume. {instead}"
-    # The step of an `on_exit` may have run before the task failed.
-    ended = connection.execute("SELECT checkpoint_name FROM checkpoints WHERE task_id = ?", (task_id,))
-    if not ending.is_intact or any(step in owed for (step,) in ended.fetchall()):
+    undo_steps = steps_under(readable(owed), "steps")
+    if not ending.is_intact or _has_called(connection, task_id, run_id, undo_steps):
         return f"one of its undo steps may have been called. {instead}"
+    if goes_back:
+        return "it would repeat steps that were not undone. Without undoing them, it can only resume with all its finished steps"
     return None
+
+
+def _has_called(connection: Connection, task_id: str, run_id: str, undo_steps: Sequence[str]) -> bool:
+    """Whether one of the undo steps has left a trace. The step of an `on_exit` can run before its task fails."""
+    outcomes = Past.read(connection, task_id, run_id, takes_context=True).by_step()
+    # The other sources also name calls that the function has only reached.
+    sources = (*TRIES, Source.ACTIVITY)
+    calls = read_open_calls(connection, task_id, run_id, outcomes, sources)
+    return any(step in outcomes or calls.includes(step, *sources) for step in undo_steps)
