@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from dura.clock import FOREVER
+from dura.records.plans import TaskPlan
 from dura.reserved import UNDO_QUESTION
 from dura.states import SleepCause, State
+from dura.store.core.audit import Actor
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import kept_times
@@ -15,7 +18,7 @@ from dura.store.lifecycle.undo_question import FAIL, failed_run_in
 from dura.store.lifecycle.waking import make_pending
 from dura.store.operations import attempts, doubts
 from dura.store.operations.checkpoints import Holder
-from dura.store.operations.operators import drop_outcomes
+from dura.store.operations.operators import drop_outcomes, requeue_members
 from dura.store.operations.rewinding import Past, Rewind
 from dura.stored_json.codec import decode
 
@@ -43,16 +46,22 @@ def find(connection: Connection, task_id: str) -> Asking | None:
     return Asking(row[0], failed_run, given.get("answer"), given.get("by"))
 
 
+def bring_back(tx: Transaction, holder: Holder, seen: Asking, members: Sequence[TaskPlan]) -> None:
+    """Requeue descendants of the caller's task, unless its answer `again` no longer counts.
+
+    A cancellation only reaches live children. One that returned after it would do its work for a task that is undone.
+    """
+    if _stands(tx, require_held(tx, holder.run_id, holder.token).task_id, seen):
+        requeue_members(tx, members, Actor(actor=seen.by))
+
+
 def follow(tx: Transaction, holder: Holder, seen: Asking) -> None:
     """End the caller's claim. The next one resumes the task or undoes it. Without an answer, the run sleeps again."""
     run = require_held(tx, holder.run_id, holder.token)
-    ending, deadline = tx.execute(
-        "SELECT ending, deadline_at FROM tasks WHERE task_id = ?", (run.task_id,)
-    ).fetchone()
-    if ending is not None or find(tx.connection, run.task_id) != seen:
-        # A cancellation or an answer has come since the caller has looked.
+    if not _stands(tx, run.task_id, seen):
         make_pending(tx, run, State.RUNNING, available_at=tx.now)
     elif seen.answer is None:
+        (deadline,) = tx.execute("SELECT deadline_at FROM tasks WHERE task_id = ?", (run.task_id,)).fetchone()
         put_to_sleep(tx, run, SleepCause.EVENT, deadline or FOREVER, wake_event=seen.event)
     elif seen.answer == FAIL:
         doubts.withdraw_question(tx, run.task_id, UNDO_QUESTION)
@@ -72,3 +81,9 @@ def resume(tx: Transaction, task_id: str, asking: Asking, rewind: Rewind) -> Non
     past = Past.read(tx.connection, task_id, asking.failed_run, takes_context=True)
     drop_outcomes(tx, past, rewind, has_failed=False, resumes=True)
     attempts.reset(tx, task_id)
+
+
+def _stands(tx: Transaction, task_id: str, seen: Asking) -> bool:
+    """Whether neither a cancellation nor an answer has come since the caller has read the question."""
+    (ending,) = tx.execute("SELECT ending FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
+    return ending is None and find(tx.connection, task_id) == seen
