@@ -9,12 +9,12 @@ import json
 from typing import Any
 
 from dura.app.declaring.steps import Undo
-from dura.app.replay.failures import decisive
+from dura.app.replay.failures import decisive, is_on_purpose
 from dura.app.replay.withheld import GUESSES
 from dura.app.running.reasons import UndoFailed, in_one_line
 from dura.app.running.retrying import function_failed
 from dura.app.running.run import TaskRun
-from dura.errors import StepFailed, Unfit
+from dura.errors import StepFailed, TaskFailed, Unfit
 from dura.log import logger_of
 from dura.store.core.settlement import Settlement
 from dura.store.lifecycle import failure_reasons
@@ -156,11 +156,18 @@ class Undoing:
             )
         # If the function has come to its end without one, a deploy has removed it on purpose.
         was_cut = skipping.needs is not None or self._unfit.used or not self._has_ended_as_before()
-        if unregistered and (was_cut or skipping.inserted):
+        if unregistered and (was_cut or skipping.inserted or self._has_slipped()):
             return f"the undo step {unregistered[0]!r}"
         if skipping.is_unsure or (was_cut and replay.is_behind()):
             return "where it had stopped"
         return None
+
+    def _has_slipped(self) -> bool:
+        """Whether the code between the steps has raised by accident, which it may have done above an `on_failure`."""
+        error = self._error
+        if error is None or isinstance(error, StepFailed | TaskFailed):
+            return False
+        return not is_on_purpose(error, self._run.definition.give_up_on)
 
     def _has_ended_as_before(self) -> bool:
         error = self._error
