@@ -183,7 +183,16 @@ def test_a_running_pool_imports_nothing_of_dura(tmp_path: Path, run: str) -> Non
 def test_a_spawn_loads_nothing_that_only_pools_operators_or_the_monitor_need(tmp_path: Path) -> None:
     path = str(tmp_path / "store.db")
     loaded = loaded_by(f"from dura import Dura; Dura({path!r}).task(name='job')(lambda: 1).spawn()")
-    records = {"calls", "constants", "discrepancy_kinds", "outcomes", "places", "task_info", "write_faults"}
+    records = {
+        "calls",
+        "constants",
+        "discrepancy_kinds",
+        "open_calls",
+        "outcomes",
+        "places",
+        "task_info",
+        "write_faults",
+    }
     assert modules_in("dura.records", loaded) <= records
     assert modules_in("dura.store.upkeep", loaded) <= {"invariants"}
     assert not {"monitor", "workers", "forms", "timing"} & modules_in("dura", loaded)

@@ -48,7 +48,7 @@ def resuming_command(path: str, conditions: Sequence[Condition]) -> str:
 
 
 def _text(group: OpenFailures) -> Cell:
-    """For example `order: 50 ask before undo, all NameError: name 'numbr' is not defined, at shop.py:31, ship(numbr)`."""
+    """For example `order: 50 ask before undo, all NameError: name 'total' is not defined, at shop.py:31, ship(total)`."""
     first, *others = group.names
     names = f"{first} and {len(others)} more" if len(others) > 1 else ", ".join(group.names)
     many = bound(group.tasks, capped=group.capped)

@@ -71,7 +71,7 @@ def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime) -> Probl
         view="failures",
         filter=_error_filter(failures),
         tasks=tasks,
-        advice="correct the cause, and requeue them to undo the rest"
+        advice="correct the cause, and requeue them to undo the rest, or with --no-undo to resume those that undid nothing"
         if kind is Kind.UNDO_FAILED
         else _REQUEUE,
         actions=("requeue",) if kind is Kind.UNDO_FAILED else ("requeue", "acknowledge"),
