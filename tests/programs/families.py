@@ -17,8 +17,9 @@ _DEEPEST: Final = 2
 _MOST_FUNCTIONS: Final = 5
 
 
-def generate(seed: int) -> str:
-    writer = _Writer(Random(seed))
+def generate(seed: int, undoing: float = 0.35) -> str:
+    """Return the source of a family, in which this share of the functions may have undo steps."""
+    writer = _Writer(Random(seed), undoing)
     writer.function("main")
     return "\n\n".join(reversed(writer.functions.values()))
 
@@ -30,6 +31,7 @@ def _under(head: str, lines: Lines) -> Lines:
 @dataclass(frozen=True)
 class _Writer:
     random: Random
+    undoing: float
     is_async: bool = False
     undoes: bool = False
     """A task that has undone steps never resumes, so most functions have no undo steps."""
@@ -49,7 +51,9 @@ class _Writer:
 
     def function(self, name: str) -> str:
         self.functions[name] = ""
-        inner = replace(self, is_async=self.chance(0.5), undoes=self.chance(0.35), depth=self.depth + 1)
+        inner = replace(
+            self, is_async=self.chance(0.5), undoes=self.chance(self.undoing), depth=self.depth + 1
+        )
         body = inner.block(self.random.randint(1, 3) if inner.depth else self.random.randint(3, 5))
         head = f"{'async ' * inner.is_async}def {name}(ctx, run):"
         self.functions[name] = "\n".join(_under(head, body))

@@ -23,6 +23,7 @@ from dura.actions.perform import perform
 from dura.actions.request import Target
 from dura.actions.tasks import Cancel, PlannedRequest, Requeue, SetResult
 from dura.errors import ActionRefused
+from dura.records import OpenQuestion
 from dura.records.plans import Plan
 from dura.states import TERMINAL
 from dura.testing import Sandbox
@@ -45,21 +46,23 @@ def operate(seed: int, server: LocalServer | None = None) -> list[Entry]:
     """The ledger of a seed. `plan_judge.py` describes its entries."""
     with sandbox_on(server) as sandbox:
         sandbox.run_schedules = False
-        world = _World(generate(seed), sandbox, Random(f"operator {seed}"))
+        world = World(generate(seed), sandbox, Random(f"operator {seed}"))
         world.disturb()
         world.repair()
         assert world.app.engine.check() == ()
         return world.ledger
 
 
-class _World:
-    def __init__(self, source: str, sandbox: Sandbox, random: Random) -> None:
+class World:
+    """A family and its operator. `options` are those of the application."""
+
+    def __init__(self, source: str, sandbox: Sandbox, random: Random, **options: Any) -> None:
         self.sandbox, self.random, self.began = sandbox, random, sandbox.now
         self.ledger: list[Entry] = []
         self.states: dict[str, str] = {}
         self.calls: Counter[str] = Counter()
         self.actions_left, self.is_repaired = _ACTIONS, False
-        self.app = Dura("families.db")
+        self.app = Dura("families.db", **options)
         functions: dict[str, Any] = {}
         known = {each.__name__: each for each in (asyncio, GiveUp, Step, StepFailed, TaskFailed, raise_first)}
         exec(source, known, functions)
@@ -104,9 +107,7 @@ class _World:
             self.look()
             return True
         for asked in sorted(engine.open_questions(), key=lambda each: (each.task_id, each.step))[:1]:
-            answer = self.random.choice(("again", "done"))
-            self.write("answer", asked.step, answer, asked.task_id)
-            engine.answer_question(task_id=asked.task_id, step=asked.step, answer=answer)
+            self.answer(asked)
             return True
         self.write("idle")
         if (due := engine.seconds_until_due()) is None or due > _NEVER:
@@ -114,6 +115,15 @@ class _World:
         is_partial = self.actions_left and due > 50 and self.random.random() < 0.5
         self.sandbox.now += timedelta(seconds=due // 2 if is_partial else max(due, 0))
         return True
+
+    def answer(self, asked: OpenQuestion) -> None:
+        answer = self.random.choice(("again", "done"))
+        self.write("answer", asked.step, answer, asked.task_id)
+        self.app.engine.answer_question(task_id=asked.task_id, step=asked.step, answer=answer)
+
+    def error_of(self, step: str) -> Exception:
+        """Return what a broken step raises."""
+        return GiveUp(f"{step} is broken")
 
     def settle(self) -> None:
         while self.move():
@@ -240,7 +250,7 @@ def raise_first(results: list[BaseException | None]) -> None:
 class Run:
     """What a generated function is given to write the ledger, and to make the functions of its steps."""
 
-    def __init__(self, world: _World, task_id: str, *, is_async: bool) -> None:
+    def __init__(self, world: World, task_id: str, *, is_async: bool) -> None:
         self._world, self._task_id, self._is_async = world, task_id, is_async
         self._failures: dict[BaseException, str] = {}
 
@@ -318,8 +328,9 @@ class Run:
                 world.interrupt()
             world.calls[name] += 1
             if world.calls[name] <= fails and not world.is_repaired:
-                self._write("raise", name)
-                raise GiveUp(f"{name} is broken")
+                error = world.error_of(name)
+                self._write("raise", name, type(error).__name__)
+                raise error
             self._write("effect", name, {"once": once, "handles": handles})
 
         def ordinary(*transaction: Any) -> None:

@@ -1,0 +1,84 @@
+"""Generated families ask before they undo their steps, while an operator answers, cancels and requeues.
+
+`DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import cache
+from typing import TYPE_CHECKING, Final
+
+import pytest
+
+from programs.asking import judge, operate, source_of
+from programs.ledger import Entry
+from support.counts import Count
+from support.searching import usual_or_new
+
+if TYPE_CHECKING:
+    from postgres.server import LocalServer
+
+pytestmark = pytest.mark.search
+
+SEEDS: Final = 60
+SERVER_SEEDS: Final = 10
+SAMPLES: Final = range(20, 45)
+"""The seeds whose ledgers are falsified to test the judge."""
+
+
+@pytest.fixture(autouse=True)
+def quiet(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.CRITICAL, "dura")  # Or the logs of all failing steps would bury the report.
+
+
+def seeds(server: LocalServer | None) -> Sequence[int]:
+    if given := os.environ.get("DURA_TEST_PROGRAMS"):
+        low, _, high = given.partition("-")
+        return range(int(low), int(high or low) + 1)
+    return usual_or_new(range(SEEDS if server is None else SERVER_SEEDS))
+
+
+def test_no_accident_is_undone_unasked_and_no_undo_step_is_lost(
+    server: LocalServer | None, count: Count
+) -> None:
+    kinds: Counter[str] = Counter()
+    for seed in seeds(server):
+        ledger = operate(seed, server)
+        if faults := judge(ledger):
+            again = f"DURA_TEST_PROGRAMS={seed} pytest tests/programs/test_asking.py{' --postgres' * bool(server)}"
+            pytest.fail(
+                "\n".join([again, *faults, "", source_of(seed), "", *map(str, ledger)]), pytrace=False
+            )
+        kinds.update(entry.kind for entry in ledger)
+    count("families that ask before undo", kinds["end"])
+    count("questions before undo steps", kinds["question"])
+
+
+@cache
+def sample(seed: int) -> list[Entry]:
+    return operate(seed)
+
+
+def rules_broken_by(falsify: Callable[[Entry], Entry | None]) -> set[str]:
+    ledgers = (list(filter(None, map(falsify, sample(seed)))) for seed in SAMPLES)
+    return {fault.partition(":")[0] for ledger in ledgers for fault in judge(ledger)}
+
+
+def changing(kind: str, **fields: object) -> Callable[[Entry], Entry]:
+    return lambda entry: entry._replace(**fields) if entry.kind == kind else entry
+
+
+def test_the_judge_finds_wrong_questions_and_wrong_effects() -> None:
+    assert rules_broken_by(lambda entry: entry) == set()
+    cases = {
+        "a task is undone after the answer again": ("unasked", changing("decision", name="again")),
+        "a refusal asks": ("question", changing("raise", value="GiveUp")),
+        "a task goes on after the answer fail": ("fail", changing("decision", name="fail")),
+        "a task does not resume": ("again", lambda entry: None if entry.kind == "run" else entry),
+        "an undo step is left out": ("missing", changing("effect", name="step")),
+    }
+    assert [what for what, (rule, falsify) in cases.items() if rule not in rules_broken_by(falsify)] == []
