@@ -192,3 +192,21 @@ def test_orders_that_are_refused_cancelled_or_late_while_they_ask_are_refunded_o
     else:
         assert ends(orders) == {"NameError": 1, "cancelled": 2, "GiveUp": 1, "DeadlineExceeded": 1}
         assert shop.histories() == {REFUNDED: 5}
+
+
+@both_kinds
+def test_an_order_that_is_refused_before_its_on_failure_can_be_reached_is_refunded_after_the_fix(
+    sandbox, kind
+):
+    shop = Shop(sandbox, kind, ask_before_undo=True, attempts=2)
+    [order] = shop.take_orders(1)
+    shop.deploy("above on_failure")
+    sandbox.advance(hours=1)
+    shop.answer_all("fail")
+    sandbox.advance(hours=1)
+    assert (ends([order]), shop.refunds()) == ({"UndoFailed": 1}, 0)
+
+    shop.deploy()
+    shop.app.engine.requeue_task(order.task_id)
+    sandbox.advance(days=2)
+    assert (ends([order]), shop.histories()) == ({"NameError": 1}, {REFUNDED: 1})
