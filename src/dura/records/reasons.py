@@ -160,5 +160,7 @@ class OpenFailures:
     """True if all their error messages are the same."""
     usual: bool = False
     """True if the tasks gave up, and are no more than the share that usually does so. They raise no alarm."""
+    namesake: bool = False
+    """True if the error is the application's own, and only has the name of one of dura's, such as `UndoFailed`."""
     latest_reason: str | None = None
     """For tasks that ask before undo, the reason of the latest failure with its traceback, as JSON text. Otherwise None."""

@@ -31,7 +31,7 @@ def failure_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     earlier, seen = [], set()
     for each in (each for each in snapshot.open_failures if not each.usual):
         is_recent = seconds_since(each.latest_at, now) < _RECENT_SECONDS
-        if each.error_type not in seen and (is_recent or each.error_type == "UndoFailed"):
+        if each.error_type not in seen and (is_recent or _is_own(each, "UndoFailed")):
             yield _failure(each, snapshot, now)
         else:
             earlier.append(each)
@@ -52,9 +52,9 @@ def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime) -> Probl
             )
     tasks, capped, error = failures.tasks, failures.capped, _error(failures)
     kind, severity, weight = Kind.FAILED, Severity.WARNING, 350 if tasks == 1 else 500 + min(tasks, 300)
-    if failures.error_type == "TaskFailed":
+    if _is_own(failures, "TaskFailed"):
         weight = 340  # After the failures of the tasks that have caused it.
-    if failures.error_type == "UndoFailed":
+    if _is_own(failures, "UndoFailed"):
         kind, severity, weight = Kind.UNDO_FAILED, Severity.CRITICAL, 900
         whose = f" of {bound(tasks, capped=capped)} tasks" if tasks > 1 else ""
         text: Cell = ((f"finished steps{whose} could not be undone, ", "bold red"), (error, ""))
@@ -158,3 +158,8 @@ def _names(names: Sequence[str]) -> str:
     more = len(names) - _MOST_NAMES
     shown = ", ".join(map(printable, names[:_MOST_NAMES]))
     return f"{shown} and {more} more" if more > 0 else shown
+
+
+def _is_own(failures: OpenFailures, error_type: str) -> bool:
+    """Whether the tasks have failed with dura's error of this name, and not with a library's."""
+    return failures.error_type == error_type and not failures.namesake

@@ -252,6 +252,14 @@ def sql_possible_give_up(reason: str) -> str:
     return f"CASE WHEN instr({reason}, '{_GIVE_UP}') > 0 AND json_valid({reason}) THEN json_extract({reason}, '$.{_EXCEPTION}') END"
 
 
+def sql_origin_facts(reason: str) -> str:
+    """The columns `origin` and `class` as SQL. Together with the type, they are what `origin_in` reads."""
+    return ", ".join(
+        f"CASE WHEN json_valid({reason}) THEN json_extract({reason}, '$.{key}') END AS {key}"
+        for key in (_ORIGIN, "class")
+    )
+
+
 def sql_uses_attempt(reason: str) -> str:
     """Whether the run has used up an attempt of the code between the steps, as SQL."""
     return (

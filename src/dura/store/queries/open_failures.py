@@ -19,7 +19,13 @@ from dura.states import OutcomeKind
 from dura.store.core.connection import Row
 from dura.store.core.counts import ERROR, MESSAGE
 from dura.store.core.statement import with_fragments
-from dura.store.lifecycle.failure_reasons import is_give_up, sql_possible_give_up
+from dura.store.lifecycle.failure_reasons import (
+    Origin,
+    is_give_up,
+    origin_in,
+    sql_origin_facts,
+    sql_possible_give_up,
+)
 from dura.store.queries.failures import NO_TYPE
 from dura.store.queries.give_ups import usual_give_ups
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
@@ -99,7 +105,7 @@ def _failed(tx: ReadTransaction, since: str, condition: str = "TRUE", **values: 
     return tx.rows(
         with_fragments(f"""
         SELECT t.task_id, t.task_name, t.terminal_at, {_FAILED_WITH_IT} AS failed_parent, {ERROR} AS type, {MESSAGE} AS message,
-               {sql_possible_give_up("r.failure_reason")} AS exception
+               {sql_possible_give_up("r.failure_reason")} AS exception, {sql_origin_facts("r.failure_reason")}
         FROM (SELECT t.task_id, t.task_name, t.terminal_at, t.parent_id, t.last_attempt_run FROM tasks t
               WHERE t.state = 'failed' AND COALESCE(t.acknowledged_run, '') != t.last_attempt_run AND {condition}
               AND NOT ({_PARENT_ACKNOWLEDGED}) AND NOT ({_HANDLED if tx.records_steps else "FALSE"}) AND {order} DESC LIMIT :most) t
@@ -159,4 +165,6 @@ def _summary(kind: str, rows: Sequence[Row], *, capped: bool, usual: bool) -> Op
         latest_error=": ".join(str(part) for part in (rows[0]["type"], rows[0]["message"]) if part),
         alike=len({row["message"] for row in rows}) == 1,
         usual=usual,
+        namesake=origin_in({"type": kind})
+        not in {Origin.APPLICATION, *(origin_in(dict(row)) for row in rows)},
     )
