@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from datetime import datetime
 from typing import ClassVar, Final, TypeVar
 
+from rich.cells import cell_len
 from rich.text import Text
 from textual import on
 from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
 from textual.containers import Vertical
+from textual.content import Content
+from textual.events import Click, Key
 from textual.message import Message
 from textual.screen import ModalScreen
+from textual.style import Style
 from textual.visual import VisualType
 from textual.widgets import Button, Static
 
@@ -22,6 +27,21 @@ from dura_tui.settings.keys import NEXT_STORE
 
 Result = TypeVar("Result")
 Next = TypeVar("Next")
+
+_BETWEEN: Final = " · "
+_KEY_NAMES: Final = {
+    "esc": "escape",
+    "pgdn": "pagedown",
+    "pgup": "pageup",
+    "↓": "down",
+    "↑": "up",
+    "/": "slash",
+    "*": "asterisk",
+}
+"""Textual's names of the keys that a dialog spells differently."""
+
+_CORNER_CELLS: Final = 6
+"""The cells of the bottom border that cannot hold words."""
 
 
 class DialogButton(Button):
@@ -34,6 +54,45 @@ class DialogButton(Button):
         and a refused action may be tried again quickly.
         """
         self.press()
+
+
+class Box(Vertical):
+    """The frame of a dialog. Its bottom border names the keys, and a click on one of them presses that key."""
+
+    def __init__(self) -> None:
+        super().__init__(classes="box")
+        self._phrases: list[str] = []
+        self._shown: list[str] = []
+
+    def show_keys(self, line: str) -> None:
+        """See `Dialog.show_keys`."""
+        self._phrases = list(filter(None, line.split(_BETWEEN)))
+        self.on_resize()
+
+    def on_resize(self) -> None:
+        """Leave out the last phrases if the line is too long, but never the first one, or the way out."""
+        phrases, room = list(self._phrases), (self.outer_size.width or self.app.size.width) - _CORNER_CELLS
+        spare = [phrase for phrase in phrases[1:] if not phrase.startswith("esc ")]
+        while spare and cell_len(_BETWEEN.join(phrases)) > room:
+            phrases.remove(spare.pop())
+        if phrases != self._shown:
+            self._shown = phrases
+            self.border_subtitle = Content(_BETWEEN).join(map(_clickable, phrases))
+
+    def on_click(self, event: Click) -> None:
+        """The second click of a double click presses nothing, since it could confirm what the first has chosen."""
+        if (key := event.style.meta.get("key")) and event.chain == 1:
+            # A message does not bubble beyond its sender, and bindings are looked up by the app.
+            self.app.post_message(Key(key, None).set_sender(self.app))
+
+
+def _clickable(phrase: str) -> Content:
+    """A phrase of the bottom border. If its first word is a key, that word is bold, and the phrase can be clicked."""
+    word = phrase.partition(" ")[0]
+    if not (word in (*_KEY_NAMES, "enter", "tab") or re.fullmatch(r"\^?[a-zA-Z]", word)):
+        return Content(phrase)
+    key = _KEY_NAMES.get(word, word.replace("^", "ctrl+"))
+    return Content(phrase).stylize(Style.from_meta({"key": key})).stylize("bold", 0, len(word))
 
 
 class Dialog(ModalScreen[Result]):
@@ -54,13 +113,26 @@ class Dialog(ModalScreen[Result]):
         super().__init__()
         self.store: Final = dura_app(self).store
         """The store that it is about, even if another one is shown later."""
+        self.box: Final = Box()
 
     def compose(self) -> ComposeResult:
         """A titled box around `body`."""
-        with Vertical(classes="box") as box:
-            name = self.store.name
-            box.border_title = Text(f"{name} · {self.heading}" if name else self.heading)
+        with self.box:
+            self.show_heading(self.heading)
             yield from self.body()
+
+    def show_heading(self, heading: str) -> None:
+        """Put these words into the top border, after the store's name if there are several stores."""
+        self.heading, name = heading, self.store.name
+        self.box.border_title = Text(f"{name} · {heading}" if name else heading)
+
+    def show_keys(self, line: str) -> None:
+        """Name the keys in the bottom border, for example `enter open · esc back`. The line is never markup.
+
+        A click on a phrase presses the key that the phrase begins with. Phrases that have no room are left out,
+        from the end.
+        """
+        self.box.show_keys(line)
 
     def body(self) -> ComposeResult:
         yield from ()
@@ -77,7 +149,7 @@ class Dialog(ModalScreen[Result]):
 
     def open_over(self, dialog: Dialog[Next], closed: Callable[[Next | None], None]) -> None:
         """Show another dialog in place of this one until it closes, since two boxes on top of each other look like one."""
-        box, focused = self.query_one(".box"), self.focused
+        box, focused = self.box, self.focused
         box.visible = False
 
         def back(result: Next | None) -> None:
