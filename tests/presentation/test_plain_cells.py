@@ -56,7 +56,7 @@ def test_the_task_of_a_schedule_says_that_it_was_scheduled(snapshot: Snapshot) -
     ("state", "done", "declared", "said"),
     [
         ("running", 1, True, "███░░░ 1/2"),
-        ("running", 1, False, "1, usually 2"),
+        ("running", 1, False, "1 of ~2"),
         ("running", 3, False, "3 done"),
         ("completed", 2, True, "2 done"),
     ],

@@ -38,6 +38,7 @@ from dura_tui.reading.feed import Feed
 from dura_tui.settings.config import Settings
 from dura_tui.terminal import typeahead
 from dura_tui.views.view import View
+from dura_tui.widgets import filter_line
 from dura_tui.widgets.live_table import LiveTable
 from support.claims import claim
 from support.clocks import ManualClock
@@ -50,6 +51,8 @@ share_parsed_rules()
 # The tests press keys sooner after one another than people do, and mean each.
 typeahead._TEXT_SECONDS = 0.0  # type: ignore[misc]
 plan._NOTICE_SECONDS = 0.0  # type: ignore[misc]
+# A filter is applied by Enter alone, unless a test shortens the pause in typing.
+filter_line._PAUSE_SECONDS = 3600.0  # type: ignore[misc]
 # However busy the machine is, an action gets the store, and a read ends before the monitor does.
 operators.BUSY_TIMEOUT_MS = round(1000 * LONGEST)  # type: ignore[misc]
 feed._STOP_SECONDS = LONGEST  # type: ignore[misc]
@@ -324,8 +327,8 @@ async def go_to(pilot: Screen, number: str, key: str) -> None:
 
 
 def header(pilot: Screen) -> str:
-    """The line of the tabs."""
-    return text(pilot).splitlines()[1] + "  "
+    """Both rows of the tabs, as one line."""
+    return "  ".join(text(pilot).splitlines()[1:3]) + "  "
 
 
 def rows_shown(pilot: Screen) -> int:

@@ -44,19 +44,19 @@ def test_questions_that_were_asked_together_begin_together_and_end_with_their_an
         clock.advance(20)
         engine.answer_question(task_id=task_id, step=step, answer=True, actor="ann")
     assert drawn() == {
-        "◐ run 1 sleeping": "██░░░░    ",
-        "✓ build": "██        ",
-        "✓ legal": "  ░░░░    ",
-        "✓ sales": "  ░░      ",
-        "◆ boss": "  ░░░░  ┊ ",
+        "◐ run 1 sleeping": "━━────    ",
+        "✓ build": "━━        ",
+        "✓ legal": "  ────    ",
+        "✓ sales": "  ──      ",
+        "◆ boss": "  ────  ┊ ",
     }
     clock.advance(20)
     process_task(engine, handlers=app.handlers(), task=claim(engine))
     assert drawn() == {
-        "✓ run 1 completed": "██░░░░░░██",
-        "✓ build": "██        ",
-        "✓ sales": "  ░░      ",
-        "✓ legal": "  ░░░░    ",
-        "◷ boss": "  ░░░░░░  ",
-        "✓ ship": "        ██",
+        "✓ run 1 completed": "━━──────━━",
+        "✓ build": "━━        ",
+        "✓ sales": "  ──      ",
+        "✓ legal": "  ────    ",
+        "◷ boss": "  ──────  ",
+        "✓ ship": "        ━━",
     }

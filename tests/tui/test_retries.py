@@ -48,14 +48,14 @@ def test_each_call_is_drawn_and_parallel_steps_overlap(engine: DurableEngine, cl
         return [(plain(track.label), plain(timeline.draw(track, of, 22)).rstrip()) for track in tracks]
 
     assert drawn(brief=False)[4:] == [
-        ("✓ plan", "█"),
-        ("✓ hotel", " ██✗┄┄██"),
-        ("  ✗ attempt 1", " ██✗"),
-        ("  ✓ attempt 2", "      ██"),
-        ("↻ flight", " ███✗┄███✗┄┄┄┄┄┄┄┄┄██✗"),
-        ("  ✗ attempt 1", " ███✗"),
-        ("  ✗ attempt 2", "      ███✗"),
-        ("  ✗ attempt 3", "                   ██✗"),
+        ("✓ plan", "━"),
+        ("✓ hotel", " ━━✗┄┄━━"),
+        ("  ✗ attempt 1", " ━━✗"),
+        ("  ✓ attempt 2", "      ━━"),
+        ("↻ flight", " ━━━✗┄━━━✗┄┄┄┄┄┄┄┄┄━━✗"),
+        ("  ✗ attempt 1", " ━━━✗"),
+        ("  ✗ attempt 2", "      ━━━✗"),
+        ("  ✗ attempt 3", "                   ━━✗"),
     ]
     assert [label for label, _ in drawn(brief=True)] == ["◐ 4 runs", "✓ plan", "✓ hotel", "↻ flight"]
 

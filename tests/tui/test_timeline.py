@@ -75,9 +75,9 @@ def test_queue_work_and_backoff_are_as_long_as_they_lasted() -> None:
     detail = task(
         (attempt(1, "failed", 100, 80, 60), attempt(2, "completed", 30, 20, 0)), state="completed", ended=0
     )
-    assert lines(detail) == ["··██✗     ", "    ┄┄┄·██"]
-    assert lines(detail, 20) == ["····████✗           ", "        ┄┄┄┄┄┄··████"]
-    assert lines(detail, latest=True)[1] == "██████████"
+    assert lines(detail) == ["··━━✗     ", "    ┄┄┄·━━"]
+    assert lines(detail, 20) == ["····━━━━✗           ", "        ┄┄┄┄┄┄··━━━━"]
+    assert lines(detail, latest=True)[1] == "━━━━━━━━━━"
 
 
 def test_a_step_is_as_long_as_it_took() -> None:
@@ -91,7 +91,7 @@ def test_a_step_is_as_long_as_it_took() -> None:
             step("lost", 0, "run_2", took=10),
         ),
     )
-    assert lines(detail)[2:] == ["██        ", "       ██ ", "         █", "         ░", "         █"]
+    assert lines(detail)[2:] == ["━━        ", "       ━━ ", "         ━", "         ─", "         ━"]
     notes = [cells.plain(track.note) for track in timeline.tracks(detail, NOW)]
     assert notes == ["40s", "30s", "20s", "20s", "0s", "10s", "≤10s"]
 
@@ -99,25 +99,25 @@ def test_a_step_is_as_long_as_it_took() -> None:
 def test_a_sleeping_run_is_asleep_since_its_latest_step_and_a_near_deadline_is_drawn() -> None:
     sleeping = (attempt(1, "sleeping", -50, 100, None, sleep_cause="event", wake_event="approved"),)
     detail = task(sleeping, (step("a", 50, took=50),), (wait(-50),), state="sleeping", due=-50)
-    assert lines(detail, 15) == ["█████░░░░░     ", "█████          ", "     ░░░░░    ┊"]
+    assert lines(detail, 15) == ["━━━━━─────     ", "━━━━━          ", "     ─────    ┊"]
     far = task(sleeping, (step("a", 50),), (wait(-500),), state="sleeping", due=-500)
-    assert lines(far)[2] == "     ░░░░░"
+    assert lines(far)[2] == "     ─────"
 
 
 def test_a_cancelled_sleeper_was_idle_and_a_requeued_task_was_not_delayed() -> None:
     detail = task(
         (attempt(1, "cancelled", -50, 100, 20),), (step("a", 99, took=1),), state="cancelled", ended=20
     )
-    assert lines(detail, 8) == ["█░░░░░░░", "█       "]
+    assert lines(detail, 8) == ["━───────", "━       "]
     requeued = (attempt(1, "cancelled", 100, 100, None), attempt(2, "completed", 40, 20, 0))
     detail = task(requeued, state="completed", ended=0)
-    assert lines(detail) == ["█         ", "      ··██"]
+    assert lines(detail) == ["━         ", "      ··━━"]
     assert [cells.plain(track.note) for track in timeline.tracks(detail, NOW)] == ["", "20s"]
     made = f"{int((NOW.timestamp() - 40) * 1000):012x}7{'0' * 19}"
     after = attempt(2, "completed", 40, 20, 0, run_id=made)
     assert lines(task((attempt(1, "failed", 100, 100, 90), after), state="completed", ended=0)) == [
-        "█✗        ",
-        "      ··██",
+        "━✗        ",
+        "      ··━━",
     ]
 
 
@@ -130,15 +130,15 @@ def test_a_delay_before_the_first_attempt_is_drawn_until_now() -> None:
 
 def test_what_lasted_no_time_has_a_sign_and_an_attempt_before_the_scale_has_none() -> None:
     done = task((attempt(1, "completed", 100, 100, 100),), (step("a", 100),), state="completed", ended=100)
-    assert lines(done, 5) == ["█    ", "█    "]
+    assert lines(done, 5) == ["━    ", "━    "]
     detail = task((attempt(1, "failed", 100, 90, 80), attempt(2, "running", 10, 10, None)))
-    assert lines(detail, latest=True) == ["          ", "██████████"]
+    assert lines(detail, latest=True) == ["          ", "━━━━━━━━━━"]
 
 
 def test_a_lost_attempt_says_when_it_was_lost_and_who_went_on() -> None:
     lost = Loss(at=ago(60), worker_id="web1:90:worker_1", taken_over_by="web2:77:worker_3")
     detail = task((attempt(1, "running", 90, 90, None, loss=lost),), enqueued=90)
-    assert lines(detail, 9)[0] == "███!█████"
+    assert lines(detail, 9)[0] == "━━━!━━━━━"
     assert cells.plain(timeline.tracks(detail, NOW)[1].words) == "web1:90, web2:77 went on"
     assert [cells.plain(track.note) for track in timeline.tracks(detail, NOW)] == ["1m 30s", "1m ago"]
 
@@ -189,7 +189,7 @@ async def test_the_detail_draws_the_task_then_its_latest_attempt_then_the_facts(
             "+1m 00s",
             "✗ run 1 failed",
             "● run 2 running",
-            "█ active",
+            "━ active",
         )
         await until(pilot, lambda: table(pilot).id == "times")
         await pilot.press("down", "enter")
@@ -208,6 +208,6 @@ async def test_a_tall_screen_shows_facts_and_timeline_together(
     async with running(path, clock, size=(120, 40)) as pilot:
         await go_to(pilot, "4", shop.waiting)
         await pilot.press("enter")
-        await says(pilot, "STEPS", "whole task", "◆ approval", "░░░░", "9m 00s")
+        await says(pilot, "STEPS", "whole task", "◆ approval", "────", "9m 00s")
         assert all(len(line) <= 120 for line in text(pilot).splitlines())
         assert view(pilot).query_one("#times").size.width == 120

@@ -220,7 +220,7 @@ async def test_task_detail_shows_steps_attempts_reasons_and_values(
         await says(
             pilot,
             "✗ failed   import_catalog",
-            "steps ██████░░░░ 2/3",
+            "steps ━━━━━━──── 2/3",
             "STEPS",
             "✓ load",
             "✓ parse",

@@ -74,6 +74,13 @@ def state(name: str) -> Cell:
     return cell(f"{GLYPHS.get(name, '·')} {printable(name)}", STYLES.get(name, ""))
 
 
+def task_state(task: TaskRow) -> Cell:
+    """A task's state. A task that sleeps until it is tried again is shown as `↻ retrying`."""
+    if task.state == State.SLEEPING and shown_cause(task.sleep_cause, task.wake_event) == SleepCause.BACKOFF:
+        return cell(f"{CAUSE_GLYPHS[SleepCause.BACKOFF]} retrying", STYLES[State.SLEEPING])
+    return state(task.state)
+
+
 def cause(name: str | None, event: str | None = None, *, debounced: bool = False) -> Cell:
     """Why a run sleeps, by glyph and word, for example `↻ backoff`."""
     name = shown_cause(name, event)
@@ -121,7 +128,14 @@ def due_countdown(due_at: datetime | None, now: datetime) -> Cell:
     return cell(countdown(due_at, now), "bold yellow" if overdue else "")
 
 
-def progress(task: TaskRow, width: int = 6) -> Cell:
+def progress_bar(done: int, total: int, width: int, style: str, *, thin: bool = False) -> Cell:
+    """A bar whose filled part has this style. Thin bars on neighbouring rows do not merge into one block."""
+    filled = bar(done, total, width).count("█")
+    full, empty = ("━", "─") if thin else ("█", "░")
+    return ((full * filled, style), (empty * (width - filled), FAINT))
+
+
+def progress(task: TaskRow, width: int = 6, *, thin: bool = False) -> Cell:
     """Finished steps. They have a bar if the task declares its steps and has not completed."""
     done, total = task.steps_done, task.steps_total
     if task.state == State.COMPLETED:
@@ -130,14 +144,9 @@ def progress(task: TaskRow, width: int = 6) -> Cell:
         return cell(f"{done} done", "") if done else cell(NOTHING, FAINT)
     if not task.steps_declared:
         # Completed tasks of this name took that many.
-        return ((str(done), ""), (f", usually {total}", FAINT))
-    filled = bar(done, total, width)
-    full = filled.rstrip("░")
-    return (
-        (full, STYLES.get(task.state, "blue")),
-        (filled[len(full) :], FAINT),
-        (f" {done}/{total}", ""),
-    )
+        return ((str(done), ""), (f" of ~{total}", FAINT))
+    style = STYLES.get(task.state, "blue")
+    return (*progress_bar(done, total, width, style, thin=thin), (f" {done}/{total}", ""))
 
 
 def attempts(value: int, limit: int | None, round_number: int = 1) -> Cell:

@@ -279,11 +279,11 @@ class DetailView(View):
         # The header, the margin, the axis and the legend take four rows.
         if in_front and len(tracks) + 4 > self._panes.size.height:
             tracks = timeline.tracks(detail, now, each_attempt=False)
+        drawn = {track.key: timeline.draw(track, of, width) for track in tracks if not track.words}
         for track in tracks:
-            shown = (track.label, track.words or timeline.draw(track, of, width), track.note)
+            shown = (track.label, track.words or drawn[track.key], track.note)
             rows.append(Row(track.key, shown, known.get(track.key, Fact())))
-        marks = timeline.MARKS if any(track.failures for track in tracks) else EMPTY
-        rows.append(Row("legend", (marks, timeline.LEGEND, EMPTY), Fact()))
+        rows.append(Row("legend", (*timeline.legend(drawn.values()), EMPTY), Fact()))
         self.times.came_back()  # A line that has left needs no ghost: no action applies to it.
         self.times.show_rows(rows, now)
 

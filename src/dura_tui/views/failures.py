@@ -103,6 +103,10 @@ class FailuresView(FilteredView[FailureGroup]):
 
     def toggle(self) -> bool:
         self.by = _OTHER[self.by]
+        self.table.all_columns = tuple(
+            replace(column, label=self.by.upper()) if column.sort == "group" else column
+            for column in self.TABLE.columns
+        )
         self.table.reset()
         self.post_message(View.WantChanged())
         return True

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from rich.text import Text
 
 from dura.presentation.cells import FAINT, plain
 from dura.presentation.lists.questions import heading
 from dura.presentation.lists.runs import APPROVALS, LEASES, SLEEPING
+from dura.presentation.lists.tasks import label
 from dura.presentation.text import at_least
-from dura.records import Approval, Lease, Sleeper
+from dura.records import Approval, Lease, Sleeper, Want
 from dura.states import State
 from dura.text.display import plural, printable
 from dura.text.shown_time import date_and_time
@@ -28,17 +31,22 @@ class LeasesView(FilteredView[Lease]):
     NOUN = "run"
     ALL = "running runs"
     ABOUT = (
-        "Running runs, the lease that expires first at the top. THEN is what happens when the lease expires: "
-        "another worker continues the run, or it fails as a poison run. On a wide screen, CRASHES says how "
-        "often this run has lost its worker, and how often it may.",
+        "Running runs, the lease that expires first at the top. A step that hangs is red. When a lease expires, "
+        "another worker continues the run. If a run would fail instead, because it has lost its worker too "
+        "often, the column THEN appears and says so. On a wide screen, CRASHES says how often this run has "
+        "lost its worker, and how often it may.",
     )
+
+    def want(self) -> Want:
+        return replace(super().want(), holdups=True)  # They say which steps hang.
 
     def describe(self) -> str:
         lease, totals = self.table.record, self.snapshot.totals() if self.snapshot else {}
         if lease is None:
             return ""
-        ids = printable(f"task {lease.task_id}  worker {lease.worker_id}")
-        return self.first_of(totals.get(State.RUNNING)) + ids
+        step = next((f"  step {each.step_name}" for each in lease.in_progress if each.step_name), "")
+        more = printable(f"{step}  worker {lease.worker_id}")
+        return self.first_of(totals.get(State.RUNNING)) + label(lease, self.table.records.values()) + more
 
 
 class SleepingView(FilteredView[Sleeper]):
@@ -62,7 +70,8 @@ class SleepingView(FilteredView[Sleeper]):
         if sleeper is None:
             return ""
         due = f"due {date_and_time(sleeper.due_at)}" if sleeper.due_at else "no deadline"
-        return self.first_of(totals.get(State.SLEEPING)) + printable(f"task {sleeper.task_id}  {due}")
+        task = label(sleeper, self.table.records.values())
+        return f"{self.first_of(totals.get(State.SLEEPING))}{task}  {due}"
 
 
 class ApprovalsView(FilteredView[Approval]):
@@ -125,11 +134,12 @@ class ApprovalsView(FilteredView[Approval]):
         row = self.table.record
         if row is None or self.snapshot is None:
             return ""
+        task = label(row, self.table.records.values())
         if row.question is not None:
-            return printable(f"task {row.task_id}  {plain(heading(row.question, self.snapshot.taken_at))}")
+            return f"{task}  {plain(heading(row.question, self.snapshot.taken_at))}"
         end = "waits without a deadline"
         if row.timeout_at is not None:
             time = date_and_time(row.timeout_at)
             end = f"at {time} the step times out and the task goes on without an answer"
-        shown = printable(f"event {row.event_name}  task {row.task_id}  {end}")
+        shown = printable(f"{task}  event {row.event_name}  {end}")
         return self.first_of(self.snapshot.waiting) + shown

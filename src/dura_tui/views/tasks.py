@@ -6,13 +6,13 @@ from datetime import datetime
 from typing import Final
 
 from dura.presentation.cells import FAINT, plain
-from dura.presentation.lists.tasks import AGE_ORDERS, TASKS, tasks_with
+from dura.presentation.lists.tasks import AGE_ORDERS, TASKS, task_cell, tasks_with
 from dura.presentation.parameters import Differences
 from dura.presentation.table import CellContext
 from dura.presentation.task.steps import retry_wait
 from dura.records import Condition, TaskPage, TaskQuery, TaskRow, Want
 from dura.states import State
-from dura.text.display import printable
+from dura.text.display import printable, short_id
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.settings.view_filters import total
 from dura_tui.views.filtered import PagedView, new_caption
@@ -120,12 +120,12 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
         task = self.table.record
         if task is None:
             return ""
+        shown = f"{plain(task_cell(task, self._differences))}  {short_id(task.task_id)}"
         if task.next_retry is not None:
-            return f"waits for {plain(retry_wait(task.next_retry))}  task {printable(task.task_id)}"
-        key = f"  key {task.idempotency_key}" if task.idempotency_key else ""
+            return f"{shown}  waits for {plain(retry_wait(task.next_retry))}"
         acknowledged = "  acknowledged" if task.acknowledged else ""
         more = task.error or plain(self._differences.cell(task, labelled=True))
-        return printable(f"task {task.task_id}{key}{acknowledged}  {more}".rstrip())
+        return printable(f"{shown}{acknowledged}  {more}".rstrip())
 
     def list_tasks(self, query: TaskQuery) -> None:
         """Show what a query asks for, in the present order."""

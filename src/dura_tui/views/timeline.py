@@ -9,7 +9,7 @@ A question lasts from when it was asked to when it was answered, even if the tas
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import groupby, pairwise
@@ -33,20 +33,19 @@ from dura.text.shown_time import time_of_day
 
 _DELAYED: Final = ("┄", "magenta")
 _QUEUED: Final = ("·", "yellow")
-_WAITING: Final = ("░", "magenta")
-_HELD: Final = "█"
+_WAITING: Final = ("─", "magenta")
+_HELD: Final = "━"
 _DEADLINE: Final = ("┊", "bold yellow")
 _LOST: Final = ("!", "bold yellow")
 _FAILED: Final = ("✗", "bold red")
 _EMPTY: Final = (" ", "")
 
-LEGEND: Final[Cell] = (
-    ("█", "blue"), (" active ", FAINT), _QUEUED, (" queued ", FAINT),
-    _DELAYED, (" delayed ", FAINT), _WAITING, (" idle ", FAINT), _DEADLINE, (" due", FAINT),
-)  # fmt: skip
+_STRETCHES: Final = {
+    (_HELD, "blue"): "active", _QUEUED: "queued", _DELAYED: "delayed", _WAITING: "idle", _DEADLINE: "due",
+}  # fmt: skip
 """What the signs of a line mean."""
 
-MARKS: Final[Cell] = (_FAILED, (" failed ", FAINT), _LOST, (" lost", FAINT))
+_MOMENTS: Final = {_FAILED: "failed", _LOST: "lost"}
 """What the signs of single moments mean."""
 
 _AHEAD: Final = 0.5
@@ -360,6 +359,17 @@ def draw(track: Track, of: Scale, width: int) -> Cell:
             (style, list(group)) for style, group in groupby(line, key=lambda piece: piece[1])
         )
     )
+
+
+def legend(lines: Iterable[Cell]) -> tuple[Cell, Cell]:
+    """Explain the signs that occur in these drawn lines: first those of single moments, then the others."""
+    drawn = set("".join(map(cells.plain, lines)))
+
+    def explained(meanings: dict[tuple[str, str], str]) -> Cell:
+        pairs = ((sign, (f" {word} ", FAINT)) for sign, word in meanings.items() if sign[0] in drawn)
+        return tuple(piece for pair in pairs for piece in pair)
+
+    return explained(_MOMENTS), explained(_STRETCHES)
 
 
 def axis(of: Scale, width: int) -> Cell:

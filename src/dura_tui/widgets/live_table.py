@@ -122,6 +122,10 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
         """The shown columns by their index in `all_columns`, with their widths."""
         self._needed: dict[int, int] = {}
         """The longest text so far of each elastic column."""
+        self._unneeded = {index for index, column in enumerate(self.all_columns) if column.usual is not None}
+        """The columns in which every row has the usual cell."""
+        self._names: dict[int, frozenset[str]] = {}
+        """The names in each column that has names."""
         self._ghost: tuple[str, datetime] | None = None
         self._awaited_key: str | None = None
         self._was_read = False
@@ -375,7 +379,11 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
         """Choose the columns that fit. What their texts do not need goes between them, or to a column that fills the rest."""
         # The scroll bar always has its column, so that the widths do not change when it appears.
         width = self.outer_size.width - self.styles.scrollbar_size_vertical
-        shown = {index: column for index, column in enumerate(self.all_columns) if width >= column.min_width}
+        shown = {
+            index: column
+            for index, column in enumerate(self.all_columns)
+            if width >= column.min_width and index not in self._unneeded
+        }
         self._widths = {index: column.width or _MIN_ELASTIC_WIDTH for index, column in shown.items()}
         left = widen(self._widths, self._needed, width - sum(self._widths.values()) - 2 * len(shown))
         filling = [index for index, column in shown.items() if column.fills]
@@ -386,7 +394,7 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
         self.refresh()
 
     def _make_room(self, rows: Sequence[Row[Record]]) -> None:
-        """Choose the widths again if a column has a longer text than before."""
+        """Choose the widths again if a column has a longer text than before, or has begun or ceased to be needed."""
         needed = {
             index: max(
                 self._needed.get(index, 0),
@@ -396,8 +404,13 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
             for index, column in enumerate(self.all_columns)
             if column.zoned or not (column.width or column.fills)
         }
-        if needed != self._needed:
-            self._needed = needed
+        unneeded = {
+            index
+            for index, column in enumerate(self.all_columns)
+            if column.usual is not None and all(row.cells[index] == column.usual for row in rows)
+        }
+        if (needed, unneeded) != (self._needed, self._unneeded):
+            self._needed, self._unneeded = needed, unneeded
             if self._widths:  # Else it has no size yet.
                 self._choose_widths()
 

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from dura.presentation import cells
-from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.parameters import differences_in
 from dura.presentation.table import CellContext, Column, Table, age, attempt, task_id
 from dura.presentation.text import NOTHING, ago, at_least, compact, failure
@@ -23,6 +23,13 @@ def _failed_tasks(group: FailureGroup, context: CellContext) -> Cell:
 def _group(group: FailureGroup, _: CellContext) -> Cell:
     asking = f"  {compact(group.asking)} {'asks' if group.asking == 1 else 'ask'}"
     return (*cell(printable(group.key), "bold"), *(cell(asking, "bold yellow") if group.asking else ()))
+
+
+def _names(group: FailureGroup, _: CellContext) -> Cell:
+    """The names of a group's tasks. The key of a group by step begins with the name, so that group has none here."""
+    if group.by == "step":
+        return EMPTY
+    return tuple((printable(f", {name}" if place else name), "") for place, name in enumerate(group.names))
 
 
 def _failed_attempts(group: FailureGroup, context: CellContext) -> Cell:
@@ -61,18 +68,11 @@ FAILURE_GROUPS: Final[Table[FailureGroup]] = Table(
             sort_key="attempts",
             largest_first=True,
         ),
-        Column("GROUP", 0, _group, sort="group", sort_key="key"),
-        _chart("LAST HOUR", 12, "hour", 50),
-        _chart("LAST DAY", 24, "day", 120),
+        Column("ERROR", 0, _group, named=True, sort="group", sort_key="key"),
+        Column("TASK", 0, _names, min_width=60, named=True, usual=EMPTY, sort="name", sort_key="names"),
+        _chart("LAST HOUR", 12, "hour", 90),
+        _chart("LAST DAY", 24, "day", 130),
         age("LATEST", "latest_at", min_width=40, sort="age"),
-        Column(
-            "TASKS",
-            0,
-            lambda row, _: cell(printable(", ".join(row.names)), FAINT),
-            min_width=150,
-            sort="name",
-            sort_key="names",
-        ),
         Column(
             "MESSAGE",
             0,
@@ -117,7 +117,7 @@ FAILED_ATTEMPTS: Final[Table[FailureInfo]] = Table(
     empty="No attempt has failed.",
     columns=(
         Column("FAILED", 7, _failed_at, right=True),
-        Column("TASK", 0, _task),
+        Column("TASK", 0, _task, named=True),
         task_id(100),
         attempt(60),
         Column("REASON", 0, lambda row, _: cell(failure(row.reason_text), "red")),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Final
 
 from dura.presentation import cells
@@ -32,8 +33,10 @@ from dura.presentation.text import (
     worker_name,
     worker_process,
 )
-from dura.records import Approval, Condition, Lease, Sleeper, Snapshot, Want
+from dura.records import Approval, Cause, Condition, Lease, Sleeper, Snapshot, StepInProgress, Want
 from dura.text.display import folded, plural, printable
+
+_RUNS_AGAIN: Final = cell("runs again", FAINT)
 
 
 def _expires_in(lease: Lease, context: CellContext) -> Cell:
@@ -43,10 +46,32 @@ def _expires_in(lease: Lease, context: CellContext) -> Cell:
 def _task(lease: Lease, context: CellContext) -> Cell:
     done = ((f"  {percent(lease.progress)}", "cyan"),) if lease.progress is not None else ()
     step = in_progress(lease.in_progress, context.now)
+    if lease.task_id in _hung_tasks(context):
+        step = cell(f"hangs in {cells.plain(step)}" if step else "hangs", "bold red")
     # The parameter comes last, so that a narrow screen cuts it and not the step.
     params = differences_in(context, LEASES.records).suffix(lease)
     gap = ((" ", ""),) if params and (done or step) else ()
     return ((printable(lease.name), ""), *done, *((("  ", ""), *step) if step else ()), *gap, *params)
+
+
+@lru_cache(1)
+def _hung_tasks(context: CellContext) -> set[str]:
+    """The ids of the tasks that hang, if the snapshot has `holdups`.
+
+    A holdup counts the tasks that hang in one step, but names only one. The others are those that have been silent longest.
+    """
+    hung: set[str] = set()
+    for holdup in (each for each in context.snapshot.holdups if each.end.cause is Cause.HUNG):
+        end, silent = holdup.end, []
+        for lease in context.snapshot.leases:
+            for step in lease.in_progress or (StepInProgress(step_name="", since=lease.held_since),):
+                if (lease.name, step.step_name) == (end.name, end.step.step_name if end.step else ""):
+                    signs = (step.since, step.logged_at, lease.progress and lease.progress.at)
+                    silent.append((max(filter(None, signs), default=context.now), lease.task_id))
+        # Under a filter, the list may lack some of those that hang.
+        longest = sorted(silent)[: holdup.tasks] if any(task == end.task_id for _, task in silent) else ()
+        hung |= {end.task_id, *(task for _, task in longest)}
+    return hung
 
 
 def _reclaims(lease: Lease, _: CellContext) -> Cell:
@@ -64,7 +89,7 @@ def _holder(lease: Lease, context: CellContext) -> Cell:
 
 def _at_expiry(lease: Lease, _: CellContext) -> Cell:
     """What becomes of a run when its lease has expired."""
-    return cell("fails", "bold red") if lease.fails_at_expiry else cell("runs again", FAINT)
+    return cell("fails", "bold red") if lease.fails_at_expiry else _RUNS_AGAIN
 
 
 LEASES: Final[Table[Lease]] = Table(
@@ -77,8 +102,8 @@ LEASES: Final[Table[Lease]] = Table(
     empty="No leases: no worker holds a run.",
     columns=(
         Column("EXPIRES IN", 11, _expires_in, sort="due", sort_key="expires_at"),
-        Column("THEN", 10, _at_expiry, min_width=50),
-        Column("TASK", 0, _task, sort="name", sort_key="name"),
+        Column("THEN", 10, _at_expiry, min_width=50, usual=_RUNS_AGAIN),
+        Column("TASK", 0, _task, named=True, sort="name", sort_key="name"),
         task_id(100),
         text("QUEUE", "queue", 14, min_width=120, sort="queue"),
         Column(
@@ -168,7 +193,7 @@ SLEEPING: Final[Table[Sleeper]] = Table(
     columns=(
         Column("DUE IN", 12, _due_in, sort="due", sort_key="due_at"),
         Column("CAUSE", 10, _cause, sort="cause", sort_key="cause"),
-        Column("TASK", 0, _sleeping_task, min_width=50, sort="name", sort_key="name"),
+        Column("TASK", 0, _sleeping_task, min_width=50, named=True, sort="name", sort_key="name"),
         task_id(100),
         text("QUEUE", "queue", 14, min_width=120, sort="queue"),
         attempt(90),
@@ -246,7 +271,7 @@ APPROVALS: Final[Table[Approval]] = Table(
     columns=(
         Column("EXPIRES IN", 11, expiry_cell, sort="due", sort_key="timeout_at"),
         Column("WAITS FOR", 0, _question_or_event, sort="event", sort_key="event_name"),
-        Column("TASK", 0, _waiting_task, min_width=62, sort="name", sort_key="name"),
+        Column("TASK", 0, _waiting_task, min_width=62, named=True, sort="name", sort_key="name"),
         task_id(100),
         text("STEP", "step_name", 14, min_width=90, sort="step"),
         text("QUEUE", "queue", 12, min_width=140, sort="queue"),

@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
 from dura.presentation import cells
 from dura.presentation.cells import FAINT, Cell, cell
-from dura.presentation.parameters import Differences, differences_in, is_told_by
+from dura.presentation.parameters import Differences, Listed, differences_in, is_told_by
 from dura.presentation.table import CellContext, Column, Table, age, count, task_id, text
 from dura.presentation.task.journal import in_list
 from dura.presentation.task.steps import retry_wait
 from dura.presentation.task.waiting import Awaited, awaited_by
 from dura.presentation.text import NOTHING, compact, roughly_ago
-from dura.records import Snapshot, TaskQuery, TaskRow, Want
+from dura.records import Approval, Lease, Sleeper, Snapshot, TaskQuery, TaskRow, Want
 from dura.reserved import is_schedule_key
 from dura.states import State
-from dura.text.display import plural, printable
+from dura.text.display import plural, printable, short_id
 
 AGE_ORDERS: Final = {"age": "newest", "-age": "oldest"}
 """The store's names for the two orders that people also call by the column AGE."""
@@ -92,8 +92,14 @@ def next_cell(task: TaskRow, context: CellContext) -> Cell:
 
 def state_cell(task: TaskRow) -> Cell:
     """The state; a failure that was acknowledged is faint, and has a tick."""
-    state = cells.state(task.state)
+    state = cells.task_state(task)
     return cell(f"{cells.plain(state)} ✓", FAINT) if task.acknowledged else state
+
+
+def label(row: TaskRow | Lease | Sleeper | Approval, listed: Iterable[Listed]) -> str:
+    """A task for the status line: its name, what tells it from the other listed tasks, and its short id."""
+    differences = Differences(each for each in listed if each.name == row.name)
+    return f"{printable(row.name)}{cells.plain(differences.suffix(row))}  {short_id(row.task_id)}"
 
 
 def task_cell(
@@ -147,6 +153,11 @@ def _listed(snapshot: Snapshot) -> Sequence[TaskRow]:
     return snapshot.tasks.tasks if snapshot.tasks else ()
 
 
+def _state(task: TaskRow, context: CellContext) -> Cell:
+    """A script that reads a pipe finds a retrying task under its stored state."""
+    return cells.state(task.state) if context.full_ids and task.state == State.SLEEPING else state_cell(task)
+
+
 def _task(task: TaskRow, context: CellContext) -> Cell:
     return task_cell(task, differences_in(context, _listed), whole_key=context.full_ids)
 
@@ -171,8 +182,8 @@ TASKS: Final[Table[TaskRow]] = Table(
     key=lambda row: row.task_id,
     empty="No task matches.",
     columns=(
-        Column("STATE", 11, lambda row, _: state_cell(row), sort="state"),
-        Column("TASK", 0, _task, middle=True, sort="name"),
+        Column("STATE", 11, _state, sort="state"),
+        Column("TASK", 0, _task, middle=True, named=True, sort="name"),
         task_id(96),
         text("QUEUE", "queue", 14, min_width=130, sort="queue"),
         count("PRIORITY", "priority", 8, min_width=140, sort="priority"),

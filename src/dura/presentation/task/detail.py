@@ -82,14 +82,14 @@ def _identity(detail: TaskDetail) -> Cell:
     queue = (("   queue ", FAINT), (printable(task.queue), "")) if task.queue != "default" else ()
     priority = (("   priority ", FAINT), (str(task.priority), "")) if task.priority else ()
     name = (("   ", ""), (printable(task.name), "bold"), (f" {short_id(task.task_id)}", FAINT))
-    return (*cells.state(task.state), *name, *whose(detail), *queue, *priority)
+    return (*cells.task_state(task), *name, *whose(detail), *queue, *priority)
 
 
 def _progress(detail: TaskDetail, now: datetime) -> Cell:
     task = detail.task
     steps = cell(str(task.steps_done))
     if task.steps_total is not None:
-        steps = cells.progress(task, width=10)
+        steps = cells.progress(task, width=10, thin=True)
     return (*position(detail), ("   steps ", FAINT), *steps, ("   ", ""), *_next(detail, now))
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.parameters import Differences
-from dura.presentation.text import at_least, bar, children, what_remains
+from dura.presentation.text import at_least, children, what_remains
 from dura.records import Descendant, Family, TaskDetail, TaskRow
 from dura.states import TERMINAL, State
 from dura.text.display import number, printable, short_id
@@ -33,13 +33,10 @@ def family_progress(family: Family | None) -> Cell:
     if family is None or not family.total:
         return EMPTY
     ended = family.total - family.live
-    filled = bar(ended, family.total, 10)
-    full = filled.rstrip("░")
     states = (State.FAILED, State.CANCELLED, State.RUNNING, State.SLEEPING, State.PENDING)
     return (
         ("family ", FAINT),
-        (full, "green"),
-        (filled[len(full) :], FAINT),
+        *cells.progress_bar(ended, family.total, 10, "green", thin=True),
         (f" {number(ended)} of {at_least(number(family.total), family.capped)} ended", ""),
         *(
             (f"  {number(count)} {state}", cells.STYLES[state])

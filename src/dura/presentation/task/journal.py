@@ -8,7 +8,7 @@ from typing import Final
 
 from dura.presentation import cells
 from dura.presentation.cells import FAINT, Cell, cell
-from dura.presentation.text import ago, bar, compact, rate
+from dura.presentation.text import ago, compact, rate
 from dura.records import AttemptRow, Progress, TaskDetail, TaskRow
 from dura.states import State
 from dura.text.display import printable, printable_lines
@@ -58,10 +58,8 @@ def in_list(task: TaskRow) -> Cell:
     return (*_bar(part, 6), (f" {percent(task.progress):>4}", ""))
 
 
-def _bar(part: float, width: int) -> Cell:
-    filled = bar(int(part * 10_000), 10_000, width)
-    full = filled.rstrip("░")
-    return ((full, cells.STYLES[State.RUNNING]), (filled[len(full) :], FAINT))
+def _bar(part: float, width: int, *, thin: bool = False) -> Cell:
+    return cells.progress_bar(int(part * 10_000), 10_000, width, cells.STYLES[State.RUNNING], thin=thin)
 
 
 def per_second(attempt: AttemptRow, earlier: Progress | None = None) -> float | None:
@@ -91,7 +89,7 @@ def progress_line(
         return ()
     last, speed = attempt.progress, per_second(attempt, earlier)
     part = share(last)
-    pieces = [*_bar(part, width), (" ", "")] if part is not None else []
+    pieces = [*_bar(part, width, thin=True), (" ", "")] if part is not None else []
     total = f" of {_number(last.total)}" if last.total is not None else " done"
     pieces.append((f"{_number(last.done)}{total}", "bold"))
     if part is not None:
