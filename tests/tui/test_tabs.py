@@ -1,8 +1,7 @@
-"""The tabs: if there is no room for all, the most important ones are shown, with whole words."""
+"""The tabs: all twelve are shown, and each stays in its place."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from dataclasses import replace
 
 import pytest
@@ -10,97 +9,91 @@ from rich.cells import cell_len
 
 from dura import DurableEngine
 from dura.monitor import Monitor
-from dura.records import Want
+from dura.records import CountRow, Want
 from dura_tui.settings.view_specs import VIEW_SPECS, VIEWS
-from dura_tui.views.tabs import ALWAYS_USED, tabs, used
-from dura_tui.widgets.bars import tab_line
+from dura_tui.views.tabs import tab_strip, tabs
 from support.claims import started
 from support.clocks import ManualClock
 from support.stores import Address
-from tui.harness import ask, gone, header, monitor, running, says
+from tui.harness import ask, caught_up, gone, monitor, running, says, text
 
 pytestmark = pytest.mark.sqlite
 
-COUNTS = {
-    "leases": "10.0k+",
-    "sleeping": "99.9k+",
-    "tasks": "12.3M+",
-    "failures": "46.0k+",
-    "approvals": "9999+",
-}
+
+def strip(size: tuple[int, int], active: str, count: str = "") -> str:
+    counted = ("leases", "failures", "approvals")
+    offered = tuple(replace(tab, count=count * (tab.name in counted)) for tab in tabs(None))
+    return tab_strip(*size, offered, active).plain
 
 
-def strip(width: int, active: str, shown: Collection[str] = VIEWS) -> str:
-    offered = [replace(tab, count=COUNTS.get(tab.name, "")) for tab in tabs(None, shown=shown)]
-    return tab_line(width, offered, active).plain
+def places(shown: str) -> list[tuple[int, int]]:
+    """The row and the column of each tab."""
+    lines, titles = shown.split("\n"), [f" {view.key} {view.label}" for view in VIEW_SPECS]
+    return [next((y, line.index(title)) for y, line in enumerate(lines) if title in line) for title in titles]
 
 
-@pytest.mark.parametrize("width", [40, 60, 80, 100, 120, 140, 200])
-def test_the_strip_fits_and_names_the_view_in_front_in_a_whole_word(width: int) -> None:
-    for active in VIEW_SPECS:
-        line = strip(width, active.name)
-        assert cell_len(line) <= width
-        assert f" {active.key} {active.label} " in line
-        left_out = any(view.label not in line for view in VIEW_SPECS)
-        assert line.endswith(" v more") == left_out
+@pytest.mark.parametrize(("width", "rows"), [(64, 3), (78, 2), (80, 2), (139, 2), (140, 1), (200, 1)])
+def test_no_tab_moves_with_the_view_or_a_count(width: int, rows: int) -> None:
+    first = places(strip((width, 24), "overview"))
+    assert len({row for row, _ in first}) == rows
+    for active in VIEWS:
+        for count in ("", "1", "21", "99k"):
+            shown = strip((width, 24), active, count)
+            assert places(shown) == first
+            assert all(cell_len(line.rstrip()) < width for line in shown.split("\n"))
 
 
-@pytest.mark.parametrize("active", VIEWS)
-def test_plain_counts_give_way_before_views_do_and_those_that_need_attention_stay(active: str) -> None:
-    line = strip(90, active)
-    assert " 7 Failures (46.0k+) " in line
-    assert " 8 Approvals (9999+) " in line
-    assert all(view.label in strip(160, active) for view in VIEW_SPECS)
+@pytest.mark.parametrize("size", [(40, 10), (50, 24), (80, 12)])
+def test_a_very_small_terminal_has_every_key_and_the_name_of_the_view_in_one_row(
+    size: tuple[int, int],
+) -> None:
+    for view in VIEW_SPECS:
+        assert strip(size, view.name).rstrip() == f" 1 2 3 4 5 6 7 8 9 0 a h  {view.label}"
 
 
-def test_with_room_for_all_everything_is_counted() -> None:
-    line = strip(200, "overview")
-    assert all(f" {view.key} {view.label} " in line for view in VIEW_SPECS)
-    assert all(count in line for count in COUNTS.values())
+@pytest.mark.parametrize(
+    ("failed", "count"), [(0, ""), (999, "999"), (46_900, "46k"), (460_000, ".4M"), (12_300_000, "12M")]
+)
+def test_a_count_fits_its_room(path: Address, engine: DurableEngine, failed: int, count: str) -> None:
+    with Monitor(path) as reader:
+        row = CountRow(queue="default", name="ship", state="failed", count=failed)
+        snapshot = replace(reader.snapshot(), counts=(row,))
+    assert [tab.count for tab in tabs(snapshot) if tab.name == "failures"] == [count]
 
 
-def test_views_without_a_use_are_left_out_until_somebody_goes_there() -> None:
-    assert "Events" not in strip(200, "overview", ALWAYS_USED)
-    assert strip(200, "overview", ALWAYS_USED).endswith(" v more")
-    assert " 5 Events " in strip(200, "events", ALWAYS_USED)
+def test_the_tabs_of_empty_views_are_dimmed(path: Address, engine: DurableEngine) -> None:
+    def bright() -> set[str]:
+        with Monitor(path) as reader:
+            snapshot = reader.snapshot(Want(waiting=True, workers=True))
+        return {tab.name for tab in tabs(snapshot, judged=snapshot) if not tab.is_empty}
 
-
-def test_a_store_has_a_use_for_the_views_of_what_it_holds(path: Address, engine: DurableEngine) -> None:
-    def views_used() -> set[str]:
-        with Monitor(path) as monitor:
-            return set(used(monitor.snapshot(Want(waiting=True))) - ALWAYS_USED)
-
+    assert bright() == {"overview"}
     engine.emit_event(event_name="ready", payload=None)
-    assert views_used() == {"events"}
-    engine.set_state(namespace="feeds", key="cursor", value=1)
-    assert views_used() == {"events"}
+    assert bright() == {"overview", "events"}
     engine.set_state(namespace="feeds", key="cursor", value=2, actor="ann")
-    assert views_used() == {"events", "audit"}
+    assert bright() == {"overview", "events", "state", "audit"}
+    engine.spawn_task(name="ship", params=None)
+    assert bright() == {"overview", "events", "state", "audit", "tasks", "queues"}
 
 
-async def test_the_tab_of_a_view_that_is_used_no_more_stays(
+async def test_at_80_by_24_all_twelve_tabs_are_visible_and_none_moves(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     task = started(engine, name="ship", params=None)
     ask(engine, task, "Ship it?", {})
-    async with running(path, clock, size=(140, 24)) as pilot:
+    async with running(path, clock) as pilot:
         await says(pilot, "8 Approvals (1)")
+        first = places(text(pilot))
+        assert [row for row, _ in first] == [1] * 6 + [2] * 6
+        for name in [*VIEWS][1:]:
+            await pilot.press("right_square_bracket")
+            assert monitor(pilot).main.shown == name
+            assert places(text(pilot)) == first
         engine.cancel_task(task.task_id)
-        await pilot.press("r", "1")
+        await pilot.press("r")
         await gone(pilot, "8 Approvals (1)")
-        assert "8 Approvals" in header(pilot)
-        await pilot.press("left_square_bracket")
-        assert "0 Queues" in header(pilot)
-
-
-async def test_the_leases_have_a_tab_on_a_small_screen_while_one_is_about_to_expire(
-    path: Address, engine: DurableEngine, clock: ManualClock
-) -> None:
-    started(engine, lease=60, name="load", params=None)
-    ask(engine, started(engine, lease=300, name="ship", params=None), "Ship it?", {})
-    async with running(path, clock, size=(76, 12)) as pilot:
-        await says(pilot, "8 Approvals (1)", "0 Queues")
-        assert "2 Leases" not in header(pilot)
-        clock.advance(40)
-        monitor(pilot).read_now()
-        await says(pilot, "2 Leases", "8 Approvals (1)")
+        assert places(text(pilot)) == first
+        row, column = first[[*VIEWS].index("workers")]
+        await pilot.click(offset=(column + 4, row))
+        await caught_up(pilot)
+        assert monitor(pilot).main.shown == "workers"

@@ -17,7 +17,7 @@ from dura.presentation.table import Column
 from dura_tui.dialogs.dialog import Dialog, Paragraph
 from dura_tui.settings.keys import displayed
 from dura_tui.settings.view_specs import VIEW_SPECS
-from dura_tui.widgets.bars import Tab
+from dura_tui.views.tabs import Tab
 
 Choice = tuple[str, str, Text]
 """A name, the key that chooses it, and what is shown."""

@@ -33,21 +33,12 @@ from dura_tui.running_app import RunningApp
 from dura_tui.screen.hints import hints
 from dura_tui.settings import saved
 from dura_tui.settings.bookmark import Bookmark, InvalidBookmark, bookmark_command, check_bookmark
-from dura_tui.settings.keys import KEYS, PALETTE
+from dura_tui.settings.keys import KEYS
 from dura_tui.settings.view_specs import VIEW_FILTERS, VIEWS
 from dura_tui.views.panes import Panes
-from dura_tui.views.tabs import ALWAYS_USED, tabs, used
+from dura_tui.views.tabs import Tab, tab_strip, tabs
 from dura_tui.views.view import View
-from dura_tui.widgets.bars import (
-    Freshness,
-    Line,
-    Tab,
-    key_line,
-    message_text,
-    tab_line,
-    title_line,
-    trouble_text,
-)
+from dura_tui.widgets.bars import Freshness, Line, key_line, message_text, title_line, trouble_text
 from dura_tui.widgets.live_table import LiveTable
 from dura_tui.widgets.store_line import severity_badge, store_line
 
@@ -73,10 +64,9 @@ class MainScreen(Screen[None]):
         self.panes = Panes()
         self._way: list[str] = []
         """The views that the present list was opened from, for example a group of failures; Escape leads back."""
-        self._used = ALWAYS_USED
-        """The views that the tabs show: those for which the store has had a use since the start."""
         self._outcome: tuple[Outcome, datetime] | None = None
-        self._title, self._stores, self._tabs = Line(id="title"), Line(id="stores"), Line(id="tabs")
+        self._title, self._stores, self._tabs = Line(id="title"), Line(id="stores"), Line(id="tab-strip")
+        self._tabs.auto_links = False  # The colour of links would hide that a tab is dimmed.
         self._status, self._keys = Line(id="status"), Line(id="keys")
         self._trouble = Static(id="trouble")
 
@@ -84,6 +74,7 @@ class MainScreen(Screen[None]):
         yield self._title
         if len(self.dura_app.stores) > 1:
             yield self._stores
+        self._draw_tabs()  # The first layout needs their height.
         yield self._tabs
         yield self._trouble
         yield self.panes
@@ -126,7 +117,6 @@ class MainScreen(Screen[None]):
 
     def show(self, snapshot: Snapshot, now: datetime) -> None:
         """Take a snapshot that answers `want`."""
-        self._used |= used(snapshot)
         self.panes.show(snapshot, now)
         self.draw_lines()
 
@@ -134,6 +124,10 @@ class MainScreen(Screen[None]):
         """Another store was shown in the meantime."""
         self.panes.came_back()
         self.draw(self.dura_app.now())
+
+    def on_resize(self) -> None:
+        if self.app.is_running and self.store.snapshot is not None:
+            self.draw_lines()
 
     def on_screen_suspend(self) -> None:
         """A dialog has opened, so the title must say that the view stands still."""
@@ -171,12 +165,14 @@ class MainScreen(Screen[None]):
         self._stores.put(store_line(width, app.stores, self.store, next_key))
         if self.is_active:
             # Below a dialog, Textual would draw the whole screen for each change.
-            views_key = app.keymap.first("views") or PALETTE
-            self._tabs.put(tab_line(width, self._offered(), self.panes.tab, views_key))
+            self._draw_tabs()
         self._draw_trouble(fresh, now)
         self._draw_status(now)
         keys = hints(self.view, app.operator, app.keymap, frozen=app.frozen, more=self.panes.hints())
         self._keys.put(key_line(width, keys))
+
+    def _draw_tabs(self) -> None:
+        self._tabs.put(tab_strip(*self.app.size, self._offered(), self.panes.tab))
 
     def _badges(self) -> list[tuple[str, str]]:
         app, badges = self.dura_app, []
@@ -264,14 +260,15 @@ class MainScreen(Screen[None]):
         self.action_view(self.panes.previous_tab)
 
     def action_neighbour(self, step: int) -> None:
-        names = [name for name in VIEWS if name in self._used or name == self.panes.tab]
+        names = list(VIEWS)
         self.action_view(names[(names.index(self.panes.tab) + step) % len(names)])
 
     def action_views(self) -> None:
         self._open(dialogs.view_dialog(self._offered(), self.panes.tab), self.action_view)
 
-    def _offered(self) -> list[Tab]:
-        return tabs(self.dura_app.snapshot, self.dura_app.keymap, self._used | {self.panes.tab})
+    def _offered(self) -> tuple[Tab, ...]:
+        judged = self.store.judged.snapshot if self.store.judged else None
+        return tabs(self.store.snapshot, self.dura_app.keymap, judged)
 
     def go(self, bookmark: Bookmark) -> None:
         """Show a bookmark or a saved filter, or say why it cannot be shown."""

@@ -50,12 +50,6 @@ class ViewSpec:
     tables: tuple[Table[Any], ...]
     """The lists that `--once` prints for it."""
     filter: ViewFilter | None = None
-    rank: int
-    """Where there is no room for all tabs, those with the lowest ranks stay."""
-    always_used: bool = False
-    """Whether it is useful for every store. Others get a tab once they have something to show."""
-    optional: bool = False
-    """Whether the list of views leaves it out too until then."""
 
     @property
     def label(self) -> str:
@@ -70,11 +64,9 @@ VIEW_SPECS: Final = (
     ViewSpec(
         name="overview",
         key="1",
-        help="totals, throughput, workers, the file",
+        help="problems, what is due next, totals",
         drawn_by="overview:OverviewView",
         tables=(COUNTS, QUEUES, WORKERS, FAILED_ATTEMPTS),
-        rank=0,
-        always_used=True,
     ),
     ViewSpec(
         name="leases",
@@ -83,8 +75,6 @@ VIEW_SPECS: Final = (
         drawn_by="runs:LeasesView",
         tables=(LEASES,),
         filter=ViewFilter((*_RUN_FIELDS, "worker"), _OF_A_TASK, "name:import_* worker:web1* attempts>1"),
-        rank=5,
-        always_used=True,
     ),
     ViewSpec(
         name="sleeping",
@@ -93,8 +83,6 @@ VIEW_SPECS: Final = (
         drawn_by="runs:SleepingView",
         tables=(SLEEPING,),
         filter=ViewFilter((*_RUN_FIELDS, "event"), _OF_A_TASK, "name:import_* event:approved age>1h"),
-        rank=6,
-        always_used=True,
     ),
     ViewSpec(
         name="tasks",
@@ -103,8 +91,6 @@ VIEW_SPECS: Final = (
         drawn_by="tasks:TasksView",
         tables=(TASKS,),
         filter=ViewFilter(TASK_FIELDS, _OF_A_TASK, "state:failed name:import_* age>5m"),
-        rank=3,
-        always_used=True,
     ),
     ViewSpec(
         name="events",
@@ -113,7 +99,6 @@ VIEW_SPECS: Final = (
         drawn_by="events:EventsView",
         tables=(EVENTS,),
         filter=ViewFilter((), "part of an event's name"),
-        rank=11,
     ),
     ViewSpec(
         name="state",
@@ -122,8 +107,6 @@ VIEW_SPECS: Final = (
         drawn_by="state:StateView",
         tables=(NAMESPACES,),
         filter=ViewFilter((), "part of a key", on_screen=True),
-        rank=7,
-        always_used=True,
     ),
     ViewSpec(
         name="failures",
@@ -149,8 +132,6 @@ VIEW_SPECS: Final = (
             _OF_A_TASK,
             "error:timeout acknowledged:no",
         ),
-        rank=1,
-        always_used=True,
     ),
     ViewSpec(
         name="approvals",
@@ -161,7 +142,6 @@ VIEW_SPECS: Final = (
         filter=ViewFilter(
             (*_RUN_FIELDS, "event"), "part of a question or an event's name", "name:refund_* queue:mail"
         ),
-        rank=2,
     ),
     ViewSpec(
         name="workers",
@@ -170,8 +150,6 @@ VIEW_SPECS: Final = (
         drawn_by="workers:WorkersView",
         tables=(WORKERS,),
         filter=ViewFilter((), "part of a worker's id", on_screen=True),
-        rank=8,
-        always_used=True,
     ),
     ViewSpec(
         name="queues",
@@ -180,8 +158,6 @@ VIEW_SPECS: Final = (
         drawn_by="queues:QueuesView",
         tables=(QUEUES,),
         filter=ViewFilter((), "part of a queue's name", on_screen=True),
-        rank=4,
-        always_used=True,
     ),
     ViewSpec(
         name="audit",
@@ -190,7 +166,6 @@ VIEW_SPECS: Final = (
         drawn_by="audit:AuditView",
         tables=(AUDIT,),
         filter=ViewFilter(("actor", "action", "target"), "part of a reason", "actor:ann action:requeue"),
-        rank=10,
     ),
     ViewSpec(
         name="schedules",
@@ -199,8 +174,6 @@ VIEW_SPECS: Final = (
         drawn_by="schedules:SchedulesView",
         tables=(SCHEDULES,),
         filter=ViewFilter((), "part of a schedule's name, or of its task's"),
-        rank=9,
-        optional=True,
     ),
 )
 """In the order of their keys."""

@@ -1,64 +1,164 @@
-"""The strip of tabs: the views, and how much each holds."""
+"""The strip of tabs. The place of a tab depends only on the size of the terminal, never on the view or on a count."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from dataclasses import dataclass
+from functools import lru_cache
+from itertools import accumulate
 from typing import Final
 
-from dura.presentation.text import counted
+from rich.cells import cell_len
+from rich.style import Style
+from rich.text import Text
+
 from dura.records import Snapshot
 from dura_tui.settings.keys import DEFAULT_KEYMAP, Keymap
 from dura_tui.settings.view_specs import VIEW_SPECS
-from dura_tui.widgets.bars import Tab
+from dura_tui.widgets.bars import clicked
 
-_URGENT_SECONDS: Final = 30.0
-"""From this time before a lease expires until it is taken care of, the leases are as important as failures."""
+_COUNTED: Final = {"leases": "bold yellow", "failures": "bold red", "approvals": "bold yellow"}
+"""The views whose tabs carry a count, each with the style of its count."""
 
-_ALERTS: Final = {"approvals": "bold yellow", "failures": "bold red"}
-"""Views whose counts need attention."""
+_COUNT_CELLS: Final = len(" (99)")
+"""The room that is reserved for a count. A count of three characters also takes one cell of the gap behind it."""
 
-ALWAYS_USED: Final = frozenset(view.name for view in VIEW_SPECS if view.always_used)
-"""Views that are useful for every store."""
+_ROWS: Final = ((1, 140, 0), (2, 0, 16), (3, 0, 24))
+"""The numbers of rows that the tabs can take, each with the least width and height of a terminal that it is used on."""
+
+_HIGH: Final = 20
+"""From this height, a single row of tabs has a blank row below it."""
 
 
-def used(snapshot: Snapshot) -> frozenset[str]:
-    """The views that have something to show for this store."""
-    return ALWAYS_USED.union(snapshot.in_use, ["approvals"] if snapshot.waiting else [])
+@dataclass(frozen=True, slots=True)
+class Tab:
+    """One of the views, as the strip of tabs shows it."""
+
+    name: str
+    key: str
+    label: str
+    count: str = ""
+    """How many things in the view need attention, in at most three characters."""
+    is_empty: bool = False
+
+    @property
+    def title(self) -> str:
+        """The key, if the view has one, and the label."""
+        return f"{self.key} {self.label}".lstrip()
 
 
 def tabs(
-    snapshot: Snapshot | None, keymap: Keymap = DEFAULT_KEYMAP, shown: Collection[str] = ALWAYS_USED
-) -> list[Tab]:
-    """A tab for each view; its count is from the same snapshot as its list. `shown` are those that are used."""
+    snapshot: Snapshot | None,
+    keymap: Keymap = DEFAULT_KEYMAP,
+    judged: Snapshot | None = None,
+    endangered: int = 0,
+) -> tuple[Tab, ...]:
+    """Return a tab for each view.
+
+    Args:
+        snapshot: The newest snapshot, so that a count agrees with its list.
+        keymap: The keys of the views.
+        judged: The snapshot of the last verdict, which also has the workers and the failed attempts.
+        endangered: The number of leases in danger.
+    """
     counts: dict[str, str] = {}
-    ranks = {view.name: view.rank for view in VIEW_SPECS}
+    holds: dict[str, object] = {}
     if snapshot is not None:
-        totals, more = snapshot.totals(), not snapshot.counts_exact
+        totals = snapshot.totals()
         counts = {
-            "leases": _count(totals.get("running"), more),
-            "sleeping": _count(totals.get("sleeping"), more),
-            "tasks": _count(sum(totals.values()), more),
-            "failures": _count(totals.get("failed"), more),
+            "leases": _count(endangered),
+            "failures": _count(totals.get("failed", 0), more=not snapshot.counts_exact),
             # Most events come from programs, so only questions call for a person.
-            "approvals": _count(snapshot.waiting_questions, "waiting" in snapshot.truncated),
+            "approvals": _count(snapshot.waiting_questions, more="waiting" in snapshot.truncated),
         }
-        expiry = snapshot.next_expiry
-        if expiry is not None and (expiry - snapshot.taken_at).total_seconds() <= _URGENT_SECONDS:
-            ranks["leases"] = ranks["failures"]
-    return [
+        holds = {name: name in snapshot.in_use for name in ("state", "audit", "schedules")}
+        holds |= {
+            "leases": totals.get("running"),
+            "sleeping": totals.get("sleeping"),
+            "tasks": snapshot.counts,
+            "events": "events" in snapshot.in_use or snapshot.waiting,
+            "failures": totals.get("failed") or judged is None or _has_failed_attempts(judged),
+            "approvals": snapshot.waiting,
+            "workers": judged is None or judged.workers or judged.pools,
+            "queues": snapshot.counts or snapshot.paused or snapshot.queue_limits,
+        }
+    return tuple(
         Tab(
             view.name,
             keymap.for_view(view),
             view.label,
-            ranks[view.name],
             counts.get(view.name, ""),
-            _ALERTS.get(view.name, ""),
-            view.name in shown,
+            not holds.get(view.name, 1),
         )
         for view in VIEW_SPECS
-        if view.name in shown or not view.optional
-    ]
+    )
 
 
-def _count(count: int | None, more: bool) -> str:
-    return counted(count, more) if count else ""
+@lru_cache(32)
+def tab_strip(width: int, height: int, offered: tuple[Tab, ...], active: str) -> Text:
+    """Return the tabs in as few rows as they fit in, with the active one reversed. Each is clickable."""
+    lines = _in_rows(width, height, offered, active) or [_keys_only(offered, active)]
+    if len(lines) == 1 and height >= _HIGH:
+        lines.append(Text())
+    return Text("\n", no_wrap=True, overflow="crop", end="").join(lines)
+
+
+def _has_failed_attempts(judged: Snapshot) -> bool:
+    return judged.failure_groups is not None and bool(judged.failure_groups.groups)
+
+
+def _count(count: int, *, more: bool = False) -> str:
+    """Return a count in at most three characters, rounded down."""
+    if count < 1_000:
+        return f"{count or ''}{'+' if more and 0 < count < 100 else ''}"
+    if count < 100_000:
+        return f"{count // 1_000}k"
+    return f".{count // 100_000}M" if count < 1_000_000 else f"{min(count // 1_000_000, 99)}M"
+
+
+def _in_rows(width: int, height: int, offered: tuple[Tab, ...], active: str) -> list[Text]:
+    """Return the rows of tabs in aligned columns, or nothing if the terminal is too small for all labels."""
+    for rows, least_width, least_height in _ROWS:
+        across = -(-len(offered) // rows)
+        # A gap of one cell has none to spare for a long count.
+        for gap, reserved in ((2, _COUNT_CELLS), (1, _COUNT_CELLS + 1)):
+            needs = [cell_len(tab.title) + reserved * (tab.name in _COUNTED) + gap for tab in offered]
+            *starts, end = accumulate((max(needs[column::across]) for column in range(across)), initial=1)
+            if width >= max(end - gap + 1, least_width) and height >= least_height:
+                firsts = range(0, len(offered), across)
+                return [_row(offered[first : first + across], starts, active) for first in firsts]
+    return []
+
+
+def _row(row: tuple[Tab, ...], starts: list[int], active: str) -> Text:
+    line, marked = Text(), (0, 0)
+    for tab, start in zip(row, starts, strict=False):
+        line.pad_right(start - line.cell_len)
+        begin = len(line)
+        line.append(f"{tab.title} ({tab.count})" if tab.count else tab.title, _link(tab))
+        if tab.name == active:
+            marked = begin - 1, len(line) + 1
+        elif tab.is_empty:
+            line.stylize("bright_black", begin)
+        else:
+            line.stylize("bold blue", begin, begin + len(tab.key))
+            line.stylize(_COUNTED.get(tab.name, ""), begin + len(tab.title))
+    line.append(" ")
+    line.stylize("bold reverse blue", *marked)
+    return line
+
+
+def _keys_only(offered: tuple[Tab, ...], active: str) -> Text:
+    """Return the keys of all views, coloured where a count needs attention, and behind them the active view's label."""
+    line = Text(" ")
+    for tab in offered:
+        style = _COUNTED[tab.name] if tab.count else "bright_black" if tab.is_empty else "blue"
+        line.append(tab.key or "·", _link(tab))
+        line.stylize("bold reverse blue" if tab.name == active else style, -len(tab.key or "·"))
+        line.append(" ")
+    tab = next(tab for tab in offered if tab.name == active)
+    line.append(f" {tab.label} ({tab.count})" if tab.count else f" {tab.label}", "bold")
+    return line
+
+
+def _link(tab: Tab) -> Style:
+    return clicked(f"screen.view('{tab.name}')")

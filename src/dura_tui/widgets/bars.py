@@ -1,4 +1,4 @@
-"""The lines around a view: title, tabs, the outcome of the last action, the keys that apply now.
+"""The lines around a view: title, the outcome of the last action, the keys that apply now.
 
 Each is drawn from a few facts, and repainted only when its text differs.
 """
@@ -9,6 +9,7 @@ import textwrap
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
+from functools import lru_cache
 from typing import Final
 
 from rich.cells import cell_len
@@ -99,11 +100,12 @@ class Line(Widget):
         return self._text.plain
 
     def render(self) -> Text:
-        """Draw the text, cut with an ellipsis if it is too long."""
+        """Draw the text, cut with an ellipsis where it would reach the margin on the right."""
         text = self._text.copy()
         if "\n" in text.plain:
             return text
-        text.truncate(self.size.width, overflow="ellipsis")
+        text.rstrip()
+        text.truncate(max(self.size.width - 1, 1), overflow="ellipsis")
         return text
 
 
@@ -155,59 +157,9 @@ def message_text(width: int, text: str, style: str, *, most_lines: int) -> Text:
     return Text(" " + "\n   ".join(lines), style, end="")
 
 
-@dataclass(frozen=True, slots=True)
-class Tab:
-    """One of the views, as the strip of tabs shows it."""
-
-    name: str
-    key: str
-    label: str
-    rank: int = 0
-    """Which tabs are left out first where there is no room for all: those with the highest rank."""
-    count: str = ""
-    """How much is in it; empty for nothing or unknown."""
-    alert: str = ""
-    """The colour of a count that needs attention."""
-    used: bool = True
-    """Whether the store has anything to show there."""
-
-    @property
-    def prefix(self) -> str:
-        """What stands before its label: its key, if it has one."""
-        return f" {self.key} " if self.key else " "
-
-
-def tab_line(width: int, tabs: Sequence[Tab], active: str, more: str = "v") -> Text:
-    """The views by key, name and count, the active one reversed. Each is clickable.
-
-    Where there is no room for all, the counts that need no attention are left out first, and then the least important views. `more` is
-    the key that lists all views; it is shown as long as some are missing.
-    """
-    shown = [tab for tab in tabs if tab.used or tab.name == active]
-    rest = Text.assemble((f" {more} ", "bold blue"), ("more", _clicked("screen.views")))
-    while True:
-        parts = [_tab_text(tab, is_active=tab.name == active) for tab in shown]
-        line = Text(no_wrap=True, overflow="crop", end="").join(
-            [*parts, rest] if len(shown) < len(tabs) else parts
-        )
-        if line.cell_len <= width or len(shown) == 1:
-            return line
-        plainer = [tab if tab.alert or tab.name == active else replace(tab, count="") for tab in shown]
-        if plainer == shown:
-            plainer.remove(max(shown, key=lambda tab: (tab.name != active, tab.rank)))
-        shown = plainer
-
-
-def _tab_text(tab: Tab, *, is_active: bool) -> Text:
-    """A count is in brackets, so that it cannot be taken for the next tab's key."""
-    count = f" ({tab.count}) " if tab.count else " "
-    if is_active:
-        return Text.assemble((f"{tab.prefix}{tab.label}{count}", "bold reverse blue"))
-    label = (tab.label, _clicked(f"screen.view('{tab.name}')"))
-    return Text.assemble((tab.prefix, "bold blue"), label, (count, tab.alert or "bright_black"))
-
-
-def _clicked(action: str) -> Style:
+@lru_cache(256)
+def clicked(action: str) -> Style:
+    """Return the style of words that run an action when they are clicked."""
     return Style(meta={"@click": action})
 
 
@@ -228,5 +180,5 @@ def key_line(width: int, hints: Sequence[tuple[str, str, str]]) -> Text:
 
 def _add_hint(text: Text, key: str, label: str, action: str) -> None:
     text.append(f" {key} ", "bold blue")
-    text.append(label, _clicked(action))
+    text.append(label, clicked(action))
     text.append(" ")
