@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from rich.cells import cell_len, set_cell_size
 
+from dura.presentation.clipping import clip, told_apart
 from dura.presentation.text import (
     ago,
     at,
@@ -38,15 +39,9 @@ __all__ = [
     "rate",
     "short_id",
     "size",
+    "told_apart",
     "whole_duration",
 ]
-
-
-def clip(text: str, width: int) -> str:
-    """Cut text to `width` terminal cells, with an ellipsis if something was cut."""
-    if cell_len(text) <= width:
-        return text
-    return set_cell_size(text, width - 1).rstrip() + "…" if width > 0 else ""
 
 
 def clip_middle(text: str, width: int) -> str:

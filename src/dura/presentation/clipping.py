@@ -1,0 +1,49 @@
+"""Cuts text to a width in terminal cells."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterable
+from os.path import commonprefix
+
+from rich.cells import cell_len, set_cell_size
+
+
+def clip(text: str, width: int) -> str:
+    """Cut text to `width` terminal cells, with an ellipsis if something was cut."""
+    if cell_len(text) <= width:
+        return text
+    return set_cell_size(text, width - 1).rstrip() + "…" if width > 0 else ""
+
+
+def told_apart(names: Iterable[str], width: int) -> dict[str, str]:
+    """Return each of these printable names as it is shown in `width` cells.
+
+    A name that fits stays whole. A dotted name keeps its end, as in `…tasks.load_cover`, and any other name
+    keeps its beginning. Names that would then look alike show the part in which they differ.
+    """
+    return _without_twins({name: _shortened(name, width) for name in names}, width)
+
+
+def _shortened(name: str, width: int) -> str:
+    if cell_len(name) <= width or "." not in name.strip("."):
+        return clip(name, width)
+    ends = (f"…{name[dot.end() :]}" for dot in re.finditer(r"\.(?=[^.])", name))
+    last = f"…{name.rstrip('.').rpartition('.')[2]}"
+    return next((end for end in ends if cell_len(end) <= width), clip(last, width))
+
+
+def _without_twins(shown: dict[str, str], width: int) -> dict[str, str]:
+    alike: defaultdict[str, list[str]] = defaultdict(list)
+    for name, text in shown.items():
+        alike[text].append(name)
+    for twins in (names for names in alike.values() if len(names) > 1):
+        common = commonprefix(twins)  # noqa: RUF071 - the names are no paths
+        # The whole word in which they differ is easier to read, if there is room for it.
+        for start in (len(re.sub(r"[^\W_]{1,40}$", "", common)), len(common)):
+            cut = {name: clip(f"…{name[start:]}" if start else name, width) for name in twins}
+            if len(set(cut.values())) > 1:
+                shown |= _without_twins(cut, width)
+                break
+    return shown
