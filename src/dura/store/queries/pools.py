@@ -6,11 +6,13 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Set
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from dura.clock import add_seconds
 from dura.records import BlockedLoop, PoolRow, RegisteredTask, StackFrame, StepInProgress
+from dura.records.pools import living
 from dura.store.core.connection import Row
 from dura.store.lifecycle.holders import is_pool_number, lock_kind
 from dura.store.operations.pools import SILENT_SECONDS, file_name
@@ -52,11 +54,27 @@ def registered_tasks(tx: ReadTransaction) -> tuple[RegisteredTask, ...]:
     for pool in sorted(pools(tx), key=lambda pool: pool.presence != "alive"):
         if names := set(pool.task_names) - known:
             known |= names
-            row = tx.first("SELECT definitions FROM dura_pools WHERE pool_id = ?", (pool.pool_id,))
-            for name, stored in _object(json_of(row[0]) if row else None).items():
+            for name, stored in _definitions(tx, pool).items():
                 if name in names:
                     found[name] = _registered(name, _object(stored), served=pool.presence == "alive")
     return tuple(found[name] for name in sorted(found))
+
+
+def renewing_workers(tx: ReadTransaction, worker_ids: Set[str]) -> set[str]:
+    """Return those of these workers whose pools renew their leases in the background.
+
+    The pools of applications do that, and only they register the forms of their tasks' parameters. A store that
+    is too old to record pools cannot tell, so all its workers may renew their leases.
+    """
+    if not worker_ids or not tx.records_pools:
+        return set(worker_ids)
+    return {
+        worker_id
+        for pool in living(pools(tx))
+        if (own := worker_ids & set(pool.worker_ids))
+        and any(_object(stored).get("form") is not None for stored in _definitions(tx, pool).values())
+        for worker_id in own
+    }
 
 
 def steps_in_progress(activity: str | None, claim_token: int) -> tuple[StepInProgress, ...]:
@@ -77,6 +95,11 @@ def steps_in_progress(activity: str | None, claim_token: int) -> tuple[StepInPro
         )
         for step in map(_object, _list(stored.get("steps")))
     )
+
+
+def _definitions(tx: ReadTransaction, pool: PoolRow) -> dict[str, Any]:
+    row = tx.first("SELECT definitions FROM dura_pools WHERE pool_id = ?", (pool.pool_id,))
+    return _object(json_of(row[0]) if row else None)
 
 
 def _presence(tx: ReadTransaction, row: Row, has_lock: bool | None) -> str:

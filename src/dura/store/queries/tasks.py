@@ -24,6 +24,7 @@ from dura.store.lifecycle.failure_reasons import is_final, step_in
 from dura.store.lifecycle.lookup import OLDEST_LIVE
 from dura.store.queries import families
 from dura.store.queries.conditions import ACKNOWLEDGED, IS_STEP, LATEST_FAILURE, STEPS_DONE
+from dura.store.queries.endangered import LeaseWatch
 from dura.store.queries.list_params import ParamsCache
 from dura.store.queries.pacing import DEBOUNCE, debounce_in
 from dura.store.queries.queues import counts
@@ -80,7 +81,9 @@ class StepTotals:
         self._totals: dict[str, int | None] = {}
         self._read_at: datetime | None = None
         self.params = ParamsCache()
-        """The other thing that lists keep between snapshots."""
+        """The parameters that lists keep between snapshots."""
+        self.leases = LeaseWatch()
+        """The leases that are followed from snapshot to snapshot."""
 
     def of(self, tx: ReadTransaction, names: set[str]) -> dict[str, int | None]:
         """Return the number of steps by name; None if no task of that name was completed lately."""

@@ -1,0 +1,92 @@
+"""The leases that have expired, and those that nothing renews and of which less than a quarter is left.
+
+A pool of an application renews its leases in the background, and its registration says that it is one. Any
+other lease is renewed only by a finished step or by `extend_claim`. The store records when such a lease ends,
+but not when it began, so `LeaseWatch` works that out.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Final
+
+from dura.records import Lease
+from dura.store.core.connection import Row
+from dura.store.queries.pools import renewing_workers
+from dura.store.queries.read_transaction import ReadTransaction, moment_of
+from dura.store.queries.runs import leases
+
+_MOST: Final = 100
+"""How many of the leases that end next are judged."""
+
+_LAST_PART: Final = 0.25
+
+_LATEST_STEPS: Final = 200
+"""How many of a task's steps are searched for the one that renewed its lease."""
+
+
+class LeaseWatch:
+    """Follows the leases that end next from snapshot to snapshot."""
+
+    def __init__(self) -> None:
+        self._began: dict[tuple[str, str], datetime | None] = {}
+        """When each lease began, by its run and its end. It is None if that cannot be known."""
+        self._known: set[tuple[str, str]] = set()
+        self._knew_all_at: datetime | None = None
+        """When `_known` was read, if it holds all leases of that time. Any other lease began later."""
+
+    def endangered(self, tx: ReadTransaction) -> tuple[Lease, ...]:
+        """Return the leases in danger, the one that ends first at the top."""
+        rows = tx.rows(
+            """
+            SELECT run_id, claim_expires_at, task_id, claimed_by, started_at, available_at
+            FROM runs WHERE state = 'running' ORDER BY claim_expires_at LIMIT ?
+            """,
+            (_MOST,),
+        )
+        found = {(row["run_id"], row["claim_expires_at"]): row for row in rows}
+        self._began = {key: began for key, began in self._began.items() if key in found}
+        if self._knew_all_at is not None:
+            self._began |= dict.fromkeys(found.keys() - self._known, self._knew_all_at)
+        self._known = set(found)
+        self._knew_all_at = tx.moment if len(rows) < _MOST and not tx.truncated else None
+
+        # No lease began before its run did, so most leases need no further query.
+        late = [row for row in rows if _is_ending(tx, row, moment_of(row["started_at"]))]
+        renewed = renewing_workers(tx, {row["claimed_by"] for row in late})
+        run_ids = {
+            row["run_id"]
+            for row in late
+            if _is_ending(tx, row, None if row["claimed_by"] in renewed else self._beginning(tx, row))
+        }
+        return tuple(each for each in leases(tx, _MOST) if each.run_id in run_ids) if run_ids else ()
+
+    def _beginning(self, tx: ReadTransaction, row: Row) -> datetime | None:
+        key = row["run_id"], row["claim_expires_at"]
+        if key not in self._began:
+            self._began[key] = _recorded_beginning(tx, row)
+        return self._began[key]
+
+
+def _is_ending(tx: ReadTransaction, row: Row, began: datetime | None) -> bool:
+    """Whether a lease has expired, or is in the last part of the time since `began`."""
+    if (end := moment_of(row["claim_expires_at"])) is None:
+        return False
+    return end <= tx.moment or (began is not None and end - tx.moment < (end - began) * _LAST_PART)
+
+
+def _recorded_beginning(tx: ReadTransaction, row: Row) -> datetime | None:
+    """Return the time of the claim or the step that began a lease, or None if something else began it.
+
+    Times are stored to the microsecond, and a lease ends whole seconds after the transaction that grants it.
+    So the lease of a handler that calls `extend_claim`, which records no time, matches none of these times.
+    """
+    steps = tx.rows(
+        "SELECT updated_at FROM checkpoints WHERE task_id = ? AND updated_at >= ? ORDER BY updated_at DESC LIMIT ?",
+        (row["task_id"], row["started_at"], _LATEST_STEPS),
+    )
+    end = moment_of(row["claim_expires_at"])
+    times = filter(
+        None, map(moment_of, (*(step[0] for step in steps), row["available_at"], row["started_at"]))
+    )
+    return max((at for at in times if end and not (end - at) % timedelta(seconds=1)), default=None)
