@@ -14,7 +14,6 @@ from decimal import Decimal
 from functools import partial
 from typing import Final
 
-from dura.presentation.cells import cell
 from dura.presentation.problems.problem import Kind, Problem, Severity
 from dura.presentation.summary import failures_per_minute
 from dura.records import Snapshot
@@ -203,7 +202,8 @@ class Alarms:
                 severity=Severity.WARNING,
                 weight=0,
                 key=f"alert {name}",
-                text=cell(f"alert: {self._line(name)}", "yellow"),
+                label="alert:",
+                sentence=self._line(name),
                 view=MEASURES[name].view,
             )
             for name in self._raised

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from dura.filters import to_line
-from dura.presentation.cells import Cell
+from dura.presentation.cells import plain
 from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter
 from dura.presentation.task.error import raised_at
 from dura.presentation.task.why import where
@@ -24,13 +24,15 @@ def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
     for group in snapshot.asking:
         # The text that a filter searches begins with the type.
         error = Condition(field="error", values=(f"{group.error_type}: *",))
+        first, *others = group.names
         them = "it" if group.tasks == 1 else "them"
         yield Problem(
             kind=Kind.ASKS_BEFORE_UNDO,
             severity=Severity.WARNING,
             weight=640,
             key=f"asking {group.error_type}",
-            text=_text(group),
+            label=printable(f"{first} and {len(others)} more" if len(others) > 1 else ", ".join(group.names)),
+            sentence=_sentence(group),
             view="failures",
             filter=field_filter("error", group.error_type),
             tasks=group.tasks,
@@ -47,23 +49,15 @@ def resuming_command(path: str, conditions: Sequence[Condition]) -> str:
     return printable(f"dura answer {quoted_path(path)} --filter {quoted(line)} again")
 
 
-def _text(group: OpenFailures) -> Cell:
-    """For example `order: 50 ask before undo, all NameError: name 'total' is not defined, at shop.py:31, ship(total)`."""
-    first, *others = group.names
-    names = f"{first} and {len(others)} more" if len(others) > 1 else ", ".join(group.names)
-    many = bound(group.tasks, capped=group.capped)
-    line: Cell = ()
+def _sentence(group: OpenFailures) -> str:
+    """For example `asks before undo in 50 tasks: all NameError: name 'total' is not defined, at shop.py:31, ship(total)`."""
+    error = printable(" ".join(group.latest_error.split()))
+    if group.tasks > 1:
+        error = f"all {error}" if group.alike else f"the latest with {error}"
     if frame := raised_at(group.latest_reason or ""):
         place = StackFrame(
             path=frame.path, line=frame.line, function=frame.function, code=frame.code, own=True
         )
-        line = ((", at ", ""), *where([place]))
-    error = printable(" ".join(group.latest_error.split()))
-    if group.tasks > 1:
-        error = f"all {error}" if group.alike else f"the latest with {error}"
-    return (
-        (f"{printable(names)}: ", "bold"),
-        (f"{many} {'asks' if many == '1' else 'ask'} before undo, ", "red"),
-        (error, ""),
-        *line,
-    )
+        error += f", at {plain(where([place]))}"
+    many = f"{bound(group.tasks, capped=group.capped)} {'task' if group.tasks == 1 else 'tasks'}"
+    return f"{'asks' if len(group.names) == 1 else 'ask'} before undo in {many}: {error}"

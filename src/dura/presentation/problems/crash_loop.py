@@ -43,11 +43,9 @@ def crash_loop(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         severity=Severity.WARNING,
         weight=750,
         key="crash loop",
-        text=(
-            ("worker processes keep dying", "bold red"),
-            (f": {many} lost in {ago(times[0], now)}", ""),
-            (f", the last {ago(last.lost_at, now)} ago ({printable(last.host)}:{last.pid})", ""),
-        ),
+        label="worker processes",
+        sentence=f"keep dying: {many} lost in {ago(times[0], now)}, "
+        f"the last {ago(last.lost_at, now)} ago ({printable(last.host)}:{last.pid})",
         view="workers",
         advice="see in their log or the system's what ends them, such as a lack of memory",
     )

@@ -16,19 +16,15 @@ def discrepancy_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]
     """A notice for each name and kind. It leads to the task with the latest discrepancy."""
     for each in snapshot.discrepancies:
         words = words_of(each.kind)
-        step = ((": ", ""), (printable(each.latest_step), "cyan")) if each.latest_step else ()
-        many = f" ({bound(each.tasks, capped=each.capped)} tasks)" if each.tasks > 1 else ""
+        step = f" (step {printable(each.latest_step)})" if each.latest_step else ""
+        many = f", the last of {bound(each.tasks, capped=each.capped)} tasks" if each.tasks > 1 else ""
         yield Problem(
             kind=Kind.OTHER_ARGUMENTS,
             severity=Severity.NOTICE,
             weight=300,
             key=f"{'other arguments' if each.kind == DiscrepancyKind.SPAWN else each.kind} {each.name}",
-            text=(
-                (printable(each.name), "bold"),
-                *step,
-                (f" {words.what}", "yellow"),
-                (f" {ago(each.latest_at, now)} ago{many}", ""),
-            ),
+            label=printable(each.name),
+            sentence=f"{words.what} {ago(each.latest_at, now)} ago{step}{many}",
             view="tasks",
             filter=field_filter("id", each.latest_task_id),
             task_id=each.latest_task_id,

@@ -7,7 +7,6 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
-from dura.presentation.cells import Cell
 from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter, seconds_since
 from dura.presentation.text import ago
 from dura.records import OpenFailures, Snapshot
@@ -41,7 +40,7 @@ def failure_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
 
 
 def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime) -> Problem:
-    """For example `import_catalog: 3,000 failed in 4m, all KeyError: 'unit_price_net'`."""
+    """For example `import_catalog failed 3,000 times: KeyError: 'unit_price_net' (within 4m)`."""
     # Of more than were read, the counters know the number.
     for group in snapshot.failure_groups.groups if failures.capped and snapshot.failure_groups else ():
         if group.key == failures.error_type and group.burst.tasks > failures.tasks:
@@ -57,17 +56,18 @@ def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime) -> Probl
     if _is_own(failures, "UndoFailed"):
         kind, severity, weight = Kind.UNDO_FAILED, Severity.CRITICAL, 900
         whose = f" of {bound(tasks, capped=capped)} tasks" if tasks > 1 else ""
-        text: Cell = ((f"finished steps{whose} could not be undone, ", "bold red"), (error, ""))
+        sentence = f"could not undo the finished steps{whose}: {error}"
     elif tasks == 1:
-        text = ((f"1 failed {ago(failures.latest_at, now)} ago, ", "red"), (error, ""))
+        sentence = f"failed {ago(failures.latest_at, now)} ago: {error}"
     else:
-        text = ((f"{bound(tasks, capped=capped)} failed{_when(failures, now)}, ", "red"), (error, ""))
+        sentence = f"failed {_times(tasks, capped=capped)}: {error}{_when(failures, now)}"
     return Problem(
         kind=kind,
         severity=severity,
         weight=weight,
         key=failures.error_type,
-        text=((f"{_names(failures.names)}: ", "bold"), *text),
+        label=_names(failures.names),
+        sentence=sentence,
         view="failures",
         filter=_error_filter(failures),
         tasks=tasks,
@@ -82,28 +82,24 @@ def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime) -> Probl
 def _error(failures: OpenFailures) -> str:
     """What the tasks failed with. A message that not all of them have is marked as the latest."""
     error, named = printable(failures.latest_error) or "no error was given", printable(failures.error_type)
-    if failures.tasks == 1:
+    if failures.tasks == 1 or failures.alike:
         return error
-    if failures.alike:
-        return f"all {error}"
-    return f"all {named} (the latest: {error.removeprefix(f'{named}: ')})"
+    return f"{named}, most recently {error.removeprefix(f'{named}: ')}"
 
 
 def _failed_earlier(groups: Sequence[OpenFailures], now: datetime) -> Problem:
-    """For example `billing: 12 tasks failed earlier, the last 5h ago, ValueError, TimeoutError`."""
+    """For example `billing failed 12 times earlier, most recently 5h ago: ValueError, TimeoutError`."""
     latest = max((each.latest_at for each in groups if each.latest_at is not None), default=None)
     kinds, tasks = sorted({each.error_type for each in groups}), sum(each.tasks for each in groups)
-    many = f"{bound(tasks, capped=groups[0].capped)} {'task' if tasks == 1 else 'tasks'}"
+    times = _times(tasks, capped=groups[0].capped)
+    last = "" if times == "once" else "most recently "
     return Problem(
         kind=Kind.FAILED,
         severity=Severity.WARNING,
         weight=150,
         key="earlier",
-        text=(
-            (f"{_names_in(groups)}: {many}", "bold"),
-            (f" failed earlier, the last {ago(latest, now)} ago, ", "yellow"),
-            (_names(kinds), ""),
-        ),
+        label=_names_in(groups),
+        sentence=f"failed {times} earlier, {last}{ago(latest, now)} ago: {_names(kinds)}",
         view="failures",
         filter=_error_filter(groups[0]) if len(kinds) == 1 else "",
         tasks=tasks,
@@ -114,19 +110,16 @@ def _failed_earlier(groups: Sequence[OpenFailures], now: datetime) -> Problem:
 
 
 def _gave_up(groups: Sequence[OpenFailures], now: datetime) -> Problem:
-    """For example `charge: 9 tasks gave up, no more than usual; the last 2m ago, GiveUp: card declined`."""
+    """For example `charge gave up 9 times, no more than usual: GiveUp: card declined (2m ago)`."""
     latest, tasks = groups[0], sum(each.tasks for each in groups)
-    many = f"{bound(tasks, capped=latest.capped)} {'task' if tasks == 1 else 'tasks'}"
     return Problem(
         kind=Kind.FAILED,
         severity=Severity.NOTICE,
         weight=110,
         key="gave up",
-        text=(
-            (f"{_names_in(groups)}: ", "bold"),
-            (f"{many} gave up, no more than usual; the last {ago(latest.latest_at, now)} ago, ", ""),
-            (printable(latest.latest_error), ""),
-        ),
+        label=_names_in(groups),
+        sentence=f"gave up {_times(tasks, capped=latest.capped)}, no more than usual: "
+        f"{printable(latest.latest_error)} ({ago(latest.latest_at, now)} ago)",
         view="failures",
         filter=_error_filter(latest) if len({each.error_type for each in groups}) == 1 else "",
         tasks=tasks,
@@ -147,7 +140,11 @@ def _when(failures: OpenFailures, now: datetime) -> str:
     goes_on = seconds_since(latest, now) < _GOES_ON_SECONDS
     lasted = ago(since, now if goes_on else latest)
     ended = "" if goes_on else f", the last {ago(latest, now)} ago"
-    return f" in {'1s' if lasted == '0s' else lasted}{ended}"
+    return f" (within {'1s' if lasted == '0s' else lasted}{ended})"
+
+
+def _times(count: int, *, capped: bool) -> str:
+    return f"{bound(count, capped=capped)} times" if count > 1 else "at least once" if capped else "once"
 
 
 def _names_in(groups: Sequence[OpenFailures]) -> str:

@@ -6,7 +6,8 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Final
 
-from dura.presentation.cells import Cell
+from dura.presentation.cells import plain
+from dura.presentation.problems.expiring_leases import EXTEND
 from dura.presentation.problems.problem import (
     Kind,
     Problem,
@@ -14,11 +15,12 @@ from dura.presentation.problems.problem import (
     bound,
     field_filter,
     seconds_since,
+    tasks_wait,
     text_filter,
 )
 from dura.presentation.task import pacing, why
 from dura.presentation.text import ago, countdown, worker_process
-from dura.records import Cause, Holdup, PoolRow, Snapshot, StackFrame
+from dura.records import Cause, Holdup, PausedQueue, PoolRow, Snapshot, StackFrame
 from dura.records.pools import living
 from dura.records.reasons import LATE_SECONDS, LONG_WAIT_SECONDS
 from dura.records.rows import strangers
@@ -36,8 +38,10 @@ _WEIGHTS: Final = {
     Cause.CANNOT_RUN: 680, Cause.LEASE_EXPIRED: 650, Cause.WORKER_DIED: 600, Cause.PAUSED: 450,
 }  # fmt: skip
 
-_Words = tuple[Severity, Cell, str, str]
-"""With the view that shows more, and its filter."""
+_ACTIONS: Final = {Cause.PAUSED: ("resume",), Cause.LEASE_EXPIRED: ("extend",)}
+
+_Words = tuple[Severity, str, str, str, str]
+"""The severity, the label, the sentence, the view that shows more, and its filter."""
 
 
 def holdup_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
@@ -61,9 +65,9 @@ def holdup_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
 def _trouble(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
     end = holdup.end
     of_queue = end.cause in (Cause.NO_POOL, Cause.NOT_TAKEN, Cause.PAUSED, Cause.CANNOT_RUN)
-    severity, text, view, line = (_of_waiting if of_queue else _of_running)(holdup, snapshot, now)
+    severity, label, sentence, view, line = (_of_waiting if of_queue else _of_running)(holdup, snapshot, now)
     # These have long lines, whose ends may be cut off.
-    says_it_first = end.cause in (Cause.HUNG, Cause.BLOCKED_LOOP)
+    says_it_first = end.cause in (Cause.HUNG, Cause.BLOCKED_LOOP, Cause.PAUSED)
     about = {Cause.HUNG: end.name, Cause.CANNOT_RUN: end.name}.get(
         end.cause, end.queue if of_queue else end.subject
     )
@@ -72,76 +76,56 @@ def _trouble(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
         severity=severity,
         weight=_WEIGHTS[end.cause],
         key=f"{end.cause} {about} {end.step.step_name if end.cause is Cause.HUNG and end.step else ''}".rstrip(),
-        text=text if says_it_first else (*text, _holds_up(holdup, ";")),
+        label=label,
+        sentence=sentence if says_it_first else sentence + _holds_up(holdup),
         view=view,
         filter=line,
         task_id=None if of_queue or end.cause is Cause.WORKER_DIED else end.task_id,
         tasks=holdup.tasks + holdup.waiting,
-        advice=why.advice(end),
-        actions=("resume",) if end.cause is Cause.PAUSED else why.actions(end),
+        advice=why.advice(end) + (f"; {EXTEND}" if end.cause is Cause.LEASE_EXPIRED else ""),
+        actions=_ACTIONS.get(end.cause) or why.actions(end),
         subject="" if end.cause is Cause.NO_POOL and not end.count else end.queue,
     )
 
 
-def _holds_up(holdup: Holdup, after: str) -> tuple[str, str]:
-    return (
-        f"{after} holding up {bound(holdup.waiting, capped=holdup.capped)}" if holdup.waiting else "",
-        "bold",
-    )
+def _holds_up(holdup: Holdup) -> str:
+    """For example `; 14 tasks wait for it`."""
+    them = "them" if holdup.tasks > 1 else "it"
+    return f"; {tasks_wait(holdup.waiting, capped=holdup.capped)} for {them}" if holdup.waiting else ""
 
 
 def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
     end, tasks = holdup.end, holdup.tasks
-    name, lasted, process = (printable(end.name), "bold"), ago(end.since, now), worker_process(end.subject)
-    where = ((" in ", ""), *why.where(end.stack)) if end.stack else ()
+    name, lasted, process = printable(end.name), ago(end.since, now), worker_process(end.subject)
     by_name = field_filter("name", end.name)
     if end.cause is Cause.HUNG:
-        step = f"{printable(end.step.step_name)}, " if end.step and end.step.step_name else ""
-        verb = " hangs" if tasks == 1 else f": {number(tasks)} hang"
-        text = (
-            name,
-            (verb, "bold red"),
-            _holds_up(holdup, ","),
-            (f": {step}{lasted}", ""),
-            *where,
-            (why.usually(end), ""),
-        )
-        return Severity.CRITICAL if holdup.waiting else Severity.WARNING, text, "leases", by_name
+        step = f"step {printable(end.step.step_name)}" if end.step and end.step.step_name else ""
+        usual = end.usual_seconds
+        about = step and f"in {step}" if usual is None else f"{step or 'it'} usually takes {duration(usual)}"
+        how = "has hung" if tasks == 1 else f"hangs in {number(tasks)} tasks, the first"
+        sentence = f"{how} for {lasted}{_at(end.stack, _holds_up(holdup), about)}"
+        return Severity.CRITICAL if holdup.waiting else Severity.WARNING, name, sentence, "leases", by_name
     if end.cause is Cause.BLOCKED_LOOP and end.note:
-        return (
-            Severity.CRITICAL,
-            blocked_loop(process, end.since, end.stack, now),
-            "workers",
-            text_filter(process),
-        )
+        sentence = blocked_loop(end.since, end.stack, now)
+        return Severity.CRITICAL, f"worker {printable(process)}", sentence, "workers", text_filter(process)
     if end.cause is Cause.BLOCKED_LOOP:
-        text = (
-            name,
-            (" blocks the event loop", "bold red"),
-            _holds_up(holdup, ","),
-            (f": {lasted}", ""),
-            *where,
-        )
-        return Severity.CRITICAL, text, "leases", by_name
+        sentence = f"has blocked the event loop for {lasted}{_at(end.stack, _holds_up(holdup))}"
+        return Severity.CRITICAL, name, sentence, "leases", by_name
     if end.cause is Cause.DEADLOCK:
         circle = holdup.chain[-1 - (end.count or 1) :]
         keys = [each.subject for each in circle if each.cause is Cause.KEY]
         on = f" on key {printable(', '.join(dict.fromkeys(keys)))}" if keys else ""
         names = printable(" → ".join(each.name for each in circle))
-        text = (("deadlock", "bold red"), (f" of {plural(end.count or 1, 'task')}{on}: {names}", ""))
-        return Severity.CRITICAL, text, "tasks", field_filter("id", end.task_id)
+        sentence = f"is in a deadlock of {plural(end.count or 1, 'task')}{on}: {names}"
+        return Severity.CRITICAL, name, sentence, "tasks", field_filter("id", end.task_id)
     if end.cause is Cause.CRASHES:
         others = f", as {'has' if tasks == 2 else 'have'} {plural(tasks - 1, 'other')}" if tasks > 1 else ""
-        lost = (f" has lost its worker {end.count} times{others}", "bold red")
-        text = (*why.who(end), lost, (f": {'one of them' if others else 'it'} may be what kills them", ""))
-        return Severity.CRITICAL, text, "leases", ""
+        sentence = f"has lost its worker {end.count} times{others}: {'one of them' if others else 'it'} may be what kills them"
+        return Severity.CRITICAL, plain(why.who(end)), sentence, "leases", ""
     if end.cause is Cause.LEASE_EXPIRED:
-        more = f" and {plural(tasks - 1, 'other')}" if tasks > 1 else ""
-        text = (
-            (f"a lease expired {lasted} ago", "bold red"),
-            (f", and no worker takes over {name[0]}{more}", ""),
-        )
-        return Severity.CRITICAL, text, "leases", ""
+        them = f"it or {plural(tasks - 1, 'other')}" if tasks > 1 else "it"
+        sentence = f"lost its lease {lasted} ago, and no worker takes {them} over"
+        return Severity.CRITICAL, name, sentence, "leases", ""
     runs = "its run" if tasks == 1 else f"its {number(tasks)} runs"
     others_live = bool(strangers(snapshot.workers, snapshot.pools)) or any(
         pool.serves(end.queue) for pool in living(snapshot.pools)
@@ -152,13 +136,15 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
         if others_live
         else f"no other worker is known that could take over {runs}"
     )
-    text = (
-        ("worker ", ""),
-        (printable(process), "bold"),
-        (" has died", "yellow" if others_live else "bold red"),
-    )
     severity = Severity.WARNING if others_live else Severity.CRITICAL
-    return severity, (*text, (f": {then}", "")), "workers", text_filter(process)
+    return severity, f"worker {printable(process)}", f"has died: {then}", "workers", text_filter(process)
+
+
+def _at(stack: Sequence[StackFrame], then: str = "", about: str = "") -> str:
+    """For example ` at shop.py:140 (the line is printer.recv(64))`. The line comes last, since it may be cut off."""
+    place, code = (piece for piece, _ in why.where(stack)) if stack else ("", "")
+    details = "; ".join(filter(None, (about, code and f"the line is {code.removeprefix(', ')}")))
+    return f"{place and f' at {place}'}{then}{details and f' ({details})'}"
 
 
 def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
@@ -173,45 +159,53 @@ def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
     due = min(holdup.tasks, sum(each.ready for each in rows))
     is_capped = any(each.ready_capped for each in rows)
     tasks = bound(due, capped=is_capped)
-    queue, of_queue = (printable(end.queue), "bold"), text_filter(end.queue)
+    queue, of_queue = printable(end.queue), text_filter(end.queue)
     is_late = seconds_since(end.since, now) >= LATE_SECONDS
     oldest = f"{tasks} waiting, the oldest {ago(end.since, now)}"
     if end.cause is Cause.PAUSED:
-        by = f" by {printable(end.subject)}" if end.subject else ""
-        text: Cell = (
+        pause = next((each for each in snapshot.paused if each.queue == end.queue), None)
+        sentence = f"is paused; {tasks_wait(due, capped=is_capped)}"
+        if holdup.waiting:
+            sentence += f", and {bound(holdup.waiting, capped=holdup.capped)} more behind {'it' if due == 1 else 'them'}"
+        return (
+            Severity.WARNING,
             queue,
-            (f" is paused for {ago(end.since, now)}{by}", "yellow"),
-            (f": {tasks} waiting", ""),
+            sentence + (paused_by(pause, now) if pause else ""),
+            "queues",
+            of_queue,
         )
-        return Severity.WARNING, text, "queues", of_queue
     if end.cause is Cause.NOT_TAKEN:
-        text = (queue, (" stands still", "bold red"), (f": {oldest}, {why.not_taken(end)}", ""))
-        return Severity.CRITICAL, text, "queues", of_queue
+        return Severity.CRITICAL, queue, f"stands still: {oldest}, {why.not_taken(end)}", "queues", of_queue
     if end.cause is Cause.CANNOT_RUN:
-        cannot = (f": no worker can run {plural(holdup.tasks, 'task')}", "bold red")
-        text = ((printable(end.name), "bold"), cannot, (f", {why.cannot_run(end)}", ""))
+        sentence = "has no worker that knows this task" + (
+            f"; {tasks_wait(holdup.tasks)}" if holdup.tasks > 1 else ""
+        )
+        if end.note:
+            sentence = f"has {plural(holdup.tasks, 'task')} that no worker can run: {why.cannot_run(end)}"
         severity = Severity.CRITICAL if end.count or end.note else Severity.WARNING
-        return severity, text, "tasks", field_filter("id", *holdup.task_ids) or field_filter("name", end.name)
+        line = field_filter("id", *holdup.task_ids) or field_filter("name", end.name)
+        return severity, printable(end.name), sentence, "tasks", line
     last = next((pool for pool in snapshot.pools if pool.pool_id == end.subject), None)
-    nobody = "no worker is running" if snapshot.pools else "no worker takes up tasks"
-    head: Cell = (("no worker serves ", "bold red"), queue) if end.count else ((nobody, "bold red"),)
+    what = f"serves {queue}" if end.count else "is running" if snapshot.pools else "takes up tasks"
     need = oldest if is_late else f"{plural(holdup.tasks, 'task')} will need one"
     if is_late and due < holdup.tasks and not is_capped:
         need += f", and {number(holdup.tasks - due)} not due yet"
     # A pool that was stopped is usually started again before anything is due.
     unexpected = last is None or last.presence == "gone"
     severity = Severity.CRITICAL if is_late else Severity.WARNING if unexpected else Severity.NOTICE
-    return severity, (*head, (f": {need}{fate(last, now)}", "")), "queues", of_queue if end.count else ""
+    return severity, "no worker", f"{what}: {need}{fate(last, now)}", "queues", of_queue if end.count else ""
 
 
-def blocked_loop(process: str, since: datetime | None, stack: Sequence[StackFrame], now: datetime) -> Cell:
-    """For a loop that no running task blocks, since the task was cancelled or released meanwhile."""
-    where = ((" in ", ""), *why.where(stack)) if stack else ()
-    return (
-        (f"the event loop of {printable(process)} is blocked", "bold red"),
-        (f": {ago(since, now)}", ""),
-        *where,
-    )
+def blocked_loop(since: datetime | None, stack: Sequence[StackFrame], now: datetime) -> str:
+    """The sentence about a worker whose loop no running task blocks, since the task was cancelled or released."""
+    return f"has had its event loop blocked for {ago(since, now)}{_at(stack)}"
+
+
+def paused_by(pause: PausedQueue, now: datetime) -> str:
+    """For example ` (mia@office, 2m ago: the newsletter has a typo)`, as far as that is known."""
+    who = ", ".join(filter(None, (pause.by, pause.at and f"{ago(pause.at, now)} ago")))
+    said = ": ".join(filter(None, (who, pause.reason)))
+    return printable(said and f" ({said})")
 
 
 def fate(pool: PoolRow | None, now: datetime) -> str:
@@ -223,7 +217,7 @@ def fate(pool: PoolRow | None, now: datetime) -> str:
 
 
 def _line(holdup: Holdup, now: datetime) -> Problem:
-    """For example `40 wait for key deploy:prod, the oldest 2h: deploy 7f3a has waited for 2h for an answer to “Go on?”`."""
+    """For example `40 tasks wait for key deploy:prod, the oldest 2h: deploy 7f3a has waited for 2h for an answer`."""
     first, end = holdup.chain[0], holdup.end
     count = holdup.tasks + holdup.waiting
     return Problem(
@@ -231,15 +225,9 @@ def _line(holdup: Holdup, now: datetime) -> Problem:
         severity=Severity.NOTICE,
         weight=560,
         key=f"key {first.subject}",
-        text=(
-            (
-                f"{bound(count, capped=holdup.capped)} {'waits' if count == 1 else 'wait'} for key ",
-                "",
-            ),
-            (printable(first.subject), "bold"),
-            (f", the oldest {ago(holdup.waiting_since, now)}: ", ""),
-            *why.sentence(holdup.chain[1:] or holdup.chain, now),
-        ),
+        label=f"{bound(count, capped=holdup.capped)} {'task' if count == 1 else 'tasks'}",
+        sentence=f"{'waits' if count == 1 else 'wait'} for key {printable(first.subject)}, "
+        f"the oldest {ago(holdup.waiting_since, now)}: {plain(why.sentence(holdup.chain[1:] or holdup.chain, now))}",
         view="sleeping",
         filter=field_filter("name", first.name),
         task_id=end.task_id,
@@ -250,16 +238,17 @@ def _line(holdup: Holdup, now: datetime) -> Problem:
 
 
 def _too_late(holdup: Holdup) -> Problem:
-    """For example `12 will miss their deadline, waiting for rate limit crm:acme (100 per 1m)`."""
+    """For example `12 tasks will miss their deadline, waiting for rate limit crm:acme (100 per 1m)`."""
     end = holdup.end
     assert end.rate is not None
-    many = f"{bound(holdup.tasks, capped=holdup.capped)} will miss {'its' if holdup.tasks == 1 else 'their'} deadline"
+    noun, whose = ("task", "its") if holdup.tasks == 1 else ("tasks", "their")
     return Problem(
         kind=Kind.RATE_DEADLINE,
         severity=Severity.WARNING,
         weight=540,
         key=f"rate {end.subject}",
-        text=((many, "yellow"), (", waiting for rate limit ", ""), *pacing.rate_limit(end.rate)),
+        label=f"{bound(holdup.tasks, capped=holdup.capped)} {noun}",
+        sentence=f"will miss {whose} deadline, waiting for rate limit {plain(pacing.rate_limit(end.rate))}",
         view="sleeping",
         filter=field_filter("name", end.name),
         task_id=end.task_id,
@@ -286,12 +275,9 @@ def _backlog(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Iterator[Prob
         severity=Severity.NOTICE,
         weight=100,
         key=f"queue {queue.queue}",
-        text=(
-            (printable(queue.queue), "bold"),
-            (f" {how}", ""),
-            (f": {waiting}{more}", ""),
-            *((("; ", ""), *why.sentence(holdup.chain[1:], now)) if is_slow else ()),
-        ),
+        label=printable(queue.queue),
+        sentence=f"{how}: {waiting}{more}"
+        + (f"; {plain(why.sentence(holdup.chain[1:], now))}" if is_slow else ""),
         view="queues",
         filter=text_filter(queue.queue),
         tasks=queue.ready,

@@ -23,7 +23,8 @@ def no_worker(snapshot: Snapshot, now: datetime) -> Problem:
         severity=Severity.WARNING,
         weight=850,
         key="no pool",
-        text=(("no worker is running", "bold red"), (fate(snapshot.pools[0], now), "")),
+        label="no worker",
+        sentence=f"is running{fate(snapshot.pools[0], now)}",
         view="workers",
         advice="start a worker",
     )
@@ -69,4 +70,4 @@ def _merged(cause: Problem, effects: Sequence[Problem], snapshot: Snapshot) -> P
             "; scheduled work is overdue" if of_schedules is Severity.CRITICAL else "; no schedule will run"
         )
     severity = worst([cause, *effects]) or cause.severity
-    return replace(cause, severity=severity, text=(*cause.text, (more, "")), tasks=cause.tasks + runs)
+    return replace(cause, severity=severity, sentence=cause.sentence + more, tasks=cause.tasks + runs)

@@ -33,6 +33,7 @@ class Kind(StrEnum):
     CRASHES = "crashes"
     WORKER_DIED = "worker_died"
     LEASE_EXPIRED = "lease_expired"
+    LEASE_EXPIRING = "lease_expiring"
     NO_POOL = "no_pool"
     NOT_TAKEN = "not_taken"
     CANNOT_RUN = "cannot_run"
@@ -68,7 +69,10 @@ class Problem:
     """Among those of the same severity, the largest comes first."""
     key: str
     """Identifies the problem for as long as it lasts."""
-    text: Cell
+    label: str
+    """The subject of the sentence, such as `print_label` or `5 questions`. It is printable."""
+    sentence: str
+    """The rest of the sentence, such as `has hung for 7m`. It is printable, and says the main thing first."""
     view: str
     """The view that shows more: the name that `dura-tui --view` takes."""
     filter: str = ""
@@ -82,7 +86,12 @@ class Problem:
     actions: tuple[str, ...] = ()
     """The names of the monitor's actions that follow the advice."""
     subject: str = ""
-    """The queue, schedule, process or type of error that the problem is about, if there is one. The actions apply to it."""
+    """The queue, schedule, process, type of error or name of retrying tasks that the actions apply to, if any."""
+
+    @property
+    def text(self) -> Cell:
+        """The whole sentence, for one line."""
+        return ((self.label, "bold"), (f" {self.sentence}", ""))
 
 
 def worst(problems: Iterable[Problem]) -> Severity | None:
@@ -96,6 +105,11 @@ def worst(problems: Iterable[Problem]) -> Severity | None:
 def bound(count: int, *, capped: bool) -> str:
     """A number that may be too low."""
     return f"at least {number(count)}" if capped else number(count)
+
+
+def tasks_wait(count: int, *, capped: bool = False) -> str:
+    """For example `1 task waits` or `at least 24 tasks wait`."""
+    return f"{bound(count, capped=capped)} {'task waits' if count == 1 else 'tasks wait'}"
 
 
 def seconds_since(moment: datetime | None, now: datetime) -> float:

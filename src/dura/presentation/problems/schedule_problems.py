@@ -40,7 +40,7 @@ def _schedules(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
             )
         if row.paused_at is not None:
             kind, advice = Kind.SCHEDULE_PAUSED, "resume the schedule"
-            severity, what = Severity.NOTICE, f"is paused for {ago(row.paused_at, now)}"
+            severity, what = Severity.NOTICE, f"has been paused for {ago(row.paused_at, now)}"
         elif seconds_since(row.next_at, snapshot.taken_at) > OVERDUE_SECONDS:
             severity, what = (
                 Severity.CRITICAL,
@@ -55,7 +55,8 @@ def _schedules(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
             severity=severity,
             weight=500,
             key=f"schedule {row.name}",
-            text=(("schedule ", ""), (printable(row.name), "bold"), (f" {what}", "yellow")),
+            label=f"schedule {printable(row.name)}",
+            sentence=what,
             view="schedules",
             filter=text_filter(row.name),
             advice=advice,
@@ -74,11 +75,8 @@ def _stuck_schedules(snapshot: Snapshot) -> Iterator[Problem]:
                 severity=Severity.WARNING,
                 weight=500,
                 key=f"stuck schedule {row.name}",
-                text=(
-                    ("schedule ", ""),
-                    (printable(row.name), "bold"),
-                    (printable(f" has skipped {skipped} in a row: its task is still {task.state}"), "yellow"),
-                ),
+                label=f"schedule {printable(row.name)}",
+                sentence=printable(f"has skipped {skipped} in a row: its task is still {task.state}"),
                 view="tasks",
                 task_id=task.task_id,
                 advice="find out why the task does not end, or cancel it",
@@ -114,11 +112,9 @@ def _removed_schedules(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
             severity=Severity.NOTICE if is_deploy else Severity.WARNING,
             weight=500,
             key=f"schedule {name}",
-            text=(
-                ("schedule ", ""),
-                (printable(name), "bold"),
-                (" will not run: it was removed", "yellow"),
-                (printable(f", but worker {pool.host}:{pool.pid} still has it"), ""),
+            label=f"schedule {printable(name)}",
+            sentence=printable(
+                f"will not run: it was removed, but worker {pool.host}:{pool.pid} still has it"
             ),
             view="audit",
             filter=text_filter(name),
@@ -166,11 +162,8 @@ def _problem_of_added(task_name: str, what: str, *, count: str, key: str, **fiel
     return Problem(
         weight=500,
         key=f"{key} schedules of {task_name}",
-        text=(
-            (f"{count} {'schedule' if count == '1' else 'schedules'} of ", ""),
-            (printable(task_name), "bold"),
-            (f" {what}", "yellow"),
-        ),
+        label=f"{count} {'schedule' if count == '1' else 'schedules'}",
+        sentence=f"of {printable(task_name)} {what}",
         view="schedules",
         filter=text_filter(task_name),
         **fields,

@@ -24,21 +24,16 @@ def serving_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     tasks = sum(
         each.tasks + each.waiting for each in snapshot.holdups if each.end.cause is Cause.SERVING_FAILED
     )
-    who = f" and {plural(others, 'other pool')} have" if others else " has"
+    who = f"and {plural(others, 'other pool')} have" if others else "has"
     waiting = f", {number(tasks)} waiting" if tasks else ""
     yield Problem(
         kind=Kind.SERVING_FAILED,
         severity=Severity.CRITICAL if tasks else Severity.WARNING,
         weight=840,
         key="serving",
-        text=(
-            (printable(process), "bold"),
-            (f"{who} run no async tasks", "bold red" if tasks else "yellow"),
-            (
-                f" for {ago(pool.serving_failed_at, now)}{waiting}: {why.one_line(pool.serving_error or '')}",
-                "",
-            ),
-        ),
+        label=printable(process),
+        sentence=f"{who} run no async tasks for {ago(pool.serving_failed_at, now)}{waiting}: "
+        f"{why.one_line(pool.serving_error or '')}",
         view="workers",
         filter="" if others else text_filter(process),
         tasks=tasks,

@@ -7,7 +7,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any, Final
 
-from dura.presentation.cells import FAINT, Cell
+from dura.presentation.cells import plain
 from dura.presentation.problems.headline import only_failing
 from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter, text_filter
 from dura.presentation.task import why
@@ -99,59 +99,51 @@ def _problem(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
     if not symptom.fading:
         return problem
     # The figures of a fading symptom are those of its last bad minute.
-    return replace(
-        problem,
-        text=(problem.text[0], (f" {_WAS[symptom.kind]}", "yellow"), ("; it is getting better", FAINT)),
-    )
+    return replace(problem, sentence=f"{_WAS[symptom.kind]}; it is getting better")
 
 
-def _warning(symptom: Symptom, *text: tuple[str, str], **facts: Any) -> Problem:
+def _warning(symptom: Symptom, sentence: str, **facts: Any) -> Problem:
     """A problem about the tasks of a name. `facts` are its other fields."""
     usual: dict[str, Any] = {
         "filter": field_filter("name", symptom.name),
         "tasks": symptom.tasks or symptom.failed,
+        "subject": symptom.name if "wake" in facts.get("actions", ()) else "",
     }
     return Problem(
-        severity=Severity.WARNING, text=((printable(symptom.name), "bold"), *text), **usual | facts
+        severity=Severity.WARNING, label=printable(symptom.name), sentence=sentence, **usual | facts
     )
 
 
 def _failing(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
-    """For example `book: 40 tasks are failing, the first for 15m, TimeoutError: the ledger timed out`."""
+    """For example `book is failing in 40 tasks, the first for 15m: TimeoutError: the ledger timed out`."""
     failing = next((each for each in snapshot.failing if each.name == symptom.name), None)
     facts: dict[str, Any] = {"kind": Kind.RETRYING, "weight": 580, "key": f"retrying {symptom.name}"}
-    error = (f", {printable(failing.error)}" if failing and failing.error else "", "")
+    error = f": {printable(failing.error)}" if failing and failing.error else ""
     if symptom.tasks and failing is not None:
         tasks = bound(failing.tasks, capped=failing.capped)
         lasted = f"for {'at least ' * failing.capped}{ago(failing.since, now)}"
-        if lasted.endswith(" 0s"):
-            words = f"{tasks} {'task is' if tasks == '1' else 'tasks are'} failing"
-        else:
-            words = (
-                f"1 task has been failing {lasted}"
-                if tasks == "1"
-                else f"{tasks} tasks are failing, the first {lasted}"
-            )
-        text = ((f": {words}", "yellow"), error)
-        advice, facts["actions"] = "correct the cause, then wake them", ("wake",)
-        return _warning(symptom, *text, view="sleeping", advice=advice, tasks=failing.tasks, **facts)
+        words = "is failing" if tasks == "1" else f"is failing in {tasks} tasks"
+        if not lasted.endswith(" 0s"):
+            words = f"has been failing {lasted}" if tasks == "1" else f"{words}, the first {lasted}"
+        advice, facts["actions"] = (
+            f"correct the cause, then wake {'it' if tasks == '1' else 'them'}",
+            ("wake",),
+        )
+        return _warning(symptom, words + error, view="sleeping", advice=advice, tasks=failing.tasks, **facts)
     facts |= {"view": "failures", "advice": "correct the cause of the failures"}
     if symptom.tasks:
-        return _warning(symptom, (": its tasks have failed again and again", "yellow"), **facts)
+        return _warning(symptom, "has failed again and again", **facts)
     if symptom.for_good:
         facts |= {"kind": Kind.FAILED, "weight": 320, "key": f"failing {symptom.name}"}
-    failed = f": {plural(symptom.failed, 'task' if symptom.for_good else 'attempt')} failed in {_span(symptom.seconds)}"
-    return _warning(
-        symptom, (failed, "yellow"), (f", while {number(symptom.completed)} completed", ""), error, **facts
-    )
+    failed = f"had {plural(symptom.failed, 'failed task' if symptom.for_good else 'failed attempt')} in {_span(symptom.seconds)}"
+    return _warning(symptom, f"{failed}, while {number(symptom.completed)} completed{error}", **facts)
 
 
 def _slower(symptom: Symptom, *_: object) -> Problem:
     """For example `render has become slower: tasks run for 40s, usually 9s`."""
     return _warning(
         symptom,
-        (" has become slower", "yellow"),
-        (f": {_times(symptom)}", ""),
+        f"has become slower: {_times(symptom)}",
         kind=Kind.SLOWER,
         weight=330,
         key=f"slower {symptom.name}",
@@ -172,9 +164,8 @@ def _overdue(symptom: Symptom, *_: object) -> Problem:
     tasks = "1 task" if many == "1" else f"{many} tasks are late, the oldest"
     return _warning(
         symptom,
-        (" is stuck", "yellow"),
-        (f": {tasks} has waited for {_span(symptom.seconds)}", ""),
-        (f"; usually a task ends in {duration(symptom.usual_seconds or 0)}", ""),
+        f"is stuck: {tasks} has waited for {_span(symptom.seconds)}; "
+        f"usually a task ends in {duration(symptom.usual_seconds or 0)}",
         kind=Kind.STUCK,
         weight=530,
         key=f"overdue {symptom.name}",
@@ -212,25 +203,22 @@ def _line(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
         else bound(symptom.tasks, capped=symptom.capped)
     )
     if symptom.kind == "stuck":
-        how, trend = " is stuck", f", the oldest {_span(symptom.seconds)}"
+        how, trend = "is stuck", f", the oldest {_span(symptom.seconds)}"
     else:
-        how = " is falling behind"
+        how = "is falling behind"
         trend = f", up by {number(symptom.growth)} in {_span(symptom.seconds)}" if symptom.growth else ""
-    text: Cell = (
-        (how, "yellow"),
-        (f": {many} {'waits' if symptom.tasks == 1 else 'wait'} {waits_for}{trend}", ""),
-    )
+    sentence = f"{how}: {many} {'waits' if symptom.tasks == 1 else 'wait'} {waits_for}{trend}"
     slower = (
         each
         for each in snapshot.symptoms
         if (each.name, each.kind, each.behind) == (name, "slower", "") and not each.fading
     )
     if (cause := next(slower, None)) is not None:
-        text, advice = (*text, (f"; {_times(cause)}", "")), _SLOWER_ADVICE
+        sentence, advice = f"{sentence}; {_times(cause)}", _SLOWER_ADVICE
         facts["actions"] = ()
     elif not why.is_plain(chain[1:]) or (chain[1:] and symptom.kind == "stuck"):
-        text += (("; ", ""), *why.sentence(chain[1:], now))
-    return _warning(symptom, *text, advice=advice, **facts)
+        sentence += f"; {plain(why.sentence(chain[1:], now))}"
+    return _warning(symptom, sentence, advice=advice, **facts)
 
 
 _WORDS: Final[dict[str, Callable[[Symptom, Snapshot, datetime], Problem]]] = {

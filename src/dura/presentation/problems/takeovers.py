@@ -22,7 +22,13 @@ class Takeover:
     """When it lost the last of them."""
     gone: bool
     """Whether the process is gone. It need not have died of it: it may have hung, lost its runs and ended later."""
-    text: Cell
+    what: Cell
+    """What is said about the process, for example `is gone: web2:77 took over import_catalog`."""
+
+    @property
+    def text(self) -> Cell:
+        """The whole sentence."""
+        return (("worker ", ""), (printable(self.process), "bold"), (" ", ""), *self.what)
 
 
 def takeovers(snapshot: Snapshot, now: datetime, seconds: float) -> Iterator[Takeover]:
@@ -34,18 +40,15 @@ def takeovers(snapshot: Snapshot, now: datetime, seconds: float) -> Iterator[Tak
                 lost[worker_process(worker.worker_id)].append((run.loss.at, run))
     gone = {worker_process(worker.worker_id) for worker in snapshot.workers if worker.presence == "gone"}
     for process, runs in lost.items():
-        text = _text(process, process in gone, [run for _, run in runs])
-        yield Takeover(process, max(at for at, _ in runs), process in gone, text)
+        what = _what([run for _, run in runs], gone=process in gone)
+        yield Takeover(process, max(at for at, _ in runs), process in gone, what)
 
 
-def _text(process: str, gone: bool, runs: list[LostRun]) -> Cell:
-    """For example `worker web1:90 is gone: web2:77 took over import_catalog`."""
+def _what(runs: list[LostRun], *, gone: bool) -> Cell:
     what = printable(runs[0].name) if len(runs) == 1 else f"its {number(len(runs))} runs"
     successors = {worker_process(run.loss.taken_over_by) for run in runs if run.loss.taken_over_by}
     others = " and ".join(map(printable, sorted(successors)))
     return (
-        ("worker ", ""),
-        (printable(process), "bold"),
-        (" is gone" if gone else " lost its lease", "yellow"),
+        ("is gone" if gone else "lost its lease", "yellow"),
         (f": {others} took over {what}" if others else f": it ran {what}", ""),
     )

@@ -11,13 +11,14 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
-from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.cells import FAINT, Cell, cell, plain
 from dura.presentation.problems.asking_problems import asking_problems
 from dura.presentation.problems.crash_loop import crash_loop
 from dura.presentation.problems.discrepancy_problems import discrepancy_problems
+from dura.presentation.problems.expiring_leases import expiring_leases
 from dura.presentation.problems.failure_problems import failure_problems
 from dura.presentation.problems.headline import has_no_worker, headline
-from dura.presentation.problems.holdups import blocked_loop, holdup_problems
+from dura.presentation.problems.holdups import blocked_loop, holdup_problems, paused_by
 from dura.presentation.problems.no_worker import no_worker, with_consequences_merged
 from dura.presentation.problems.problem import (
     Kind,
@@ -33,12 +34,11 @@ from dura.presentation.problems.serving_problems import serving_problems
 from dura.presentation.problems.symptoms import MANY_RETRIES, with_symptoms
 from dura.presentation.problems.takeovers import takeovers
 from dura.presentation.problems.write_problems import write_problems
-from dura.presentation.task.steps import tasks_waiting
+from dura.presentation.task.steps import retry_wait
 from dura.presentation.text import ago, worker_process
 from dura.records import Cause, Snapshot, Want
 from dura.records.pools import BLOCKED_SECONDS, living
 from dura.text.display import printable, size
-from dura.text.durations import duration
 
 QUESTIONS: Final = 50
 """How many open questions are read."""
@@ -76,7 +76,9 @@ def with_verdict(want: Want) -> Want:
     )
 
 
-def problems(snapshot: Snapshot, now: datetime, *, merged: bool = True) -> list[Problem]:
+def problems(
+    snapshot: Snapshot, now: datetime, *, merged: bool = True, watched: bool = False
+) -> list[Problem]:
     """What an operator should know, the worst first. Notices are no alarm.
 
     Args:
@@ -84,22 +86,29 @@ def problems(snapshot: Snapshot, now: datetime, *, merged: bool = True) -> list[
         now: The engine's time.
         merged: Whether the problems that a missing worker causes are one. JSON and metrics keep them apart, since a program
             may look for any of their kinds.
+        watched: Whether a person watches the verdict as it changes, and so can extend a lease in time. An expiring
+            lease is then a warning. Otherwise it is a notice, which changes no exit code and pages nobody.
     """
     if snapshot.moved is not None:
         # Nothing else can be helped here.
-        text = cell(printable(f"this store {snapshot.moved}"), "bold red")
         return [
             Problem(
                 kind=Kind.MOVED,
                 severity=Severity.CRITICAL,
                 weight=1000,
                 key="moved",
-                text=text,
+                label="this store",
+                sentence=printable(snapshot.moved),
                 view="overview",
             )
         ]
     found = [
         *holdup_problems(snapshot, now),
+        *(
+            expiring_leases(snapshot, now, Severity.WARNING if watched else Severity.NOTICE)
+            if hasattr(snapshot, "endangered")
+            else ()
+        ),
         *crash_loop(snapshot, now),
         *write_problems(snapshot),
         *failure_problems(snapshot, now),
@@ -151,14 +160,13 @@ def _pauses(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     holding = {each.end.queue for each in snapshot.holdups if each.end.cause is Cause.PAUSED}
     for paused in snapshot.paused:
         if paused.queue not in holding:
-            since = f" for {ago(paused.at, now)}" if paused.at is not None else ""
-            by = f" by {printable(paused.by)}" if paused.by else ""
             yield Problem(
                 kind=Kind.PAUSED,
                 severity=Severity.NOTICE,
                 weight=450,
                 key=f"paused {paused.queue}",
-                text=((printable(paused.queue), "bold"), (f" is paused{since}{by}", "yellow")),
+                label=printable(paused.queue),
+                sentence=f"is paused{paused_by(paused, now)}",
                 view="queues",
                 filter=text_filter(paused.queue),
                 advice="resume the queue",
@@ -185,7 +193,8 @@ def _pools(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
                 severity=Severity.CRITICAL,
                 weight=820,
                 key=f"loop {process}",
-                text=blocked_loop(process, blocked.since, blocked.stack, now),
+                label=f"worker {printable(process)}",
+                sentence=blocked_loop(blocked.since, blocked.stack, now),
                 view="workers",
                 filter=text_filter(process),
                 advice="restart its worker",
@@ -200,7 +209,8 @@ def _pools(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
                 severity=Severity.NOTICE,
                 weight=460,
                 key=f"worker {lost.process}",
-                text=(*lost.text, (f" {ago(lost.at, now)} ago", "")),
+                label=f"worker {printable(lost.process)}",
+                sentence=f"{plain(lost.what)} {ago(lost.at, now)} ago",
                 view="workers",
                 filter=text_filter(lost.process),
                 subject=lost.process,
@@ -216,10 +226,14 @@ def _retries(snapshot: Snapshot) -> Iterator[Problem]:
                 severity=Severity.NOTICE,
                 weight=120,
                 key=f"waiting {each.name} {each.retry.step_name}",
-                text=tasks_waiting(each),
+                label=printable(each.name),
+                sentence=f"has {bound(each.tasks, capped=each.capped)} tasks that wait to retry {plain(retry_wait(each.retry))}",
                 view="sleeping",
                 filter=field_filter("name", each.name),
                 tasks=each.tasks,
+                advice="wake them if they need not wait any longer",
+                actions=("wake",),
+                subject=each.name,
             )
 
 
@@ -233,20 +247,19 @@ def _questions(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         (each.question.asked_at for each in asked if each.question and each.question.asked_at), default=None
     )
     soon = expires is not None and (expires - now).total_seconds() < _SOON_SECONDS
-    oldest = f", {'' if len(asked) == 1 else 'the oldest '}for {ago(since, now)}" if since else ""
-    left = max((expires - now).total_seconds(), 0.0) if expires else 0.0
-    when = f"; {'it' if len(asked) == 1 else 'one'} expires in {duration(left)}" if expires else ""
-    many = (
-        "1 question waits"
+    noun, verb, first, oldest = (
+        ("question", "waits", "it", "")
         if len(asked) == 1
-        else f"{bound(len(asked), capped=len(asked) == QUESTIONS)} questions wait"
+        else ("questions", "wait", "the first", "the oldest was ")
     )
+    when = f"; {first} expires in {ago(now, expires)}" if expires else ""
     yield Problem(
         kind=Kind.QUESTIONS,
         severity=Severity.NOTICE,
         weight=550 if soon else 200,
         key="questions",
-        text=((many, "bold"), (f" for an answer{oldest}{when}", "yellow" if soon else "")),
+        label=f"{bound(len(asked), capped=len(asked) == QUESTIONS)} {noun}",
+        sentence=f"{verb} for an answer{when}" + (f" ({oldest}asked {ago(since, now)} ago)" if since else ""),
         view="approvals",
         tasks=len(asked),
         advice="answer them",
@@ -262,10 +275,8 @@ def _store(snapshot: Snapshot) -> Iterator[Problem]:
             severity=Severity.WARNING,
             weight=250,
             key="log",
-            text=cell(
-                f"the write-ahead log has grown to {size(file.wal_size)}: some program reads without an end",
-                "yellow",
-            ),
+            label="the store",
+            sentence=f"has a write-ahead log that has grown to {size(file.wal_size)}: some program reads without an end",
             view="overview",
             advice="end the program that keeps a transaction open",
         )
@@ -275,9 +286,8 @@ def _store(snapshot: Snapshot) -> Iterator[Problem]:
             severity=Severity.NOTICE,
             weight=0,
             key="older",
-            text=cell(
-                "an older dura wrote this store: idle pools and steps in progress are not known", FAINT
-            ),
+            label="an older dura",
+            sentence="wrote this store: idle pools and steps in progress are not known",
             view="workers",
             advice="upgrade the workers, which upgrades the store",
         )

@@ -36,12 +36,8 @@ def write_problems(snapshot: Snapshot) -> Iterator[Problem]:
             severity=Severity.WARNING if is_partial else Severity.CRITICAL,
             weight=950,
             key=f"write {fault.cause}",
-            text=(
-                ("some writes are blocked", "yellow")
-                if is_partial
-                else ("the store cannot be written", "bold red"),
-                (f": {what}", ""),
-            ),
+            label="some writes" if is_partial else "the store",
+            sentence=f"{'are blocked' if is_partial else 'cannot be written'}: {what}",
             view="workers",
             advice=advice,
         )

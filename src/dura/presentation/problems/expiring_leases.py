@@ -1,0 +1,48 @@
+"""Leases that are about to expire, as problems."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from datetime import datetime
+from typing import Final
+
+from dura.presentation.problems.problem import Kind, Problem, Severity, field_filter, seconds_since
+from dura.presentation.text import ago, countdown
+from dura.records import Lease, Snapshot
+from dura.records.reasons import LATE_SECONDS
+from dura.text.display import plural, printable
+
+EXTEND: Final = "extend the lease if the step is still working"
+
+
+def expiring_leases(snapshot: Snapshot, now: datetime, severity: Severity) -> Iterator[Problem]:
+    """A problem for each name, for example `export loses its lease in 14s`. It is about the lease that ends first."""
+    gone = {worker.worker_id for worker in snapshot.workers if worker.presence == "gone"}
+    by_name: defaultdict[str, list[Lease]] = defaultdict(list)
+    for lease in snapshot.endangered:
+        # A dead worker, and a lease that expired some time ago, are holdups with problems of their own.
+        if lease.worker_id not in gone and seconds_since(lease.expires_at, snapshot.taken_at) < LATE_SECONDS:
+            by_name[lease.name].append(lease)
+    for name, (first, *others) in by_name.items():
+        sentence = f"lost its lease {ago(first.expires_at, now)} ago"
+        if seconds_since(first.expires_at, now) < 0:
+            sentence = f"loses its lease in {countdown(first.expires_at, now)}"
+        if first.fails_at_expiry:
+            sentence += ", which fails the task"
+        if others:
+            sentence += f"; the same goes for {plural(len(others), 'more task')}"
+        yield Problem(
+            kind=Kind.LEASE_EXPIRING,
+            severity=severity,
+            weight=870,
+            key=f"lease {name}",
+            label=printable(name),
+            sentence=sentence,
+            view="leases",
+            filter=field_filter("name", name),
+            task_id=first.task_id,
+            tasks=1 + len(others),
+            advice=EXTEND,
+            actions=("extend",),
+        )
