@@ -42,8 +42,14 @@ def _without_twins(shown: dict[str, str], width: int) -> dict[str, str]:
         common = commonprefix(twins)  # noqa: RUF071 - the names are no paths
         # The whole word in which they differ is easier to read, if there is room for it.
         for start in (len(re.sub(r"[^\W_]{1,40}$", "", common)), len(common)):
-            cut = {name: clip(f"…{name[start:]}" if start else name, width) for name in twins}
+            cut = {name: _from(name, start, width) for name in twins}
             if len(set(cut.values())) > 1:
                 shown |= _without_twins(cut, width)
                 break
     return shown
+
+
+def _from(name: str, start: int, width: int) -> str:
+    """Return a name from `start` on, after as much of its beginning as there is room for."""
+    rest = name[start:]
+    return clip(clip(name[:start], max(width - cell_len(rest), 1)) + rest, width)
