@@ -144,6 +144,9 @@ class Dialog(ModalScreen[Result]):
     def show(self, snapshot: Snapshot, now: datetime) -> None:
         """Take a snapshot that answers `wants`."""
 
+    def tick(self) -> None:
+        """Update the countdowns. The app calls this once a second."""
+
     def on_mount(self) -> None:
         self.post_message(self.WantChanged())
 
