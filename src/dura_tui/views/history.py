@@ -14,7 +14,7 @@ from dura.presentation import printing
 from dura.presentation.cells import FAINT, Cell, cell, plain
 from dura.presentation.history import PERIOD_WORDS, pool_starts, started, when, why_empty
 from dura.presentation.history_charts import POOL_START, charts, point_at, room_for_points
-from dura.records import History, HistoryQuery, PoolRow, TaskQuery, Want
+from dura.records import History, HistoryQuery, PoolRow, Snapshot, TaskQuery, Want
 from dura.records.history import HistoryPeriod
 from dura.text.display import printable
 from dura_tui.views.view import Hint, View
@@ -70,6 +70,25 @@ class HistoryView(View, can_focus=True):
 
     def enter(self) -> None:
         self.focus()
+
+    def show(self, snapshot: Snapshot, now: datetime) -> None:
+        """Draw the history. If nothing was ever recorded for a name that has tasks, list these instead."""
+        history, is_first = snapshot.history, self.snapshot is None
+        is_blank = history and history.latest_at is None and why_empty(history, snapshot.pools, now)
+        if (
+            is_first
+            and is_blank
+            and any(row.name == self._task_name and row.count for row in snapshot.counts)
+        ):
+            self.call_later(self._list_instead)
+        else:
+            super().show(snapshot, now)
+
+    async def _list_instead(self) -> None:
+        """Leave this page first, so that Escape does not lead from the tasks back to it."""
+        if self.display:
+            await self.run_action("screen.back")
+            self.open()
 
     @property
     def _history(self) -> History | None:

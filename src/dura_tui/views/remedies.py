@@ -5,26 +5,24 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final
 
-from rich.cells import cell_len, set_cell_size
+from rich.cells import cell_len
 from rich.console import Console
 from rich.text import Text
 
-from dura.presentation.cells import FAINT, plain
+from dura.presentation.cells import FAINT, Cell, plain
 from dura.presentation.problems.problem import Kind, Problem
-from dura.records import Approval, Condition, Lease, Snapshot
+from dura.records import Approval, Condition, Lease, Snapshot, TaskQuery
+from dura.states import SleepCause, State
+from dura.text.display import printable
 from dura_tui.actions.registry import ACTIONS
-from dura_tui.actions.requests import Target
+from dura_tui.actions.requests import Found, Target
 from dura_tui.settings.keys import Keymap
-from dura_tui.views.selections import failed_in_group
-from dura_tui.views.targets import target_of
+from dura_tui.views.selections import all_tasks, failed_in_group
+from dura_tui.views.targets import target_of, task_target
 
 _NOT_ACKNOWLEDGED: Final = (Condition(field="acknowledged", values=("no",)),)
 
-_OVERLAP: Final = 10
-"""Cells of a cut row that are repeated at least, so that its rest can be understood."""
-
-_MOST_REST_LINES: Final = 2
-_INDENT: Final = "   "
+_GAP: Final = "   "
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,38 +36,49 @@ class Remedy:
 
 def remedy_of(problem: Problem, snapshot: Snapshot) -> Remedy:
     """What the monitor can do against a problem of this snapshot."""
-    return Remedy(actions=problem.actions, target=_target(problem, snapshot) if problem.actions else None)
+    has_target = problem.actions or problem.task_id
+    return Remedy(actions=problem.actions, target=_target(problem, snapshot) if has_target else None)
 
 
 def remedy_lines(
-    problem: Problem, remedy: Remedy, keymap: Keymap, console: Console, *, width: int, cut_at: int
-) -> list[Text]:
-    """The end of the problem's text if its row has only `cut_at` cells, then the advice, and the keys."""
-    room = max(width - len(_INDENT) - 1, 10)
-    lines = list(Text(_rest(plain(problem.text), cut_at)[: 4 * room]).wrap(console, room))
-    if len(lines) > _MOST_REST_LINES:
-        lines = lines[:_MOST_REST_LINES]
-        lines[-1].rstrip()
-        lines[-1].truncate(room - 1)
-        lines[-1].append("…")
-    lines = [Text(_INDENT) + line for line in lines if line]
-    if problem.advice:
-        first, *others = Text(problem.advice).wrap(console, room)
-        lines += [Text(" → ") + first, *(Text(_INDENT) + line for line in others)]
-    if keys := _keys(remedy, keymap):
-        if lines[-1].cell_len + len(_INDENT) + keys.cell_len < width:
-            lines[-1] += Text(_INDENT) + keys
-        else:
-            lines += [Text(_INDENT) + line for line in keys.wrap(console, room)]
+    problem: Problem, remedy: Remedy | None, keymap: Keymap, console: Console, width: int
+) -> list[Cell]:
+    """The advice as a sentence, and the keys that follow it. Without a remedy, only the advice is shown."""
+    advice = problem.advice and f"{problem.advice[0].upper()}{problem.advice[1:]}."
+    lines: list[Cell] = [
+        (("  " if place else "→ ", FAINT), (line, ""))
+        for place, line in enumerate(wrapped(advice, console, width - 2))
+    ]
+    keys = () if remedy is None else _keys(problem, remedy, keymap)
+    if keys and lines and cell_len(plain((*lines[-1], *keys))) + len(_GAP) <= width:
+        lines[-1] += ((_GAP, ""), *keys)
+    elif keys:
+        lines.append((("  " if lines else "→ ", FAINT), *keys))
     return lines
+
+
+def wrapped(text: str, console: Console, width: int) -> list[str]:
+    """The text in lines of at most `width` cells."""
+    return [line.plain.rstrip() for line in Text(text).wrap(console, max(width, 8)) if line]
+
+
+def target_of_task(task_id: str, snapshot: Snapshot) -> Target | None:
+    """What an action on this task would act on, if the overview has read all that the action compares with the store."""
+    rows: list[Approval | Lease] = [*snapshot.questions]
+    if (page := snapshot.tasks) and all(row.task_id != task_id for row in rows):
+        for task in page.tasks:
+            if task.task_id == task_id:
+                return task_target(task, page.undo_questions)
+    rows += [*snapshot.leases, *(lease for worker in snapshot.workers for lease in worker.holding)]
+    return next((target_of(row) for row in rows if row.task_id == task_id), None)
 
 
 def _target(problem: Problem, snapshot: Snapshot) -> Target | None:
     """What the problem is about, if the snapshot has all that an action compares with the store."""
     if problem.task_id is not None:
-        rows: list[Lease | Approval] = [lease for worker in snapshot.workers for lease in worker.holding]
-        rows += snapshot.questions
-        return next((target_of(row) for row in rows if row.task_id == problem.task_id), None)
+        return target_of_task(problem.task_id, snapshot)
+    if problem.kind is Kind.RETRYING:
+        return _retrying(problem, snapshot)
     found: list[Target | None] = []
     if problem.kind is Kind.QUESTIONS:
         found = [target_of(asked) for asked in snapshot.questions]
@@ -96,21 +105,39 @@ def _target(problem: Problem, snapshot: Snapshot) -> Target | None:
     return next(iter(found), None)
 
 
-def _rest(said: str, cut_at: int) -> str:
-    """What a row has no room for, after the last words that it shows."""
-    if cell_len(said) <= cut_at:
-        return ""
-    shown = set_cell_size(said, max(cut_at - _OVERLAP, 0))
-    whole_words = shown.rfind(" ") + 1
-    return "…" + said[whole_words if whole_words > len(shown) // 2 else len(shown.rstrip()) :]
+def _retrying(problem: Problem, snapshot: Snapshot) -> Target | None:
+    """The tasks of the problem that wait for a retry. Other sleeping tasks of their name keep their time."""
+    name = problem.subject
+    due = [
+        task
+        for task in (snapshot.tasks.tasks if snapshot.tasks else ())
+        if task.name == name and task.sleep_cause == SleepCause.BACKOFF
+    ]
+    if problem.tasks == len(due) == 1:
+        return target_of(due[0])
+    query = TaskQuery(state=State.SLEEPING, name=name, sort="due")
+    sleeping = all_tasks(query, printable(f"{name}, waiting for a retry"), None)
+
+    def finds(read: Snapshot, part: str | None) -> Found | None:
+        found = sleeping.finds(read, part)
+        return found and replace(
+            found,
+            targets=tuple(
+                each for each in found.targets if each.name == name and each.sleep_cause == SleepCause.BACKOFF
+            ),
+        )
+
+    return Target(many=replace(sleeping, finds=finds, state=State.SLEEPING))
 
 
-def _keys(remedy: Remedy, keymap: Keymap) -> Text:
-    """For example `R requeue  K acknowledge`, or `enter then w wake`."""
-    keys = Text("  ").join(
-        Text.assemble((keymap.for_action(f"act('{name}')") or "", "bold blue"), f" {ACTIONS[name].label}")
-        for name in remedy.actions
-    )
-    if keys and remedy.target is None:
-        return Text.assemble(("enter", "bold blue"), (", then ", FAINT), keys)
-    return keys
+def _keys(problem: Problem, remedy: Remedy, keymap: Keymap) -> Cell:
+    """For example `R requeue  K acknowledge`. If no action works from the overview, Enter leads to where it does."""
+    keys = [(keymap.for_action(f"act('{name}')") or "", ACTIONS[name].label) for name in remedy.actions]
+    pieces = [piece for key, label in keys for piece in (("  ", ""), (key, "bold blue"), (f" {label}", ""))][
+        1:
+    ]
+    if pieces and remedy.target is not None:
+        return tuple(pieces)
+    if pieces:
+        return (("enter", "bold blue"), (", then ", FAINT), *pieces)
+    return (("enter", "bold blue"), (" open", "")) if problem.view != "overview" else ()

@@ -5,6 +5,9 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Final
 
+from textual.app import ComposeResult
+
+from dura.presentation import summary
 from dura.presentation.cells import FAINT, plain
 from dura.presentation.lists.workers import (
     PRESENCES,
@@ -15,13 +18,15 @@ from dura.presentation.lists.workers import (
     pool_words,
     presence_of,
 )
+from dura.presentation.printing import to_text
 from dura.presentation.table import CellContext
 from dura.presentation.task.steps import in_progress
 from dura.presentation.text import at_least, rate, who_lost
 from dura.records import Lease, LostRun, Snapshot, WorkerRow
-from dura.text.display import plural, printable
+from dura.text.display import plural, printable, short_id
 from dura.text.letters import contains
 from dura_tui.views.filtered import FilteredView, new_caption
+from dura_tui.widgets.bars import Line
 from dura_tui.widgets.live_table import Row
 
 _MOST_LOST: Final = 5
@@ -38,8 +43,17 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
         "that they hold and those that they lost. Workers that are gone and still hold runs come first.",
         "A worker is gone if its process has ended without a clean stop, and blocked if an async task keeps its "
         "pool's event loop from running. Of one that has not registered, that may be unknown. Other pools take over its runs, at the latest when their leases expire.",
+        "The last line has the sizes of the store's file and its write-ahead log.",
         "enter  the run's task",
     )
+
+    def __init__(self, *, id: str) -> None:  # noqa: A002
+        super().__init__(id=id)
+        self._file = Line(id="file")
+
+    def compose(self) -> ComposeResult:
+        yield from super().compose()
+        yield self._file
 
     def draw(self, now: datetime) -> None:
         if self.snapshot is None:
@@ -56,6 +70,8 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
             ]
         self.table.show_rows(rows, now)
         self._draw_caption(found, self.snapshot)
+        label = " server  " if self.snapshot.file.server else " file  "
+        self._file.put(to_text(((label, FAINT), *summary.file(self.snapshot))))
 
     def _draw_caption(self, workers: list[WorkerRow], snapshot: Snapshot) -> None:
         text = new_caption()
@@ -90,10 +106,10 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
             return ""
         now = self.snapshot.taken_at
         if isinstance(record, LostRun):
-            return printable(f"task {record.task_id}  lost by {who_lost(record.loss)}")
+            return printable(f"{record.name}  {short_id(record.task_id)}  lost by {who_lost(record.loss)}")
         if isinstance(record, Lease):
             step = plain(in_progress(record.in_progress, now))
-            return printable(f"{step and f'in {step}  '}task {record.task_id}  run {record.run_id}")
+            return printable(f"{record.name}  {short_id(record.task_id)}{step and f'  in {step}'}")
         pool = pool_of(record, self.snapshot)
         gone = "  its process is gone" if presence_of(record, pool) == "gone" else ""
         about = "" if pool is None else f"  pool of {pool_words(pool, now)}"

@@ -1,4 +1,4 @@
-"""Completed tasks and failed attempts as bars, always with the numbers beside them; with axes if there is room."""
+"""Completed tasks and failed attempts as bars, always with their numbers: a chart with axes, or a few cells."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ from collections.abc import Sequence
 from math import ceil
 from typing import Final
 
-from rich.cells import cell_len
 from rich.text import Text
 from textual.widget import Widget
 
-from dura.presentation.cells import FAINT, Cell, cell, plain, settled_bars
+from dura.presentation.cells import FAINT, Cell, settled_bars
 from dura.presentation.printing import to_text
 from dura.presentation.summary import settled
-from dura.presentation.text import rate
+from dura.presentation.text import at_least, compact, rate
 from dura.records import Throughput
 from dura.records.requests import Period
+from dura_tui.widgets.titled_table import rule
 
 PERIODS: Final[dict[Period, str]] = {"10m": "10 minutes", "1h": "1 hour", "24h": "24 hours"}
 """The periods that it can show, in words."""
@@ -24,15 +24,29 @@ _HALVES: Final[dict[Period, str]] = {"10m": "5 minutes", "1h": "30 minutes", "24
 
 _LABEL: Final = 13
 """Cells before the bars."""
-_LEAST_BARS: Final = 8
-_LEAST_HEIGHT: Final = 5
-"""From which on it has axes."""
+
+_SMALL_BARS: Final = 10
+
+
+def has_bars(throughput: Throughput | None) -> bool:
+    """Whether a chart would show anything."""
+    return throughput is not None and any((*throughput.completed, *throughput.failed))
+
+
+def small_chart(throughput: Throughput | None, period: Period) -> Cell:
+    """For example `10 minutes ▁▂▁▁▃▁▁█▁▂ 187 done`."""
+    if throughput is None:
+        return ()
+    [bars] = settled_bars(_fit(throughput.completed, _SMALL_BARS), _fit(throughput.failed, _SMALL_BARS), 1)
+    # An empty bar would leave a hole in the rule that this stands in.
+    filled = [(piece, style) for text, style in bars for piece in text] if has_bars(throughput) else []
+    shown = (("▁", FAINT) if piece == " " else (piece, style) for piece, style in filled)
+    done = at_least(compact(sum(filter(None, throughput.completed))), None in throughput.completed)
+    return ((f"{PERIODS[period]} ", FAINT), *shown, (f" {done} done", ""))
 
 
 class Chart(Widget):
     """Completed tasks and failed attempts of a period that ends now."""
-
-    DEFAULT_CSS = "Chart { height: 1; }"
 
     def __init__(self, *, id: str | None = None) -> None:  # noqa: A002
         super().__init__(id=id)
@@ -44,33 +58,20 @@ class Chart(Widget):
             self.refresh()
 
     def render(self) -> Text:
-        """Draw a line of bars with its numbers, or a chart with axes."""
+        """Draw the chart."""
         throughput, period = self._shown
         width, height = self.size
         lines: list[Cell] = []
-        if throughput is not None:
-            draw = _with_axes if height >= _LEAST_HEIGHT and width >= _LABEL + _LEAST_BARS else _in_lines
-            lines = draw(throughput, period, width, height)
+        if throughput is not None and width > _LABEL + 1:
+            lines = _with_axes(throughput, period, width, height)
         text = Text("\n", no_wrap=True, overflow="crop", end="").join(map(to_text, lines))
         text.no_wrap, text.overflow = True, "crop"
         return text
 
 
-def _in_lines(throughput: Throughput, period: Period, width: int, height: int) -> list[Cell]:
-    """The bars between the period and the numbers."""
-    numbers = settled(throughput)
-    lines: list[Cell] = [cell(" " * _LABEL) for _ in range(height - 1)]
-    lines.append(cell(f" {PERIODS[period]:<{_LABEL - 1}}", FAINT))
-    room = width - _LABEL - cell_len(plain(numbers)) - 2
-    if room >= _LEAST_BARS:
-        bars = settled_bars(_fit(throughput.completed, room), _fit(throughput.failed, room), height)
-        lines = [(*line, *bar, ("  ", "")) for line, bar in zip(lines, bars, strict=True)]
-    return [*lines[:-1], (*lines[-1], *numbers)]
-
-
 def _with_axes(throughput: Throughput, period: Period, width: int, height: int) -> list[Cell]:
     """A title with the numbers, bars beside a scale, and the times below them."""
-    room = width - _LABEL
+    room = width - _LABEL - 1
     completed, failed = _fit(throughput.completed, room), _fit(throughput.failed, room)
     bars = settled_bars(completed, failed, height - 3)
     shown = len(completed)
@@ -79,7 +80,7 @@ def _with_axes(throughput: Throughput, period: Period, width: int, height: int) 
     unit, unit_seconds = ("h", 3600) if period == "24h" else ("min", 60)
     pairs = zip(completed, failed, strict=True)
     peak = max((good + bad for good, bad in pairs if good is not None and bad is not None), default=0)
-    lines: list[Cell] = [((" ", ""), *settled(throughput))]
+    lines: list[Cell] = [rule("Throughput", settled(throughput), width)]
     for place, bar in enumerate(bars):
         part = 1 - place / len(bars)
         is_marked = place == 0 or (len(bars) >= 4 and place == len(bars) // 2)

@@ -1,0 +1,122 @@
+"""The overview's list of problems: subjects in a column, and the remedy below the problem under the cursor."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final
+
+from rich.cells import cell_len, set_cell_size
+from rich.style import Style
+from textual.strip import Strip
+
+from dura.presentation.cells import FAINT, Cell, cell, plain
+from dura.presentation.problems.headline import headline_parts
+from dura.presentation.problems.problem import Problem, Severity
+from dura.presentation.problems.verdict import alarms, problems
+from dura.presentation.table import Column
+from dura.records import Snapshot
+from dura_tui.format import clip, told_apart
+from dura_tui.running_app import dura_app
+from dura_tui.views.remedies import Remedy, remedy_lines, remedy_of, wrapped
+from dura_tui.widgets.live_table import Row
+from dura_tui.widgets.titled_table import TitledTable
+
+_SIGNS: Final = {
+    Severity.CRITICAL: ("■ ", "bold red"),
+    Severity.WARNING: ("▲ ", "yellow"),
+    Severity.NOTICE: ("· ", FAINT),
+}
+"""They differ in shape, for terminals without colours."""
+
+_BEFORE_LABEL: Final = 3
+_AFTER_LABEL: Final = 2
+
+_MOST_LINES: Final = 3
+"""Of the headline, and of the sentence under the cursor."""
+
+
+class ProblemTable(TitledTable[Problem]):
+    """The problems of a store, below the headline if none of them is an alarm."""
+
+    def __init__(self, *, id: str) -> None:  # noqa: A002
+        super().__init__("Needs attention", (Column("PROBLEM", fills=True),), id=id)
+        self.needed_lines = 0
+        """The lines for all problems and the remedy of the first."""
+        self.spare_lines = 0
+        """How many more lines the longest remedy has. With these, no problem leaves the screen when the cursor moves."""
+        self._remedies: dict[str, Remedy] = {}
+        """By the keys of the problems. A problem that has left the list has none."""
+        self._sentences: dict[str, list[str]] = {}
+        """The lines of each problem's sentence."""
+        self._headline: list[Cell] = []
+        self._indent = self._room = 0
+        """The cells before a sentence, and those that it may fill."""
+
+    @property
+    def remedy(self) -> Remedy:
+        """That of the problem under the cursor."""
+        return self._remedies.get(self.key or "", Remedy())
+
+    def show_problems(self, snapshot: Snapshot, now: datetime, width: int, *, has_headline: bool) -> None:
+        """Judge a snapshot, and show its problems in a table of this width."""
+        found = problems(snapshot, now)
+        labels = told_apart({each.label for each in found}, max(width // 4, 8))
+        column = max(map(cell_len, labels.values()), default=0) + _AFTER_LABEL
+        self._indent = _BEFORE_LABEL + column
+        self._room = width - self._indent - 1
+        can_act = dura_app(self).operator.why_read_only is None
+        self._remedies = {each.key: remedy_of(each, snapshot) for each in found if can_act}
+        self._sentences = {each.key: self._sentence(each) for each in found}
+        self._headline = (
+            self._headline_lines(snapshot, now, width) if has_headline and not alarms(found) else []
+        )
+        rows = [
+            (_SIGNS[each.severity], (set_cell_size(labels[each.label], column), "bold"), (each.sentence, ""))
+            for each in found
+        ]
+        self.show_rows([Row(each.key, (row,), each) for each, row in zip(found, rows, strict=True)], now)
+        below = [len(self._below(each, with_keys=True)) for each in self.records.values()] or [0]
+        shown = len(self._headline) + self.row_count
+        self.needed_lines, self.spare_lines = shown and 1 + shown + below[0], max(below) - below[0]
+
+    def show_remedy(self, *, with_keys: bool) -> None:
+        """Show what belongs to the problem under the cursor. Its keys work only while this table has the focus."""
+        below = self._below(self.record, with_keys=with_keys) if self.record else []
+        self.show_around(above=self._headline, below_cursor=below)
+
+    def _line(self, cells: Sequence[Cell], base: Style, width: int) -> Strip:
+        """The sentence under the cursor is not cut, since it goes on in the next line."""
+        if self.row and cells is self.row.cells and (sentence := self._sentences.get(self.row.key)):
+            cells = ((*cells[0][:-1], (sentence[0], "")),)
+        return super()._line(cells, base, width)
+
+    def _about_hidden(self, hidden: Sequence[str]) -> Cell:
+        critical = sum(self.rows[key].record.severity is Severity.CRITICAL for key in hidden)
+        return cell(f", {critical} critical", "bold red") if critical else ()
+
+    def _sentence(self, problem: Problem) -> list[str]:
+        lines = wrapped(problem.sentence[: (_MOST_LINES + 1) * self._room], self.app.console, self._room)
+        if len(lines) > _MOST_LINES:
+            lines[_MOST_LINES - 1 :] = [clip(" ".join(lines[_MOST_LINES - 1 :]), self._room)]
+        return lines
+
+    def _below(self, problem: Problem, *, with_keys: bool) -> list[Cell]:
+        """The rest of the problem's sentence, and its remedy."""
+        remedy = self._remedies.get(problem.key, Remedy()) if with_keys else None
+        lines = [cell(line) for line in self._sentences.get(problem.key, ())[1:]]
+        lines += remedy_lines(problem, remedy, dura_app(self).keymap, self.app.console, self._room)
+        return [((" " * self._indent, ""), *line) for line in lines]
+
+    def _headline_lines(self, snapshot: Snapshot, now: datetime, width: int) -> list[Cell]:
+        """The headline in as many lines as it needs, so that no figure is parted from its words."""
+        lines: list[Cell] = []
+        for part in headline_parts(snapshot, now):
+            if lines and cell_len(plain((*lines[-1], *part))) + 2 < width:
+                lines[-1] += (("  ", ""), *part)
+            elif cell_len(plain(part)) + _BEFORE_LABEL < width:
+                lines.append((("   " if lines else " ", ""), *part))
+            else:
+                broken = wrapped(plain(part), self.app.console, width - _BEFORE_LABEL - 1)
+                lines += [cell(f"   {line}", part[-1][1]) for line in broken]
+        return lines[:_MOST_LINES]

@@ -1,0 +1,89 @@
+"""The overview's list of what happens next: the nearest ends of leases, retries and timeouts."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Final
+
+from dura.presentation import cells
+from dura.presentation.cells import CAUSE_GLYPHS, FAINT, GLYPHS, STYLES, Cell, cell
+from dura.presentation.lists.tasks import task_cell
+from dura.presentation.parameters import Differences
+from dura.presentation.table import CellContext, Column
+from dura.presentation.task.journal import in_list
+from dura.presentation.task.waiting import Awaited, awaited_by
+from dura.records import Snapshot, TaskRow
+from dura.records.reasons import LATE_SECONDS
+from dura.states import State
+from dura.text.display import printable
+from dura_tui.format import told_apart
+from dura_tui.widgets.live_table import Row
+
+COLUMNS: Final = (
+    Column("IN", 7, right=True),
+    Column("TASK"),
+    Column("STEPS", min_width=50),
+    Column("THEN", min_width=40),
+)
+
+_BESIDE_NAME: Final = 42
+"""Cells of a row that the name of its task leaves to the rest."""
+
+_THEN: Final = {
+    Awaited.FUNCTION: "lease ends",
+    Awaited.RATE: "gets its turn",
+    Awaited.POLL: "polls",
+    Awaited.DEBOUNCE: "starts",
+    Awaited.START: "starts",
+    Awaited.HANDLER: "offered again",
+    Awaited.TIMER: "wakes",
+}
+"""What happens when a task is due, unless that is a retry or the timeout of a wait."""
+
+
+def due_tasks(snapshot: Snapshot) -> list[TaskRow]:
+    """The tasks that have a due time, the nearest first.
+
+    Tasks whose sleep has long been over come last. They only wait for a worker, and would hide all others.
+    """
+    late = snapshot.taken_at - timedelta(seconds=LATE_SECONDS)
+    found = [task for task in snapshot.tasks.tasks if task.due_at] if snapshot.tasks else []
+    return sorted(found, key=lambda task: task.state == State.SLEEPING and (task.due_at or late) < late)
+
+
+def due_rows(
+    tasks: Sequence[TaskRow], differences: Differences, context: CellContext, width: int
+) -> list[Row[TaskRow]]:
+    """The rows for a table of this width."""
+    differences.compare(tasks)
+    names = told_apart({printable(task.name) for task in tasks}, max(width - _BESIDE_NAME, 12))
+    rows = []
+    for task in tasks:
+        name, (_, *params) = names[printable(task.name)], task_cell(task, differences)
+        gap = " " if params and not params[0][0].startswith(" ") else ""
+        glyph = CAUSE_GLYPHS.get(task.sleep_cause or "", GLYPHS[task.state])
+        label = ((f"{glyph} ", STYLES[task.state]), (name + gap, ""), *params)
+        rows.append(Row(task.task_id, (_due_in(task, context), label, in_list(task), _then(task)), task))
+    return rows
+
+
+def _due_in(task: TaskRow, context: CellContext) -> Cell:
+    """For example `1m 57s`, or `7s ago`."""
+    countdown = cells.lease_countdown if task.state == State.RUNNING else cells.due_countdown
+    [(left, style)] = countdown(task.due_at, context.now)
+    late = left.removeprefix("overdue ")
+    return cell(left if late == left else f"{late} ago", style)
+
+
+def _then(task: TaskRow) -> Cell:
+    """For example `retry 3 of 4`, which counts the attempts of the step if a step is tried again."""
+    awaited = awaited_by(task)
+    if awaited not in (Awaited.RETRY, Awaited.STEP_RETRY):
+        return cell(_THEN.get(awaited, "wait times out"), FAINT)
+    attempt, limit = task.attempts, task.max_attempts if task.round == 1 else None
+    if retry := task.next_retry:
+        attempt, limit = retry.failures + 1, retry.attempts
+    if attempt == 1 or not limit:
+        return cell("retry", FAINT)
+    return cell(f"retry {attempt} of {limit}", "yellow" if attempt >= limit else FAINT)

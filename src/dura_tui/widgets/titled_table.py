@@ -1,0 +1,131 @@
+"""A live table below a titled rule, for a view that has several parts."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TypeVar
+
+from rich.cells import cell_len
+from rich.segment import Segment
+from rich.style import Style
+from textual.geometry import Region
+from textual.strip import Strip
+
+from dura.presentation.cells import FAINT, Cell, plain
+from dura.presentation.table import Column
+from dura_tui.widgets.live_table import LiveTable
+
+Record = TypeVar("Record")
+
+
+def rule(title: str, note: Cell, width: int) -> Cell:
+    """For example `─ Tasks ───── 187 done ─`, with a margin of one column. A note that has no room is left out."""
+    room = width - len(title) - 4
+    end: Cell = ((" ", ""), *note, (" ─", FAINT)) if 0 < cell_len(plain(note)) < room - 3 else ()
+    return (("─ ", FAINT), (title, "bold"), (" " + "─" * (room - cell_len(plain(end))), FAINT), *end)
+
+
+class TitledTable(LiveTable[Record]):
+    """A rule with a title, then lines that do not scroll, then the rows. The cursor's row can have lines below it.
+
+    The table has no scroll bar. Its rule counts the rows that are out of sight.
+    """
+
+    def __init__(
+        self, title: str, columns: Sequence[Column], *, empty: str = "", is_excerpt: bool = False, id: str
+    ) -> None:
+        """An excerpt has only the first rows of a longer list, so it counts them only while it has the focus."""
+        super().__init__(columns, empty=empty, id=id)
+        self._title, self._is_excerpt = title, is_excerpt
+        self._parts: tuple[Cell, bool, Sequence[Cell], Sequence[Cell], Sequence[Cell]] = (), False, (), (), ()
+
+    def show_around(
+        self,
+        *,
+        note: Cell = (),
+        labelled: bool = False,
+        totals: Sequence[Cell] = (),
+        above: Sequence[Cell] = (),
+        below_cursor: Sequence[Cell] = (),
+    ) -> None:
+        """Show all that is not a row.
+
+        Args:
+            note: The text at the right end of the rule.
+            labelled: Whether the columns have their labels.
+            totals: The cells of a row that stays below the labels.
+            above: Lines of text above the rows.
+            below_cursor: Lines of text below the row of the cursor.
+        """
+        if (parts := (note, labelled, totals, above, below_cursor)) != self._parts:
+            self._parts = parts
+            self._keep_cursor_in_sight()
+            self.refresh()
+
+    @property
+    def top_lines(self) -> int:
+        """The number of lines above the first row."""
+        _, labelled, totals, above, _ = self._parts
+        return 1 + labelled + bool(totals) + len(above)
+
+    @property
+    def _height(self) -> int:
+        return max(self.size.height - self.top_lines - len(self._parts[-1]), 1)
+
+    @property
+    def max_scroll_y(self) -> int:
+        """How far the rows can be scrolled."""
+        return max(len(self.keys) - self._height, 0)
+
+    def on_resize(self) -> None:
+        """Bring rows back into sight for which there is room now."""
+        self._keep_cursor_in_sight()
+
+    def _keep_cursor_in_sight(self) -> None:
+        top = min(max(self.scroll_offset.y, self.cursor_row - self._height + 1), self.cursor_row)
+        self.scroll_to(y=min(top, self.max_scroll_y), animate=False, force=True)
+
+    def _line_of(self, index: int) -> int:
+        """The line of the widget on which a row is."""
+        below = len(self._parts[-1]) if index > self.cursor_row else 0
+        return self.top_lines + index - self.scroll_offset.y + below
+
+    def _row_at(self, y: int) -> int:
+        index = y - self.top_lines + self.scroll_offset.y
+        if index > self.cursor_row:
+            index -= len(self._parts[-1])
+        return index if y >= self.top_lines and index < len(self.keys) and self._line_of(index) == y else -1
+
+    def _refresh_row(self, index: int) -> None:
+        self.refresh(Region(0, self._line_of(index), self.size.width, 1))
+
+    def render_line(self, y: int) -> Strip:
+        base, width = self.rich_style, self.size.width
+        _, labelled, totals, above, below = self._parts
+        if y == 0:
+            text = rule(self._title, self._note(), width)
+        elif y == 1 and labelled:
+            style = base + self.get_component_rich_style("table--header")
+            return self._line([((column.label, ""),) for column in self.all_columns], style, width)
+        elif y == 1 + labelled and totals:
+            return self._line(totals, base, width)
+        elif y < self.top_lines:
+            text = above[y - self.top_lines]
+        elif 0 <= (place := y - self._line_of(self.cursor_row) - 1) < len(below):
+            text = below[place]
+        else:
+            return super().render_line(y)
+        segments = (Segment(piece, base + Style.parse(style)) for piece, style in text)
+        return Strip(segments).adjust_cell_length(width, base)
+
+    def _note(self) -> Cell:
+        """The right end of the rule. Rows that are out of sight come first, for example `↑ 2  ↓ 6 more`."""
+        above, note = self.scroll_offset.y, self._parts[0]
+        over, under = self.keys[:above], self.keys[above + self._height :]
+        counts = "  ".join(f"{arrow} {len(keys)}" for arrow, keys in (("↑", over), ("↓", under)) if keys)
+        more = ((f"{counts} more", FAINT), *self._about_hidden(over + under), ("   " * bool(note), ""))
+        return (*more, *note) if counts and (self.has_focus or not self._is_excerpt) else note
+
+    def _about_hidden(self, hidden: Sequence[str]) -> Cell:  # noqa: ARG002
+        """What the rule says of the rows with these keys, after their number."""
+        return ()
