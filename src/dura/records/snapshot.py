@@ -113,8 +113,8 @@ class Snapshot:
     """A consistent view of a store. All parts were read in one transaction.
 
     Every snapshot has `taken_at`, `read_seconds`, `file`, `counts`, `counts_exact`, `ready`, `oldest_due`, `paused`,
-    `queue_limits`, `moved`, `copy_stage`, `records_pools`, `truncated` and `hidden`. The other fields are empty or None unless you
-    have asked for them, and `Want` describes them.
+    `queue_limits`, `moved`, `copy_stage`, `endangered`, `records_pools`, `truncated` and `hidden`. The other fields are empty or None
+    unless you have asked for them, and `Want` describes them.
     """
 
     taken_at: datetime
@@ -138,6 +138,10 @@ class Snapshot:
     copy_stage: Literal["leaving", "moved", "arriving"] | None = None
     """The store's part in a `dura copy`. It is `leaving` for the source of an unfinished copy, `moved` for the source of a finished
     copy, and `arriving` for the target of an unfinished copy.
+    """
+    endangered: tuple[Lease, ...] = ()
+    """The leases that have expired, or that nothing renews and of which less than a quarter is left. They are among the 100 leases
+    that end next, and in that order.
     """
     leases: tuple[Lease, ...] = ()
     sleepers: tuple[Sleeper, ...] = ()

@@ -182,7 +182,7 @@ class OpenStore:
     def _judged(self, message: FromStore) -> None:
         """Find its problems, on the thread that has read the store."""
         if isinstance(message, SnapshotArrived):
-            found = problems(message.snapshot, self._now_at(message.snapshot))
+            found = problems(message.snapshot, self._now_at(message.snapshot), watched=True)
             self.post(StoreJudged(message.snapshot, alarms(found)))
         elif isinstance(message, ReadFailed):
             self.post(StoreJudged(None, (), message.reason))

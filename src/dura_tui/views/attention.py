@@ -60,7 +60,7 @@ class ProblemTable(TitledTable[Problem]):
 
     def show_problems(self, snapshot: Snapshot, now: datetime, width: int, *, has_headline: bool) -> None:
         """Judge a snapshot, and show its problems in a table of this width."""
-        found = problems(snapshot, now)
+        found = problems(snapshot, now, watched=True)
         labels = told_apart({each.label for each in found}, max(width // 4, 8))
         column = max(map(cell_len, labels.values()), default=0) + _AFTER_LABEL
         self._indent = _BEFORE_LABEL + column

@@ -31,7 +31,7 @@ from dura_tui.running_app import dura_app
 from dura_tui.views import due_next
 from dura_tui.views.attention import ProblemTable
 from dura_tui.views.overview_layout import CHART_LINES, lay_out, lines_used
-from dura_tui.views.remedies import target_of_task
+from dura_tui.views.remedies import known_leases, target_of_task
 from dura_tui.views.view import Hint, View, show_records
 from dura_tui.widgets.bars import Line
 from dura_tui.widgets.chart import PERIODS, Chart, has_bars, small_chart
@@ -326,7 +326,7 @@ def _totals(snapshot: Snapshot, width: int) -> tuple[Cell, ...]:
 def _about_task(task_id: str, snapshot: Snapshot) -> str:
     """For example `export orders  41ee6f96  step dump  worker vm:9674`."""
     due = snapshot.tasks.tasks if snapshot.tasks else ()
-    held = [*snapshot.leases, *(lease for worker in snapshot.workers for lease in worker.holding)]
+    held = known_leases(snapshot)
     task = next((each for each in (*due, *held, *snapshot.questions) if each.task_id == task_id), None)
     parts = [label(task, due) if task else f"task {short_id(task_id)}"]
     if lease := next((each for each in held if each.task_id == task_id), None):

@@ -69,8 +69,13 @@ def target_of_task(task_id: str, snapshot: Snapshot) -> Target | None:
         for task in page.tasks:
             if task.task_id == task_id:
                 return task_target(task, page.undo_questions)
-    rows += [*snapshot.leases, *(lease for worker in snapshot.workers for lease in worker.holding)]
+    rows += known_leases(snapshot)
     return next((target_of(row) for row in rows if row.task_id == task_id), None)
+
+
+def known_leases(snapshot: Snapshot) -> list[Lease]:
+    """The leases in danger, and the first of each worker."""
+    return [*snapshot.endangered, *(lease for worker in snapshot.workers for lease in worker.holding)]
 
 
 def _target(problem: Problem, snapshot: Snapshot) -> Target | None:

@@ -32,7 +32,13 @@ class TitledTable(LiveTable[Record]):
     """
 
     def __init__(
-        self, title: str, columns: Sequence[Column], *, empty: str = "", is_excerpt: bool = False, id: str
+        self,
+        title: str,
+        columns: Sequence[Column],
+        *,
+        empty: str = "",
+        is_excerpt: bool = False,
+        id: str,  # noqa: A002
     ) -> None:
         """An excerpt has only the first rows of a longer list, so it counts them only while it has the focus."""
         super().__init__(columns, empty=empty, id=id)

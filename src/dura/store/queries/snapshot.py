@@ -61,6 +61,7 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         parts["paused"], parts["queue_limits"], mark = restrictions(tx)
         if mark is not None:
             parts["moved"], parts["copy_stage"] = mark.what, mark.stage
+    read("endangered", totals.leases.endangered)
     if want.leases:
         read("leases", leases, want.leases, want.where, totals.params)
     if want.sleepers:
