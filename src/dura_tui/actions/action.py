@@ -25,9 +25,13 @@ class Action:
     """Two words at most, for the key line."""
     help: ClassVar[str]
     title: ClassVar[str]
-    """Heading of its dialog for one target."""
-    button: ClassVar[str] = ""
-    """What the button that does it says, if not the label."""
+    """Heading of its dialog for one target. `{}` stands for the task."""
+    verb: ClassVar[str]
+    """What `y` does in its dialog, in one word."""
+    past: ClassVar[str] = ""
+    """The verb for the report of many targets, as in `Requeued 6 tasks.`"""
+    thing: ClassVar[str] = "task"
+    """The object of the verb."""
     command: ClassVar[str] = ""
     """The `dura` command that does the same, if it has another name."""
     many_options: ClassVar[tuple[str, ...] | None] = None
@@ -79,6 +83,10 @@ class Action:
     def title_for(self, target: Target) -> str:  # noqa: ARG002
         """The heading of its dialog for this target."""
         return self.title
+
+    def thing_for(self, target: Target) -> str:  # noqa: ARG002
+        """The object of the verb for this target."""
+        return self.thing
 
     def command_for(self, target: Target) -> str:  # noqa: ARG002
         """The `dura` command that does the same to this target."""

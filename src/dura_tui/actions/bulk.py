@@ -82,7 +82,8 @@ class Tally:
     @property
     def line(self) -> str:
         """The report in one printable line."""
-        parts = [f"{'removed' if self.action == 'cleanup' else 'changed'} {fmt.number(self.changed)}"]
+        action = ACTIONS[self.action]
+        parts = [f"{action.past or 'Changed'} {fmt.plural(self.changed, action.thing)}"]
         if self.skipped:
             parts.append(f"skipped {fmt.number(self.skipped)} (moved on)")
         if self.refused:
@@ -91,8 +92,13 @@ class Tally:
             parts.append(f"{fmt.number(warned)} with a warning")
         if self.ended and (self.stopped or self.trouble) and self.total > self.done:
             parts.append(f"not tried {fmt.number(self.total - self.done)}")
-        line = f"{ACTIONS[self.action].label}: {', '.join(parts)}"
-        return f"{line}; {self.trouble}" if self.trouble else line
+        line = ", ".join(parts)
+        return f"{line}; {self.trouble}" if self.trouble else f"{line}."
+
+    @property
+    def is_flawless(self) -> bool:
+        """Whether it has ended, and its line says all that there is to report."""
+        return self.ended and not (self.reasons or self.stopped or self.trouble)
 
 
 def carry_out_all(

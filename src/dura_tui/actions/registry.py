@@ -33,6 +33,9 @@ class _Emit(Action):
     label = "emit event"
     help = "Emit an event and wake the runs that wait for it"
     title = "Emit an event"
+    verb = "emit"
+    past = "Emitted"
+    thing = "event"
 
     def why_not(self, target: Target) -> str | None:
         """Any event can be emitted, whatever is under the cursor."""
@@ -61,7 +64,10 @@ class _Answer(Action):
     hotkey = "i"
     label = "answer"
     help = "Answer a question that a task asks"
-    title = "Answer a question"
+    title = "Answer {}"
+    verb = "answer"
+    past = "Answered"
+    thing = "question"
 
     def why_not_selection(self, selection: Selection) -> str | None:
         """Only the question before undo means the same for every task."""
@@ -102,8 +108,9 @@ class _Send(Action):
     hotkey = "m"
     label = "send message"
     help = "Send a message to a task"
-    title = "Send a message"
-    button = "Send"
+    title = "Send a message to {}"
+    verb = "send"
+    thing = "message"
     allows_many = False
     states = frozenset(LIVE)
     needs = "only a task that has not ended reads messages"
@@ -124,7 +131,10 @@ class _Extend(Action):
     hotkey = "x"
     label = "extend lease"
     help = "Give the worker more time before its lease expires"
-    title = "Extend the lease"
+    title = "Extend the lease of {}"
+    verb = "extend"
+    past = "Extended"
+    thing = "lease"
     states = frozenset({State.RUNNING})
     needs = "only a running task has a lease"
 
@@ -143,7 +153,9 @@ class _Requeue(Action):
     hotkey = "R"
     label = "requeue"
     help = "Give a failed or cancelled task a new run"
-    title = "Requeue this task?"
+    title = "Requeue {}?"
+    verb = "requeue"
+    past = "Requeued"
     many_options: ClassVar[tuple[str, ...] | None] = ("--yes",)
     states = frozenset({State.FAILED, State.CANCELLED})
     needs = "only a failed or cancelled task can be requeued"
@@ -165,7 +177,9 @@ class _SetResult(Action):
     hotkey = "H"
     label = "set result"
     help = "Give a step its result by hand, on a task's page"
-    title = "Set the result of a step"
+    title = "Set the result of a step of {}"
+    verb = "set"
+    thing = "result"
     allows_many = False
     states = frozenset({State.PENDING, State.SLEEPING, State.FAILED})
     needs = "only a step of a pending, sleeping or failed task can be given a result"
@@ -193,7 +207,10 @@ class _Acknowledge(Action):
     hotkey = "K"
     label = "acknowledge"
     help = "Take a failed task off the list of problems"
-    title = "Acknowledge this failure?"
+    title = "Acknowledge the failure of {}?"
+    verb = "acknowledge"
+    past = "Acknowledged"
+    thing = "failure"
     many_options: ClassVar[tuple[str, ...] | None] = ("--yes",)
     states = frozenset({State.FAILED})
     needs = "only a failed task can be acknowledged"
@@ -219,8 +236,9 @@ class _Cancel(Action):
     hotkey = "c"
     label = "cancel"
     help = "Cancel a task that has not ended"
-    title = "Cancel this task?"
-    button = "Yes, cancel"
+    title = "Cancel {}?"
+    verb = "cancel"
+    past = "Cancelled"
     many_options: ClassVar[tuple[str, ...] | None] = ("--yes",)
     states = frozenset(LIVE)
     needs = "only a task that has not ended can be cancelled"
@@ -243,7 +261,9 @@ class _Wake(Action):
     hotkey = "w"
     label = "wake"
     help = "Make a delayed, backed-off or deferred task due now"
-    title = "Wake this task?"
+    title = "Wake {}?"
+    verb = "wake"
+    past = "Woke"
     many_options: ClassVar[tuple[str, ...] | None] = ()
     states = frozenset({State.SLEEPING})
     needs = "only a sleeping task can be woken"
@@ -271,7 +291,7 @@ class _Wake(Action):
             return ""
         if target.sleep_cause == WaitKind.RATE:
             return "It gives up its turn and asks its rate limit for room now. Without room, it goes to the back."
-        return "It is due at once" + (
+        return "It will be due at once" + (
             "."
             if target.sleep_cause == SleepCause.DEFERRED
             else f", instead of when its {target.sleep_cause} ends."
@@ -287,8 +307,9 @@ class _Release(Action):
     hotkey = "X"
     label = "release"
     help = "Take a running task away from a worker that hangs"
-    title = "Take this task away from its worker?"
-    button = "Yes, release"
+    title = "Take {} away from its worker?"
+    verb = "release"
+    past = "Released"
     many_options: ClassVar[tuple[str, ...] | None] = ("--yes",)
     states = frozenset({State.RUNNING})
     needs = "only a running task can be released"
@@ -309,8 +330,9 @@ class _Stack(Action):
     hotkey = "W"
     label = "where"
     help = "Ask in which line of code a running task is"
-    title = "Ask where this task is?"
-    button = "Ask"
+    title = "Ask where {} is?"
+    verb = "ask"
+    thing = "worker"
     allows_many = False
     states = frozenset({State.RUNNING})
     needs = "only a running task has a stack"
@@ -356,6 +378,8 @@ class _SetValue(_StateAction):
     label = "edit value"
     help = "Edit the value of a state key"
     title = "Edit a value"
+    verb = "save"
+    thing = "value"
     command = "set-state"
     allows_many = False
 
@@ -371,6 +395,9 @@ class _DeleteKey(_StateAction):
     label = "delete key"
     help = "Delete a state key"
     title = "Delete this key?"
+    verb = "delete"
+    past = "Deleted"
+    thing = "key"
     command = "delete-state"
 
     def effect(self, target: Target) -> str:  # noqa: ARG002
@@ -386,6 +413,8 @@ class _CleanUp(Action):
     label = "clean up"
     help = "Remove tasks that ended long ago"
     title = "Clean up"
+    verb = "remove"
+    past = "Removed"
     allows_many = False
     whole_store = True
     counts = True

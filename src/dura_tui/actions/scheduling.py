@@ -25,6 +25,9 @@ class _PauseOrResume(Action):
     def title_for(self, target: Target) -> str:
         return f"{self.label.capitalize()} this schedule?" if target.schedule else self.title
 
+    def thing_for(self, target: Target) -> str:
+        return "schedule" if target.schedule else "queue"
+
     def command_for(self, target: Target) -> str:
         return "schedule" if target.schedule else self.name
 
@@ -42,7 +45,7 @@ class Pause(_PauseOrResume):
     label = "pause"
     help = "Let no worker start tasks of a queue; pause a schedule"
     title = "Pause this queue?"
-    button = "Yes, pause"
+    verb = "pause"
     paused = False
 
 
@@ -55,7 +58,7 @@ class Resume(_PauseOrResume):
     label = "resume"
     help = "Resume a paused queue or schedule"
     title = "Resume this queue?"
-    button = "Yes, resume"
+    verb = "resume"
     paused = True
 
     def effect(self, target: Target) -> str:
@@ -71,7 +74,8 @@ class RunNow(Action):
     label = "run now"
     help = "Spawn the task of a schedule now"
     title = "Run this schedule now?"
-    button = "Yes, run"
+    verb = "run"
+    thing = "schedule"
     command = "schedule"
     allows_many = False
 

@@ -37,7 +37,7 @@ class Spawn(_NewTask):
     label = "start task"
     help = "Start a new task, with a form for its parameters"
     title = "Start a task"
-    button = "Start"
+    verb = "start"
     whole_store = True
 
     def arguments(self, request: spawning.Spawn) -> tuple[list[str], list[str]]:
@@ -56,7 +56,9 @@ class Rerun(_NewTask):
     hotkey = "O"
     label = "run again"
     help = "Run a task again as a new one, with edited parameters"
-    title = "Run again as a new task"
+    title = "Run {} again as a new task"
+    verb = "start"
+    thing = "new task"
     states = frozenset(State)
     needs = "only a task can run again"
 

@@ -1,7 +1,10 @@
 """The dialog of every action, for one target or many.
 
-`y` confirms every action. Enter only leads on, in the end to the button Back, so a key that is pressed twice or held down does
-nothing. For many targets, their number is typed first, and a report tells what became of each.
+`y` confirms every action. Enter only leads on, and never closes the dialog, so a key that is pressed twice or held down does
+nothing. After the last field no widget has the focus, which makes `y` a key even after a text. From there, Tab and the arrows
+select the words in the bottom border that confirm, and only such a word is pressed by Enter.
+
+For many targets, their number is typed first, and a report tells what became of those that were not changed.
 An action with something to choose has a subclass that adds its fields. The dialog stays open until the action is done, so that
 nothing that was typed is lost when it is refused.
 """
@@ -12,29 +15,30 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
+from itertools import pairwise
 from threading import Thread
-from typing import ClassVar, Final
+from typing import ClassVar, Final, cast
 
-from rich.text import Text
 from textual import on
 from textual.app import ComposeResult
 from textual.await_complete import AwaitComplete
 from textual.binding import Binding, BindingType
-from textual.containers import Horizontal, Vertical
-from textual.events import DescendantFocus, Key
+from textual.containers import Horizontal
+from textual.events import Key
 from textual.widget import Widget
-from textual.widgets import Button, Input, OptionList, TextArea
+from textual.widgets import Input, OptionList, TextArea
 
 from dura.actions.request import Outcome, Request
 from dura.presentation import cells
-from dura.presentation.cells import EMPTY, Cell, cell
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.printing import lines, to_text
 from dura.records import Snapshot, Want
 from dura_tui import format as fmt
 from dura_tui.actions.action import Action
 from dura_tui.actions.bulk import BulkOrder
 from dura_tui.actions.requests import Found, Selection, Target
-from dura_tui.dialogs.dialog import Dialog, DialogButton, Paragraph, put
+from dura_tui.actions.task_label import task_label
+from dura_tui.dialogs.dialog import Dialog, Paragraph, put
 from dura_tui.dialogs.progress import ProgressDialog
 from dura_tui.reading.messages import ActionDone, CopyAsked
 from dura_tui.running_app import dura_app
@@ -48,20 +52,6 @@ _NAMED: Final = 4
 _KINDS_SHOWN: Final = 4
 
 
-class _Count(Entry):
-    """The line for the number of targets. No number has a `y`, so that key confirms here too."""
-
-    def check_consume_key(self, key: str, character: str | None) -> bool:
-        """The key after a `y` has to wait, or a second `y` would begin the action again."""
-        return key != "y" and super().check_consume_key(key, character)
-
-    async def on_key(self, event: Key) -> None:
-        if event.key == "y":
-            event.stop()
-            event.prevent_default()
-            await self.screen.run_action("yes")
-
-
 class ActionDialog(Dialog[bool]):
     """Has an action carried out. Returns True once it is done."""
 
@@ -69,16 +59,19 @@ class ActionDialog(Dialog[bool]):
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("ctrl+o", "copy_command", show=False),
         Binding("ctrl+s", "go_on", show=False),
+        Binding("enter", "enter", show=False),
+        Binding("tab", "tab(1)", show=False),
+        Binding("shift+tab", "tab(-1)", show=False),
         Binding("y", "yes", show=False),
         Binding("n", "leave", show=False),
         Binding("r", "reason", show=False),
-        Binding("left,h", "button(-1)", show=False),
-        Binding("right,l", "button(1)", show=False),
+        Binding("left,h", "select_word(-1)", show=False),
+        Binding("right,l", "select_word(1)", show=False),
         Binding("asterisk", "all", show=False),
     ]
 
-    field_keys = "enter goes on · tab moves · esc leaves"
-    """The keys that apply in its fields."""
+    field_keys = ""
+    """The keys that only its fields have, for the bottom border."""
 
     def __init__(
         self,
@@ -99,8 +92,11 @@ class ActionDialog(Dialog[bool]):
         super().__init__()
         self.act = action
         self.selection = subject if isinstance(subject, Selection) else None
+        self.task_label = task_label(subject, self.store.snapshot) if isinstance(subject, Target) else ""
         self.heading = (
-            action.label.capitalize() if isinstance(subject, Selection) else action.title_for(subject)
+            action.label.capitalize()
+            if isinstance(subject, Selection)
+            else action.title_for(subject).format(self.task_label)
         )
         self.targets: list[Target] = [subject] if isinstance(subject, Target) else []
         self.found = self.selection is None
@@ -117,19 +113,22 @@ class ActionDialog(Dialog[bool]):
         """Descriptions of targets that the action does not apply to."""
         self._acting = False
         self._return_to: Widget | None = None
-        """The field that Back leads to, after everything was chosen."""
-        self._facts = Paragraph(classes="fact")
+        """The field that Escape leads to, after Enter has left it."""
+        self._is_at_end = False
+        """Whether Enter or Tab has led past the last field, so that the dialog says how to confirm."""
+        self._selected = ""
+        """The key of the word in the bottom border that Enter presses."""
+        self._can_confirm = False
+        self._refusal = ""
+        self._facts = Paragraph(id="facts")
         self.error = Paragraph()
         """Shows `fault`; `fields` includes it."""
         self._fields = tuple(self.fields())
-        self._count = _Count(id="count", compact=True, select_on_focus=False)
+        self._count = Entry(id="count", compact=True, select_on_focus=False, is_number=True)
         self._count_row = Horizontal(Paragraph("To confirm", classes="name"), self._count, classes="row")
         self._reason = Entry(placeholder="reason, for the audit (optional)", id="reason", compact=True)
-        self._command = Paragraph(classes="command")
-        self._refusal = Paragraph(classes="error")
-        self._no = DialogButton("Back", id="no", compact=True)
-        self._yes = DialogButton(action.button or action.label.capitalize(), id="yes", compact=True)
-        self._foot = Paragraph(classes="foot")
+        self._reason.display = False
+        self._notes = Paragraph(id="notes")
 
     # --- what an action adds -----------------------------------------------------------------------------------------
 
@@ -137,15 +136,15 @@ class ActionDialog(Dialog[bool]):
         """What has to be chosen, and what is known about it."""
         return ()
 
-    def above_buttons(self) -> Sequence[Widget]:
-        """What stays in sight while the fields scroll."""
-        return ()
+    def below_fields(self, notes: Paragraph) -> Widget:
+        """What stays in sight while the fields scroll. It includes the lines of `notes`."""
+        return notes
 
     def begin_fields(self) -> None:
         """Fill the fields when the dialog opens."""
 
     def first_field(self) -> Widget | None:
-        """Where the focus begins, for one target; None for the button Back."""
+        """Where the focus begins, for one target; None if there is no field to begin in."""
         return None
 
     def field_wants(self, want: Want) -> Want:
@@ -174,6 +173,17 @@ class ActionDialog(Dialog[bool]):
         """The request for one target, with what was chosen. It is only asked for if there is no `fault`."""
         kind: type[Request] = self.act.request
         return kind(target=target)
+
+    @property
+    def verb(self) -> str:
+        """What `y` does, in a word."""
+        return self.act.verb
+
+    def prompt(self) -> str:
+        """How to confirm, in a sentence. It is only asked for if `y` would do it."""
+        if self.counted:
+            return f"Press y to {self.verb} {fmt.plural(self.number or 0, self.act.thing)}."
+        return f"Press y to {self.verb} the {self.act.thing_for(self.targets[0])}."
 
     @property
     def now(self) -> datetime:
@@ -211,33 +221,21 @@ class ActionDialog(Dialog[bool]):
     # --- the box -----------------------------------------------------------------------------------------------------
 
     def body(self) -> ComposeResult:
-        """Facts, fields, number, reason, the key that copies the command, and the buttons, which are always visible."""
+        """Facts, fields, number and reason, and below them what is always in sight."""
         yield self._facts
         yield from self._fields
         if self.counted:
             yield self._count_row
         yield self._reason
-        yield self._command
-        with Vertical(classes="below"):
-            yield from self.above_buttons()
-            yield self._refusal
-            if self._filtered is not None:
-                yield Paragraph(Text(f"* for {self._filtered.title}"), classes="label")
-            with Horizontal(classes="buttons"):
-                yield self._no
-                if self._filtered is not None:
-                    yield DialogButton(f"{self._filtered.quantity.capitalize()} …", id="all", compact=True)
-                yield self._yes
-            yield self._foot
+        below = self.below_fields(self._notes)
+        below.add_class("below", update=False)
+        yield below
 
     def on_mount(self) -> None:
-        """Put the focus where an accidental Enter does no harm."""
         self.begin_fields()
         # Digits must go to the number of many targets, so the focus cannot begin where something is typed.
-        lists = (field for field in self._fields if isinstance(field, OptionList))
-        first = next(lists, None) if self.counted else self.first_field()
-        (first or self._no).focus(scroll_visible=False)
-        self._refuse("")
+        lists = (field for field in self._fields if isinstance(field, OptionList) and field.display)
+        self.set_focus(next(lists, None) if self.counted else self.first_field(), scroll_visible=False)
         self.redraw()
 
     # --- the targets -------------------------------------------------------------------------------------------------
@@ -294,13 +292,17 @@ class ActionDialog(Dialog[bool]):
     @on(TextArea.Changed)
     @on(OptionList.OptionHighlighted)
     def _changed(self) -> None:
-        self._refuse("")
+        self._refusal = ""
         self.redraw()
 
     @on(OptionList.OptionHighlighted)
     def _highlighted(self, event: OptionList.OptionHighlighted) -> None:
         if event.option_index:  # The first one is highlighted without a key.
             event.option_list.scroll_visible(animate=False)
+
+    def tick(self) -> None:
+        if self.is_mounted:
+            self.redraw()
 
     def redraw(self) -> None:
         self.draw_fields()
@@ -309,28 +311,25 @@ class ActionDialog(Dialog[bool]):
         put(self.error, to_text(fault))
         self._count.placeholder = f"type {fmt.number(self.number)}" if self.found and self.number else ""
         if self._count.has_focus and not self.asks_number:
-            self._no.focus(scroll_visible=False)
+            self.set_focus(None)
         self._count_row.display = self._count.display = self.asks_number
-        missing = self.number is None or (
-            self.asks_number and _number_in(self._count.value) != str(self.number)
-        )
-        self._yes.disabled = bool(fault) or missing or not (self.ready and self.found)
-        self._draw_command()
-        self._draw_keys()
+        self._can_confirm = not fault and self.ready and self.found and self.number is not None
         if self.found and not self.targets:
-            for part in (*self._fields, self._reason, self._yes):
-                part.display = False
-            self._no.focus(scroll_visible=False)
+            self.set_focus(None)
+            for field in self._fields:
+                field.display = False
+        self.draw_keys()
 
     def facts(self) -> list[Cell]:
+        """The lines above the fields. A task is named in the heading."""
         if self.selection is not None:
             return [cell(self.selection.title, "bold"), *self._found_lines(self.noun)]
         [target] = self.targets
-        lines = [cell(target.title, "bold")] if target.title else []
-        if target.state and not self._has_fields:
-            seen = "has left the list; was " if self._has_left_list else "now "
-            lines.append(((seen, "bright_black"), *cells.state(target.state)))
-            lines.append(cell(f"task {fmt.printable(target.task_id or '')}", "bright_black"))
+        lines = [cell(target.title, "bold")] if target.title and not target.task_id else []
+        if target.state and self._has_left_list:
+            lines.append((("has left the list; was ", "yellow"), *cells.state(target.state)))
+        if target.task_id and not self._has_fields:
+            lines.append(cell(f"task {fmt.printable(target.task_id)}", FAINT))
         if effect := self.act.effect(target):
             lines.append(cell(effect, "yellow"))
         return lines
@@ -352,62 +351,98 @@ class ActionDialog(Dialog[bool]):
             ]
         return [*lines, *_left_out("changed since", self._moved), *_left_out("does not apply", self._unfit)]
 
-    def _draw_command(self) -> None:
-        requests = self.requests(1) if self.ready else ()
-        has_command = bool(requests) and self.store.operator.command(requests, self.reason) is not None
-        put(self._command, Text("^o copies this as a dura command" if has_command else "", "bright_black"))
+    def draw_keys(self) -> None:
+        """Draw what depends on the focus: the keys in the bottom border, and the notes above them."""
+        self.box.show_keys(" · ".join(filter(None, self.keys())), self._selected)
+        put(self._notes, lines(self.notes()))
 
-    def _draw_keys(self) -> None:
-        focused, leaves = self.focused, "goes back" if self._return_to else "leaves"
+    def keys(self) -> list[str]:
+        """The phrases of the bottom border. They name only keys that work where the focus is."""
+        focused = self.focused
         if self.found and not self.targets:
-            keys = "esc leaves"
-        elif focused is self._reason:
-            keys = f"enter goes on · esc {leaves}"
-        elif self._is_field(focused) and (isinstance(focused, Input | TextArea) or not self.counted):
-            keys = self.field_keys
-        elif focused is self._count or (self.asks_number and self._yes.disabled):
-            keys = f"type the number, then y does it · tab moves · esc {leaves}"
-        elif self.error.display or self.number is None:
-            keys = f"tab moves · n or esc {leaves}"
-        else:
-            keys = f"r reason · y does it · n or esc {leaves}"
-        self._foot.update(keys)
+            return ["esc back"]
+        is_typing = isinstance(focused, Input | TextArea)
+        takes_y = self.check_action("yes", ()) and not (focused and focused.check_consume_key("y", "y"))
+        is_number = isinstance(focused, Entry) and focused.is_number
+        confirm = f"type {fmt.number(self.number or 0)}, then y" if self._lacks_number else "y"
+        return [
+            "enter next" * (focused is not None and not is_number),
+            f"{confirm} {self.verb}" * bool(takes_y and self._can_confirm),
+            f"* {self._filtered.quantity}" if self._filtered and not is_typing else "",
+            self.field_keys * self._is_field(focused),
+            "r reason" * (not is_typing),
+            "esc edit" if self._return_to else "esc back",
+            "tab more" * (is_typing or not self._can_confirm),
+        ]
+
+    def notes(self) -> list[Cell]:
+        """The last lines: what `*` is about, and then why the action was not done or how to confirm it."""
+        notes = [cell(f"* for {self._filtered.title}", FAINT)] if self._filtered else []
+        if self._refusal:
+            notes.append(cell(f"✗ {self._refusal}", "red"))
+        elif self._is_at_end and self._can_confirm and not self._lacks_number and (prompt := self.prompt()):
+            notes.append(cell(prompt, "bold"))
+        elif self._is_at_end and self.found and self.ready and self.number is None:
+            notes.append(cell("There is nothing to do. Press esc to go back.", "bold"))
+        return notes
+
+    @property
+    def _lacks_number(self) -> bool:
+        return self.asks_number and _number_in(self._count.value) != str(self.number)
 
     def _refuse(self, text: str) -> None:
         """Show why it was not done; an empty text hides the line."""
-        put(self._refusal, Text(text and f"✗ {text}"))
+        self._refusal = text
+        self.draw_keys()
 
     # --- the operator ------------------------------------------------------------------------------------------------
 
-    def on_descendant_focus(self, event: DescendantFocus) -> None:
-        """Show the keys of the field or button that has the focus."""
-        if self._is_field(event.widget) or event.widget is self._return_to:
-            self._return_to = None
-        self._draw_keys()
+    def watch_focused(self, focused: Widget | None) -> None:
+        """Show the keys of the field that has the focus."""
+        if focused is not None:
+            self._is_at_end, self._selected = False, ""
+            if self._is_field(focused) or focused is self._return_to:
+                self._return_to = None
+        if self.is_running:
+            self.draw_keys()
 
     def _is_field(self, widget: Widget | None) -> bool:
         """Whether something is chosen with this widget, or with one that it is a part of."""
         return widget is not None and any(part in self._fields for part in widget.ancestors_with_self)
 
     def on_key(self, event: Key) -> None:
-        """Send digits to the number's field, unless another field has the focus."""
-        typing = isinstance(self.focused, Input | TextArea)
-        if self.asks_number and not typing and (event.character or "").isdigit():
-            event.stop()
-            self._count.focus()
-            self._count.insert_text_at_cursor(event.character or "")
+        """Send digits to the number of targets. After the last field, keys that edit that field lead back into it."""
+        digit = event.character if (event.character or "").isdigit() else None
+        last = self._return_to if self.focused is None else None
+        line = last if isinstance(last, Entry) and last.is_number else None
+        if digit and self.asks_number and not isinstance(self.focused, Input | TextArea):
+            line = self._count
+        if line is not None and (digit or event.key == "backspace"):
+            line.select_on_focus = False
+            self.set_focus(line)
+            if digit:
+                event.stop()
+                line.replace(digit, *line.selection)
+        elif isinstance(last, OptionList) and event.key in ("up", "down"):
+            self.set_focus(last)
 
     def action_go_on(self) -> None:
-        """Go from the fields to the number or the buttons, or to what is missing or wrong."""
-        if self.fault():
+        """Go past the last field, or to what is missing or wrong."""
+        if self.targets and self.fault():
             self.go_to_fault()
-        elif self.asks_number and _number_in(self._count.value) != str(self.number):
+        elif self._lacks_number:
             self._ask_for_number()
         else:
             if self._is_field(self.focused) or (self._return_to is None and isinstance(self.focused, Input)):
                 self._return_to = self.focused
-            self._no.focus(scroll_visible=False)
-            self.query_one(".box").scroll_end(animate=False)
+            self._go_to_word("")
+            self.box.scroll_end(animate=False)
+
+    def _go_to_word(self, key: str) -> None:
+        """Leave the fields, and select the word of this key in the bottom border; an empty key selects none."""
+        self._selected, self._is_at_end = key, key != "*"
+        self.set_focus(None)
+        self.draw_keys()
 
     def _ask_for_number(self) -> None:
         """Go to the number's line, and say so if it holds another number."""
@@ -421,27 +456,61 @@ class ActionDialog(Dialog[bool]):
     @on(OptionList.OptionSelected)
     def _entered(self, event: Input.Submitted | JsonEditor.Entered | OptionList.OptionSelected) -> None:
         event.stop()
-        self.action_go_on()
+        lists = [field for field in self._fields if isinstance(field, OptionList) and field.display]
+        if self.focused in lists[:-1]:
+            self.set_focus(dict(pairwise(lists))[cast("OptionList", self.focused)])
+        else:
+            self.action_go_on()
 
-    def action_button(self, step: int) -> None:
-        """Go to the next button, or with -1 to the one before."""
-        buttons = list(self.query(DialogButton))
-        place = next((place for place, button in enumerate(buttons) if button.has_focus), -step)
-        buttons[(place + step) % len(buttons)].focus(scroll_visible=False)
+    def action_enter(self) -> None:
+        """Press the selected word, if there is one."""
+        {"y": self.action_yes, "*": self.action_all}.get(self._selected, self.action_go_on)()
 
-    @on(Button.Pressed, "#all")
+    @property
+    def _words(self) -> list[str]:
+        """The keys of the words that can be selected, after the empty key that selects none."""
+        return ["", *"*" * bool(self._filtered), *"y" * (self._can_confirm and not self._lacks_number)]
+
+    def action_tab(self, step: int) -> None:
+        """Go to the next field or word, or with -1 to the one before. The reason is the last field."""
+        self._reason.display = bool(self.targets)
+        fields = [field for field in self.focus_chain if field is not self._reason]
+        stops: list[Widget | str] = [*fields, *[self._reason] * bool(self.targets), *self._words]
+        here = self.focused or self._selected
+        stop = stops[(stops.index(here if here in stops else "") + step) % len(stops)]
+        if isinstance(stop, str):
+            self._go_to_word(stop)
+        else:
+            self.set_focus(stop)
+
+    def action_select_word(self, step: int) -> None:
+        """Select the next word, or with -1 the one before. From a field, only leave the fields."""
+        words = self._words
+        place = words.index(self._selected) + step if self.focused is None and self._selected in words else 0
+        self._go_to_word(words[place % len(words)])
+
     def action_all(self) -> None:
         """Ask about all that match the filter instead."""
         if self._filtered is not None:
-            self.open_over(type(self)(self.act, self._filtered), self._follow)
+            self._hand_over(type(self)(self.act, self._filtered))
 
-    def _follow(self, done: bool | None) -> None:
-        """Close after the dialog over this one, if that has done it."""
-        if done:
-            self.dismiss(True)
+    def _hand_over(self, dialog: Dialog[bool]) -> None:
+        """Let another dialog do it, and close after it if it has. A key in between must not begin the action again."""
+
+        def follow(done: bool | None) -> None:
+            self._acting = bool(done)
+            if done:
+                self.dismiss(True)
+                dura_app(self).follow_on()
+
+        if not self._acting:
+            self._acting = True
+            self.open_over(dialog, follow)
 
     def action_reason(self) -> None:
-        self._reason.focus()
+        if self.targets:
+            self._reason.display = True
+            self.set_focus(self._reason)
 
     def action_leave(self) -> None:
         """Return to the fields if the focus came from there, else close."""
@@ -461,13 +530,12 @@ class ActionDialog(Dialog[bool]):
 
     # --- doing it ----------------------------------------------------------------------------------------------------
 
-    @on(Button.Pressed, "#yes")
     def action_yes(self) -> None:
         """Do it, unless something is missing. For many targets, go there."""
-        self.redraw()  # The button is disabled until the last key has been drawn.
-        if not self._yes.disabled:
+        self.redraw()  # The last key may not have been drawn yet.
+        if self._can_confirm and not self._lacks_number:
             self.confirmed()
-        elif self.counted:
+        elif self.counted or self.fault():
             self.action_go_on()
 
     def confirmed(self) -> None:
@@ -476,7 +544,7 @@ class ActionDialog(Dialog[bool]):
 
     def begin(self) -> None:
         """Carry the action out, unless something is missing."""
-        if self._yes.disabled:
+        if not self._can_confirm or self._lacks_number:
             return
         requests = self.requests()
         if not self.counted:
@@ -485,7 +553,7 @@ class ActionDialog(Dialog[bool]):
 
         about = self.selection.title if self.selection else ""
         order = BulkOrder(self.act.name, requests, self.number or 0, self.noun, about, self.reason)
-        self.open_over(ProgressDialog(order), self._follow)
+        self._hand_over(ProgressDialog(order))
 
     def carry_out(self, request: Request) -> None:
         """Have a request carried out on a thread of its own, unless one is being carried out."""

@@ -9,14 +9,18 @@ from datetime import datetime
 from itertools import pairwise
 from typing import Any, ClassVar, Final, cast
 
+from rich.cells import cell_len
+from rich.segment import Segment
+from rich.style import Style
 from textual import on
 from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
 from textual.containers import Horizontal, Vertical, VerticalScroll
-from textual.content import Content
+from textual.events import Key
+from textual.message import Message
+from textual.strip import Strip
 from textual.widget import Widget
-from textual.widgets import Input, OptionList
-from textual.widgets.option_list import Option
+from textual.widgets import Input
 
 from dura.actions.events import Answer
 from dura.errors import InvalidValue
@@ -25,12 +29,15 @@ from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.lists.questions import heading
 from dura.presentation.printing import lines, to_text
 from dura.presentation.text import details, json_lines
+from dura.stored_json import jsontext
 from dura.text.display import prose_lines
 from dura.text.shown_time import as_typed
 from dura_tui import format as fmt
 from dura_tui.actions.requests import Target
 from dura_tui.dialogs.action import ActionDialog
 from dura_tui.dialogs.dialog import Paragraph
+from dura_tui.dialogs.menu import Menu
+from dura_tui.running_app import dura_app
 from dura_tui.widgets.editor import JsonEditor
 from dura_tui.widgets.entry import Entry
 
@@ -39,13 +46,17 @@ Form = Mapping[str, Any]
 _JSON_WIDTH: Final = 62
 """Lists and objects that fit into it stay on one line."""
 
-_BUTTON_CELLS: Final = 24
+_CHOICE_CELLS: Final = 24
+_NAME_CELLS: Final = 20
+_HEADING_CELLS: Final = 66
+"""The room in the top border of a dialog that has its full width."""
 
 
 class AnswerDialog(ActionDialog):
-    """Shows a question, and takes the answer. Enter leads from field to field, and the last line says what it does now."""
+    """Shows a question, and takes the answer. Enter leads from field to field, and the bottom border says what it does now."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
+        Binding("n", "no", show=False),
         Binding("pagedown", "read_on(1)", show=False, priority=True),
         Binding("pageup", "read_on(-1)", show=False, priority=True),
     ]
@@ -58,14 +69,14 @@ class AnswerDialog(ActionDialog):
         assert target.question is not None, "the action applies to questions only"
         self._question, self._asked = target.question, Paragraph(id="asked")
         form = json.loads(self._question.form)
-        self._answer = _answer_for(form)
-        self.heading = f"Answer {target.title}"
+        self._answer = _Answers() if form.get("type") == "boolean" else _answer_for(form)
         text = lines([cell(line, "bold yellow") for line in prose_lines(self._question.text)])
         self._text = VerticalScroll(Paragraph(text, classes="fact"), id="question", can_focus=False)
         parts: list[Widget] = [self._text, self._asked]
         if told := details(self._question):
-            shown = lines([cell(line) for line in json_lines(told, _JSON_WIDTH)])
-            parts.append(VerticalScroll(Paragraph(shown), id="details"))
+            parts.append(VerticalScroll(Paragraph(lines(_detail_lines(told))), id="details"))
+        if isinstance(self._answer, _Answers):
+            return *parts, self._answer
         if isinstance(self._answer, _Line | _Json):
             self._wanted = fmt.printable(f"Answer: {describe(form)}")
             self._label = Paragraph(self._wanted, classes="label", markup=False)
@@ -76,16 +87,31 @@ class AnswerDialog(ActionDialog):
         return self._answer.first()
 
     def facts(self) -> list[Cell]:
-        """The task is in the heading, to leave room for the details."""
+        """The task is named beside the deadline, to leave room for the details."""
         return []
 
     def draw_fields(self) -> None:
-        self._asked.update(to_text(heading(self._question, self.now)))
+        """A question that fits into the top border stands there."""
+        first, *more = prose_lines(self._question.text) or [""]
+        room = min(_HEADING_CELLS, self.app.size.width - 9) - cell_len(
+            self.store.name and f"{self.store.name} · "
+        )
+        self._text.display = bool(more) or cell_len(first) > room
+        title = self.act.title.format(self.task_label) if self._text.display else first
+        if title != self.heading:
+            self.show_heading(title)
+        task = cell("" if self._text.display else f"{self.task_label}, ", FAINT)
+        self._asked.update(to_text((*task, *heading(self._question, self.now))))
         if isinstance(self._answer, _Line):
             self._label.update("; ".join(filter(None, (self._wanted, self._answer.reading()))))
+
+    def prompt(self) -> str:
+        """Name the choice, which a list without the focus hardly shows. Yes and no have the prompt beside them."""
+        if isinstance(self._answer, _Answers):
+            return ""
         if isinstance(self._answer, _Choices):
-            # While a button has the focus, the list hardly shows which answer is chosen.
-            self._yes.label = Content(f"Answer {fmt.clip(self._answer.chosen, _BUTTON_CELLS)}".strip())
+            return f"Press y to answer {fmt.clip(self._answer.chosen, _CHOICE_CELLS)}."
+        return super().prompt()
 
     def fault(self) -> Cell:
         self._value, fault = self._answer.read()
@@ -103,13 +129,24 @@ class AnswerDialog(ActionDialog):
     # --- the keys -----------------------------------------------------------------------------------------------------
 
     def on_mount(self) -> None:
-        self.watch(self._text, "show_vertical_scrollbar", self._draw_keys, init=False)
+        self.watch(self._text, "show_vertical_scrollbar", self.draw_keys, init=False)
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:  # noqa: ARG002
-        """`y` is for the buttons: in a list of choices it may be the first letter of a word."""
+        """In a list of choices, `y` may be the first letter of a word, so it confirms nothing there."""
         if action == "read_on":
             return self._text.show_vertical_scrollbar and not isinstance(self.focused, VerticalScroll)
-        return action != "yes" or self.focused in (self._no, self._yes)
+        return action != "yes" or self.focused is None or isinstance(self.focused, Entry)
+
+    def action_no(self) -> None:
+        """Give the answer no if it is chosen, and go back otherwise."""
+        if self.focused is None and isinstance(self._answer, _Answers) and self._answer.chosen == "no":
+            self.action_yes()
+        else:
+            self.action_leave()
+
+    def on_answers_given(self, message: Message) -> None:
+        message.stop()
+        self.action_yes()
 
     def action_read_on(self, pages: int) -> None:
         """Scroll a long question."""
@@ -128,25 +165,39 @@ class AnswerDialog(ActionDialog):
         """The line of a form below that with the focus."""
         return _line_after(self._answer, self.focused)
 
-    def _draw_keys(self) -> None:
-        more = "PgDn reads on" if self.check_action("read_on", ()) else "tab moves"
-        self.field_keys = " · ".join(filter(None, (self._keys_in_field(), more, "esc leaves")))
-        super()._draw_keys()
-
-    def _keys_in_field(self) -> str:
-        focused = self.focused
+    def keys(self) -> list[str]:
+        focused, answer = self.focused, self._answer
+        more = "pgdn read on" * bool(self.check_action("read_on", ()))
+        if isinstance(answer, _Answers):
+            answer.refresh()
+            if focused is answer:
+                return ["y yes", "n no", more, "r reason", "esc back"]
+        self.field_keys = "↓ ↑ choose" * isinstance(focused, _Choices)
         if isinstance(focused, VerticalScroll):
-            return "↓ ↑ scroll"
+            self.field_keys = "↓ ↑ scroll"
+        enter, confirm, *rest = super().keys()
         if isinstance(focused, _Json) and not focused.is_json:
-            return "enter begins a line"
-        if self._next_line() is not None:
-            return "enter next field"
-        if not self.fault():
-            return "enter goes on"
-        if isinstance(focused, _Choices):
-            return focused.KEYS
-        at_fault = self._answer.faulty() if isinstance(self._answer, _Rows) else self._answer
-        return "" if focused is at_fault else "enter goes to what is missing"
+            enter = "enter new line"
+        if confirm and isinstance(answer, _Answers):
+            confirm = f"{'y' if self._selected else answer.chosen[0]} answer {answer.chosen}"
+        return [enter, confirm, more, *rest]
+
+
+def _detail_lines(told: str) -> list[Cell]:
+    """The details of a question: an object as names and values in two columns, and anything else as JSON."""
+    parts = jsontext.parts(told) if told.lstrip().startswith("{") else []
+    if not parts:
+        return [cell(line) for line in json_lines(told, _JSON_WIDTH)]
+    names = [fmt.printable(part.name) for part in parts]
+    width = min(max(map(cell_len, names)), _NAME_CELLS) + 3
+    found: list[Cell] = []
+    for name, (_, value) in zip(names, parts, strict=True):
+        text = json.loads(value) if value.startswith('"') else ""
+        shown = prose_lines(text) if text.strip() else json_lines(value, _JSON_WIDTH - width)
+        for place, line in enumerate(shown):
+            label = "" if place else f"{name} "
+            found.append(((label + " " * (width - cell_len(label)), FAINT), (line, "")))
+    return found
 
 
 # --- what an answer is typed into -------------------------------------------------------------------------------------
@@ -160,7 +211,7 @@ def _answer_for(form: Form, noun: str = "answer") -> _Choices | _Line | _Rows | 
     """
     one = f"an {noun}" if noun[0] in "aeiou" else f"a {noun}"
     if form.get("type") == "boolean":
-        return _YesOrNo({"yes": True, "no": False}, "Press y or n.")
+        return _YesOrNo()
     if form.get("enum"):
         return _Choices(shown_choices(form), f"Choose {one}.")
     if form.get("type") == "object" and form.get("properties"):
@@ -181,16 +232,12 @@ def _types(form: Form) -> set[str]:
     return {named} if isinstance(named, str) else {*named, *(each for part in parts for each in _types(part))}
 
 
-class _Choices(OptionList):
+class _Choices(Menu):
     """One of several answers. None is chosen at first, so that Enter alone answers nothing."""
-
-    KEYS: ClassVar[str] = "↓ ↑ choose"
 
     def __init__(self, choices: Mapping[str, Any], how: str) -> None:
         """`how` is what to say as long as none is chosen."""
-        super().__init__(
-            *(Option(fmt.printable(name)) for name in choices), id="answers", compact=True, markup=False
-        )
+        super().__init__(*map(fmt.printable, choices), id="answers")
         self._names, self._values = list(choices), list(choices.values())
         self._how = how
         self.highlighted = None
@@ -213,22 +260,77 @@ class _Choices(OptionList):
 
 
 class _YesOrNo(_Choices):
-    KEYS: ClassVar[str] = "y or n chooses"
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("y", "choose(0)", show=False),
         Binding("n", "choose(1)", show=False),
     ]
+
+    def __init__(self) -> None:
+        super().__init__({"yes": True, "no": False}, "Press y or n.")
 
     def action_choose(self, place: int) -> None:
         """Choose by the first letter. The focus stays here, so that a second `y` does not confirm the first."""
         self.highlighted = place
 
 
+class _Answers(_YesOrNo):
+    """Yes and no in one line. The letter of the chosen answer gives that answer."""
+
+    BINDINGS: ClassVar[list[BindingType]] = [
+        Binding("left", "first", show=False),
+        Binding("right", "last", show=False),
+    ]
+
+    class Given(Message, namespace="answers"):
+        """The chosen answer was confirmed."""
+
+    _typed: int | None = None
+    """The place of the answer whose letter was pressed last."""
+
+    def action_choose(self, place: int) -> None:
+        if self.highlighted == place:
+            self.post_message(self.Given())
+        self._typed = self.highlighted = place
+
+    def on_key(self, event: Key) -> None:
+        """Ignore the rest of a text after a letter without a meaning, since a pasted `cannot` would answer no."""
+        if event.is_printable and event.key not in ("y", "n", "r"):
+            dura_app(self).drop_rest_of_text()
+
+    def render_line(self, y: int) -> Strip:  # noqa: ARG002
+        plain, selected = self.rich_style, self.get_component_rich_style("option-list--option-highlighted")
+        answers = [
+            Segment(
+                f"▸ {name} " if is_chosen else f"  {name} ",
+                (selected if is_chosen else plain) + Style(meta={"option": place}),
+            )
+            for place, name in enumerate(self._names)
+            for is_chosen in [place == self.highlighted]
+        ]
+        hint = self._hint()
+        gap = " " * max(min(self.size.width - len(hint) - 13, 7), 1)
+        yes, no = answers
+        line = Strip(
+            [yes, Segment("  ", plain), no, Segment(gap + hint, plain + Style(bold=bool(self.chosen)))]
+        )
+        return line.adjust_cell_length(self.size.width, plain)
+
+    def _hint(self) -> str:
+        if not self.chosen:
+            return self._how * self.has_focus
+        if self.screen.focused is None:
+            return f"Press {'n or ' * (self.chosen == 'no')}y to answer {self.chosen}."
+        again = " again" * (self._typed == self.highlighted)
+        return f"Press {self.chosen[0]}{again} to answer {self.chosen}." * self.has_focus
+
+
 class _Line(Entry):
     """An answer on one line."""
 
     def __init__(self, form: Form, what: str, how: str = "") -> None:
-        super().__init__(compact=True)
+        # A number with a format, such as a duration, may be typed with words.
+        is_number = _types(form) - {"null"} in ({"integer"}, {"number"}) and "format" not in json.dumps(form)
+        super().__init__(compact=True, is_number=is_number)
         self._form, self._what, self._how = form, what, how
 
     def read(self) -> tuple[Any, Cell]:

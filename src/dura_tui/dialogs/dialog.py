@@ -8,8 +8,8 @@ from datetime import datetime
 from typing import ClassVar, Final, TypeVar
 
 from rich.cells import cell_len
+from rich.style import Style as RichStyle
 from rich.text import Text
-from textual import on
 from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
 from textual.containers import Vertical
@@ -19,7 +19,8 @@ from textual.message import Message
 from textual.screen import ModalScreen
 from textual.style import Style
 from textual.visual import VisualType
-from textual.widgets import Button, Static
+from textual.widget import Widget
+from textual.widgets import Static
 
 from dura.records import Snapshot, Want
 from dura_tui.running_app import dura_app
@@ -44,40 +45,31 @@ _CORNER_CELLS: Final = 6
 """The cells of the bottom border that cannot hold words."""
 
 
-class DialogButton(Button):
-    """A button that Enter always presses."""
-
-    def action_press(self) -> None:
-        """Press it, even right after another press.
-
-        Textual ignores presses for a moment, so that a double click counts once. Keys need no such pause: the app handles one at a time,
-        and a refused action may be tried again quickly.
-        """
-        self.press()
-
-
 class Box(Vertical):
     """The frame of a dialog. Its bottom border names the keys, and a click on one of them presses that key."""
 
     def __init__(self) -> None:
         super().__init__(classes="box")
         self._phrases: list[str] = []
-        self._shown: list[str] = []
+        self._selected = ""
+        self._shown: tuple[list[str], str] = [], ""
 
-    def show_keys(self, line: str) -> None:
-        """See `Dialog.show_keys`."""
-        self._phrases = list(filter(None, line.split(_BETWEEN)))
+    def show_keys(self, line: str, selected: str = "") -> None:
+        """See `Dialog.show_keys`. The phrase that begins with the key `selected` is drawn reversed."""
+        self._phrases, self._selected = list(filter(None, line.split(_BETWEEN))), selected
         self.on_resize()
 
     def on_resize(self) -> None:
         """Leave out the last phrases if the line is too long, but never the first one, or the way out."""
         phrases, room = list(self._phrases), (self.outer_size.width or self.app.size.width) - _CORNER_CELLS
-        spare = [phrase for phrase in phrases[1:] if not phrase.startswith("esc ")]
+        spare = [phrase for phrase in phrases[1:] if phrase.split()[0] not in ("esc", "y", self._selected)]
         while spare and cell_len(_BETWEEN.join(phrases)) > room:
             phrases.remove(spare.pop())
-        if phrases != self._shown:
-            self._shown = phrases
-            self.border_subtitle = Content(_BETWEEN).join(map(_clickable, phrases))
+        if (phrases, self._selected) != self._shown:
+            self._shown = phrases, self._selected
+            self.border_subtitle = Content(_BETWEEN).join(
+                _clickable(each, self._selected) for each in phrases
+            )
 
     def on_click(self, event: Click) -> None:
         """The second click of a double click presses nothing, since it could confirm what the first has chosen."""
@@ -86,13 +78,14 @@ class Box(Vertical):
             self.app.post_message(Key(key, None).set_sender(self.app))
 
 
-def _clickable(phrase: str) -> Content:
+def _clickable(phrase: str, selected: str) -> Content:
     """A phrase of the bottom border. If its first word is a key, that word is bold, and the phrase can be clicked."""
     word = phrase.partition(" ")[0]
     if not (word in (*_KEY_NAMES, "enter", "tab") or re.fullmatch(r"\^?[a-zA-Z]", word)):
         return Content(phrase)
     key = _KEY_NAMES.get(word, word.replace("^", "ctrl+"))
-    return Content(phrase).stylize(Style.from_meta({"key": key})).stylize("bold", 0, len(word))
+    style = Style.from_meta({"key": key}) + Style(reverse=word == selected)
+    return Content(phrase).stylize(style).stylize("bold", 0, len(word))
 
 
 class Dialog(ModalScreen[Result]):
@@ -149,6 +142,17 @@ class Dialog(ModalScreen[Result]):
 
     def on_mount(self) -> None:
         self.post_message(self.WantChanged())
+        self.screen_layout_refresh_signal.subscribe(self, self._show_one_scrollbar, immediate=True)
+        self.watch(self, "focused", self._show_one_scrollbar, init=False)
+
+    def _show_one_scrollbar(self, _: object) -> None:
+        """Of the parts that scroll, the one with the focus shows its scrollbar, or else the outermost one."""
+        scrolling = [
+            part for part in self.walk_children(Widget) if part.show_vertical_scrollbar and part.display
+        ]
+        scrolling.sort(key=lambda part: part is not self.focused)
+        for part in scrolling:
+            part.styles.scrollbar_visibility = "visible" if part is scrolling[0] else "hidden"
 
     def open_over(self, dialog: Dialog[Next], closed: Callable[[Next | None], None]) -> None:
         """Show another dialog in place of this one until it closes, since two boxes on top of each other look like one."""
@@ -165,16 +169,16 @@ class Dialog(ModalScreen[Result]):
     def action_leave(self) -> None:
         self.dismiss(None)
 
-    @on(Button.Pressed, "#no")
-    def _pressed_no(self) -> None:
-        self.action_leave()
-
 
 class Paragraph(Static):
     """Text in a dialog. Only when it has changed is the dialog laid out again, which draws the whole screen."""
 
     def update(self, content: VisualType = "", *, layout: bool = True) -> None:
         """Show another text."""
+        if isinstance(content, Text) and isinstance(content.style, str) and content.style:
+            # Textual would take the name of a whole text's colour from CSS, and not from the theme.
+            content = content.copy()
+            content.style = RichStyle.parse(str(content.style))
         if content != self.content:
             super().update(content, layout=layout)
 

@@ -41,7 +41,7 @@ _AWAITED: Final = 200
 _NAMES_SHOWN: Final = 4
 _WOKEN_SHOWN: Final = 4
 _NAME_CELLS: Final = 40
-"""Longer names are cut in the middle: a name must not push the buttons off the screen."""
+"""Longer names are cut in the middle: a name must not push other lines off the screen."""
 _WANTED_CELLS: Final = 120
 
 
@@ -256,7 +256,7 @@ class EmitDialog(ActionDialog):
             wanted = describe(json.loads(self._form_of[1] or "{}"))
             return cell("; ".join(filter(None, (f"{label}: {fmt.printable(wanted)}", line.reading()))))
         if isinstance(choices := self._input, _Choices) and choices.chosen:
-            # While a button has the focus, the list hardly shows which one is chosen.
+            # Without the focus, the list hardly shows which one is chosen.
             return ((f"{label}: ", ""), (choices.chosen, "bold yellow"))
         if self._in_form:
             return cell(label)
@@ -300,7 +300,7 @@ class EmitDialog(ActionDialog):
             self._event_line.cursor_position = len(self._event_line.value)
 
     def draw_fields(self) -> None:
-        self.field_keys = f"enter goes on · ^t {'as JSON' if self._in_form else 'another template'} · tab moves · esc leaves"
+        self.field_keys = "^t as JSON" if self._in_form else "^t another template"
         self._from.update(lines([self._payload_label()]))
         if self.selection is not None:
             return
@@ -343,19 +343,20 @@ def _wakes(event: AwaitedEvent | None, now: datetime) -> list[Cell]:
             cell("A run that waits for it later goes on at once.", "bright_black"),
         ]
     shown = [waiter for waiter in waiters if waiter not in late][:_WOKEN_SHOWN]
+    names = fmt.told_apart([fmt.printable(waiter.name) for waiter in shown], _NAME_CELLS)
     more = [cell(f"  … and {fmt.number(count - len(shown))} more", "bright_black")] * (count > len(shown))
     return [
         (("Wakes ", ""), (fmt.plural(count, "run"), "bold green"), (":", "")),
-        *map(_waiter_line, shown),
+        *(_waiter_line(waiter, names[fmt.printable(waiter.name)]) for waiter in shown),
         *more,
         *too_late,
     ]
 
 
-def _waiter_line(waiter: Waiter) -> Cell:
+def _waiter_line(waiter: Waiter, name: str) -> Cell:
     return (
         ("  ◆ ", "magenta"),
-        (fmt.clip_middle(fmt.printable(waiter.name), _NAME_CELLS), ""),
+        (name, ""),
         (f" {fmt.short_id(waiter.task_id)}", "bright_black"),
         (f"  step {fmt.clip_middle(fmt.printable(waiter.step_name), _NAME_CELLS)}", "bright_black"),
     )

@@ -1,4 +1,4 @@
-"""The dialogs of cancel, extend and clean up, and which action has which dialog."""
+"""The dialogs of cancel, extend, wake and clean up, and which action has which dialog."""
 
 from __future__ import annotations
 
@@ -8,12 +8,14 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from textual import on
+from textual.containers import Horizontal
 from textual.widget import Widget
-from textual.widgets import Input, OptionList
+from textual.widgets import Input
 
 from dura.actions.tasks import Cancel, CleanUp, Extend
 from dura.presentation.cells import EMPTY, Cell, cell
 from dura.presentation.printing import lines
+from dura.presentation.text import countdown
 from dura.records import Removable, Snapshot, Want
 from dura.states import State
 from dura.text.durations import parse_duration
@@ -24,6 +26,7 @@ from dura_tui.dialogs.action import ActionDialog
 from dura_tui.dialogs.answer import AnswerDialog
 from dura_tui.dialogs.dialog import Paragraph
 from dura_tui.dialogs.emit import EmitDialog
+from dura_tui.dialogs.menu import Menu
 from dura_tui.dialogs.plan import PlanDialog
 from dura_tui.dialogs.requeue import RequeueDialog
 from dura_tui.dialogs.result import ResultDialog
@@ -41,7 +44,7 @@ _DEFAULT_AGE: Final = "30d"
 class _CancelDialog(PlanDialog):
     """Asks whether a task that can undo its steps does so first, and whether its children go on."""
 
-    field_keys = "r reason · y does it · n or esc leaves"
+    field_keys = "↓ ↑ choose"
     waits_for_plan = False
 
     _undoes = False
@@ -53,18 +56,10 @@ class _CancelDialog(PlanDialog):
     def fields(self) -> Sequence[Widget]:
         if self.selection is not None:
             return ()
-        self._ways = OptionList(
-            "undo what it has done first",
-            "cancel at once, and undo nothing",
-            id="ways",
-            compact=True,
-            markup=False,
-        )
+        self._ways = Menu("undo what it has done first", "cancel at once, and undo nothing", id="ways")
         self._ways.highlighted = 0
         self._ways.display = False
-        self._family = OptionList(
-            "cancel its children too", "let its children go on", id="family", compact=True, markup=False
-        )
+        self._family = Menu("cancel its children too", "let its children go on", id="family")
         self._family.highlighted = 0
         self._family.display = False
         return self._ways, self._family
@@ -89,14 +84,13 @@ class _CancelDialog(PlanDialog):
             begun = task.state == State.RUNNING or any(step.is_step and not step.failed for step in steps)
             if task.undoes and begun and not self._undoes:
                 self._undoes = self._ways.display = True
-                # The task may have been read before the first focus has taken effect.
-                if self.focused in (None, self._no):
-                    self._ways.focus()
+                if self.focused is None and not self._selected:
+                    self.set_focus(self._ways)
 
     def facts(self) -> list[Cell]:
         found = super().facts()
-        if self._key:
-            found[0] = (*found[0], (f"  key {fmt.printable(self._key)}", "bright_black"))
+        if self._key not in self.task_label:
+            found.append(cell(f"key {fmt.printable(self._key)}", "bright_black"))
         if self.selection is None and self._family.display:
             found.append(cell("tab goes to the choice about its children", "bright_black"))
         return found
@@ -107,13 +101,59 @@ class _CancelDialog(PlanDialog):
         return Cancel(target=target, undo=self._ways.highlighted != 1, children=self._family.highlighted != 1)
 
 
-class _ExtendDialog(ActionDialog):
+class _DeadlineDialog(ActionDialog):
+    """Follows the deadline of its task: the end of the lease, or of the sleep."""
+
+    _has_moved_on = False
+    """Whether the task has another run, claim or state than the one that was seen."""
+    _fails_at_expiry = False
+
+    def field_wants(self, want: Want) -> Want:
+        return want if self.selection is not None else replace(want, task_id=self.targets[0].task_id)
+
+    def fill_in(self, snapshot: Snapshot) -> None:
+        detail = snapshot.task
+        if self.selection is not None or detail is None or detail.task.task_id != self.targets[0].task_id:
+            return
+        seen, task = self.targets[0], detail.task
+        is_same_claim = seen.claim_token in (None, task.claim_token)
+        self._has_moved_on = (task.run_id, task.state) != (seen.run_id, seen.state) or not is_same_claim
+        if not self._has_moved_on:
+            self.targets[0] = replace(seen, expires_at=task.due_at)
+            crashes = sum(run.reclaims - run.excused for run in detail.attempts if run.run_id == task.run_id)
+            self._fails_at_expiry = detail.max_reclaims is not None and crashes >= detail.max_reclaims
+
+    def facts(self) -> list[Cell]:
+        due = None if self.selection is not None else self.targets[0].expires_at
+        if self._has_moved_on:
+            return [*super().facts(), cell("This task has changed since you saw it.", "yellow")]
+        return super().facts() if due is None else [*super().facts(), cell(self.deadline(due))]
+
+    def deadline(self, due: datetime) -> str:
+        """When the task is due, in a sentence."""
+        return (
+            f"Left alone, it wakes in {countdown(due, self.now)}." if due > self.now else "It is due already."
+        )
+
+
+class _ExtendDialog(_DeadlineDialog):
     """Asks for how many seconds more."""
 
     def fields(self) -> Sequence[Widget]:
-        self._line = Entry(_DEFAULT_SECS, id="seconds", compact=True)
-        label = "Seconds more" if self.selection is None else "Seconds more for each"
-        return Paragraph(label, classes="label"), self._line, self.error
+        self._line = Entry(_DEFAULT_SECS, id="seconds", compact=True, is_number=True)
+        self._unit = Paragraph(classes="word")
+        add = Paragraph("Add  [", classes="word", markup=False)
+        return Horizontal(add, self._line, self._unit, classes="row", id="seconds-row"), self.error
+
+    def deadline(self, due: datetime) -> str:
+        then = "fails" if self._fails_at_expiry else "runs again"
+        if due <= self.now:
+            return f"It has expired, so the task {then} when a worker looks."
+        return f"It expires in {countdown(due, self.now)}, and the task then {then}."
+
+    def draw_fields(self) -> None:
+        has_unit = any(letter.isalpha() or letter == ":" for letter in self._line.value)
+        self._unit.update("]" + " seconds" * (not has_unit) + " to each" * (self.selection is not None))
 
     def first_field(self) -> Widget:
         return self._line
@@ -229,6 +269,7 @@ _DIALOGS: Final[dict[str, type[ActionDialog]]] = {
     "send": SendDialog,
     "cancel": _CancelDialog,
     "extend": _ExtendDialog,
+    "wake": _DeadlineDialog,
     "requeue": RequeueDialog,
     "set-result": ResultDialog,
     "spawn": SpawnDialog,

@@ -1,6 +1,6 @@
 """What the dialogs of requeue, cancel and set-result share: they show the action's plan for the options that are chosen.
 
-The plan stays above the buttons while the fields scroll, and its warnings come first.
+The plan stays above the bottom border while the fields scroll, and its warnings come first.
 """
 
 from __future__ import annotations
@@ -11,9 +11,8 @@ from math import inf
 from threading import Event, Thread
 from typing import ClassVar, Final
 
-from rich.text import Text
 from textual.binding import Binding, BindingType
-from textual.containers import VerticalScroll
+from textual.containers import Vertical, VerticalScroll
 from textual.message import Message
 from textual.widget import Widget
 
@@ -21,7 +20,7 @@ from dura.actions.request import Outcome
 from dura.actions.tasks import PlannedRequest, Requeue
 from dura.checks import absolute
 from dura.errors import ActionRefused, EngineError
-from dura.presentation.cells import Cell, cell
+from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.plans import sentences
 from dura.presentation.printing import lines
 from dura.records.plans import Fate, Plan, TaskPlan
@@ -29,7 +28,7 @@ from dura_tui import format as fmt
 from dura_tui.actions.operators import shortened
 from dura_tui.actions.requests import Target, seen
 from dura_tui.dialogs.action import ActionDialog
-from dura_tui.dialogs.dialog import Paragraph, put
+from dura_tui.dialogs.dialog import Paragraph
 from dura_tui.running_app import dura_app
 
 _NOTICE_SECONDS: Final = 0.5
@@ -186,18 +185,14 @@ class PlanDialog(ActionDialog):
 
     # --- drawing -----------------------------------------------------------------------------------------------------
 
-    def above_buttons(self) -> Sequence[Widget]:
-        self._plan, self._more_lines, self._notice = Paragraph(), Paragraph(classes="hint"), Paragraph()
+    def below_fields(self, notes: Paragraph) -> Widget:
+        self._plan = Paragraph()
         self._scroll = VerticalScroll(self._plan, id="plan", can_focus=False)
-        return self._scroll, self._more_lines, self._notice
+        return Vertical(self._scroll, notes)
 
     def on_mount(self) -> None:
-        self.set_class(self.counted, "-many")
-        for name in ("virtual_size", "scroll_y"):
-            self.watch(self._scroll, name, self.on_resize)
-
-    def on_resize(self) -> None:
-        self.call_after_refresh(self._draw_more)
+        self.watch(self._scroll, "scroll_y", self.draw_keys, init=False)
+        self.screen_layout_refresh_signal.subscribe(self._scroll, lambda _: self.draw_keys())
 
     def _draw_plan(self) -> None:
         reading = self._reading
@@ -208,23 +203,32 @@ class PlanDialog(ActionDialog):
             shown = [cell(f"Working out the plan …{count}", "bright_black")] if self._choice else []
         self._plan.update(lines(shown))
         self._scroll.display = bool(shown)
-        notice = ""
-        if self._confirmed_at is not None:
-            notice = "It will be done as soon as the plan is known to be harmless."
-        elif self._was_early:
-            notice = "Nothing was done yet. Read the warning, then press y."
-        put(self._notice, Text(notice, "bold"))
+        self.draw_keys()
 
-    def _draw_more(self) -> None:
-        scroll, text = self._scroll, ""
-        if scroll.display and scroll.max_scroll_y:
-            below = scroll.max_scroll_y - round(scroll.scroll_y)
-            text = f"pgdn shows {fmt.plural(below, 'more line')}" if below else "pgup goes back"
-        put(self._more_lines, Text(text))
+    def notes(self) -> list[Cell]:
+        """Whether the plan goes on below, and what has become of a `y` that came before the plan."""
+        notes = super().notes()
+        if self._is_cut:
+            below = self._scroll.max_scroll_y - round(self._scroll.scroll_y)
+            notes.insert(
+                0, cell(f"pgdn shows {fmt.plural(below, 'more line')}" if below else "pgup goes back", FAINT)
+            )
+        if self._confirmed_at is not None:
+            notes.append(cell("It will be done as soon as the plan is known to be harmless.", "bold"))
+        elif self._was_early:
+            notes.append(cell("Nothing was done yet. Read the warning, then press y.", "bold"))
+        return notes
+
+    def prompt(self) -> str:
+        return "" if self._was_early or self._confirmed_at is not None else super().prompt()
+
+    @property
+    def _is_cut(self) -> bool:
+        return self._scroll.display and self._scroll.max_scroll_y > 0
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:  # noqa: ARG002
         """If the whole plan is in sight, the fields keep their keys."""
-        return action != "scroll_plan" or self._more_lines.display
+        return action != "scroll_plan" or self._is_cut
 
     def action_scroll_plan(self, pages: int) -> None:
         self._scroll.scroll_relative(y=pages * self._scroll.size.height, animate=False)

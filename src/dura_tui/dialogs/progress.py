@@ -15,13 +15,17 @@ from dura_tui.actions.bulk import BulkOrder, Reason, Tally, carry_out_all
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.dialogs.dialog import Dialog, Paragraph
 from dura_tui.reading.messages import BulkProgress
+from dura_tui.running_app import dura_app
 from dura_tui.widgets.text_view import TextView
 
 _BAR_CELLS = 40
 
 
 class ProgressDialog(Dialog[bool]):
-    """Carries out an action on many targets. Escape stops it, then closes the report. Returns whether the store worked until the end."""
+    """Carries out an action on many targets, and returns whether the store worked until the end.
+
+    The dialog closes by itself unless it has something to report. Escape stops the action, then closes the report.
+    """
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("s", "stop", show=False),
@@ -36,13 +40,11 @@ class ProgressDialog(Dialog[bool]):
         self._tally = Tally(order.action, order.total)
         self._bar, self._counts = Paragraph(id="bar"), Paragraph()
         self._report = TextView(id="report")
-        self._foot = Paragraph(classes="foot")
 
     def body(self) -> ComposeResult:
         yield self._bar
         yield self._counts
         yield self._report
-        yield self._foot
 
     def on_mount(self) -> None:
         self._report.focus()
@@ -63,6 +65,10 @@ class ProgressDialog(Dialog[bool]):
 
     def show_tally(self, tally: Tally) -> None:
         self._tally = tally
+        if tally.is_flawless and self.app.screen is self:
+            self.action_close()
+            dura_app(self).follow_on()
+            return
         bar = fmt.bar(tally.done, tally.total, min(_BAR_CELLS, max(self.size.width - 30, 8)))
         done = f" {fmt.number(tally.done)} of {fmt.number(tally.total)}"
         self._bar.update(to_text(((bar, "blue"), (done, "bold"))))
@@ -70,11 +76,9 @@ class ProgressDialog(Dialog[bool]):
         self._report.display = bool(tally.reasons)
         self._report.show_lines([line for reason in tally.reasons for line in _lines(reason)])
         if tally.ended:
-            scroll = "↓ ↑ scroll · " if tally.reasons else ""
-            self._foot.update(f"{'stopped' if tally.stopped else 'ended'} · {scroll}esc closes")
+            self.show_keys("esc close" + " · ↓ ↑ scroll" * bool(tally.reasons))
         else:
-            stopping = self._stop.is_set()
-            self._foot.update("stopping …" if stopping else "s or esc stops it: what is done stays done")
+            self.show_keys("stopping …" if self._stop.is_set() else "esc stop · what is done stays done")
 
     def action_stop(self) -> None:
         """End after the present target."""

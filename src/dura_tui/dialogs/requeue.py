@@ -9,7 +9,7 @@ from typing import Final
 from rich.text import Text
 from textual.events import Key
 from textual.widget import Widget
-from textual.widgets import Input, OptionList
+from textual.widgets import Input
 from textual.widgets.option_list import Option
 
 from dura.actions.tasks import Children, Requeue
@@ -17,6 +17,7 @@ from dura.records import Snapshot, StepCount, TaskDetail, TaskRow, Want
 from dura.states import State
 from dura_tui import format as fmt
 from dura_tui.actions.requests import Target
+from dura_tui.dialogs.menu import Menu
 from dura_tui.dialogs.plan import PlanDialog
 from dura_tui.running_app import dura_app
 
@@ -37,7 +38,7 @@ _CHILDREN: Final[dict[Children, str]] = {
 class RequeueDialog(PlanDialog):
     """Asks which finished steps the new run keeps. For one task, a digit chooses the step to begin again from."""
 
-    field_keys = "y does it · ↓ ↑ or 1-9 choose · r reason · esc leaves"
+    field_keys = "↓ ↑ choose"
 
     _detail: TaskDetail | None = None
     """The task, if it is one."""
@@ -48,8 +49,8 @@ class RequeueDialog(PlanDialog):
     """The first of them, if they are many."""
 
     def fields(self) -> Sequence[Widget]:
-        self._ways = OptionList(id="ways", compact=True, markup=False)
-        self._family = OptionList(*_CHILDREN.values(), id="family", compact=True, markup=False)
+        self._ways = Menu(id="ways")
+        self._family = Menu(*_CHILDREN.values(), id="family")
         self._family.highlighted = 0
         self._family.display = False
         return self._ways, self._family
@@ -107,8 +108,7 @@ class RequeueDialog(PlanDialog):
             ways.add_option(Option(", or ".join(texts[each] for each in texts if each in done), id=_KEEP))
             self._offer_no_undo()
             ways.highlighted = int(chosen == _NO_UNDO and ways.option_count > 1)
-            self.field_keys = f"y does it · {'↓ ↑ choose · ' * (ways.option_count > 1)}r reason · esc leaves"
-            self._draw_keys()
+            self.field_keys = "↓ ↑ choose" * (ways.option_count > 1)
             return
         ways.add_option(Option("keep every finished step and go on", id=_KEEP))
         for step in self._steps or ():

@@ -28,7 +28,7 @@ class SendDialog(ActionDialog):
 
     BINDINGS: ClassVar[list[BindingType]] = [Binding("ctrl+t", "other_kind", show=False)]
 
-    field_keys = "enter goes on · ^t text or JSON · tab moves · esc leaves"
+    field_keys = "^t text or JSON"
 
     _is_json = False
     _detail: TaskDetail | None = None

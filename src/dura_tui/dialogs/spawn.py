@@ -13,7 +13,7 @@ from textual import on
 from textual.binding import Binding, BindingType
 from textual.containers import Horizontal, Vertical
 from textual.widget import Widget
-from textual.widgets import Input, OptionList
+from textual.widgets import Input
 from textual.widgets.option_list import Option
 
 from dura.actions.parameters import read_parameters, with_hints
@@ -31,6 +31,7 @@ from dura_tui.actions.requests import Target
 from dura_tui.dialogs.action import ActionDialog
 from dura_tui.dialogs.answer import _Json, _Rows
 from dura_tui.dialogs.dialog import Paragraph, put
+from dura_tui.dialogs.menu import Menu
 from dura_tui.widgets.editor import JsonEditor
 from dura_tui.widgets.entry import Entry
 
@@ -76,14 +77,14 @@ class SpawnDialog(_NewTaskDialog):
         Binding("up", "step(-1)", show=False),
     ]
 
-    field_keys = "↓ ↑ move · enter goes on · esc leaves"
+    field_keys = "↓ ↑ move"
 
     _chosen_name: str | None = None
     """None while it is being typed."""
 
     def fields(self) -> Sequence[Widget]:
         self._name_line = Entry(placeholder="type to search", id="name", compact=True, select_on_focus=False)
-        self._names = OptionList(id="choices", compact=True, markup=False)
+        self._names = Menu(id="choices")
         self._names.can_focus = False
         self._offered: list[str] = []
         self._about = Paragraph()
@@ -195,7 +196,7 @@ class SpawnDialog(_NewTaskDialog):
         if self._chosen_name is None:
             self._names.action_cursor_down() if by > 0 else self._names.action_cursor_up()
         else:
-            self.focus_next() if by > 0 else self.focus_previous()
+            self.action_tab(by)
 
     def request(self, target: Target) -> Spawn:  # noqa: ARG002
         name, registered = self._chosen_name or "", self._registered
@@ -216,7 +217,7 @@ def _fields_for(form: str | None) -> _Rows | _Json | None:
 class RerunDialog(_NewTaskDialog):
     """Edits the parameters of a task as JSON. Hidden values stay in the store, which fills them in."""
 
-    field_keys = "↓ next value · enter goes on · tab moves · esc leaves"
+    field_keys = "↓ next value"
 
     _detail: TaskDetail | None = None
     _is_too_long = False

@@ -93,7 +93,7 @@ class DeleteDialog(ActionDialog):
 class EditDialog(DeleteDialog):
     """Edits a value as JSON."""
 
-    field_keys = "↓ next value · enter goes on · tab moves · esc leaves"
+    field_keys = "↓ next value"
 
     _begun: StateRow | None = None
     """The value that is being edited, as it was read."""

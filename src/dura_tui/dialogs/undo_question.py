@@ -5,32 +5,32 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from textual.content import Content
 from textual.widget import Widget
-from textual.widgets import OptionList
 
 from dura.actions.events import Answer
 from dura.presentation.cells import Cell, cell
 from dura.reserved import UNDO_QUESTION
+from dura_tui import format as fmt
 from dura_tui.actions.requests import Target
 from dura_tui.dialogs.action import ActionDialog
+from dura_tui.dialogs.menu import Menu
 
 _ANSWERS: Final = {
-    "again": ("Resume", "resume, and keep the finished steps"),
-    "fail": ("Undo", "run the undo steps, then fail"),
+    "again": ("resume", "resume, and keep the finished steps"),
+    "fail": ("undo", "run the undo steps, then fail"),
 }
-"""For each answer, the label of the button and what the answer does."""
+"""For each answer, the word for `y` and what the answer does."""
 
 
 class UndoQuestionDialog(ActionDialog):
     """Offers both answers. It begins on `again`, which undoes nothing and repeats no finished step."""
 
-    field_keys = "y does it · ↓ ↑ choose · r reason · esc leaves"
+    field_keys = "↓ ↑ choose"
 
     def fields(self) -> Sequence[Widget]:
-        self.heading = "Resume or undo?"
+        self.heading = f"Resume or undo{self.task_label and ' '}{self.task_label}?"
         choices = (f"{answer}: {effect}" for answer, (_, effect) in _ANSWERS.items())
-        self._ways = OptionList(*choices, id="ways", compact=True, markup=False)
+        self._ways = Menu(*choices, id="ways")
         self._ways.highlighted = 0
         return (self._ways,)
 
@@ -45,8 +45,14 @@ class UndoQuestionDialog(ActionDialog):
         which = "The task has" if self.selection is None else "These tasks have"
         return [*super().facts(), cell(f"{which} failed by accident, and nothing was undone.")]
 
-    def draw_fields(self) -> None:
-        self._yes.label = Content(_ANSWERS[self._answer][0])
+    @property
+    def verb(self) -> str:
+        return _ANSWERS[self._answer][0]
+
+    def prompt(self) -> str:
+        return (
+            f"Press y to {self.verb} {fmt.plural(len(self.targets), 'task') if self.counted else 'the task'}."
+        )
 
     def request(self, target: Target) -> Answer:
         return Answer(target=target, value=self._answer, step=UNDO_QUESTION, seen_event=target.undo_question)

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from rich.highlighter import Highlighter
 from rich.text import Text
-from textual.events import Paste
+from textual.events import Key, Paste
 from textual.widgets import Input
 
 from dura.text.display import printable_characters
@@ -32,9 +32,20 @@ class _Printable(Highlighter):
 class Entry(Input):
     """An input for text from a store."""
 
-    def __init__(self, *arguments: Any, **options: Any) -> None:
+    def __init__(self, *arguments: Any, is_number: bool = False, **options: Any) -> None:
+        """Take the arguments of `Input`. A line that `is_number` leaves the key `y` to its dialog."""
         super().__init__(*arguments, **options)
         self.highlighter = _Printable()
+        self.is_number = is_number
+
+    def check_consume_key(self, key: str, character: str | None) -> bool:
+        """Whether the key is text here. The only `y` in a number is that of the unit in `2 days`."""
+        confirms = key == "y" and self.is_number and not self.value[: self.cursor_position].endswith("da")
+        return not confirms and super().check_consume_key(key, character)
+
+    def on_key(self, event: Key) -> None:
+        if event.key == "y" and not self.check_consume_key(event.key, event.character):
+            event.prevent_default()
 
     def on_paste(self, event: Paste) -> None:
         """Join all pasted lines into one. Textual would keep only the first."""

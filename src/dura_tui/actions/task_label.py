@@ -1,0 +1,27 @@
+"""What a dialog calls the task that it is about."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dura.presentation.cells import plain
+from dura.presentation.lists.tasks import task_cell
+from dura.presentation.parameters import Differences
+from dura.records import Snapshot
+from dura_tui import format as fmt
+from dura_tui.actions.requests import Target
+
+_LABEL_CELLS: Final = 34
+
+
+def task_label(target: Target, snapshot: Snapshot | None) -> str:
+    """The task as the list in this snapshot calls it, for example `sync ada`; its name if no list has it."""
+    label = fmt.printable(target.name)
+    if snapshot is not None:
+        for runs in (snapshot.approvals, snapshot.sleepers, snapshot.leases):
+            for run in (run for run in runs if run.task_id == target.task_id):
+                label = fmt.printable(run.name) + plain(Differences(runs).suffix(run))
+        tasks = snapshot.tasks.tasks if snapshot.tasks else (snapshot.task.task,) if snapshot.task else ()
+        for task in (task for task in tasks if task.task_id == target.task_id):
+            label = plain(task_cell(task, Differences(tasks)))
+    return fmt.clip_middle(label.strip(), _LABEL_CELLS)
