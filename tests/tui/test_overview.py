@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import timedelta
 from itertools import product
 
 import pytest
@@ -13,12 +14,14 @@ from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import Want
 from dura_tui.settings.config import Settings
 from dura_tui.settings.keys import Keymap
-from dura_tui.views.overview_layout import Contents, lay_out
+from dura_tui.views.overview_layout import CHART_LINES, lay_out, lines_used
 from dura_tui.views.remedies import remedy_of
+from dura_tui.widgets.titled_table import TitledTable
 from support.claims import started
 from support.clocks import ManualClock
+from support.series import living_pool
 from support.stores import Address
-from tui.harness import Screen, ask, gone, running, says, table, text, unbroken, until
+from tui.harness import Screen, ask, fill, gone, monitor, running, says, table, text, unbroken, until, view
 
 
 def pause_queues(engine: DurableEngine, clock: ManualClock, count: int) -> None:
@@ -46,9 +49,9 @@ async def test_seven_problems_fit_on_a_small_screen_and_no_table_is_squeezed(
 ) -> None:
     pause_queues(engine, clock, 7)
     async with running(path, clock) as pilot:
-        await says(pilot, "NEEDS ATTENTION   ▲ 7 warnings", "job04")
-        assert text(pilot).count(" is paused for 1m") == 7
-        assert "CHANGED" not in text(pilot)
+        await says(pilot, "─ Needs attention ─", "─ Due next ─", "─ Tasks ─", "job04")
+        assert text(pilot).count(" is paused; 1 task waits") == 7
+        assert "Recent changes" not in text(pilot)
 
 
 async def test_the_first_line_breaks_between_its_figures(
@@ -69,7 +72,9 @@ async def test_each_severity_has_a_sign_of_its_own(
     engine.pause_queue("empty")
     clock.advance(600)
     async with running(path, clock) as pilot:
-        await says(pilot, "■ a lease expired", "▲ import_catalog", "· empty is paused", "■ 1 critical")
+        await says(
+            pilot, "■ resize          lost its", "▲ import_catalog  failed", "· empty           is paused"
+        )
 
 
 async def test_the_selected_problem_shows_what_its_row_cuts_and_nothing_moves_with_the_cursor(
@@ -78,11 +83,12 @@ async def test_the_selected_problem_shows_what_its_row_cuts_and_nothing_moves_wi
     fail(engine, "the supplier's file has no column for [b]the day[/b] on which its prices begin")
     engine.pause_queue("empty")
     async with running(path, clock) as pilot:
-        await says(pilot, "its prices begin", "[b]the day[/b]", "R requeue  K acknowledge")
-        assert "→ requeue them, or acknowledge the failures" in unbroken(pilot)
+        await says(pilot, "begin", "[b]the day[/b]", "R requeue  K acknowledge")
+        assert "on which its prices begin → Requeue them, or acknowledge the failures." in unbroken(pilot)
         names = line_of(pilot, "PENDING")
         await pilot.press("j")
-        await says(pilot, "→ resume the queue   Z resume")
+        await says(pilot, "→ Resume the queue.   Z resume")
+        assert line_of(pilot, "→ Resume") == line_of(pilot, "is paused") + 1
         assert line_of(pilot, "PENDING") == names
         await pilot.press("tab")
         await gone(pilot, "Z resume")
@@ -93,13 +99,13 @@ async def test_the_key_of_a_remedy_follows_the_settings_and_works_in_the_overvie
 ) -> None:
     pause_queues(engine, clock, 2)
     async with running(path, clock, settings=Settings(keymap=Keymap({"resume": ["f3"]}))) as pilot:
-        await says(pilot, "→ resume the queue   f3 resume")
+        await says(pilot, "→ Resume the queue.   f3 resume")
         await pilot.press("j")
         chosen = table(pilot).record.filter
         await pilot.press("f3")
-        await says(pilot, "Resume this queue?", f"queue {chosen}", "^o copies this as a dura command")
+        await says(pilot, f"queue {chosen}", "y resume")
         await pilot.press("y")
-        await says(pilot, f"✓ resumed queue {chosen}", "▲ 1 warning")
+        await says(pilot, f"✓ resumed queue {chosen}")
 
 
 def test_the_keys_and_their_targets_do_not_depend_on_words(
@@ -108,10 +114,12 @@ def test_the_keys_and_their_targets_do_not_depend_on_words(
     fail(engine)
     ask(engine, started(engine, name="ship", params=None), "Ship it?", {"type": "boolean"})
     pause_queues(engine, clock, 2)
-    with Monitor(path, clock=clock) as monitor:
-        snapshot = monitor.snapshot(with_verdict(Want()))
+    with Monitor(path, clock=clock) as reader:
+        snapshot = reader.snapshot(with_verdict(Want()))
     found = problems(snapshot, clock())
-    remedies = [remedy_of(replace(each, advice="x", filter="x", text=()), snapshot) for each in found]
+    remedies = [
+        remedy_of(replace(each, advice="x", filter="x", label="x", sentence="x"), snapshot) for each in found
+    ]
     assert [(each.actions, each.target.queue) for each in remedies] == [
         (("resume",), "queue00"),
         (("resume",), "queue01"),
@@ -129,9 +137,9 @@ async def test_requeueing_a_problem_leaves_acknowledged_failures_alone(
     async with running(path, clock) as pilot:
         await says(pilot, "K acknowledge")
         await pilot.press("K")
-        await says(pilot, "1 task.", "y does it")
+        await says(pilot, "1 task.", "y acknowledge")
         await pilot.press("y")
-        await says(pilot, "ended · ")
+        await says(pilot, "✓ Acknowledged 1 task.")
     others = [fail(engine), fail(engine)]
     async with running(path, clock) as pilot:
         await says(pilot, "R requeue")
@@ -145,7 +153,7 @@ async def test_a_question_is_answered_from_the_overview(
 ) -> None:
     ask(engine, started(engine, name="ship", params=None), "Ship it?", {"type": "boolean"})
     async with running(path, clock) as pilot:
-        await says(pilot, "WORTH KNOWING", "i answer")
+        await says(pilot, "no alarm", "i answer")
         await pilot.press("i")
         await says(pilot, "Ship it?")
 
@@ -158,9 +166,9 @@ async def test_a_remedy_for_tasks_that_must_be_chosen_leads_to_their_list(
         engine.fail_run(run_id=task.run_id, reason={"type": error}, claim_token=task.claim_token)
     clock.advance(3600)
     async with running(path, clock) as pilot:
-        await says(pilot, "2 tasks failed earlier", "enter, then R requeue")
+        await says(pilot, "failed 2 times earlier", "enter, then R requeue")
         await pilot.press("enter", "R")
-        await says(pilot, "failed with", "1 task.", "y does it")
+        await says(pilot, "failed with", "1 task.", "y requeue")
 
 
 async def test_an_action_that_is_no_remedy_ignores_the_selected_problem(
@@ -178,33 +186,142 @@ async def test_read_only_mode_has_the_advice_without_a_key(
 ) -> None:
     pause_queues(engine, clock, 1)
     async with running(path, clock, read_only=True) as pilot:
-        await says(pilot, "→ resume the queue")
+        await says(pilot, "→ Resume the queue.")
         assert "Z resume" not in text(pilot)
 
 
-async def test_tab_reaches_the_names_that_many_problems_have_displaced(
+async def test_tab_reaches_the_recent_changes_that_have_no_room(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     pause_queues(engine, clock, 20)
     async with running(path, clock) as pilot:
-        await says(pilot, "tab names")
-        assert "job00" not in text(pilot)
+        await says(pilot, "tab next table")
+        before = text(pilot)
+        assert "Recent changes" not in before
         await pilot.press("tab")
-        await says(pilot, "▲ 20 warnings", "job00", "job15", "enter history")
-        await pilot.press("shift+tab")
-        await until(pilot, lambda: text(pilot).count(" is paused for 1m") == 14)
+        await says(pilot, "job00", "enter history")
+        await pilot.press("tab")
+        await says(pilot, "─ Recent changes ─", "was paused by a program")
+        await pilot.press("tab")
+        await until(pilot, lambda: text(pilot) == before)
 
 
-@pytest.mark.parametrize(("wide", "tall"), list(product((False, True), repeat=2)))
-def test_the_parts_fit_and_a_table_has_five_rows_or_all_or_none(wide: bool, tall: bool) -> None:
-    for lines, count, rows in product(range(6, 60), (0, 1, 7, 40), (0, 2, 8, 30)):
-        contents = Contents(problems=count, remedy=3, names=rows, changes=rows, workers=rows)
-        got = lay_out(lines, contents, wide=wide, tall=tall)
-        right = got.changes + got.workers + bool(got.workers)
-        tables = max(got.names, right) if wide else got.names + right + bool(got.changes)
-        chart = got.chart + (2 if got.chart > 1 else 0)
-        numbers = got.gap + got.totals + chart + got.facts + got.table_gap
-        assert got.problems + got.more + got.remedy + numbers + tables <= lines
-        assert all(each == 0 or each > min(rows, 5) for each in (got.names, got.changes, got.workers))
-        assert bool(got.more) == (count > max(got.problems - 1, 0))
-        assert lay_out(lines, contents, wide=wide, tall=tall, focused="names").names > 1
+async def test_the_last_of_many_problems_has_its_remedy_below_it(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    pause_queues(engine, clock, 20)
+    async with running(path, clock) as pilot:
+        await pilot.press("G")
+        await says(pilot, "↑ 10 more")
+        assert line_of(pilot, "→ Resume") == line_of(pilot, f"▲ {table(pilot).record.label}") + 1
+        await pilot.click("#problems", offset=(5, 1))
+        await until(pilot, lambda: table(pilot).cursor_row == 10)
+        assert line_of(pilot, "→ Resume") == line_of(pilot, "Needs attention") + 2
+
+
+async def test_the_cursor_goes_to_the_first_problem_until_the_user_moves_it(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    engine.spawn_task(name="job", params=None, queue="other", available_after=timedelta(hours=1))
+    async with running(path, clock) as pilot:
+        assert table(pilot).id == "names"
+        engine.pause_queue("empty")
+        await says(pilot, "Z resume")
+        fail(engine)
+        await says(pilot, "R requeue")
+        await pilot.press("j")
+        task = started(engine, name="resize", max_attempts=1)
+        engine.fail_run(run_id=task.run_id, reason={"type": "OSError"}, claim_token=task.claim_token)
+        await says(pilot, "▲ resize")
+        assert table(pilot).record.label == "empty"
+
+
+async def test_only_the_table_with_the_focus_shows_a_cursor(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    fill(engine)
+    async with running(path, clock, size=(120, 36)) as pilot:
+        for _ in range(4):
+            marked = [
+                each
+                for each in view(pilot).query(TitledTable)
+                if {segment.style.bgcolor for segment in each.render_line(each.top_lines)}
+                != {each.rich_style.bgcolor}
+            ]
+            assert marked == [table(pilot)]
+            await pilot.press("tab")
+
+
+async def test_the_totals_come_first_and_then_the_names_with_failures(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    fail(engine)
+    for _ in range(3):
+        engine.spawn_task(name="busy", params=None)
+    async with running(path, clock) as pilot:
+        first = line_of(pilot, "PENDING") + 1
+        assert [" ".join(line.split()) for line in text(pilot).splitlines()[first : first + 3]] == [
+            "all 3 · · · 1",
+            "default import_catalog · · · · 1",
+            "default busy 3 · · · ·",
+        ]
+
+
+async def test_the_large_chart_needs_45_rows_and_something_to_show_and_every_line_keeps_its_margin(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    fill(engine)
+    async with running(path, clock) as pilot:
+        for width, height in ((80, 24), (40, 12), (120, 44), (200, 45)):
+            await pilot.resize_terminal(width, height)
+            await until(pilot, lambda height=height: ("10 minutes ago" in text(pilot)) == (height == 45))
+            await until(pilot, lambda width=width: max(map(len, text(pilot).splitlines()[3:-2])) == width - 1)
+        clock.advance(700)
+        await pilot.press("r")
+        await gone(pilot, "10 minutes ago")
+        await says(pilot, "10 minutes 0 done")
+
+
+async def test_an_empty_store_says_how_to_begin(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    async with running(path, clock, size=(120, 50)) as pilot:
+        await says(pilot, "There are no tasks yet.", "No worker is running.", "Press o to start a task.")
+        assert "─" not in text(pilot)
+        await pilot.press("enter", "tab", "j", "4", "1")
+        living_pool(engine)
+        await says(pilot, "A worker is running.")
+        await pilot.press("o")
+        assert monitor(pilot).screen is not monitor(pilot).main
+        await pilot.press("escape")
+        engine.spawn_task(name="mail", params=None)
+        await says(pilot, "─ Tasks ─", "mail  has no worker that knows this task")
+        assert "no tasks yet" not in text(pilot)
+        assert monitor(pilot).main.focused.id == "problems"
+
+
+async def test_a_name_without_history_opens_its_tasks_and_escape_leads_back(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    engine.spawn_task(name="mail", params=None, available_after=timedelta(hours=1))
+    async with running(path, clock) as pilot:
+        main = monitor(pilot).main
+        await until(pilot, lambda: "history" in main.panes.views)
+        await pilot.press("enter")
+        await until(pilot, lambda: main.shown == "tasks")
+        assert "name:mail" in view(pilot).filter_now
+        await pilot.press("escape")
+        assert main.shown == "overview"
+
+
+@pytest.mark.parametrize("wide", [False, True])
+def test_the_parts_fit_and_the_table_with_the_focus_has_room(wide: bool) -> None:
+    for lines, count, rows in product(range(6, 60), (0, 3, 9, 40), (2, 8, 30)):
+        needs = {"problems": count, "remedy": 2 * bool(count), "chart": CHART_LINES}
+        needs |= {"names": 2 + rows, "due": rows, "changes": rows}
+        for focused in ("names", "due", "changes"):
+            got = lay_out(lines, needs, wide=wide, focused=focused)
+            assert lines_used(got, wide=wide) <= lines
+            assert got[focused] > 1
+            assert got["chart"] in (0, CHART_LINES)
+            assert all(got[part] <= needs[part] for part in needs)

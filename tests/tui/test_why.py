@@ -19,9 +19,9 @@ def hang(shop):
 async def test_one_key_leads_from_the_first_screen_to_the_line_that_hangs(shop, path, clock):
     hang(shop)
     async with running(path, clock, size=(80, 24)) as pilot:
-        await says(pilot, "build hangs, holding up 14: upload, 20m in incidents.py")
+        await says(pilot, "build  has hung for 20m at incidents.py", "14 tasks wait for it")
         await pilot.press("X")
-        await says(pilot, "Take this task away from its worker?", "build ")
+        await says(pilot, "build", "y release")
         await pilot.press("escape", "enter")
         await says(pilot, "has been in step upload for 20m", "self.unstuck.wait(120)", "enter stack")
         await pilot.press("enter")
@@ -49,5 +49,5 @@ async def test_problems_that_have_no_room_are_counted(engine, path, clock):
         engine.pause_queue(f"queue {number}")
     clock.advance(timedelta(minutes=1).total_seconds())
     async with running(path, clock, size=(80, 24)) as pilot:
-        await says(pilot, "↓ 6 more of 20")
-        assert text(pilot).count(" is paused for 1m") == 14
+        await says(pilot, "↓ 10 more")
+        assert text(pilot).count(" is paused; 1 task waits") == 10

@@ -32,6 +32,9 @@ _SIGNS: Final = {
 _BEFORE_LABEL: Final = 3
 _AFTER_LABEL: Final = 2
 
+_LEAST_FOR_REMEDY: Final = 45
+"""If a sentence has fewer cells than this, the remedy begins below the subject."""
+
 _MOST_LINES: Final = 3
 """Of the headline, and of the sentence under the cursor."""
 
@@ -104,9 +107,11 @@ class ProblemTable(TitledTable[Problem]):
     def _below(self, problem: Problem, *, with_keys: bool) -> list[Cell]:
         """The rest of the problem's sentence, and its remedy."""
         remedy = self._remedies.get(problem.key, Remedy()) if with_keys else None
-        lines = [cell(line) for line in self._sentences.get(problem.key, ())[1:]]
-        lines += remedy_lines(problem, remedy, dura_app(self).keymap, self.app.console, self._room)
-        return [((" " * self._indent, ""), *line) for line in lines]
+        rest = [cell(" " * self._indent + line) for line in self._sentences.get(problem.key, ())[1:]]
+        indent = self._indent if self._room >= _LEAST_FOR_REMEDY else _BEFORE_LABEL
+        room = self._room + self._indent - indent
+        helps = remedy_lines(problem, remedy, dura_app(self).keymap, self.app.console, room)
+        return [*rest, *(((" " * indent, ""), *line) for line in helps)]
 
     def _headline_lines(self, snapshot: Snapshot, now: datetime, width: int) -> list[Cell]:
         """The headline in as many lines as it needs, so that no figure is parted from its words."""

@@ -20,7 +20,7 @@ _LEAST: Final = {"problems": 2, "names": 4, "due": 3, "changes": 3, "chart": CHA
 """A part gets at least so many lines, or all that it needs, or none."""
 
 _FOCUSED_LINES: Final = 8
-"""The lines of a table that has the focus and would otherwise have no room."""
+"""The lines of a table that has the focus and would otherwise have hardly any."""
 
 
 def lay_out(lines: int, needs: Mapping[str, int], *, wide: bool, focused: str = "") -> dict[str, int]:
@@ -31,10 +31,10 @@ def lay_out(lines: int, needs: Mapping[str, int], *, wide: bool, focused: str = 
         needs: The lines with which each part shows all that it has. `remedy` stands for further lines of the problems,
             with which the longest remedy hides none of them.
         wide: Whether `due` and `changes` are beside `names`, and not above and below it.
-        focused: The table that has the keys. If it has no room, the others give way.
+        focused: The table that has the keys. If it has hardly any room, the others give way.
     """
     given = _share(lines, needs, _STAGES, wide=wide)
-    if needs.get(focused) and not given[focused]:
+    if needs.get(focused) and given[focused] < min(needs[focused], _LEAST[focused] + 1):
         return _share(lines, needs, ((focused, _FOCUSED_LINES), *_STAGES), wide=wide)
     return given
 

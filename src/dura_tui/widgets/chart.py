@@ -12,7 +12,7 @@ from textual.widget import Widget
 from dura.presentation.cells import FAINT, Cell, settled_bars
 from dura.presentation.printing import to_text
 from dura.presentation.summary import settled
-from dura.presentation.text import at_least, compact, rate
+from dura.presentation.text import rate
 from dura.records import Throughput
 from dura.records.requests import Period
 from dura_tui.widgets.titled_table import rule
@@ -34,15 +34,16 @@ def has_bars(throughput: Throughput | None) -> bool:
 
 
 def small_chart(throughput: Throughput | None, period: Period) -> Cell:
-    """For example `10 minutes ▁▂▁▁▃▁▁█▁▂ 187 done`."""
+    """For example `10 minutes ▁▂▁▁▃▁▁█▁▂ 187 done  2 failures`."""
     if throughput is None:
         return ()
     [bars] = settled_bars(_fit(throughput.completed, _SMALL_BARS), _fit(throughput.failed, _SMALL_BARS), 1)
     # An empty bar would leave a hole in the rule that this stands in.
     filled = [(piece, style) for text, style in bars for piece in text] if has_bars(throughput) else []
     shown = (("▁", FAINT) if piece == " " else (piece, style) for piece, style in filled)
-    done = at_least(compact(sum(filter(None, throughput.completed))), None in throughput.completed)
-    return ((f"{PERIODS[period]} ", FAINT), *shown, (f" {done} done", ""))
+    (done, _), _, (failures, style) = settled(throughput)
+    failed = f"  {failures.partition(' in ')[0]}" if any(throughput.failed) else ""
+    return ((PERIODS[period] + " " * bool(filled), FAINT), *shown, (f" {done}", ""), (failed, style))
 
 
 class Chart(Widget):

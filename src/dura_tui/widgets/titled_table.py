@@ -19,8 +19,12 @@ Record = TypeVar("Record")
 
 
 def rule(title: str, note: Cell, width: int) -> Cell:
-    """For example `─ Tasks ───── 187 done ─`, with a margin of one column. A note that has no room is left out."""
+    """For example `─ Tasks ───── 187 done ─`, with a margin of one column.
+
+    A note that has no room loses its last piece. If that is not enough, it is left out.
+    """
     room = width - len(title) - 4
+    note = note if cell_len(plain(note)) < room - 3 else note[:-1]
     end: Cell = ((" ", ""), *note, (" ─", FAINT)) if 0 < cell_len(plain(note)) < room - 3 else ()
     return (("─ ", FAINT), (title, "bold"), (" " + "─" * (room - cell_len(plain(end))), FAINT), *end)
 
@@ -103,7 +107,10 @@ class TitledTable(LiveTable[Record]):
         return index if y >= self.top_lines and index < len(self.keys) and self._line_of(index) == y else -1
 
     def _refresh_row(self, index: int) -> None:
-        self.refresh(Region(0, self._line_of(index), self.size.width, 1))
+        if index == self.cursor_row and self._parts[-1]:
+            self.refresh()  # The lines below the cursor move with it, and so move other rows.
+        else:
+            self.refresh(Region(0, self._line_of(index), self.size.width, 1))
 
     def render_line(self, y: int) -> Strip:
         base, width = self.rich_style, self.size.width
@@ -122,7 +129,7 @@ class TitledTable(LiveTable[Record]):
         else:
             return super().render_line(y)
         segments = (Segment(piece, base + Style.parse(style)) for piece, style in text)
-        return Strip(segments).adjust_cell_length(width, base)
+        return Strip(segments).crop(0, width - 1).adjust_cell_length(width, base)
 
     def _note(self) -> Cell:
         """The right end of the rule. Rows that are out of sight come first, for example `↑ 2  ↓ 6 more`."""
