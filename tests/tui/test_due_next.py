@@ -8,6 +8,7 @@ import pytest
 
 from dura import DurableEngine, RetryStrategy
 from dura.monitor import Monitor
+from dura.presentation.text import NOTHING
 from dura.records import TaskRow, Want
 from dura_tui.reading.preload import OVERVIEW
 from support.claims import at_once, started
@@ -127,8 +128,8 @@ async def test_the_nearest_end_comes_first_and_each_has_its_progress(
         await says(pilot, "Due next")
         assert due_lines(pilot) == [
             "1m 00s ● resize_image resize_image ░░░░░░ 0/2 lease ends",
-            "1m 30s ↻ sync_crm sync_crm – retry",
-            "5m 00s ◷ remind – starts",
+            f"1m 30s ↻ sync_crm sync_crm {NOTHING} retry",
+            f"5m 00s ◷ remind {NOTHING} starts",
             "10m ◆ charge_order ord_1 ██░░░░ 1/3 wait times out",
         ]
         await tick(pilot, clock, 100)

@@ -107,7 +107,7 @@ async def test_a_gone_worker_that_holds_something_comes_first_and_its_run_can_be
         await tick(pilot, clock, 34)
         await says(pilot, "overdue 4s")
         await pilot.press("c")
-        await says(pilot, "Cancel this task?", "lost")
+        await says(pilot, "Cancel lost?")
         await pilot.press("y")
         await says(pilot, "✓ cancelled lost")
         await until(pilot, lambda: table(pilot).ghost == f"run\0{run}")
@@ -162,7 +162,7 @@ async def test_a_task_says_where_it_is_and_that_its_worker_has_died(
             pilot, "after step charge for 4m", "its worker has died: another can take over within 1m 00s"
         )
         await pilot.press("c")
-        await says(pilot, "Cancel this task?", "Its worker has died.", "finished step 'charge'")
+        await says(pilot, "Cancel load?", "Its worker has died.", "finished step 'charge'")
         assert "stopped at its next step" not in text(pilot)
         await pilot.press("escape")
         clock.advance(60)
