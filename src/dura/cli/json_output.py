@@ -6,10 +6,18 @@ import sys
 from typing import Any, Final
 
 from dura.presentation.documents import escaped, written
-from dura.presentation.text import json_lines
+from dura.presentation.text import is_cut, json_lines
+from dura.system.streams import is_terminal
+from dura.text.display import size
 
 JSON_WIDTH: Final = 74
 """Objects and lists up to this width stay on one line."""
+
+_LONG: Final = 32_000
+"""A terminal gets only the beginning of a value that has more characters than this."""
+
+_FIRST_LINES: Final = 40
+_FIRST_CHARACTERS: Final = 2_000
 
 
 def say_json(document: Any) -> None:
@@ -20,3 +28,21 @@ def say_json(document: Any) -> None:
 def value_lines(text: str) -> list[str]:
     """A stored value laid out over printable lines, which together are JSON of the same value."""
     return json_lines(escaped(text, sys.stdout.encoding), JSON_WIDTH)
+
+
+def for_terminal(lines: list[str], whole: str = "") -> list[str]:
+    """The lines of a stored value. On a terminal, a long value ends early with a line that says how to get the rest.
+
+    Args:
+        lines: The value as a pipe gets it.
+        whole: The call that returns the value whole, also if it is so long that only its beginning was read.
+    """
+    if sum(map(len, lines)) <= _LONG or not is_terminal(sys.stdout):
+        return lines
+    text = "\n".join(lines)
+    shown = "\n".join(lines[:_FIRST_LINES])[:_FIRST_CHARACTERS]
+    left_out = size(len(text[len(shown) :].encode(errors="replace")))
+    if not is_cut(text):
+        return [*shown.split("\n"), f"… {left_out} more; a pipe or --json gets all of it"]
+    rest = f", and {whole}() returns all of it" if whole else ""
+    return [*shown.split("\n"), f"… over {left_out} more; a pipe or --json gets {left_out} of that{rest}"]

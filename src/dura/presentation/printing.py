@@ -15,7 +15,8 @@ from rich.cells import cell_len
 from rich.console import Console
 from rich.text import Text
 
-from dura.presentation.cells import FAINT, Cell
+from dura.presentation.cells import FAINT, Cell, plain
+from dura.presentation.clipping import told_apart
 from dura.presentation.problems.verdict import verdict
 from dura.presentation.table import CellContext, Column, Table, widen
 from dura.records import Snapshot
@@ -98,16 +99,18 @@ class Page:
     def table(self, table: Table[Any], snapshot: Snapshot) -> None:
         """Print a list."""
         context = CellContext(snapshot, full_ids=self.piped)
-        rows = [
-            [to_text(pieces) for pieces in table.cells(record, context)] for record in table.records(snapshot)
-        ]
+        rows = [list(table.cells(record, context)) for record in table.records(snapshot)]
         needed = [
-            max((row[place].cell_len for row in rows), default=0) for place in range(len(table.columns))
+            max((cell_len(plain(row[place])) for row in rows), default=0)
+            for place in range(len(table.columns))
         ]
         titled = [replace(column, label=column.title(context.now)) for column in table.columns]
         widths = _all_widths(titled, needed)
         if not self.piped:
             widths = _fitting_widths(titled, needed, widths, self._console.width)
+        for place, width in widths.items():
+            if table.columns[place].named and needed[place] > width:
+                _shorten_names([row for row in rows if row[place]], place, width)
         # Ids come first, where they are easy to copy.
         widths = dict(
             sorted(widths.items(), key=lambda item: (table.columns[item[0]].label != "ID", item[0]))
@@ -117,7 +120,9 @@ class Page:
             for place, column in enumerate(titled)
         ]
         self._begun = True
-        lines = [_line(row, table.columns, widths) for row in (header, *rows)]
+        lines = [
+            _line(row, table.columns, widths) for row in (header, *([*map(to_text, row)] for row in rows))
+        ]
         self._print(Text("\n").join(lines), wrap=False)
 
     def _print(self, text: Text, *, wrap: bool) -> None:
@@ -151,6 +156,16 @@ def _fitting_widths(
         left -= least + len(_GAP)
     widen(widths, wanted, left)
     return widths
+
+
+def _shorten_names(rows: Sequence[list[Cell]], place: int, width: int) -> None:
+    """Shorten the names that begin the cells of a column, and leave some room for what follows them."""
+    following = max(cell_len(plain(row[place][1:])) for row in rows)
+    room = max(width - following, min(width, _LEAST_WIDTH))
+    shown = told_apart((row[place][0][0] for row in rows), room)
+    for row in rows:
+        (name, style), *rest = row[place]
+        row[place] = ((shown[name], style), *rest)
 
 
 def _line(row: Sequence[Text], columns: Sequence[Column], widths: dict[int, int]) -> Text:

@@ -169,7 +169,10 @@ def _tell(
         while lines and (lines[0][0] is None or lines[0][0] <= (happening.at or now)):
             console.print(to_text(lines.popleft()[1]), soft_wrap=True)
         time = f"{_time(happening.at)}  " if happening.at else " " * (len(_time(now)) + 2)
-        console.print(to_text(((time, FAINT), *happening.pieces)), soft_wrap=True)
+        text = to_text(((time, FAINT), *happening.pieces))
+        if console.is_terminal:
+            text.truncate(_RESULT_CELLS)  # The message of an error may be very long.
+        console.print(text, soft_wrap=True)
     for _, line in lines:
         console.print(to_text(line), soft_wrap=True)
 

@@ -15,7 +15,7 @@ from dura.cli.acting import Matching, act_on_tasks
 from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import Found, find_task
-from dura.cli.json_output import JSON_WIDTH, say_json
+from dura.cli.json_output import JSON_WIDTH, for_terminal, say_json
 from dura.cli.opening import open_engine, open_monitor
 from dura.cli.output import note, say
 from dura.cli.showing import show_list
@@ -200,7 +200,7 @@ def _say_question(args: Namespace, found: Found, question: Question, now: dateti
     for line in prose_lines(question.text):
         say(line)
     say(f"  {printable(found.task.name)} {found.task.task_id}, {plain(heading(question, now))}")
-    for line in json_lines(question.details, JSON_WIDTH) if details(question) else ():
+    for line in for_terminal(json_lines(question.details, JSON_WIDTH)) if details(question) else ():
         say(f"  {line}")
     option = "--step=" if question.step_name.startswith("-") else "--step "
     step = f" {option}{quoted(question.step_name)}" if several else ""

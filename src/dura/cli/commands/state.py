@@ -12,7 +12,7 @@ from dura.cli.acting import act
 from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.input import read_value
-from dura.cli.json_output import say_json, value_lines
+from dura.cli.json_output import for_terminal, say_json, value_lines
 from dura.cli.opening import require_permission
 from dura.cli.output import note, say
 from dura.cli.showing import print_list, read_snapshot, show_list
@@ -71,7 +71,7 @@ def _print_value(args: Namespace, snapshot: Snapshot, row: StateRow) -> None:
     if args.json:
         say_json(document(row, taken_at=snapshot.taken_at))
         return
-    for line in value_lines(row.value):
+    for line in for_terminal(value_lines(row.value), "DurableEngine.get_state"):
         say(line)
     if is_terminal(sys.stdout):
         note(f"{printable(row.key)}, written {ago(row.updated_at, snapshot.taken_at)} ago")

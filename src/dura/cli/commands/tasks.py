@@ -4,17 +4,18 @@ from __future__ import annotations
 
 from argparse import ArgumentParser, Namespace
 from datetime import datetime
+from typing import Final
 
 from dura.cli import arguments, values
 from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import find_task
-from dura.cli.json_output import JSON_WIDTH, say_json, value_lines
+from dura.cli.json_output import JSON_WIDTH, for_terminal, say_json, value_lines
 from dura.cli.opening import open_monitor
 from dura.cli.output import note
 from dura.cli.showing import note_missing, print_list, show_list
 from dura.filters import why_nothing
-from dura.presentation.cells import FAINT
+from dura.presentation.cells import FAINT, plain
 from dura.presentation.documents import document
 from dura.presentation.lists.runs import LEASES, SLEEPING
 from dura.presentation.lists.tasks import TASKS
@@ -31,6 +32,9 @@ from dura.records import TASK_SORTS, FailedCall, Snapshot, TaskDetail, TaskQuery
 from dura.states import State
 from dura.text.display import number, plural, printable
 from dura.text.shell import quoted
+
+_WHOLE: Final = "app.info"
+"""The call that returns a task's values whole, however long they are."""
 
 
 def _tasks_arguments(parser: ArgumentParser) -> None:
@@ -122,7 +126,8 @@ def _task_arguments(parser: ArgumentParser) -> None:
         "A step that has failed is listed with each of its attempts. A task that has called ctx.restart "
         "is listed with its rounds, which are its lives between two restarts. If a call of spawn got an "
         "earlier task although its arguments differed, the command prints both the arguments that were used "
-        "and those that were not."
+        "and those that were not.\n\n"
+        "On a terminal, only the beginning of a very long value is printed."
     ),
     takes="ID",
     arguments=_task_arguments,
@@ -169,7 +174,7 @@ def _print_task(snapshot: Snapshot, *, failures: int, log: int, conversation: in
         page.heading("Failures", f"the latest {len(shown)} of {number(len(failed))}; see --failures")
     for name, ended_at, reason in shown:
         page.line((name, "bold"), (f"  {at_with_zone(ended_at, now)}", FAINT))
-        page.block(failure_lines(reason, JSON_WIDTH), "red")
+        page.block(for_terminal(failure_lines(reason, JSON_WIDTH), _WHOLE), "red")
     logged = latest_log(found)
     if logged is not None and log:
         lines = log_lines(logged.log or "")
@@ -184,15 +189,18 @@ def _print_task(snapshot: Snapshot, *, failures: int, log: int, conversation: in
         part = f"the last {number(conversation)} of {plural(len(lines), 'line')}; see --conversation"
         page.heading("Conversation", part if len(lines) > conversation else "")
         for line in lines[-conversation:]:
-            page.line(("  ", ""), *line)
+            if len(beginning := for_terminal([plain(line)])) > 1:
+                page.block(beginning)
+            else:
+                page.line(("  ", ""), *line)
     for call in found.discrepancies:
         for label, params in labelled_arguments(call):
             page.heading(f"Arguments of {printable(call.step_name)}", label)
-            page.block(value_lines(params))
+            page.block(for_terminal(value_lines(params)))
     for title, value in (("Parameters", found.params), ("Result", found.result), ("Metadata", found.meta)):
         if value is not None:
             page.heading(title)
-            page.block(value_lines(value))
+            page.block(for_terminal(value_lines(value), _WHOLE))
 
 
 def _failures(found: TaskDetail) -> list[tuple[str, datetime | None, str]]:

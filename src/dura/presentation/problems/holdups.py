@@ -123,8 +123,10 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
         sentence = f"has lost its worker {end.count} times{others}: {'one of them' if others else 'it'} may be what kills them"
         return Severity.CRITICAL, plain(why.who(end)), sentence, "leases", ""
     if end.cause is Cause.LEASE_EXPIRED:
-        them = f"it or {plural(tasks - 1, 'other')}" if tasks > 1 else "it"
-        sentence = f"lost its lease {lasted} ago, and no worker takes {them} over"
+        others = f", as did {plural(tasks - 1, 'other task')}" if tasks > 1 else ""
+        sentence = (
+            f"lost its lease {lasted} ago{others}, and no worker takes {'over' if others else 'it over'}"
+        )
         return Severity.CRITICAL, name, sentence, "leases", ""
     runs = "its run" if tasks == 1 else f"its {number(tasks)} runs"
     others_live = bool(strangers(snapshot.workers, snapshot.pools)) or any(
