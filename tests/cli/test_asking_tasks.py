@@ -40,7 +40,7 @@ def test_fifty_asking_orders_are_one_warning_whose_advice_ships_them(
     [warning] = problems(dura, path)
     assert (warning["kind"], warning["severity"], warning["tasks"]) == ("asks_before_undo", "warning", 50)
     assert re.fullmatch(
-        rf"order: 50 ask before undo, all NameError: {TYPO}, at asking_orders.py:\d+, raise copy\(self.bug\)",
+        rf"order asks before undo in 50 tasks: all NameError: {TYPO}, at asking_orders.py:\d+, raise copy\(self.bug\)",
         warning["text"],
     )
     assert dura("status", path, "--check").code == 1
@@ -60,7 +60,7 @@ def test_each_error_has_its_warning_and_other_questions_keep_their_notice(
     orders.run(1, None, "approve")
     typo, key, notice = problems(dura, path)
     assert notice["text"].startswith("1 question waits")
-    assert key["text"].startswith("order: 1 asks before undo, KeyError")
+    assert key["text"].startswith("order asks before undo in 1 task: KeyError")
     assert "tulip" not in dura("status", path, "--json").out
     assert dura(*advised(typo["advice"], path)[:-1], "fail").code == 0
     orders.drain()

@@ -17,7 +17,6 @@ from dura.cli import main
 from dura.cli.commands import status
 from dura.cli.health_check import health_of, report
 from dura.clock import system_clock
-from dura.presentation.cells import cell
 from dura.presentation.problems.problem import Kind, Problem, Severity
 from support.claims import claim
 from support.stores import Address
@@ -30,8 +29,16 @@ def abandon(path: Address) -> None:
 
 
 def problem(severity: Severity, text: str, advice: str = "") -> Problem:
+    label, sentence = text.split(" ", 1)
     return Problem(
-        kind=Kind.FAILED, severity=severity, weight=0, key=text, text=cell(text), view="", advice=advice
+        kind=Kind.FAILED,
+        severity=severity,
+        weight=0,
+        key=text,
+        label=label,
+        sentence=sentence,
+        view="",
+        advice=advice,
     )
 
 

@@ -75,7 +75,9 @@ def test_many_tasks_that_wait_in_one_step_have_a_line_in_the_verdict(engine: Dur
         stalled.throttled(engine)
     with Monitor(engine.db_path, clock=engine.now) as monitor:
         [problem] = problems(monitor.snapshot(with_verdict(Want())), engine.now())
-    assert plain(problem.text).startswith("sync_contacts: 10 tasks wait to retry step fetch, RetryAfter")
+    assert plain(problem.text).startswith(
+        "sync_contacts has 10 tasks that wait to retry step fetch, RetryAfter"
+    )
 
 
 @pytest.mark.parametrize("step", [Step("fetch"), Step("load", was="fetch")], ids=["plain", "renamed"])

@@ -258,7 +258,7 @@ def hung_step(shop, dice):
     top = shop.spawn("deploy", "prod", family(dice, "build", "once"))
     last = _line(shop, dice.randint(1, 30))
     shop.settle(running=1)
-    return "hung", ": upload, 20m in incidents.py", dice.choice([top, last]), "hung"
+    return "hung", "build has hung for 20m at incidents.py", dice.choice([top, last]), "hung"
 
 
 def all_workers_hang(shop, dice):
@@ -268,13 +268,13 @@ def all_workers_hang(shop, dice):
     shop.settle(running=free)
     last = shop.spawn("mail")
     # Behind a worker that makes progress, a task waits for something that can come.
-    return "hung", f"build: {free} hang", last, "running" if shop.reporters else "hung"
+    return "hung", f"build hangs in {free} tasks", last, "running" if shop.reporters else "hung"
 
 
 def blocked_loop(shop, dice):
     top = shop.spawn("parent", family(dice, "block", "once"))
     shop.settle(running=1)
-    return "blocked_loop", "block blocks the event loop", top, "blocked_loop"
+    return "blocked_loop", "block has blocked the event loop", top, "blocked_loop"
 
 
 def deadlock(shop, dice):
@@ -297,12 +297,12 @@ def paused_queue(shop, dice):
     shop.engine.pause_queue("mail", actor="bob")
     top = shop.spawn("parent", family(dice, "mail"))
     shop.settle(pending=1)
-    return "paused", "mail is paused for 20m by bob", top, "paused"
+    return "paused", "(bob, 20m ago)", top, "paused"
 
 
 def unknown_name(shop, dice):
     task = shop.engine.spawn_task(name="send_sms", params=None, available_after=WEEK)
-    return "cannot_run", "send_sms: no worker can run 1 task", task.task_id, "timer"
+    return "cannot_run", "send_sms has no worker that knows this task", task.task_id, "timer"
 
 
 def dead_pool(shop, dice):
@@ -329,7 +329,7 @@ def queue_without_pool(shop, dice):
 def failed_task(shop, dice):
     shop.spawn("parse", 1)
     shop.settle()
-    return "failed", "1 task failed earlier", None, None
+    return "failed", "failed once earlier", None, None
 
 
 def asking_orders(shop, dice):
@@ -337,7 +337,7 @@ def asking_orders(shop, dice):
     shop.settle()
     return (
         "asks_before_undo",
-        f"paid_order: {len(orders)} ask before undo, all NameError",
+        f"paid_order asks before undo in {len(orders)} tasks: all NameError",
         orders[0],
         "question",
     )

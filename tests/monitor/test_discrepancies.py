@@ -53,7 +53,10 @@ def test_the_notice_leads_to_the_latest_task_and_ends_after_a_day(engine, clock)
     clock.advance(60)
     [notice] = notices(engine)
     assert (notice.severity, notice.task_id, notice.tasks) == ("notice", latest, 2)
-    assert plain(notice.text) == "confirm: mail got an earlier task with other arguments 1m ago (2 tasks)"
+    assert (
+        plain(notice.text)
+        == "confirm got an earlier task with other arguments 1m ago (step mail), the last of 2 tasks"
+    )
     clock.advance(23 * 3600)
     assert [each.tasks for each in notices(engine)] == [1]
     clock.advance(3600)

@@ -25,7 +25,7 @@ def test_a_message_of_some_failures_is_not_given_as_that_of_all(site):
         order.spawn(message)
         site.work()
     [problem] = site.problems()
-    assert plain(problem.text) == "order: 2 failed in 1s, all GiveUp (the latest: no such country)"
+    assert plain(problem.text) == "order failed 2 times: GiveUp, most recently no such country (within 1s)"
 
 
 def test_failed_undos_are_counted(site):
@@ -34,10 +34,7 @@ def test_failed_undos_are_counted(site):
         site.engine.claim_task(worker_id="worker")
         site.engine.fail_run(run_id=task.run_id, reason={"type": "UndoFailed", "message": "no refund"})
     [problem] = site.problems()
-    assert (
-        plain(problem.text)
-        == "refund: finished steps of 3 tasks could not be undone, all UndoFailed: no refund"
-    )
+    assert plain(problem.text) == "refund could not undo the finished steps of 3 tasks: UndoFailed: no refund"
 
 
 @pytest.fixture

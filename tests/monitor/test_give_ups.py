@@ -63,11 +63,9 @@ USUAL = [(29, 1)] * 14
 def test_the_usual_share_is_a_notice_and_one_well_above_it_warns(shop: Shop) -> None:
     shop.history("charge", USUAL)
     shop.end("charge", Declined, 2)
-    assert shop.said() == [
-        "notice: charge: 2 tasks gave up, no more than usual; the last 0s ago, Declined: no"
-    ]
+    assert shop.said() == ["notice: charge gave up 2 times, no more than usual: Declined: no (0s ago)"]
     shop.end("charge", Declined, 4)
-    assert shop.said() == ["warning: charge: 6 failed in 1s, all Declined: no"]
+    assert shop.said() == ["warning: charge failed 6 times: Declined: no (within 1s)"]
 
 
 @pytest.mark.parametrize(
@@ -101,8 +99,8 @@ def test_an_hour_of_too_many_warns_after_the_share_is_usual_again(shop: Shop) ->
     shop.history("charge", [*USUAL, (0, 6), (290, 10), (290, 10)])
     shop.end("charge", GiveUp)
     assert shop.said() == [
-        "warning: charge: 6 tasks failed earlier, the last 2h ago, GiveUp",
-        "notice: charge: 1 task gave up, no more than usual; the last 0s ago, GiveUp: no",
+        "warning: charge failed 6 times earlier, most recently 2h ago: GiveUp",
+        "notice: charge gave up once, no more than usual: GiveUp: no (0s ago)",
     ]
 
 
@@ -118,7 +116,7 @@ def test_more_usual_ones_than_are_read_hide_no_other_failure(
     warning, notice = shop.said()
     assert (
         warning
-        == "warning: billing, charge: at least 2 tasks failed earlier, the last 1h ago, GiveUp, KeyError"
+        == "warning: billing, charge failed at least 2 times earlier, most recently 1h ago: GiveUp, KeyError"
     )
     assert notice.startswith("notice: charge: at least 2 tasks gave up")
 

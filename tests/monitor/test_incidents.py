@@ -80,7 +80,10 @@ def test_a_chain_leads_through_keys_and_children_to_the_line_of_code(shop, path,
     )
     [problem] = shop.problems()
     assert (problem.severity, problem.tasks) == ("critical", 9)
-    assert plain(problem.text).startswith("build hangs, holding up 8: upload, 2h in incidents.py:")
+    assert problem.label == "build"
+    assert re.match(
+        r"has hung for 2h at incidents.py:\d+; 8 tasks wait for it \(.*step upload", problem.sentence
+    )
     assert plain(problem.text).endswith(", self.unstuck.wait(120) (usually 0s)")
     assert dura(["why", str(path), waiting[-1]]) == 0
     assert "self.unstuck.wait(120)" in capsys.readouterr().out
@@ -133,7 +136,9 @@ def test_a_loop_stays_blocked_after_the_task_that_blocks_it_was_cancelled(shop):
     other = shop.spawn("block")
     shop.settle(running=1)
     [problem] = shop.problems()
-    assert re.fullmatch(r"the event loop of \S+ is blocked: 20m in incidents.py.*", plain(problem.text))
+    assert re.fullmatch(
+        r"worker \S+ has had its event loop blocked for 20m at incidents.py.*", plain(problem.text)
+    )
     assert shop.why(other)[-1].cause == "blocked_loop"
 
 
@@ -170,5 +175,5 @@ def test_a_queue_stands_still_half_a_minute_after_its_only_worker_got_stuck(engi
 def test_the_failures_of_children_come_before_those_that_they_cause(shop):
     root = shop.spawn("parent", ["parent", "import_strictly"])
     wait_until(lambda: shop.engine.get_task(root).state == "failed")
-    assert first_line(shop).startswith("! parse: 2 failed")
+    assert first_line(shop).startswith("! parse failed 2 times")
     assert shop.engine.get_task(root).failure_reason["message"].count("tries them again") == 1

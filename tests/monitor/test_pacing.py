@@ -173,7 +173,9 @@ def test_a_turn_after_the_deadline_is_a_warning(site):
     site.work()
     [problem] = site.problems()
     assert (problem.kind, problem.severity, problem.tasks) == ("rate_deadline", "warning", 2)
-    assert plain(problem.text) == "2 will miss their deadline, waiting for rate limit crm:acme (1 per 1m)"
+    assert (
+        plain(problem.text) == "2 tasks will miss their deadline, waiting for rate limit crm:acme (1 per 1m)"
+    )
     assert problem.task_id in tasks[2:]
     assert site.why(tasks[3]).endswith(", but its deadline is in 1m 40s")
     assert [bool(advice(site.page(each).why[-1])) for each in tasks[1:]] == [False, True, True]

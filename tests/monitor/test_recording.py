@@ -176,11 +176,11 @@ def test_a_name_that_only_fails_shows_at_once_and_alarms_within_two_minutes(site
         site.fail()
         assert [plain(line) for line in verdict(site.look(), site.clock())] == [
             "○ no alarm  0 done  1 failure in 10m  oldest unfinished: mail 59s",
-            "· mail: 1 task is failing, TimeoutError: no answer",
+            "· mail is failing: TimeoutError: no answer",
         ]
         for _ in range(119):
             site.minute(1)
-        assert site.first_line() == "! mail: 1 task has been failing for 1m, TimeoutError: no answer"
+        assert site.first_line() == "! mail has been failing for 1m: TimeoutError: no answer"
         site.clock.advance(600)
         site.complete()
         assert site.first_line().startswith("○ no alarm")

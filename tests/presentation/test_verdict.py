@@ -97,23 +97,26 @@ def test_failures_are_counted_with_their_common_error_and_since_when(
         fail(engine, "imports", "KeyError", "'unit_price_net'")
         clock.advance(20)
     assert lines(look()) == [
-        "imports: 12 failed in 4m, all KeyError: 'unit_price_net'",
-        "exports: 1 task failed earlier, the last 20m ago, KeyError",
+        "imports failed 12 times: KeyError: 'unit_price_net' (within 4m)",
+        "exports failed once earlier, 20m ago: KeyError",
     ]
     fail(engine, "imports", "KeyError", "'gross'")
-    assert lines(look())[0] == "imports: 13 failed in 4m, all KeyError (the latest: 'gross')"
+    assert lines(look())[0] == "imports failed 13 times: KeyError, most recently 'gross' (within 4m)"
     clock.advance(300)
-    assert lines(look())[0] == "imports: 13 failed in 4m, the last 5m ago, all KeyError (the latest: 'gross')"
+    assert (
+        lines(look())[0]
+        == "imports failed 13 times: KeyError, most recently 'gross' (within 4m, the last 5m ago)"
+    )
 
 
 def test_tasks_that_failed_in_the_night_are_still_a_line_in_the_morning(
     engine: DurableEngine, clock: ManualClock, look: Look
 ) -> None:
     fail(engine, "imports", "KeyError", "'day'")
-    assert lines(look()) == ["imports: 1 failed 0s ago, KeyError: 'day'"]
+    assert lines(look()) == ["imports failed 0s ago: KeyError: 'day'"]
     fail(engine, "imports", "ValueError", "no day")
     clock.advance(5 * 3600)
-    assert lines(look()) == ["imports: 2 tasks failed earlier, the last 5h ago, KeyError, ValueError"]
+    assert lines(look()) == ["imports failed 2 times earlier, most recently 5h ago: KeyError, ValueError"]
     clock.advance(86_400)
     assert lines(look()) == []
 
@@ -123,12 +126,12 @@ def test_without_a_recording_failing_tasks_alarm_after_a_while_or_in_numbers(
 ) -> None:
     for _ in range(9):
         fail(engine, "sync", "TimeoutError", "no answer", retries=True)
-    assert lines(look()) == ["sync: 9 tasks are failing, TimeoutError: no answer"]
+    assert lines(look()) == ["sync is failing in 9 tasks: TimeoutError: no answer"]
     assert alarms(problems(look(), clock())) == []
     fail(engine, "sync", "TimeoutError", "no answer", retries=True)
     assert [each.kind for each in alarms(problems(look(), clock()))] == ["retrying"]
     clock.advance(120)
-    assert lines(look()) == ["sync: 10 tasks are failing, the first for 2m, TimeoutError: no answer"]
+    assert lines(look()) == ["sync is failing in 10 tasks, the first for 2m: TimeoutError: no answer"]
     clock.advance(3600)
     for _ in range(10):
         task = claim(engine, worker_id=ALIVE)
@@ -172,7 +175,7 @@ def test_a_paused_queue_says_who_paused_it_and_is_not_late(
     engine.spawn_task(name="job", params=None)
     engine.pause_queue("default", actor="ann")
     clock.advance(3600)
-    assert lines(look()) == ["default is paused for 1h by ann: 1 waiting"]
+    assert lines(look()) == ["default is paused; 1 task waits (ann, 1h ago)"]
 
 
 def test_a_dead_worker_counts_by_process_while_it_holds_runs(
@@ -185,7 +188,7 @@ def test_a_dead_worker_counts_by_process_while_it_holds_runs(
         claim(engine, worker_id=f"{process}:worker_{thread}", timeout_secs=43)
     assert lines(look()) == [f"worker {process} has died: its 2 runs can be taken over within 43s"]
     clock.advance(50)
-    assert lines(look()) == ["a lease expired 7s ago, and no worker takes over job and 1 other"]
+    assert lines(look()) == ["job lost its lease 7s ago, as did 1 other task, and no worker takes over"]
     for _ in range(2):
         claim(engine, worker_id=ALIVE)
     alive = ALIVE.rpartition(":")[0]
@@ -238,8 +241,8 @@ def test_tasks_that_no_worker_can_run_are_counted_with_the_reason(
         # A few times are usual while workers are being updated.
         assert bool(lines(look())) == (deferrals == 3)
     assert lines(look()) == [
-        "send_invoice: no worker can run 2 tasks, it has no parameter vat",
-        "remind: no worker can run 1 task, none knows this name",
+        "send_invoice has 2 tasks that no worker can run: it has no parameter vat",
+        "remind has no worker that knows this task",
     ]
 
 
@@ -282,7 +285,7 @@ def test_workers_that_are_all_busy_are_named_with_what_holds_them(
         for name in ("send", "sync")
     ]
     clock.advance(150)
-    assert lines(look()) == ["sync: 2 hang, holding up 2: 6m"]
+    assert lines(look()) == ["sync hangs in 2 tasks, the first for 6m; 2 tasks wait for them"]
 
 
 def test_a_question_comes_after_the_alarms_and_says_when_it_expires(
@@ -291,11 +294,11 @@ def test_a_question_comes_after_the_alarms_and_says_when_it_expires(
     engine.spawn_task(name="refund", params=None)
     ask(engine, claim(engine, worker_id=ALIVE), "Refund?", {"type": "boolean"}, 3600)
     clock.advance(120)
-    assert lines(look()) == ["1 question waits for an answer, for 2m; it expires in 58m"]
+    assert lines(look()) == ["1 question waits for an answer; it expires in 58m (asked 2m ago)"]
     fail(engine, "imports", "KeyError", "'day'")
     assert lines(look())[1].startswith("1 question")
     clock.advance(3400)
-    assert lines(look())[1] == "1 question waits for an answer, for 58m; it expires in 1m 20s"
+    assert lines(look())[1] == "1 question waits for an answer; it expires in 1m (asked 58m ago)"
 
 
 def test_clocks_that_differ_make_no_negative_times(
@@ -306,8 +309,8 @@ def test_clocks_that_differ_make_no_negative_times(
     engine.pause_queue("mail", actor="ann")
     clock.advance(-3600)
     assert lines(look()) == [
-        "imports: 3 failed in 1s, all KeyError: 'day'",
-        "mail is paused for 0s by ann",
+        "imports failed 3 times: KeyError: 'day' (within 1s)",
+        "mail is paused (ann, 0s ago)",
     ]
 
 
@@ -341,7 +344,7 @@ def test_both_programs_begin_with_the_verdict(path: Address, capsys: pytest.Capt
     engine.close()
     for program, arguments in ((dura, ["status", str(path)]), (dura_tui, ["--once", str(path)])):
         assert program(arguments) == 0
-        assert capsys.readouterr().out.startswith("! imports: 1 failed ")
+        assert capsys.readouterr().out.startswith("! imports failed ")
     for program, arguments in ((dura, ["status", "--json", str(path)]), (dura_tui, ["--json", str(path)])):
         assert program(arguments) == 0
         [problem] = json.loads(capsys.readouterr().out)["problems"]

@@ -1,0 +1,65 @@
+"""A terminal gets the beginning of a long value, and the part of a long name that differs."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+
+import pytest
+
+from cli.shop import Command
+from dura import DurableEngine
+from dura.cli import json_output
+from support.claims import started
+from support.stores import Address
+
+
+@pytest.fixture
+def to_terminal(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
+    """Lets the following commands print as to a terminal of 80 columns."""
+
+    def switch() -> None:
+        monkeypatch.setattr(json_output, "is_terminal", lambda _: True)
+        monkeypatch.setenv("FORCE_COLOR", "1")
+        monkeypatch.setenv("COLUMNS", "80")
+
+    return switch
+
+
+def test_a_task_says_how_much_is_left_out(
+    dura: Command, engine: DurableEngine, path: Address, to_terminal: Callable[[], None]
+) -> None:
+    task = started(engine, params=list(range(10_000)))
+    engine.complete_run(run_id=task.run_id, result="y" * 3_000_000)
+    assert "9999" in dura("task", path, task.task_id).out.split()
+    to_terminal()
+    shown = " ".join(dura("task", path, task.task_id).out.split())
+    assert len(shown) < 5_000
+    assert "… 79 kB more; a pipe or --json gets all of it" in shown
+    assert (
+        "… over 260 kB more; a pipe or --json gets 260 kB of that, and app.info() returns all of it" in shown
+    )
+    assert dura("task", path, task.task_id, "--json").json["params"] == list(range(10_000))
+
+
+def test_the_state_is_cut_only_if_it_is_long(
+    dura: Command, engine: DurableEngine, path: Address, to_terminal: Callable[[], None]
+) -> None:
+    engine.set_state(namespace="n", key="long", value="x" * 50_000)
+    engine.set_state(namespace="n", key="short", value=list(range(1_000)))
+    assert json.loads(dura("state", path, "n", "long").out) == "x" * 50_000
+    to_terminal()
+    assert dura("state", path, "n", "long").out.endswith("x\n… 48 kB more; a pipe or --json gets all of it\n")
+    assert json.loads(dura("state", path, "n", "short").out) == list(range(1_000))
+
+
+def test_a_list_keeps_the_ends_of_dotted_names(
+    dura: Command, engine: DurableEngine, path: Address, to_terminal: Callable[[], None]
+) -> None:
+    ends = ("load_cover", "send_digest")
+    for end in ends:
+        started(engine, name=f"bookshelf.{'services.' * 9}{end}")
+    to_terminal()
+    for command in ("tasks", "leases"):
+        shown = dura(command, path).out
+        assert all(end in shown for end in ends), shown

@@ -1,0 +1,43 @@
+"""Names that are too long keep the part that differs."""
+
+from __future__ import annotations
+
+import pytest
+from rich.cells import cell_len
+
+from dura.presentation.clipping import told_apart
+
+NAMES = (
+    "bookmarks.services.tasks._load_favicon_task",
+    "bookmarks.services.tasks._load_preview_image_task",
+    "shop.eu.tasks.send_invoice",
+    "shop.us.tasks.send_invoice",
+    "synchronise_customer_accounts",
+    "synchronise_customer_addresses",
+    "注文を処理する長い名前その一",
+    "注文を処理する長い名前その二",
+    "mail",
+    "..........",
+)
+
+
+@pytest.mark.parametrize("width", range(8, 52, 3))
+def test_names_fit_and_differ(width: int) -> None:
+    shown = told_apart(NAMES, width)
+    assert len(set(shown.values())) == len(NAMES)
+    for name, text in shown.items():
+        assert cell_len(text) <= width
+        assert (text == name) == (cell_len(name) <= width)
+
+
+def test_a_dotted_name_keeps_its_end_and_twins_keep_the_word_that_differs() -> None:
+    assert list(told_apart(["bookshelf.services.tasks.load_cover", *NAMES[4:6]], 19).values()) == [
+        "…tasks.load_cover",
+        "synchronis…accounts",
+        "synchroni…addresses",
+    ]
+
+
+@pytest.mark.parametrize("width", range(4))
+def test_names_fit_where_there_is_no_room_to_tell_them_apart(width: int) -> None:
+    assert all(cell_len(text) <= width for text in told_apart(NAMES, width).values())
