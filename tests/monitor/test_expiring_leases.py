@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from datetime import timedelta
 
 import pytest
@@ -20,7 +21,7 @@ from dura.records import Want
 from dura.workers import run_worker
 from support.claims import started
 from support.clocks import ManualClock
-from support.stores import Address
+from support.stores import Address, rows
 from support.waiting import wait_until
 
 
@@ -66,10 +67,10 @@ def test_the_last_quarter_is_a_warning_that_leads_to_the_lease(
 def test_the_check_passes_until_the_lease_has_expired(
     path: Address, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    earlier = DurableEngine(path, clock=lambda: then)
-    then = system_clock() - timedelta(hours=9)
-    started(earlier, name="export", lease=36_000)
-    earlier.close()
+    # The lease is long enough for any machine. A run that was once deferred does not count as hung meanwhile.
+    with closing(DurableEngine(path, clock=lambda: system_clock() - timedelta(hours=9))) as earlier:
+        started(earlier, name="export", lease=36_000)
+    rows(path, "UPDATE runs SET deferrals = 1")
     checked = run_command(capsys, "status", path, "--check")
     assert checked.code == 0
     assert "notice: export loses its lease in " in checked.out
@@ -81,7 +82,13 @@ def test_a_finished_step_begins_the_lease_anew(
     task = started(engine, lease=60)
     for number in range(10):
         clock.advance(40.3)
-        engine.checkpoint(run_id=task.run_id, task_id=task.task_id, step_name=f"s{number}", fn=str)
+        engine.checkpoint(
+            owner_run_id=task.run_id,
+            task_id=task.task_id,
+            step_name=f"s{number}",
+            fn=str,
+            claim_token=task.claim_token,
+        )
     clock.advance(44)
     assert said(monitor) == []
     clock.advance(2)
@@ -92,13 +99,12 @@ def test_a_lease_that_its_handler_extends_counts_only_when_that_stops(
     engine: DurableEngine, monitor: Monitor, clock: ManualClock
 ) -> None:
     task = started(engine, lease=60)
-    clock.advance(1000.3)
-    for _ in range(3):
+    for beat in range(12):
+        clock.advance(20.01)
+        assert beat < 10 or said(monitor) == [], "also at a first look"
         engine.extend_claim(run_id=task.run_id, by_secs=60, claim_token=task.claim_token)
-        assert said(monitor) == []
-        clock.advance(20)
-        assert said(monitor) == []
-    clock.advance(26)
+    assert said(monitor) == []
+    clock.advance(46)
     assert said(monitor) == ["job loses its lease in 14s"]
 
 
@@ -115,9 +121,8 @@ def test_only_the_pool_of_an_application_renews_its_leases(
         over.wait(60)
 
     def look() -> int:
-        [lease] = wait_until(
-            lambda: (seen := monitor.snapshot(Want(leases=1, pools=True))).pools and seen.leases
-        )
+        wait_until(lambda: (seen := monitor.snapshot(Want(leases=1, pools=True))).pools and seen.leases)
+        [lease] = monitor.snapshot(Want(leases=1)).leases
         clock.advance((lease.expires_at - clock()).total_seconds() - 10)
         found = len(monitor.snapshot().endangered)
         over.set()

@@ -104,11 +104,7 @@ def problems(
         ]
     found = [
         *holdup_problems(snapshot, now),
-        *(
-            expiring_leases(snapshot, now, Severity.WARNING if watched else Severity.NOTICE)
-            if hasattr(snapshot, "endangered")
-            else ()
-        ),
+        *expiring_leases(snapshot, now, Severity.WARNING if watched else Severity.NOTICE),
         *crash_loop(snapshot, now),
         *write_problems(snapshot),
         *failure_problems(snapshot, now),

@@ -29,11 +29,12 @@ class LeaseWatch:
     """Follows the leases that end next from snapshot to snapshot."""
 
     def __init__(self) -> None:
-        self._began: dict[tuple[str, str], datetime | None] = {}
-        """When each lease began, by its run and its end. It is None if that cannot be known."""
-        self._known: set[tuple[str, str]] = set()
-        self._knew_all_at: datetime | None = None
-        """When `_known` was read, if it holds all leases of that time. Any other lease began later."""
+        self._not_before: dict[tuple[str, str], datetime | None] = {}
+        """For each lease, by its run and its end, the time of the last snapshot that did not have it, if known."""
+        self._recorded: dict[tuple[str, str], datetime | None] = {}
+        """What `_recorded_beginning` has found for these leases."""
+        self._saw_all_at: datetime | None = None
+        """The time of the previous snapshot, if that saw all leases."""
 
     def endangered(self, tx: ReadTransaction) -> tuple[Lease, ...]:
         """Return the leases in danger, the one that ends first at the top."""
@@ -44,12 +45,13 @@ class LeaseWatch:
             """,
             (_MOST,),
         )
-        found = {(row["run_id"], row["claim_expires_at"]): row for row in rows}
-        self._began = {key: began for key, began in self._began.items() if key in found}
-        if self._knew_all_at is not None:
-            self._began |= dict.fromkeys(found.keys() - self._known, self._knew_all_at)
-        self._known = set(found)
-        self._knew_all_at = tx.moment if len(rows) < _MOST and not tx.truncated else None
+        keys = {_key(row): row for row in rows}
+        self._not_before = {
+            key: self._not_before[key] if key in self._not_before else self._just_before(tx, row)
+            for key, row in keys.items()
+        }
+        self._recorded = {key: began for key, began in self._recorded.items() if key in keys}
+        self._saw_all_at = tx.moment if len(rows) < _MOST and not tx.truncated else None
 
         # No lease began before its run did, so most leases need no further query.
         late = [row for row in rows if _is_ending(tx, row, moment_of(row["started_at"]))]
@@ -61,11 +63,19 @@ class LeaseWatch:
         }
         return tuple(each for each in leases(tx, _MOST) if each.run_id in run_ids) if run_ids else ()
 
+    def _just_before(self, tx: ReadTransaction, row: Row) -> datetime | None:
+        """Return the time of the previous snapshot, unless that is so long ago that it would distort a new lease."""
+        end, before = moment_of(row["claim_expires_at"]), self._saw_all_at
+        return before if end and before and tx.moment - before <= (end - tx.moment) / 2 else None
+
     def _beginning(self, tx: ReadTransaction, row: Row) -> datetime | None:
-        key = row["run_id"], row["claim_expires_at"]
-        if key not in self._began:
-            self._began[key] = _recorded_beginning(tx, row)
-        return self._began[key]
+        if (key := _key(row)) not in self._recorded:
+            self._recorded[key] = _recorded_beginning(tx, row)
+        return max(filter(None, (self._recorded[key], self._not_before[key])), default=None)
+
+
+def _key(row: Row) -> tuple[str, str]:
+    return row["run_id"], row["claim_expires_at"]
 
 
 def _is_ending(tx: ReadTransaction, row: Row, began: datetime | None) -> bool:
