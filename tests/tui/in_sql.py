@@ -92,13 +92,11 @@ BURST: Final = """
 
 
 def tabs(store: Store) -> str:
-    running, sleeping, failed = (
-        compact(store.tasks(f"state = '{state}'")) for state in ("running", "sleeping", "failed")
-    )
+    failed = compact(store.tasks("state = 'failed'"))
     asked = store.one("SELECT count(question) FROM waits")
     return (
-        f"1 Overview 2 Leases ({running}) 3 Sleeping ({sleeping}) 4 Tasks ({compact(store.tasks())}) 5 Events 6 State "
-        f"7 Failures ({failed}) 8 Approvals ({asked}) 9 Workers 0 Queues a Audit"
+        "1 Overview 2 Leases 3 Sleeping 4 Tasks 5 Events 6 State "
+        f"7 Failures ({failed}) 8 Approvals ({asked}) 9 Workers 0 Queues a Audit h Schedules"
     )
 
 
@@ -112,37 +110,28 @@ def overview(store: Store) -> Lines:
     ):
         what = "paused images, because disk" if action == "pause" else f"requeued task {target[-8:]}"
         changes.append(f"{store.ago(at)} ann {what}")
-    due = store.one(
-        "SELECT count(*) FROM runs WHERE state = 'sleeping' AND available_at <= ?", store.before(0)
-    )
-    ready = plural(store.tasks("state = 'pending'") + due, "run")
-    oldest = store.one("SELECT min(available_at) FROM runs WHERE state = 'pending'")
-    in_state = [f"sum(state = '{state}')" for state in State]
-    names = store.all(
-        f"""
-        SELECT queue, task_name, {", ".join(in_state[:5])} FROM tasks GROUP BY 1, 2
-        ORDER BY sum(terminal_at IS NULL) DESC, 7 DESC, 1, 2
+    in_state = ", ".join([f"sum(state = '{state}')" for state in State][:5])
+    names = store.all(f"SELECT queue, task_name, {in_state} FROM tasks GROUP BY 1, 2")
+    names += store.all(f"SELECT 'all', '', {in_state} FROM tasks")
+    due = store.all(
+        """
+        SELECT r.claim_expires_at, t.task_name FROM runs r JOIN tasks t ON t.task_id = r.task_id
+        WHERE r.state = 'running' ORDER BY r.claim_expires_at LIMIT 20
         """
     )
-    file, log = os.stat(store.path).st_size, os.stat(f"{store.path}-wal").st_size
     problems += [
-        f"images is paused for {store.ago(paused)} by ann: {waiting:,} waiting",
-        f"2 questions wait for an answer, the oldest for {store.ago(asked)}",
+        f"images is paused; {waiting:,} tasks wait (ann, {store.ago(paused)} ago: disk)",
+        f"2 questions wait for an answer (the oldest was asked {store.ago(asked)} ago)",
     ]
     return {
         "problems": problems,
-        "totals": [
-            " ".join(f"{count:,}" for count in store.all(f"SELECT {', '.join(in_state)} FROM tasks")[0])
-        ],
         "Chart": chart(store, "10 minutes"),
-        "ready": [f"ready {ready}, the oldest due for {store.ago(oldest)}"],
-        "file": [f"file {size(file)} wal {size(log)}"],
+        "due": [f"{store.left(expires)} ● {name} {NOTHING} lease ends" for expires, name in due],
         "names": [
-            " ".join([queue, name, *(compact(count) for count in counts if count)])
+            " ".join(filter(None, [queue, name, *(compact(count) for count in counts if count)]))
             for queue, name, *counts in names
         ],
         "changes": changes,
-        "workers": workers(store, hourly=False)["LiveTable"],
     }
 
 
@@ -160,15 +149,15 @@ def _failing(store: Store) -> tuple[list[str], list[str]]:
         if _is_cut(store):  # Then the counters have the whole burst.
             [(since, _, tasks, *_)] = store.all(BURST.format(FAILED), error)
         lasted = store.ago(since)
-        said = f"all {error}: {message}" if messages == 1 else f"all {error} (the latest: {message})"
+        said = f"{error}: {message}" if messages == 1 else f"{error}, most recently {message}"
         if latest <= store.before(60):
             lasted = f"{store.ago(since, latest)}, the last {store.ago(latest)} ago"
         if latest <= store.before(900):
             since = store.before(0)
         elif tasks == 1:
-            problems.append(f"{names}: 1 failed {store.ago(latest)} ago, {error}: {message}")
+            problems.append(f"{names} failed {store.ago(latest)} ago: {error}: {message}")
         else:
-            problems.append(f"{names}: {tasks:,} failed in {lasted}, {said}")
+            problems.append(f"{names} failed {tasks:,} times: {said} (within {lasted})")
         if before := store.all(
             f"SELECT failed_at, name FROM ({_open(store)}) WHERE error = ? AND failed_at < ?", error, since
         ):
@@ -178,7 +167,7 @@ def _failing(store: Store) -> tuple[list[str], list[str]]:
     if earlier:
         named = ", ".join(sorted(whose)[:2]) + (f" and {len(whose) - 2} more" if len(whose) > 2 else "")
         problems.append(
-            f"{named}: {'at least ' * _is_cut(store)}{len(earlier):,} tasks failed earlier, the last {store.ago(max(earlier))} ago, {', '.join(sorted(errors))}"
+            f"{named} failed {'at least ' * _is_cut(store)}{len(earlier):,} times earlier, most recently {store.ago(max(earlier))} ago: {', '.join(sorted(errors))}"
         )
     return [*problems, *_retried(store)], new
 
@@ -202,7 +191,7 @@ def _retried(store: Store) -> list[str]:
         is_bound = is_cut and tasks < store.tasks(f"task_name = '{name}' AND terminal_at IS NULL")
         many = f"{'at least ' * is_bound}{tasks:,} tasks"
         lines.append(
-            f"{name}: {many} are failing, the first for {'at least ' * is_bound}{store.ago(first_at)}, {error}"
+            f"{name} is failing in {many}, the first for {'at least ' * is_bound}{store.ago(first_at)}: {error}"
         )
     return lines
 
@@ -241,7 +230,7 @@ def chart(store: Store, period: str) -> list[str]:
     highest = max(map(sum, zip(done, failed, strict=True))) * max(60 / seconds, 1)
     unit = "h" if seconds == 3600 else "min"
     return [
-        f"{compact(sum(done))} done {compact(sum(failed))} failures in {short}",
+        f"Throughput {compact(sum(done))} done {compact(sum(failed))} failures in {short}",
         f"{rate(highest)}/{unit}", f"{rate(highest / 2)}/{unit}", "0", f"{period} ago {half} ago now",
     ]  # fmt: skip
 
@@ -258,10 +247,10 @@ def leases(store: Store) -> Lines:
         more = f"first 500 of {running:,} "
     return {
         "LiveTable": [
-            f"{store.left(expires)} runs again {name} {task_id[-8:]} {queue} {store.ago(started)} {attempt} {lost} {worker}"
+            f"{store.left(expires)} {name} {task_id[-8:]} {queue} {store.ago(started)} {attempt} {lost} {worker}"
             for expires, name, task_id, queue, started, attempt, lost, worker in found
         ],
-        "status": [f"{more}task {found[0][2]} worker {found[0][7]}"],
+        "status": [f"{more}{found[0][1]} {found[0][2][-8:]} worker {found[0][7]}"],
     }
 
 
@@ -287,7 +276,10 @@ def sleeping(store: Store) -> Lines:
     asleep = store.tasks("state = 'sleeping'")
     due = datetime.fromisoformat(found[0][0])
     more = f"first 500 of {asleep:,} " if asleep > 500 else ""
-    return {"LiveTable": lines, "status": [f"{more}task {found[0][3]} due {due:%Y-%m-%d %H:%M:%S} UTC"]}
+    return {
+        "LiveTable": lines,
+        "status": [f"{more}{found[0][2]} {found[0][3][-8:]} due {due:%Y-%m-%d %H:%M:%S} UTC"],
+    }
 
 
 def tasks(store: Store) -> Lines:
@@ -311,13 +303,13 @@ def tasks(store: Store) -> Lines:
             if len(then) > 15:
                 then = re.sub(r"(\d+\w) \d+\w", r"\1", then)
         of = f"/{limit}" if limit else ""
-        line = f"{GLYPHS[state]} {state} {name} {task_id[-8:]} {queue} {priority} {attempts}{of} {NOTHING} {then} {store.ago(spawned)} {error or ''}"
+        word = "↻ retrying" if (state, cause) == ("sleeping", "backoff") else f"{GLYPHS[state]} {state}"
+        line = f"{word} {name} {task_id[-8:]} {queue} {priority} {attempts}{of} {NOTHING} {then} {store.ago(spawned)} {error or ''}"
         lines.append(line.strip())
-    first = found[0][2]
     return {
         "caption": [f"1 to 200 of {store.tasks():,} newest first"],
         "LiveTable": lines,
-        "status": [f"task {first}"],
+        "status": [f"{found[0][1]} {found[0][2][-8:]}"],
     }
 
 
@@ -367,7 +359,7 @@ def failures(store: Store) -> Lines:
             f"{failed} by error {plural(attempts, 'failed attempt')}, back to {store.ago(oldest)} ago"
         ],
         "LiveTable": [
-            f"{compact(tasks)} {compact(attempts)} {error} {store.ago(at)} {names} {store.one(latest, error)}"
+            f"{compact(tasks)} {compact(attempts)} {error} {names} {store.ago(at)} {store.one(latest, error)}"
             for error, tasks, attempts, at, names in groups
         ],
     }
@@ -388,11 +380,13 @@ def approvals(store: Store) -> Lines:
     return {
         "caption": [f"{asked} open questions {len(found) - asked:,} runs waiting for an event"],
         "LiveTable": lines,
-        "status": [f"task {found[0][3]} step ask, asked {store.ago(found[0][6])} ago, never expires"],
+        "status": [
+            f"{found[0][2]} {found[0][3][-8:]} step ask, asked {store.ago(found[0][6])} ago, never expires"
+        ],
     }
 
 
-def workers(store: Store, *, hourly: bool = True) -> Lines:
+def workers(store: Store) -> Lines:
     ended = {
         state: f"SELECT claimed_by AS key, {state}_at AS at FROM runs WHERE state = '{state}'"
         for state in ("completed", "failed")
@@ -426,7 +420,7 @@ def workers(store: Store, *, hourly: bool = True) -> Lines:
                     holds,
                     *(store.left(runs[0][3]) for _ in runs[:1]),
                     rate(rates[worker]),
-                    *(counts if hourly else ()),
+                    *counts,
                     store.ago(last),
                 ]
             )
@@ -436,7 +430,12 @@ def workers(store: Store, *, hourly: bool = True) -> Lines:
             for _, name, task_id, expires, started in runs[:5]
         ]
     caption = f"4 workers 4 unknown {at_least(plural(len(held), 'lease'), len(held) == 2000)} {rate(sum(rates.values()))} a minute"
-    return {"caption": [f"{caption}{' the newest settled runs only' if cut else ''}"], "LiveTable": lines}
+    file, log = os.stat(store.path).st_size, os.stat(f"{store.path}-wal").st_size
+    return {
+        "caption": [f"{caption}{' the newest settled runs only' if cut else ''}"],
+        "LiveTable": lines,
+        "file": [f"file {size(file)} wal {size(log)}"],
+    }
 
 
 def queues(store: Store) -> Lines:

@@ -35,17 +35,21 @@ VIEWS: Final[dict[str, Callable[[Store], Lines]]] = {
     "7": in_sql.failures, "8": in_sql.approvals, "9": in_sql.workers, "0": in_sql.queues, "a": in_sql.audit,
 }  # fmt: skip
 
+_MORE: Final = re.compile(r"↓ \d+ more")
+"""How many rows a table of the overview has out of sight, which depends on the screen and not on the store."""
+
 
 def shown(pilot: Screen) -> Lines:
     """The lines with digits of each widget, without bars and the gaps between columns."""
     lines, found = text(pilot).splitlines(), {}
     for widget in pilot.app.screen.query("Line, Chart, LiveTable"):
-        if widget.region and widget.id not in ("title", "keys"):
+        is_of_task = any(each.id == "detail" for each in widget.ancestors)
+        if widget.region and widget.id not in ("title", "keys") and not is_of_task:
             left, top, right, bottom = widget.region.corners
             part = [
                 " ".join(re.sub("[▁-█│┤└─·■▲]", " ", line[left:right]).split()) for line in lines[top:bottom]
             ]
-            if part := [line for line in part if re.search(r"\d", line) and "NEEDS ATTENTION" not in line]:
+            if part := [line for line in part if re.search(r"\d", line) and not _MORE.search(line)]:
                 found[widget.id or type(widget).__name__] = part
     return found
 
@@ -81,7 +85,7 @@ async def test_every_number_is_what_sql_finds(
         for key, expected in VIEWS.items():
             await pilot.press(key)
             await until(pilot, lambda: view(pilot).snapshot is not None)
-            found, wanted = shown(pilot), {"tabs": [in_sql.tabs(store)], **expected(store)}
+            found, wanted = shown(pilot), {"tab-strip": [in_sql.tabs(store)], **expected(store)}
             assert found.keys() == wanted.keys()
             if on_server:
                 found.pop("file", None)
