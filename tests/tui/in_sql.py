@@ -92,7 +92,8 @@ BURST: Final = """
 
 
 def tabs(store: Store) -> str:
-    failed = compact(store.tasks("state = 'failed'"))
+    count = store.tasks("state = 'failed'")
+    failed = count if count < 1_000 else f"{count // 1_000}k" if count < 100_000 else f".{count // 100_000}M"
     asked = store.one("SELECT count(question) FROM waits")
     return (
         "1 Overview 2 Leases 3 Sleeping 4 Tasks 5 Events 6 State "

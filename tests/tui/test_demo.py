@@ -115,7 +115,9 @@ def test_the_first_problem_is_a_hung_step_with_a_line_behind_it(monitor: Monitor
         return plain(problems(snapshot, snapshot.taken_at)[0].text)
 
     wait_until(
-        lambda: re.match(r"print_label hangs, holding up 14: print, .*printer\.recv\(64\)", first_line())
+        lambda: re.match(
+            r"print_label has hung for .*; 14 tasks wait for it .*printer\.recv\(64\)", first_line()
+        )
     )
 
 

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import Final
 
+from rich.cells import cell_len
+
 from dura.presentation import cells
 from dura.presentation.cells import CAUSE_GLYPHS, FAINT, GLYPHS, STYLES, Cell, cell
 from dura.presentation.lists.tasks import task_cell
@@ -29,6 +31,8 @@ COLUMNS: Final = (
 
 _BESIDE_NAME: Final = 42
 """Cells of a row that the name of its task leaves to the rest."""
+
+_LEAST_PARAMS: Final = 4
 
 _THEN: Final = {
     Awaited.FUNCTION: "lease ends",
@@ -57,10 +61,13 @@ def due_rows(
 ) -> list[Row[TaskRow]]:
     """The rows for a table of this width."""
     differences.compare(tasks)
-    names = told_apart({printable(task.name) for task in tasks}, max(width - _BESIDE_NAME, 12))
+    room = max(width - _BESIDE_NAME, 12)
+    names = told_apart({printable(task.name) for task in tasks}, room)
     rows = []
     for task in tasks:
         name, (_, *params) = names[printable(task.name)], task_cell(task, differences)
+        if cell_len(name) + _LEAST_PARAMS > room:
+            params = []  # Their ellipsis would take the end of the name.
         gap = " " if params and not params[0][0].startswith(" ") else ""
         glyph = CAUSE_GLYPHS.get(task.sleep_cause or "", GLYPHS[task.state])
         label = ((f"{glyph} ", STYLES[task.state]), (name + gap, ""), *params)
