@@ -68,7 +68,7 @@ def test_the_notice_says_at_least_if_it_has_not_read_all(engine, monkeypatch):
     monkeypatch.setattr("dura.store.queries.discrepancies._MOST_OF_STORE", 2)
     for _ in range(3):
         with_other_arguments(engine)
-    assert "(at least 2 tasks)" in plain(notices(engine)[0].text)
+    assert "the last of at least 2 tasks" in plain(notices(engine)[0].text)
 
 
 def test_the_same_call_again_changes_nothing_and_another_one_takes_its_place(engine, clock):

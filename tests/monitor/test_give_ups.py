@@ -83,7 +83,7 @@ def test_the_usual_share_is_a_notice_and_one_well_above_it_warns(shop: Shop) -> 
 def test_one_failure_is_judged_by_the_history_of_its_name(shop: Shop, history, error, severity: str) -> None:
     shop.history("charge", history)
     shop.end("charge", error)
-    assert [line.split(": ")[:2] for line in shop.said()] == [[severity, "charge"]]
+    assert [line.split()[:2] for line in shop.said()] == [[f"{severity}:", "charge"]]
 
 
 @pytest.mark.parametrize(("tasks", "severity"), [(1, "notice"), (12, "warning")])
@@ -118,7 +118,7 @@ def test_more_usual_ones_than_are_read_hide_no_other_failure(
         warning
         == "warning: billing, charge failed at least 2 times earlier, most recently 1h ago: GiveUp, KeyError"
     )
-    assert notice.startswith("notice: charge: at least 2 tasks gave up")
+    assert notice.startswith("notice: charge gave up at least 2 times")
 
 
 def test_the_stored_exception_tells_whether_a_task_gave_up(

@@ -84,7 +84,7 @@ def test_a_chain_leads_through_keys_and_children_to_the_line_of_code(shop, path,
     assert re.match(
         r"has hung for 2h at incidents.py:\d+; 8 tasks wait for it \(.*step upload", problem.sentence
     )
-    assert plain(problem.text).endswith(", self.unstuck.wait(120) (usually 0s)")
+    assert plain(problem.text).endswith("(step upload usually takes 0s; the line is self.unstuck.wait(120))")
     assert dura(["why", str(path), waiting[-1]]) == 0
     assert "self.unstuck.wait(120)" in capsys.readouterr().out
     assert dura(["why", str(path), waiting[-1], "--json"]) == 0
