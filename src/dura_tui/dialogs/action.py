@@ -307,6 +307,7 @@ class ActionDialog(Dialog[bool]):
     def redraw(self) -> None:
         self.draw_fields()
         put(self._facts, lines(self.facts()))
+        self._facts.set_class(self._has_fields, "-above-fields")
         fault = self.fault()
         put(self.error, to_text(fault))
         self._count.placeholder = f"type {fmt.number(self.number)}" if self.found and self.number else ""

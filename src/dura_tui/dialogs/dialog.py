@@ -16,13 +16,13 @@ from textual.containers import Vertical
 from textual.content import Content
 from textual.events import Click, Key
 from textual.message import Message
-from textual.screen import ModalScreen
 from textual.style import Style
 from textual.visual import VisualType
 from textual.widget import Widget
 from textual.widgets import Static
 
 from dura.records import Snapshot, Want
+from dura_tui.dialogs.backdrop import Backdrop
 from dura_tui.running_app import dura_app
 from dura_tui.settings.keys import NEXT_STORE
 
@@ -88,7 +88,7 @@ def _clickable(phrase: str, selected: str) -> Content:
     return Content(phrase).stylize(style).stylize("bold", 0, len(word))
 
 
-class Dialog(ModalScreen[Result]):
+class Dialog(Backdrop[Result]):
     """A box over the view."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
@@ -107,6 +107,11 @@ class Dialog(ModalScreen[Result]):
         self.store: Final = dura_app(self).store
         """The store that it is about, even if another one is shown later."""
         self.box: Final = Box()
+        # If Textual set the classes for the terminal's size later, it would style and lay out everything again.
+        for length, points in zip(
+            self.app.size, (self.app.HORIZONTAL_BREAKPOINTS, self.app.VERTICAL_BREAKPOINTS), strict=True
+        ):
+            self.add_class(*[name for least, name in points or () if least <= length][-1:], update=False)
 
     def compose(self) -> ComposeResult:
         """A titled box around `body`."""
