@@ -17,7 +17,7 @@ from support import stalled
 from support.claims import claim
 from support.clocks import ManualClock
 from support.scheduling import scheduled
-from support.stores import Address, rows
+from support.stores import Address, dump, rows
 from tui.harness import (
     EVENT,
     Screen,
@@ -27,6 +27,7 @@ from tui.harness import (
     fill,
     go_to,
     gone,
+    in_dialog,
     monitor,
     running,
     says,
@@ -82,18 +83,17 @@ async def test_emit_previews_the_woken_runs_asks_and_wakes_them(
         editor.text = "[1,\n"
         await says(pilot, "✗ not JSON", "line 2, column 1")
         await pilot.press("ctrl+s")
-        assert "y does it" not in text(pilot)
+        assert "Press y to" not in text(pilot)
         await pilot.press("down", "2", "]", "ctrl+s")
-        await says(pilot, "y does it", "[1,", "2]", "Wakes 1 run")
-        focused = pilot.app.focused
-        assert focused is not None
-        assert focused.id == "no"
+        await says(pilot, "Press y to", "[1,", "2]", "Wakes 1 run")
         await pilot.press("enter")
-        await gone(pilot, "y does it")
+        await says(pilot, "Press y to emit the event.")
+        await pilot.press("escape")
+        await gone(pilot, "Press y to")
         assert "Emit an event" in text(pilot)
         assert run_of(path, shop.waiting)["state"] == "sleeping"
         await pilot.press("ctrl+s")
-        await says(pilot, "y does it")
+        await says(pilot, "Press y to")
         await pilot.press("y")
         await says(pilot, f"✓ emitted {EVENT}: woke 1 run")
         await until(pilot, lambda: f"event\0{EVENT}" in table(pilot).keys)
@@ -103,7 +103,7 @@ async def test_emit_previews_the_woken_runs_asks_and_wakes_them(
     assert "@" in str(entry["actor"])
 
 
-async def test_back_leads_from_the_buttons_to_what_was_typed(
+async def test_escape_leads_from_the_end_to_what_was_typed(
     path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
@@ -111,11 +111,11 @@ async def test_back_leads_from_the_buttons_to_what_was_typed(
         await pilot.press("e")
         await says(pilot, "Emit an event", "Wakes 1 run")
         await pilot.press(*"true", "ctrl+s")
-        await says(pilot, "n or esc goes back", "copies this as a dura command")
+        await says(pilot, "esc edit")
         await pilot.press("ctrl+o")
         await until(pilot, lambda: "--payload=true" in pilot.app.clipboard)
         await pilot.press("escape")
-        await gone(pilot, "goes back")
+        await gone(pilot, "esc edit")
         await pilot.press(*", 1")
         await says(pilot, "true, 1")
         await pilot.press("escape")
@@ -158,7 +158,7 @@ async def test_extending_the_leases_of_dead_workers_warns(
         await pilot.press("x")
         await says(pilot, "Type 2 to go on")
         await pilot.press("2", "y")
-        await says(pilot, "changed 2, 1 with a warning", "warning for 1: the worker of … has died")
+        await says(pilot, "Extended 2 leases, 1 with a warning.", "warning for 1: the worker of … has died")
 
 
 async def test_extend_adds_to_what_is_left(
@@ -201,12 +201,16 @@ async def test_requeue_offers_which_steps_to_keep(
         await go_to(pilot, "4", shop.failed)
         await pilot.press("R")
         await says(
-            pilot, "Requeue this task?", "keep every finished step", "again from step parse", "from scratch"
+            pilot,
+            "Requeue import_catalog",
+            "keep every finished step",
+            "again from step parse",
+            "from scratch",
         )
         await pilot.press(*["down"] * downs)
         await says(pilot, forecast)
         await pilot.press("enter")
-        await says(pilot, "y does it", forecast)
+        await says(pilot, "Press y to", forecast)
         await pilot.press("r", *"fixed", "enter", "y")
         await says(pilot, "✓ requeued import_catalog", "run 2 is pending", "○ pending")
     assert (run_of(path, shop.failed)["state"], run_of(path, shop.failed)["attempt"]) == ("pending", 2)
@@ -227,35 +231,35 @@ async def test_requeue_says_that_a_task_goes_on_undoing(
         await says(pilot, "✓ requeued", "may run an undo step before step 'ship'")
 
 
-async def test_cancel_asks_with_cancel_focused_and_escape_changes_nothing(
+async def test_cancel_is_left_with_escape_or_n_and_confirmed_with_an_arrow_and_enter(
     path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "3", str(run_of(path, shop.waiting)["run_id"]))
-        for leave in ("escape", "n", "enter"):
+        for leave in ("escape", "n"):
             await pilot.press("c")
-            await says(pilot, "Cancel this task?", "key ord_1", shop.waiting)
+            await says(pilot, "Cancel charge_order ord_1?", shop.waiting)
             await pilot.press(leave)
-            await gone(pilot, "Cancel this task?")
+            await gone(pilot, "Cancel charge_order ord_1?")
         assert run_of(path, shop.waiting)["state"] == "sleeping"
         await pilot.press("c")
-        await says(pilot, "Cancel this task?")
+        await says(pilot, "Cancel charge_order ord_1?")
         await pilot.press("right", "enter")
         await says(pilot, "✓ cancelled charge_order")
     assert run_of(path, shop.waiting)["state"] == "cancelled"
 
 
-async def test_r_begins_a_reason_and_enter_leads_from_it_to_the_buttons(
+async def test_r_begins_a_reason_and_enter_leads_from_it_to_the_end(
     path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "3", str(run_of(path, shop.waiting)["run_id"]))
         await pilot.press("c")
-        await says(pilot, "r reason · y does it · n or esc leaves")
+        await says(pilot, "y cancel · r reason · esc back")
         await pilot.press("r")
-        await says(pilot, "enter goes on · esc leaves")
+        await says(pilot, "enter next · esc back")
         await pilot.press(*"yesterday", "enter")
-        await says(pilot, "r reason · y does it · n or esc goes back")
+        await says(pilot, "y cancel · r reason · esc edit")
         await pilot.press("y")
         await says(pilot, "✓ cancelled charge_order")
     assert [entry["reason"] for entry in audit(path)] == ["yesterday"]
@@ -274,10 +278,10 @@ async def test_a_text_that_closes_a_question_runs_no_command_of_the_view_behind(
     async with running(path, clock) as pilot:
         await go_to(pilot, "3", str(run_of(path, shop.waiting)["run_id"]))
         await pilot.press("c")
-        await says(pilot, "Cancel this task?")
+        await says(pilot, "Cancel charge_order ord_1?")
         monkeypatch.setattr(typeahead, "_TEXT_SECONDS", LONGEST)
         await pilot.press(typed[0])
-        await gone(pilot, "Cancel this task?")
+        await gone(pilot, "Cancel charge_order ord_1?")
         await pilot.press(*typed[1:], "q", "4")
         assert len(pilot.app.screen_stack) == 1
         assert view(pilot).id == "sleeping"
@@ -294,7 +298,7 @@ async def test_wake_makes_a_backed_off_task_due_at_once(
         await go_to(pilot, "3", str(run_of(path, shop.backed_off)["run_id"]))
         await says(pilot, "↻ backoff", "1m 30s", "w wake")
         await pilot.press("w")
-        await says(pilot, "Wake this task?", "when its backoff ends", "copies this as a dura command")
+        await says(pilot, "Wake sync_crm", "when its backoff ends")
         await pilot.press("y")
         await says(pilot, "✓ woke sync_crm")
     assert run_of(path, shop.backed_off)["state"] == "pending"
@@ -369,7 +373,7 @@ async def test_the_palette_runs_the_same_actions(
         await pilot.press(*"wake")
         await says(pilot, "Make a delayed, backed-off or deferred task due now")
         await pilot.press("enter")
-        await says(pilot, "Wake this task?")
+        await says(pilot, "Wake sync_crm")
         await pilot.press("y")
         await says(pilot, "✓ woke sync_crm")
     assert run_of(path, shop.backed_off)["state"] == "pending"
@@ -377,7 +381,7 @@ async def test_the_palette_runs_the_same_actions(
 
 @pytest.mark.parametrize("name", ACTIONS)
 @pytest.mark.sqlite
-async def test_no_action_is_done_by_a_stray_enter_and_its_command_can_be_copied(
+async def test_no_number_of_enter_presses_does_an_action_or_closes_its_dialog(
     name: str, path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     question = ""
@@ -386,6 +390,8 @@ async def test_no_action_is_done_by_a_stray_enter_and_its_command_can_be_copied(
         question = ask(engine, claim(engine), "Refund it?", {"type": "boolean"})
     if name == "resume":
         engine.pause_queue("default")
+    if name == "cleanup":
+        clock.advance(1)
     declined = ""
     if name == "set-result":
         engine.cancel_task(shop.pending)
@@ -424,26 +430,33 @@ async def test_no_action_is_done_by_a_stray_enter_and_its_command_can_be_copied(
         }
         known |= {"spawn": "Type the name", "rerun": "Parameters", "send": "This one is kept"}
         known |= {"set-result": "Result, as JSON"}
-        await says(pilot, known.get(name, "dura "))
+        await says(pilot, known.get(name, "esc back"))
+        dialog, before = pilot.app.screen, dump(path)
+        assert isinstance(dialog, ActionDialog)
+        await pilot.press("enter", "enter", "enter")
+        assert pilot.app.screen is dialog
         if name == "emit":
             await pilot.press("ctrl+t")
         elif name == "spawn":
             await pilot.press("a", "enter")
         elif name == "send":
-            await pilot.press("enter", "a")
+            await pilot.press("a")
         elif name == "set-result":
             await pilot.press("1")
         elif name == "answer":
-            await pilot.press("enter", "enter", "down")
-        await pilot.press("ctrl+s")
-        focused = pilot.app.focused
-        assert focused is not None
-        assert focused.id == "no"
-        dialog = pilot.app.screen
-        assert isinstance(dialog, ActionDialog)
+            await pilot.press("down")
+        elif name == "cleanup":
+            dialog.query_one("#age", Input).value = "0s"
+            await says(pilot, "Type 3")
+            await pilot.press("3")
+        await pilot.press("enter", "enter")
+        await says(pilot, f"Press y to {ACTIONS[name].verb} ")
+        at_end = in_dialog(pilot)
+        # Enter has reached a state that it does not change, so no further press can do more.
+        for _ in range(2):
+            await pilot.press("enter")
+            assert (pilot.app.screen, pilot.app.focused, in_dialog(pilot)) == (dialog, None, at_end)
         assert str(dialog.command()).startswith("dura ")
         await pilot.press("ctrl+o")
-        await until(pilot, lambda: pilot.app.clipboard == dialog.command())
-        await pilot.press("enter", "enter", "enter")  # No dialog takes it for a confirmation.
-        await until(pilot, lambda: not acting())
-    assert audit(path) == []
+        await until(pilot, lambda: pilot.app.clipboard == dialog.command() and not acting())
+    assert dump(path) == before

@@ -1,4 +1,4 @@
-"""The answer dialog shows the whole question, and Enter does what its last line says."""
+"""The answer dialog shows the whole question, and Enter does what its bottom border says."""
 
 from __future__ import annotations
 
@@ -17,28 +17,24 @@ from tui.harness import ask, go_to, running, says, text
 pytestmark = pytest.mark.sqlite
 
 FIELDS = {"type": "object", "properties": {"a": {"type": "integer"}, "b": {"type": "integer", "default": 2}}}
-SENDS, GOES_ON = "y does it", "enter goes on"
+SENDS, GOES_ON = "y answer", "enter next"
 
 WALKS: dict[str, tuple[dict[str, Any], list[tuple[str, str]], Any]] = {
-    "yes or no": ({"type": "boolean"}, [("enter", "y or n chooses"), ("y y n", GOES_ON), ("enter", SENDS)], False),
+    "yes or no": ({"type": "boolean"}, [("enter", "Press y or n."), ("y n", "Press n again"), ("enter", "Press n or y")], False),
     "choices": (
         {"enum": ["red", "yellow"]},
-        [("enter", "↓ ↑ choose"), ("down y", GOES_ON), ("enter", SENDS),
-         ("enter", GOES_ON), ("enter r", GOES_ON), ("enter", SENDS)],
+        [("enter", "↓ ↑ choose"), ("down y", GOES_ON), ("enter", "Press y to answer red."),
+         ("down", GOES_ON), ("up enter r", GOES_ON), ("enter", SENDS)],
         "red",
     ),
-    "line": ({"type": "integer"}, [("enter tab", "enter goes on · esc leaves"), ("enter 7", GOES_ON), ("enter", SENDS)], 7),
+    "line": ({"type": "integer"}, [("enter tab", "reason, for the audit"), ("enter 7", SENDS)], 7),
     "fields": (
         FIELDS | {"required": ["a"]},
-        [("", "enter next field"), ("enter", "enter goes to what is missing"), ("enter 1 enter", GOES_ON), ("enter", SENDS)],
+        [("enter enter", "a is needed."), ("1 enter", SENDS), ("enter", "Press y to answer the question.")],
         {"a": 1},
     ),
-    "defaults": (
-        FIELDS,
-        [("enter", GOES_ON), ("enter", SENDS), ("enter enter", SENDS)],
-        {},
-    ),
-    "json": ({}, [("[", "enter begins a line"), ("enter ]", GOES_ON), ("enter", SENDS)], []),
+    "defaults": (FIELDS, [("enter enter", "Press y to"), ("enter enter", "Press y to")], {}),
+    "json": ({}, [("[", "enter new line"), ("enter ]", GOES_ON), ("enter", SENDS)], []),
 }  # fmt: skip
 """By kind of form: the form, keys with the hint that follows them, and the answer that `y` then sends."""
 
@@ -73,7 +69,7 @@ async def test_a_question_keeps_its_lines_and_a_long_one_scrolls_above_its_form(
     async with running(path, clock) as pilot:
         await go_to(pilot, "8", event)
         await pilot.press("enter")
-        await says(pilot, "│  Refund?  ", "│  👩\u200d💻 wrote:  ", "│  yes", "PgDn reads on")
+        await says(pilot, "│  Refund?  ", "│  👩\u200d💻 wrote:  ", "│    yes", "pgdn read on")
         assert "│  the end" not in text(pilot)
         await pilot.press("pagedown")
         await says(pilot, "│  the end", "Press y or n.")

@@ -129,7 +129,7 @@ async def test_an_answer_that_comes_too_late_for_the_run_is_refused(
         await pilot.press("e")
         await says(pilot, "Wakes 1 run")
         await pilot.press("ctrl+t", "ctrl+s")
-        await says(pilot, "y does it")
+        await says(pilot, "Press y to")
         engine.cancel_task(rows(path, "SELECT task_id FROM runs WHERE run_id = ?", run)[0][0])
         await pilot.press("y")
         await says(pilot, "✗ emit event refused")

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from dura import DurableEngine
 from support.asking_orders import Orders
 from support.clocks import ManualClock
 from support.stores import Address
-from tui.harness import Screen, go_to, in_dialog, monitor, running, says, unbroken, until
+from tui.harness import Screen, go_to, in_dialog, monitor, running, says, text, unbroken, until
 
 pytestmark = pytest.mark.server_screen
 
@@ -23,7 +25,7 @@ def orders(path: Address, engine: DurableEngine) -> Orders:
 async def confirm(pilot: Screen, count: int) -> None:
     await says(pilot, f"Type {count} to go on")
     await pilot.press(str(count), "y")
-    await says(pilot, f"changed {count}")
+    await until(pilot, lambda: re.search(f"(Answered|Requeued) {count} ", text(pilot)))
 
 
 @pytest.mark.parametrize(
@@ -43,7 +45,7 @@ async def test_one_action_resumes_them_all(
     orders.run(3, TYPO)
     orders.run(1, None, "approve")
     async with running(path, clock) as pilot:
-        await says(pilot, "order: 3 ask before undo, all NameError")
+        await says(pilot, "asks before undo in 3 tasks: all NameError")
         await pilot.press(*keys)
         await confirm(pilot, 3)
     orders.drain()
@@ -77,7 +79,7 @@ async def test_the_page_of_an_asking_task_explains_it_and_takes_the_requeue_key(
         await pilot.press("enter")
         await says(pilot, "has failed by accident", "raise copy(self.bug)", "`fail` undoes them")
         await pilot.press("R")
-        await says(pilot, "Resume or undo?")
+        await says(pilot, "Resume or undo order")
         await pilot.press("y")
         await says(pilot, "answered order")
     orders.drain()

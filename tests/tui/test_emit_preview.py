@@ -89,4 +89,4 @@ async def test_a_name_is_asked_about_only_once_its_waiters_were_looked_up(
         screen.query_one("#event", Input).value = "approved"
         screen.query_one("#payload").focus()
         await pilot.press("ctrl+t", "ctrl+s")
-        await says(pilot, "y does it", "Wakes 1 run")
+        await says(pilot, "Press y to", "Wakes 1 run")

@@ -8,14 +8,13 @@ from threading import Event, Thread
 from typing import Any
 
 import pytest
-from textual.widgets import Button, Input, TextArea
+from textual.widgets import Input, TextArea
 
 from dura import DurableEngine
 from dura.address import is_server
 from support.clocks import ManualClock
 from support.stores import Address, rows
 from tui.harness import Screen, caught_up, fill, go_to, monitor, running, says, table, text, until
-from tui.settling import LONGEST
 from tui.test_actions import audit, run_of
 
 
@@ -62,7 +61,7 @@ async def edit(pilot: Screen, *, put: str, over: str = "") -> TextArea:
     await until(pilot, lambda: not editor.read_only)
     editor.text = editor.text.replace(over, put) if over else put
     await pilot.press("ctrl+s")
-    await says(pilot, "y does it")
+    await says(pilot, "Press y to")
     return editor
 
 
@@ -129,7 +128,7 @@ async def test_values_are_selected_one_after_the_other_and_enter_goes_on(
         await pilot.press("E")
         await says(pilot, "written 1s ago")
         await pilot.press("7", "down", *"true", "enter")
-        await says(pilot, "y does it")
+        await says(pilot, "Press y to")
         await pilot.press("y")
         await says(pilot, "✓ set feeds/cursor")
     assert engine.get_state(namespace="feeds", key="cursor") == {"page": 7, "paused": True}
@@ -189,9 +188,6 @@ async def test_what_was_typed_outlasts_a_refusal(
             await pilot.press("space")
         monitor(pilot).main.action_act("requeue" if name == "many" else name)
         await until(pilot, lambda: len(pilot.app.screen_stack) == 2)
-        for button in monitor(pilot).screen.query(Button):
-            # All keys below come before the effect of a first press has faded.
-            button.active_effect_duration = 2 * LONGEST
         if name == "emit":
             await says(pilot, "Wakes 1 run")
             await pilot.press(*'"yes"', "ctrl+s")
@@ -208,7 +204,7 @@ async def test_what_was_typed_outlasts_a_refusal(
             await _confirm(pilot, name)
             await says(pilot, "closed")
         if name in ("cleanup", "many"):
-            await says(pilot, "ended")
+            await says(pilot, "esc close")
             await pilot.press("escape")
         assert monitor(pilot).screen.query_one("#reason", Input).value == "because of the bank"
         if name == "cleanup":
@@ -238,5 +234,5 @@ def _closed(path: Address) -> Iterator[None]:
 async def _confirm(pilot: Screen, name: str) -> None:
     if name == "cleanup":
         monitor(pilot).screen.query_one("#count", Input).value = "3"
-    monitor(pilot).screen.query_one("#no").focus()
+    monitor(pilot).screen.set_focus(None)
     await pilot.press("y")

@@ -53,10 +53,8 @@ def stars(pilot: Screen) -> int:
 
 
 async def confirm(pilot: Screen, number: str) -> None:
-    await says(pilot, f"Type {number} to" if number else "r reason · y does it")
+    await says(pilot, f"Type {number} to" if number else "r reason")
     await pilot.press(*number, "y")
-    await says(pilot, "ended · ")
-    await pilot.press("escape")
     await until(pilot, lambda: len(pilot.app.screen_stack) == 1)
 
 
@@ -70,15 +68,12 @@ async def test_marked_rows_are_acted_upon_and_no_others(
         await says(pilot, "* 2 marked", "u unmark")
         assert stars(pilot) == 2
         await pilot.press("c")
-        await says(pilot, "2 marked runs", "2 runs. Type 2 to go on", "sync", "remind", "^o copies")
+        await says(pilot, "2 marked runs", "2 runs. Type 2 to go on", "sync", "remind")
         await pilot.press("ctrl+o")
         await until(pilot, lambda: sum(run in pilot.app.clipboard for run in runs) == 2)
-        focused = pilot.app.focused
-        assert focused is not None
-        assert focused.id == "no"
         await confirm(pilot, "2")
         await gone(pilot, "* 2 marked")
-        await says(pilot, "✓ cancel: changed 2")
+        await says(pilot, "✓ Cancelled 2 tasks.")
     assert [task for task, state in states(path).items() if state == "cancelled"] == [many[0], many[2]]
     assert {entry["action"] for entry in audit(path)} == {"cancel"}
 
@@ -141,7 +136,7 @@ async def test_what_moves_on_while_the_dialog_is_open_is_skipped_with_its_presen
         await pilot.press("y")
         await says(
             pilot,
-            "changed 1, skipped 1 (moved on)",
+            "Woke 1 task, skipped 1 (moved on).",
             "skipped 1: cannot wake task",
             "cancelled, not sleeping",
             "sync ",
@@ -198,16 +193,16 @@ async def test_the_dialog_for_one_task_of_a_filtered_list_offers_all_that_match(
         await go_to(pilot, "4", many[-1])
         assert "* mark all" in text(pilot)
         await pilot.press("c")
-        await says(pilot, "Cancel this task?")
+        await says(pilot, "Cancel remind?")
         assert "* for" not in text(pilot)
         await pilot.press("escape", "slash", *"name:remind", "enter")
         await says(pilot, "1 to 4 of 4", "* all 4 that match")
         await pilot.press("c")
-        await says(pilot, "* for all tasks that match name:remind", "All 4 …")
+        await says(pilot, "* for all tasks that match name:remind", "* all 4")
         await pilot.press("asterisk")
         await says(pilot, "Type 4 to go on")
         await pilot.press("escape")
-        await says(pilot, "Cancel this task?")
+        await says(pilot, "Cancel remind?")
         assert "cancelled" not in states(path).values()
         await pilot.press("right", "enter")
         await confirm(pilot, "4")
@@ -247,10 +242,12 @@ async def test_a_dialog_about_none_offers_only_to_leave(
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", many[0])
         await pilot.press("asterisk", "R")
-        await says(pilot, "This action applies to none of them.", "esc leaves")
-        for word in ("keep every finished step", "To confirm", "reason", " Requeue  ", "y does it"):
+        await says(pilot, "This action applies to none of them.", "esc back")
+        for word in ("keep every finished step", "To confirm", "reason", "y requeue"):
             assert word not in text(pilot)
         await pilot.press("6", "enter")
+        await says(pilot, "There is nothing to do.")
+        await pilot.press("escape")
         await until(pilot, lambda: len(pilot.app.screen_stack) == 1)
 
 
@@ -264,7 +261,7 @@ async def test_claims_are_extended_each_by_as_much(
         await pilot.press("2")
         await until(pilot, lambda: table(pilot).row_count == 2)
         await pilot.press("asterisk", "x")
-        await says(pilot, "all running runs", "Seconds more for each", "Type 2 to go on")
+        await says(pilot, "all running runs", "seconds to each", "Type 2 to go on")
         await confirm(pilot, "2")
     ends = [end for (end,) in rows(path, "SELECT claim_expires_at FROM runs ORDER BY 1")]
     assert [end[14:19] for end in ends] == ["03:00", "03:30"]

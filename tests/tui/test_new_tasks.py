@@ -81,5 +81,5 @@ async def test_a_group_of_undone_tasks_is_offered_no_steps_and_can_be_acknowledg
         await says(pilot, "1 task.")
         assert "To confirm" not in text(pilot)
         await pilot.press("y")
-        await says(pilot, "changed 1")
+        await says(pilot, "Acknowledged 1 failure.")
     assert tuple(rows(path, "SELECT acknowledged_run FROM tasks")[0]) == (run_id,)

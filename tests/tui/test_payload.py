@@ -141,7 +141,7 @@ async def fill_in(pilot: Screen, *values: str) -> None:
     """Type into one gap after the other; ^s goes to the next."""
     for value in values:
         await pilot.press("ctrl+s")
-        assert "y does it" not in text(pilot)
+        assert "Press y to" not in text(pilot)
         await pilot.press(*value)
 
 
@@ -160,7 +160,7 @@ async def test_an_answer_is_sent_only_once_every_gap_is_filled(
         await says(pilot, "Wakes 1 run", "null is a value too")
         await pilot.press("ctrl+s", "y", "ctrl+s")
         await says(pilot, "not JSON")
-        assert "y does it" not in text(pilot)
+        assert "Press y to" not in text(pilot)
         dialog = pilot.app.screen
         assert isinstance(dialog, ActionDialog)
         assert dialog.command() is None
@@ -170,7 +170,7 @@ async def test_an_answer_is_sent_only_once_every_gap_is_filled(
             await pilot.press(*"true")
             await fill_in(pilot, '"bob"')
         await pilot.press("ctrl+s")
-        await says(pilot, "y does it")
+        await says(pilot, "Press y to")
         await pilot.press("y")
         await says(pilot, "✓ emitted approved:2: woke 1 run")
     [payload] = payloads(path, "approved:2")
@@ -187,7 +187,7 @@ async def test_one_letter_fills_the_gap_for_true_or_false(
         await pilot.press("e")
         await says(pilot, "Wakes 1 run", '"approved": <true or false>')
         await pilot.press("f", "enter")
-        await says(pilot, "y does it")
+        await says(pilot, "Press y to")
         await pilot.press("y")
         await says(pilot, "✓ emitted approved:2: woke 1 run")
     assert payloads(path, "approved:2") == ['{"approved": false}']
@@ -206,6 +206,5 @@ async def test_many_are_answered_only_once_every_gap_is_filled(
         await until(pilot, lambda: monitor(pilot).screen.query_one("#payload", TextArea).has_focus)
         assert payloads(path, "approved:_") == ['{"approved": true}']
         await pilot.press(*"false", "ctrl+s", "y")
-        await says(pilot, "changed 2")
-        await pilot.press("escape")
+        await says(pilot, "✓ Emitted 2 events.")
     assert sorted(payloads(path, "approved:_")) == ['{"approved": false}'] * 2 + ['{"approved": true}']

@@ -17,6 +17,7 @@ from dura_tui.dialogs import plan
 from dura_tui.terminal import typeahead
 from support.clocks import ManualClock
 from support.stores import Address, rows
+from tui.clicking import click
 from tui.harness import Screen, caught_up, go_to, in_dialog, monitor, running, says, table, unbroken, until
 from tui.settling import LONGEST
 
@@ -148,7 +149,7 @@ async def test_a_key_right_after_the_warning_is_too_early_and_a_click_in_time_is
         await pilot.press("R", "y")
         await shows(pilot, "Nothing was done yet")
         monkeypatch.setattr(plan, "_NOTICE_SECONDS", 0.0)
-        await pilot.click("#yes")
+        await click(pilot, "y requeue")
         await says(pilot, "✓ requeued")
 
 
@@ -224,7 +225,7 @@ async def test_the_number_of_many_confirms_a_risk_only_after_it_was_shown(
         await pilot.press("pagedown", "pagedown")
         await shows(pilot, "will start from scratch under a new id")
         type_ahead(pilot, "y", "y")
-        await shows(pilot, "changed 4", "3 with a warning", "although step 'refund' ran")
+        await shows(pilot, "Requeued 4 tasks", "3 with a warning", "although step 'refund' ran")
         assert len(pilot.app.screen_stack) == 3, "the second key has begun nothing"
 
 

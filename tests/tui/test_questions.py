@@ -70,11 +70,11 @@ async def test_yes_or_no_is_chosen_before_it_can_be_sent(sandbox: Sandbox, clock
     path, handle = asked(sandbox, asking.ship, "o1")
     async with running(path, clock) as pilot:
         await open_question(pilot, path, "ship")
-        await says(pilot, "Ship order o1?", '"paid": "ch_o1"', "expires in 1h")
+        await says(pilot, "Ship order o1?", "paid   ch_o1", "expires in 1h")
         await pilot.press("enter", "enter")
         await says(pilot, "Press y or n.")
         await pilot.press("n", "enter")
-        await says(pilot, "Answer no", "^o copies", "y does it")
+        await says(pilot, "Press n or y to answer no.")
         await pilot.press("y")
         await says(pilot, "✓ answered ship", ": false")
     sandbox.drain()
@@ -87,7 +87,7 @@ async def test_yes_and_no_are_in_sight_on_the_smallest_screen(sandbox: Sandbox, 
     path, _ = asked(sandbox, asking.ship, "o1")
     async with running(path, clock, size=(40, 10)) as pilot:
         await open_question(pilot, path, "ship")
-        await says(pilot, "Ship order o1?", '"paid": "ch_o1"', "│ yes ", "│ no ", "Back")
+        await says(pilot, "Ship order o1?", "paid   ch_o1", " yes     no ", "esc back")
 
 
 async def test_a_form_has_a_line_for_each_field_with_its_default_and_error(
@@ -100,7 +100,7 @@ async def test_a_form_has_a_line_for_each_field_with_its_default_and_error(
         await pilot.press("tab", "x")
         await says(pilot, "✗ a whole number", "nights must be a whole number, not 'x'")
         await pilot.press("backspace", "3", "enter", "enter", *"Ritz", "ctrl+s")
-        await says(pilot, "y does it")
+        await says(pilot, "Press y to")
         await pilot.press("y")
         await says(pilot, "✓ answered travel")
     sandbox.drain()
@@ -123,7 +123,7 @@ async def test_what_is_typed_is_what_the_task_gets(
         await open_question(pilot, path, step)
         await says(pilot, "?")
         await pilot.press(*keys)
-        await says(pilot, "y does it")
+        await says(pilot, "Press y to")
         await pilot.press("y")
         await says(pilot, "✓ answered")
     sandbox.drain()
@@ -167,7 +167,7 @@ async def test_a_late_answer_is_refused_and_what_was_typed_stays(
     async with running(path, clock) as pilot:
         await open_question(pilot, path, "book")
         await pilot.press(*"Ritz", "ctrl+s")
-        await says(pilot, "y does it")
+        await says(pilot, "Press y to")
         asking.app.engine.answer_question(task_id=handle.task_id, answer={"hotel": "Savoy"}, actor="ann")
         await pilot.press("y")
         await says(pilot, "ann has already answered", "Ritz")

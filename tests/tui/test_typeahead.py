@@ -71,7 +71,7 @@ async def test_keys_for_a_row_wait_until_it_has_been_read(
             monitor(pilot).post_message(Key(key, key if len(key) == 1 else None))
         await says(pilot, "Nothing was done yet")
         await pilot.press("y")
-        await says(pilot, "requeue: changed 1")
+        await says(pilot, "Requeued 1 task")
     assert rows(path, "SELECT checkpoint_name FROM checkpoints WHERE task_id = ?", shop.failed) == [("load",)]
 
 

@@ -52,13 +52,10 @@ async def test_a_value_is_edited_as_json_and_set_with_what_it_was(path: Address,
             editor.text = wrong
             await says(pilot, said)
             await pilot.press("ctrl+s")
-            assert "y does it" not in text(pilot)
+            assert "Press y to" not in text(pilot)
         editor.text = '{"page": 3}'
         await pilot.press("ctrl+s")
-        await says(pilot, "y does it", 'holds   {"page": 12}', "^o copies", '{"page": 3}')
-        focused = pilot.app.focused
-        assert focused is not None
-        assert focused.id == "no"
+        await says(pilot, "Press y to", 'holds   {"page": 12}', '{"page": 3}')
         await pilot.press("shift+tab", *"skip", "enter", "y")
         await says(pilot, "✓ set feeds/cursor")
     assert value(path, "cursor") == '{"page": 3}'
@@ -71,15 +68,14 @@ async def test_keys_are_deleted_one_or_several(path: Address, clock: ManualClock
     async with running(path, clock) as pilot:
         await to_key(pilot, "cursor")
         await pilot.press("D")
-        await says(pilot, "Delete this key?", "feeds/cursor", '{"page": 12}', "^o copies")
+        await says(pilot, "Delete this key?", "feeds/cursor", '{"page": 12}')
         await pilot.press("y")
         await says(pilot, "✓ deleted feeds/cursor")
         await until(pilot, lambda: table(pilot).row_count == 2 or table(pilot).ghost == "cursor")
         await pilot.press("asterisk", "D")
         await says(pilot, "all keys of feeds", "2 keys. Type 2 to go on", "feeds/etag, feeds/seen")
         await pilot.press("2", "y")
-        await says(pilot, "delete key: changed 2")
-        await pilot.press("escape")
+        await says(pilot, "✓ Deleted 2 keys.")
     assert rows(path, "SELECT * FROM state WHERE namespace = 'feeds'") == []
     assert [entry["action"] for entry in audit(path)] == ["delete"] * 2
 
@@ -109,6 +105,8 @@ async def test_cleanup_counts_first_asks_for_the_number_and_tells_how_far_it_is(
         await pilot.press("C")
         await says(pilot, "longer ago than", "Nothing to remove")
         await pilot.press("1", "y", "enter")
+        await says(pilot, "There is nothing to do.")
+        await pilot.press("escape")
         await gone(pilot, "longer ago than")
         await pilot.press("C")
         await says(pilot, "Nothing to remove")
@@ -118,14 +116,12 @@ async def test_cleanup_counts_first_asks_for_the_number_and_tells_how_far_it_is(
         await type_over(pilot, "30m")
         await says(
             pilot, "3 tasks that ended before 2026-01-01 00:30:00 UTC", "1 completed, 1 failed, 1 cancelled",
-            "Type 3", "^o copies",
+            "Type 3",
         )  # fmt: skip
         await pilot.press("tab", "4", "enter")
         await says(pilot, "✗ 4 is not 3")
         await pilot.press("backspace", "3", "y")
-        await says(pilot, "3 of 3", "clean up: removed 3", "ended · esc closes")
-        await pilot.press("escape")
-        await says(pilot, "✓ clean up: removed 3")
+        await says(pilot, "✓ Removed 3 tasks.")
     left = {task for (task,) in rows(path, "SELECT task_id FROM tasks")}
     assert left == {shop.pending, shop.running, shop.waiting, shop.backed_off, shop.delayed}
     [entry] = [entry for entry in audit(path) if entry["action"] == "cleanup"]
@@ -135,7 +131,7 @@ async def test_cleanup_counts_first_asks_for_the_number_and_tells_how_far_it_is(
 @pytest.mark.parametrize(
     "name", ["emit", "extend", "requeue", "cancel", "wake", "set", "delete", "cleanup", "many"]
 )
-async def test_on_a_low_terminal_a_dialog_begins_with_what_it_is_about_and_keeps_its_buttons(
+async def test_on_a_low_terminal_a_dialog_begins_with_what_it_is_about_and_keeps_its_keys(
     name: str, path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
@@ -158,8 +154,8 @@ async def test_on_a_low_terminal_a_dialog_begins_with_what_it_is_about_and_keeps
             about = "feeds/cursor"
         monitor(pilot).main.action_act("cancel" if name == "many" else name)
         await until(pilot, lambda: len(pilot.app.screen_stack) == 2)
-        await says(pilot, about, "Back  ")
-        assert "│" in next(line for line in text(pilot).splitlines() if "Back  " in line)
+        await says(pilot, about, "esc back")
+        assert "╰" in next(line for line in text(pilot).splitlines() if "esc back" in line)
 
 
 def test_a_cleanup_is_stopped_between_two_transactions_and_says_what_is_left(
@@ -176,7 +172,7 @@ def test_a_cleanup_is_stopped_between_two_transactions_and_says_what_is_left(
     tally = carry_out_all(operator, bulk, progress=told.append, stopped=lambda: len(told) == 2)
     assert [each.changed for each in told] == [2, 4, 4]
     assert (tally.stopped, tally.ended) == (True, True)
-    assert tally.line == "clean up: removed 4, not tried 3"
+    assert tally.line == "Removed 4 tasks, not tried 3."
     refused = carry_out_all(Operator(str(path), read_only=True), bulk, progress=print, stopped=lambda: False)
     assert refused.trouble.startswith("clean up is refused: read-only")
     gone = carry_out_all(Operator(str(path) + "x"), bulk, progress=print, stopped=lambda: False)

@@ -1,0 +1,230 @@
+"""How an action is confirmed: by its letter, by a word in the bottom border, and by the keys that pressed buttons."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+from rich.segment import Segment
+from rich.style import Style
+from textual.widget import Widget
+
+from dura import DurableEngine
+from dura_tui.settings.theme import OURS
+from dura_tui.terminal import typeahead
+from support.claims import claim, started
+from support.clocks import ManualClock
+from support.stores import Address, rows
+from tui.clicking import click
+from tui.harness import (
+    Screen,
+    ask,
+    fill,
+    go_to,
+    gone,
+    in_dialog,
+    monitor,
+    running,
+    says,
+    text,
+    tick,
+    until,
+)
+from tui.settling import LONGEST
+from tui.test_actions import audit, run_of
+
+pytestmark = pytest.mark.sqlite
+
+REFUND = "Refund 1200 EUR for order A-101?"
+
+
+def question(engine: DurableEngine, **more: Any) -> str:
+    return ask(engine, started(engine, name="refund", params=None), REFUND, {"type": "boolean"}, **more)
+
+
+def answers(path: Address, event: str) -> list[bool]:
+    found = rows(path, "SELECT payload FROM events WHERE event_name = ?", event)
+    return [json.loads(payload)["answer"] for (payload,) in found]
+
+
+def segments(pilot: Screen, words: str) -> list[Segment]:
+    """The visible pieces of the line with these words, inside the dialog."""
+    left, top, right, bottom = pilot.app.screen.query_one(".box").content_region.corners
+    strips = [strip.crop(left, right) for strip in pilot.app.screen._compositor.render_strips()[top:bottom]]
+    return [piece for strip in strips if words in strip.text for piece in strip if piece.text.strip()]
+
+
+def contrast(style: Style | None) -> float:
+    """The ratio between a text and its background, as WCAG defines it."""
+    assert style is not None
+    brightness = []
+    for colour in (style.color, style.bgcolor):
+        assert colour is not None
+        parts = colour.get_truecolor().normalized
+        red, green, blue = (x / 12.92 if x <= 0.04045 else ((x + 0.055) / 1.055) ** 2.4 for x in parts)
+        brightness.append(0.2126 * red + 0.7152 * green + 0.0722 * blue + 0.05)
+    return max(brightness) / min(brightness)
+
+
+async def test_the_same_letter_twice_answers_and_so_do_the_sequences_with_enter(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    ways = {
+        "y y": True, "n n": False, "n y y": True, "y n n": False, "right n": False,
+        "y enter y": True, "n enter y": False, "n enter n": False, "n ctrl+s y": False, "n tab tab tab enter": False,
+    }  # fmt: skip
+    events = {keys: question(engine) for keys in ways}
+    async with running(path, clock) as pilot:
+        for keys, event in events.items():
+            *first, last = keys.split()
+            await go_to(pilot, "8", event)
+            await pilot.press("i", *first)
+            assert answers(path, event) == [], keys
+            await pilot.press(last)
+            assert answers(path, event) == [ways[keys]], keys
+
+
+async def test_a_question_is_its_heading_and_a_text_with_a_double_letter_does_not_answer_it(
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    event = question(engine, timeout=50, details={"amount": 1200, "reason": "damaged"})
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "8", event)
+        await pilot.press("i")
+        await says(pilot, f"╭─ {REFUND} ─", "│  amount   1200", "│  reason   damaged", "expires in 50s")
+        await tick(pilot, clock, 8)
+        assert "expires in 42s" in in_dialog(pilot)
+        monkeypatch.setattr(typeahead, "_TEXT_SECONDS", LONGEST)
+        await pilot.press(*"cannot")
+        monkeypatch.setattr(typeahead, "_TEXT_SECONDS", 0.0)
+        await click(pilot, "n no", times=2)
+        await says(pilot, "▸ no", "Press n again to answer no.", "╰─ y yes · n no · r reason · esc back ─")
+        assert answers(path, event) == []
+        await click(pilot, "n no")
+        assert answers(path, event) == [False]
+
+
+async def test_y_extends_from_the_number_and_the_deadline_counts_until_then(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    for what in ("orders", "users"):
+        engine.spawn_task(name="export", params={"what": what})
+    task = claim(engine, timeout_secs=20)
+    claim(engine, timeout_secs=600)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "2", task.run_id)
+        await pilot.press("x")
+        await says(pilot, "╭─ Extend the lease of export orders ─", "╰─ y extend · esc back · tab more ─")
+        assert in_dialog(pilot) == "It expires in 20s, and the task then runs again. Add [120 ] seconds"
+        await tick(pilot, clock, 6)
+        assert "It expires in 14s" in in_dialog(pilot)
+        await pilot.press("y")
+        assert str(run_of(path, task.task_id)["claim_expires_at"]).startswith("2026-01-01T00:02:20")
+
+        await pilot.press("x")
+        engine.extend_claim(run_id=task.run_id, by_secs=294, claim_token=task.claim_token)
+        await says(pilot, "It expires in 4m 54s")
+        await pilot.press("enter", *"1day")
+        assert "[1day ]" in in_dialog(pilot), "the y of a unit is text"
+        await pilot.press("y")
+    assert str(run_of(path, task.task_id)["claim_expires_at"]).startswith("2026-01-02T00:05:00")
+
+
+async def test_the_keys_that_pressed_the_confirming_button_press_its_word(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    shop = fill(engine)
+    ways = ["W tab", "W right", "W h", "x tab tab tab", "x shift+tab", "x enter tab", "x enter l"]
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", shop.running)
+        for done, keys in enumerate(ways):
+            await pilot.press(*keys.split())
+            assert len(audit(path)) == done, keys
+            await pilot.press("enter")
+            assert len(audit(path)) == done + 1, keys
+
+
+async def test_the_words_in_the_border_can_be_clicked_and_the_reason_appears_on_demand(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    shop = fill(engine)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", shop.backed_off)
+        await pilot.press("w", "tab")
+        await says(pilot, "reason, for the audit")
+        await click(pilot, "esc back")
+        await gone(pilot, "Wake sync_crm")
+        await pilot.press("w")
+        await tick(pilot, clock, 40)
+        assert "it wakes in 50s" in in_dialog(pilot)
+        assert "reason" not in in_dialog(pilot)
+        await click(pilot, "r reason")
+        await pilot.press(*"why")
+        await click(pilot, "enter next")
+        await says(pilot, "Press y to wake the task.")
+        await click(pilot, "y wake")
+        await says(pilot, "✓ woke sync_crm")
+    assert [entry["reason"] for entry in audit(path)] == ["why"]
+
+
+async def test_a_bulk_action_without_refusals_closes_and_reports_in_the_status_line(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    for _ in range(6):
+        task_id = engine.spawn_task(name="sync", params=None).task_id
+        engine.cancel_task(task_id)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        await pilot.press("asterisk", "R")
+        await says(pilot, "Type 6")
+        await pilot.press("enter", "enter", "6", "enter", "enter")
+        await says(pilot, "Press y to requeue 6 tasks.")
+        assert rows(path, "SELECT DISTINCT state FROM tasks") == [("cancelled",)]
+        await pilot.press("y")
+        await until(pilot, lambda: len(pilot.app.screen_stack) == 1)
+        assert text(pilot).splitlines()[-2] == " ✓ Requeued 6 tasks."
+    assert rows(path, "SELECT DISTINCT state FROM tasks") == [("pending",)]
+
+
+async def test_a_selected_row_has_one_legible_colour_and_a_refusal_the_red_of_the_theme(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    shop = fill(engine)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", shop.running)
+        for name in (*OURS, "solarized-dark", "solarized-light"):
+            monitor(pilot).theme = name
+            await pilot.press("v")
+            row = segments(pilot, "Tasks")
+            assert len({piece.style and piece.style.color for piece in row}) == 1, name
+            assert min(contrast(piece.style) for piece in row) >= 4.5, name
+            await pilot.press("escape")
+        monitor(pilot).theme = "dura-safe-dark"
+        await pilot.press("x", "5")
+        engine.cancel_task(shop.running)
+        await pilot.press("y")
+        await says(pilot, "This task has changed since you saw it.")
+        [refusal] = segments(pilot, "✗ extend lease refused")
+        assert refusal.style is not None
+        assert refusal.style.color is not None
+        red = refusal.style.color.get_truecolor(monitor(pilot).ansi_theme).hex
+        assert red == OURS["dura-safe-dark"][0].error
+
+
+async def test_a_dialog_shows_one_scrollbar_however_many_of_its_parts_scroll(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    task = started(engine, name="paint", params=None)
+    form = {"enum": [f"colour {number}" for number in range(30)]}
+    event = ask(engine, task, "Which?\n" * 30, form, details=dict.fromkeys(form["enum"], 1))
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "8", event)
+        for key in ("i", "shift+tab", "r"):
+            await pilot.press(key)
+            screen = pilot.app.screen
+            scrolling = [part for part in screen.query(Widget) if part.show_vertical_scrollbar]
+            assert len(scrolling) > 1
+            assert (
+                sum(part.vertical_scrollbar in screen._compositor.visible_widgets for part in scrolling) == 1
+            )
