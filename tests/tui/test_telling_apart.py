@@ -111,4 +111,6 @@ async def test_a_value_that_the_key_or_the_event_has_is_not_repeated(
         for key, shown in (("3", "paid:ord_17"), ("4", "charge:ord_17"), ("8", "paid:ord_17")):
             await pilot.press(key)
             await says(pilot, shown)
-            assert " ord_17" not in text(pilot)
+            # The page below the list and the status line name the task in full.
+            row = next(line for line in text(pilot).splitlines() if shown in line)
+            assert " ord_17" not in row

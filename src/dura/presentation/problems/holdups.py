@@ -205,7 +205,7 @@ def blocked_loop(since: datetime | None, stack: Sequence[StackFrame], now: datet
 
 def paused_by(pause: PausedQueue, now: datetime) -> str:
     """For example ` (mia@office, 2m ago: the newsletter has a typo)`, as far as that is known."""
-    who = ", ".join(filter(None, (pause.by, pause.at and f"{ago(pause.at, now)} ago")))
+    who = ", ".join(filter(None, (pause.by, f"{ago(pause.at, now)} ago" if pause.at else "")))
     said = ": ".join(filter(None, (who, pause.reason)))
     return printable(said and f" ({said})")
 
