@@ -287,6 +287,13 @@ class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
         else:
             self.exit()
 
+    def action_help_quit(self) -> None:
+        """Quit on Ctrl-C, unless a dialog is open, whose input would be lost. Selected text is copied instead."""
+        if self.screen is self.main:
+            self.exit()
+        else:
+            super().action_help_quit()
+
     def on_unmount(self) -> None:
         show_local(False)
         self.stop_feed()

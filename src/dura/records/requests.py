@@ -222,7 +222,9 @@ class Want:
     state_keys: int = 500
     """The largest number of keys that are read from `namespace`."""
     state_like: str | None = None
-    """A text that the keys of `namespace` must contain, in any letter case."""
+    """A text that the keys of `namespace` must contain, in any letter case. Without `namespace`, all
+    namespaces are searched, except for dura's own.
+    """
     state_key: str | None = None
     """The only key that is read from `namespace`. Its value is not cut."""
     audit: int = 0

@@ -14,7 +14,8 @@ from textual.widgets import OptionList
 from textual.widgets.option_list import Option
 
 from dura.presentation.table import Column
-from dura_tui.dialogs.dialog import Dialog, Paragraph
+from dura_tui.dialogs.dialog import Dialog
+from dura_tui.dialogs.menu import Menu
 from dura_tui.settings.keys import displayed
 from dura_tui.settings.view_specs import VIEW_SPECS
 from dura_tui.views.tabs import Tab
@@ -32,17 +33,16 @@ class ChoiceDialog(Dialog[str]):
     ]
 
     def __init__(self, title: str, choices: Sequence[Choice], chosen: str, keys: str) -> None:
-        """Offer the choices. `keys` is the line below, which says what the keys do."""
+        """Offer the choices. `keys` is the line in the bottom border, which says what the keys do."""
         super().__init__()
         self.heading = title
         self._choices = choices
         self._chosen = chosen
-        self._list = OptionList(id="choices", compact=True, markup=False)
-        self._foot = Paragraph(keys, classes="foot")
+        self._list = Menu(id="choices")
+        self._keys = keys
 
     def body(self) -> ComposeResult:
         yield self._list
-        yield self._foot
 
     def on_mount(self) -> None:
         for name, key, label in self._choices:
@@ -50,6 +50,7 @@ class ChoiceDialog(Dialog[str]):
             self._list.add_option(Option(text, id=name))
         self._list.highlighted = [name for name, *_ in self._choices].index(self._chosen)
         self._list.focus()
+        self.show_keys(self._keys)
 
     def action_step(self, by: int) -> None:
         self._list.action_cursor_down() if by > 0 else self._list.action_cursor_up()
@@ -80,7 +81,7 @@ def view_dialog(tabs: Sequence[Tab], shown: str) -> ChoiceDialog:
         for view in VIEW_SPECS
         if view.name == tab.name
     ]
-    return ChoiceDialog("Views", choices, shown, "a view's key or enter goes there · esc leaves")
+    return ChoiceDialog("Views", choices, shown, "enter open · ↓ ↑ choose · esc back")
 
 
 def sort_dialog(sorts: Mapping[str, Column], own: str, now: str) -> ChoiceDialog:
@@ -92,5 +93,5 @@ def sort_dialog(sorts: Mapping[str, Column], own: str, now: str) -> ChoiceDialog
         text = Text(f"{sign} {name.ljust(10)}{column.label.lower()}", "bold" if by_this else "")
         choices.append((f"-{name}" if now == name else name, str(number) if number < 10 else "", text))
     chosen = f"-{now}" if now in sorts else now.removeprefix("-")
-    keys = "a number or enter sorts · the same again turns it round · esc leaves"
+    keys = "enter sort · the same column again reverses · esc back"
     return ChoiceDialog("Sort by", choices, chosen, keys)

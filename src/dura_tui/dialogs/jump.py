@@ -1,7 +1,8 @@
-"""From any part of a task's id, key or name to the task, while it is typed or pasted."""
+"""The dialog that finds a task, a view or a state key by a part of its name, while that is typed or pasted."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import ClassVar, Final
@@ -17,10 +18,14 @@ from dura.presentation.cells import plain
 from dura.presentation.lists.tasks import state_cell, task_cell
 from dura.presentation.parameters import Differences
 from dura.presentation.printing import to_text
-from dura.records import Snapshot, TaskRow, Want
+from dura.presentation.text import json_line
+from dura.records import Snapshot, StateRow, TaskRow, Want
 from dura.text.display import short_id
 from dura_tui import format as fmt
-from dura_tui.dialogs.dialog import Dialog, Paragraph
+from dura_tui.dialogs.dialog import Dialog, Paragraph, put
+from dura_tui.dialogs.menu import Menu
+from dura_tui.settings.bookmark import Bookmark
+from dura_tui.views.tabs import Tab
 from dura_tui.widgets.entry import Entry
 
 _MOST: Final = 20
@@ -29,112 +34,157 @@ _ROOM: Final = 18
 """A task that needs more characters for its name, key and parameters gets the short form of its id."""
 
 
-class JumpDialog(Dialog[str]):
-    """Returns the id of the task that was found."""
+_MOST_KEYS: Final = 10
 
-    heading = "Find a task"
+_QUIT: Final = "\0quit"
+"""The id of the choice that ends the monitor. Only the id of a task's choice has no NUL."""
+
+
+class JumpDialog(Dialog[str | Bookmark | StateRow]):
+    """Returns the id of a task, a view as a bookmark, or a state key. If a task matches, the cursor begins on it."""
+
+    heading = "Go to"
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("down,ctrl+n", "move(1)", show=False),
         Binding("up,ctrl+p", "move(-1)", show=False, priority=True),
     ]
 
-    def __init__(self) -> None:
+    def __init__(self, tabs: Sequence[Tab]) -> None:
         super().__init__()
+        self._tabs = tabs
         self._entry = Entry(
-            placeholder="any part of its key, id or name, or the whole id of its run", id="jump", compact=True
+            placeholder="part of a task's id, key or name, a view, or a state key", id="jump", compact=True
         )
-        self._list = OptionList(id="found", compact=True, markup=False)
-        self._foot = Paragraph(classes="foot")
+        self._list = Menu(id="found")
+        self._hint = Paragraph(classes="hint")
         self._part = ""
         """What was typed."""
-        self._found: tuple[TaskRow, ...] | None = None
-        """The tasks that have it in their key, id or name; None while they are searched."""
+        self._results: dict[str | None, str | Bookmark | StateRow] = {}
+        """What each choice stands for, by the id of its option."""
+        self._is_searching = True
         self._differences = Differences()
         self._opens = False
-        """Whether Enter was pressed before they were found."""
+        """Whether Enter was pressed during the search."""
+        self._has_moved = False
+        """Whether the user has moved the cursor since the text last changed."""
 
     def body(self) -> ComposeResult:
         yield self._entry
         yield self._list
-        yield self._foot
+        yield self._hint
 
     def on_mount(self) -> None:
-        self._list.display = False
-        self._list.can_focus = False
+        self._list.display = self._list.can_focus = self._hint.display = False
         self._entry.focus()
-        self._draw_foot()
+        self.show_keys("enter open · ↓ ↑ choose · esc back")
 
     def wants(self, want: Want) -> Want:
-        return replace(want, find=self._part, found=_MOST + 1) if self._part else want
+        if not self._part:
+            return want
+        keys = replace(want, namespace=None, state_like=self._part, state_keys=_MOST_KEYS)
+        return replace(keys, find=self._part, found=_MOST + 1)
 
     def show(self, snapshot: Snapshot, now: datetime) -> None:
-        """List the tasks; the cursor stays on its task."""
+        """List the views, the tasks and the state keys that match. The cursor stays on its choice."""
         if not self._part:
             return
-        self._found = snapshot.found
-        chosen, ids = self._chosen(), [task.task_id for task in self._found[:_MOST]]
-        self._list.clear_options()
-        self._differences.compare(self._found)
-        self._list.add_options(
-            [Option(_line(task, self._differences, now), id=task.task_id) for task in self._found[:_MOST]]
-        )
-        self._list.display = bool(ids)
-        if ids:
-            self._list.highlighted = ids.index(chosen) if chosen in ids else 0
-        self._draw_foot(cut="found" in snapshot.truncated)
-        if self._opens and len(ids) == 1:
-            self.dismiss(ids[0])
+        chosen = None if self._is_searching else self._chosen()
+        self._differences.compare(snapshot.found)
+        tasks = {task.task_id: _line(task, self._differences, now) for task in snapshot.found[:_MOST]}
+        views = [tab for tab in self._tabs if tab.name.startswith(self._part.lower())]
+        rows: list[tuple[str, Text, str | Bookmark | StateRow]] = [
+            *((f"\0{tab.name}", _other("view", tab.label, tab.key), Bookmark(tab.name)) for tab in views),
+            *([(_QUIT, _other("command", "Quit", ""), "")] if self._part in ("q", "q!", "quit") else ()),
+            *((task_id, line, task_id) for task_id, line in tasks.items()),
+            *(
+                (
+                    f"\0{row.namespace}\0{row.key}",
+                    _other("state key", f"{row.namespace} / {row.key}", json_line(row.value)),
+                    row,
+                )
+                for row in snapshot.state
+            ),
+        ]
+        self._results = {name: result for name, _, result in rows}
+        self._is_searching = False
+        self._list.set_options([Option(line, id=name) for name, line, _ in rows])
+        self._list.display = bool(rows)
+        names = [name for name, *_ in rows]
+        likely = [_QUIT] if self._quits else [*tasks] or [name for name in names if name == _QUIT] or names
+        if rows:
+            self._list.highlighted = names.index(chosen if chosen in names else likely[0])
+        put(self._hint, Text(_what_is_missing(snapshot, found=bool(rows))))
+        if self._opens and (len(likely) == 1 or (views and not tasks)):
+            self._open(likely[0])
         self._opens = False
+
+    @property
+    def _quits(self) -> bool:
+        """Whether Enter quits although tasks may match, as it does in vi."""
+        return self._part in ("q", "q!") and not self._has_moved
 
     def _chosen(self) -> str | None:
         place = self._list.highlighted
         return None if place is None else self._list.get_option_at_index(place).id
 
-    def _draw_foot(self, *, cut: bool = False) -> None:
-        text = "enter opens it · ↓ ↑ choose · esc leaves"
-        if self._part and self._found is None:
-            text = "looking …"
-        elif self._found is not None and not self._found:
-            text = (
-                "the search took too long: type more of it"
-                if cut
-                else "no task has this in its key, id or name"
-            )
-        elif self._found is not None and len(self._found) > _MOST:
-            text = f"more than {_MOST}, the latest ids first: type more · {text}"
-        elif cut:
-            text = f"there may be more: the search took too long · {text}"
-        self._foot.update(Text(text))
+    def _open(self, name: str | None) -> None:
+        if name == _QUIT:
+            self.app.exit()
+        elif name in self._results:
+            self.dismiss(self._results[name])
 
     @on(Input.Changed)
     def _typed(self, event: Input.Changed) -> None:
         event.stop()
         part = event.value.strip()[:_LONGEST]
         if part != self._part:
-            self._part, self._found, self._opens = part, None, False
+            self._part, self._is_searching, self._opens, self._has_moved = part, True, False, False
             self._differences = Differences()
             self._list.display = self._list.display and bool(part)
-            self._draw_foot()
+            put(self._hint, Text("looking …" if part and not self._list.display else ""))
             self.post_message(self.WantChanged())
 
     @on(Input.Submitted)
     def _enter(self, event: Input.Submitted) -> None:
-        """Open the highlighted task; during a search, open what is found if it is only one."""
+        """Open the choice under the cursor; during a search, open what is found if there is no doubt."""
         event.stop()
-        if self._found is None:
+        if self._quits:
+            self._open(_QUIT)
+        elif self._is_searching:
             self._opens = bool(self._part)
-        elif self._found:
-            self.dismiss(self._chosen())
+        else:
+            self._open(self._chosen())
 
     @on(OptionList.OptionSelected)
     def _selected(self, event: OptionList.OptionSelected) -> None:
         event.stop()
-        self.dismiss(event.option_id)
+        self._open(event.option_id)
 
     def action_move(self, step: int) -> None:
-        if self._found:
-            count = min(len(self._found), _MOST)
-            self._list.highlighted = ((self._list.highlighted or 0) + step) % count
+        if self._results and not self._is_searching:
+            self._has_moved = True
+            self._list.highlighted = ((self._list.highlighted or 0) + step) % len(self._results)
+
+
+def _what_is_missing(snapshot: Snapshot, *, found: bool) -> str:
+    if len(snapshot.found) > _MOST:
+        return f"More than {_MOST} tasks match, the latest ids first. Type more."
+    if {"found", "state"}.intersection(snapshot.truncated):
+        return "The search took too long, so there may be more. Type more."
+    if len(snapshot.state) == _MOST_KEYS:
+        return "More state keys may match. Type more."
+    return "" if found else "No task, view or state key has this in its name."
+
+
+def _other(kind: str, name: str, more: str) -> Text:
+    """Return the line of a choice that is not a task."""
+    return Text.assemble(
+        (f"{kind}  ", "cyan"),
+        (fmt.printable(name), "bold"),
+        (f"  {more[:_LONGEST]}", "bright_black"),
+        no_wrap=True,
+        overflow="ellipsis",
+    )
 
 
 def _line(task: TaskRow, differences: Differences, now: datetime) -> Text:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
+import textwrap
+from collections.abc import Sequence
+from typing import ClassVar, Final
 
+from rich.cells import cell_len
 from rich.text import Text
 from textual import on
 from textual.app import ComposeResult
@@ -16,11 +19,17 @@ from dura.presentation.documents import escaped
 from dura.redaction import MARK
 from dura.stored_json.jsontext import is_json
 from dura_tui import format as fmt
-from dura_tui.dialogs.dialog import Dialog, Paragraph
+from dura_tui.dialogs.dialog import Dialog, Paragraph, put
 from dura_tui.reading.messages import CopyAsked
-from dura_tui.settings.keys import DEFAULT_KEYMAP, FIXED, Keymap, grouped
+from dura_tui.settings.keys import DEFAULT_KEYMAP, FIXED, IN_DIALOGS, Keymap, grouped
 from dura_tui.widgets.filter_line import FilterLine
 from dura_tui.widgets.text_view import TextView
+
+_FRAME_CELLS: Final = 8
+"""The cells of the dialog's width that its border, its padding and its scroll bar take."""
+
+_KEY_CELLS, _NAME_CELLS, _LEAST_CELLS = 5, 18, 24
+"""The widths of the help's columns: the key, its name, and at least so much for what it does."""
 
 
 class ReadingDialog(Dialog[None]):
@@ -42,13 +51,13 @@ class ReadingDialog(Dialog[None]):
         self._source = source
         self._view = TextView()
         self._line = FilterLine(placeholder="any part of the text", id="search")
-        self._foot = Paragraph(classes="foot")
+        self._hint = Paragraph(classes="hint")
         self._part = ""
 
     def body(self) -> ComposeResult:
         yield self._view
         yield self._line
-        yield self._foot
+        yield self._hint
 
     def on_mount(self) -> None:
         self._view.show_lines(self._lines)
@@ -57,18 +66,17 @@ class ReadingDialog(Dialog[None]):
 
     def _say(self) -> None:
         at, count = self._view.place
+        hint = f"{MARK} stands for what may be secret; start with --reveal to see it" * (MARK in self._source)
         if self._part:
             found = f"line {at} of {count} with" if count else "nothing has"
-            then = "n N moves" if count else "/ searches again"
-            text = f"{found} {fmt.clip(fmt.printable(self._part), 30)} · {then} · esc closes"
-        else:
-            text = f"esc closes · ↓ ↑ PgDn PgUp scroll · / search{' · y copies it' if self._source else ''}"
-            if MARK in self._source:
-                text += f"\n{MARK} stands for what may be secret; start with --reveal to see it"
-        self._foot.update(Text(text))
+            hint = f"{found} {fmt.clip(fmt.printable(self._part), 30)}"
+        put(self._hint, Text(hint))
+        keys = ["n next · N previous" * bool(count), "/ search", "y copy" * bool(self._source)]
+        self.show_keys(" · ".join([*keys, "↓ ↑ scroll", "esc back"]))
 
     def action_search(self) -> None:
         self._line.edit(self._part)
+        self.show_keys("enter search · esc back")
 
     def action_found(self, step: int) -> None:
         self._view.next_found(step)
@@ -85,6 +93,7 @@ class ReadingDialog(Dialog[None]):
     @on(FilterLine.Left)
     def _leave_search(self) -> None:
         self._view.focus()
+        self._say()
 
     def action_copy(self) -> None:
         if self._source:
@@ -93,18 +102,41 @@ class ReadingDialog(Dialog[None]):
             self.app.post_message(CopyAsked(text, what))
 
 
-def help_lines(view: str, about: tuple[str, ...], keymap: Keymap = DEFAULT_KEYMAP) -> list[Cell]:
-    """What a view shows, then all keys by group, and what the glyphs mean. `about` may hold keys, as `{filter}`."""
-    lines: list[Cell] = [
-        cell(f"{view.capitalize()}", "bold cyan"),
-        *(cell(f"  {line.format_map(keymap.by_name())}") for line in about),
-        cell(""),
-    ]
-    for group, keys in grouped():
-        lines += [cell(group, "bold cyan"), *(_key(keymap.shown(key), keymap.help(key)) for key in keys)]
-        if group == "Moving":
-            lines += [_key(shown, help_text) for shown, help_text in FIXED]
-        lines.append(cell(""))
+def help_lines(
+    view: str,
+    about: tuple[str, ...],
+    keymap: Keymap = DEFAULT_KEYMAP,
+    own: Sequence[tuple[str, str]] = (),
+    width: int = 80,
+) -> list[Cell]:
+    """Return the keys of a view in columns, what the view shows, all keys by group, and what the signs mean.
+
+    Args:
+        view: The view's name.
+        about: What the view shows. It may name keys, as in `{filter}`.
+        keymap: The keys as the settings assign them.
+        own: The keys that work in this view, each with its name in the last line.
+        width: The width of the terminal.
+    """
+    room = width * 96 // 100 - _FRAME_CELLS
+    lines = [cell(f"Keys in {view.capitalize()}", "bold cyan"), *_in_columns(own, room), cell("")]
+    lines.append(cell("What it shows", "bold cyan"))
+    for paragraph in about:
+        lines += [
+            cell(f"  {line}")
+            for line in textwrap.wrap(paragraph.format_map(keymap.by_name()), max(room - 2, 10))
+        ]
+    groups = {
+        group: [
+            (keymap.shown(key), key.name.lower(), keymap.help(key).removeprefix(f"{key.name}: "))
+            for key in keys
+        ]
+        for group, keys in grouped()
+    }
+    groups["Moving"] += [(shown, "", does) for shown, does in FIXED]
+    for group, rows in (*groups.items(), ("In the dialog of an action", IN_DIALOGS)):
+        lines += [cell(""), cell(group, "bold cyan"), *(line for row in rows for line in _key(*row, room))]
+    lines.append(cell(""))
     lines.append(cell("Signs", "bold cyan"))
     signs = [(glyph, cells.STYLES[name], str(name)) for name, glyph in cells.GLYPHS.items()]
     signs += [(glyph, "magenta", f"sleeps: {name}") for name, glyph in cells.CAUSE_GLYPHS.items()]
@@ -128,5 +160,26 @@ def help_lines(view: str, about: tuple[str, ...], keymap: Keymap = DEFAULT_KEYMA
     return lines
 
 
-def _key(shown: str, help_text: str) -> Cell:
-    return ((f"  {shown.ljust(11)} ", "bold"), (help_text, ""))
+def _in_columns(keys: Sequence[tuple[str, str]], room: int) -> list[Cell]:
+    """Return keys with their names in as many columns as fit, to be read from top to bottom."""
+    key_cells = max((cell_len(key) for key, _ in keys), default=0)
+    name_cells = max((cell_len(name) for _, name in keys), default=0)
+    rows = -(-len(keys) // max(room // (key_cells + name_cells + 3), 1))
+    return [
+        tuple(
+            piece
+            for key, name in keys[row::rows]
+            for piece in ((f"  {key:>{key_cells}} ", "bold blue"), (name.ljust(name_cells), ""))
+        )
+        for row in range(rows)
+    ]
+
+
+def _key(shown: str, name: str, does: str, room: int) -> list[Cell]:
+    """Return a key, its name, and what it does, unless the name has said that."""
+    key = f"  {shown:>{_KEY_CELLS}} "
+    name = f"{name} ".ljust(_KEY_CELLS + _NAME_CELLS + 3 - len(key))
+    indent = len(key + name)
+    does = "" if does.lower() == name.strip() else does
+    first, *rest = (textwrap.wrap(does, room - indent) if room - indent >= _LEAST_CELLS else None) or [does]
+    return [((key, "bold blue"), (name, "bold"), (first, "")), *(cell(" " * indent + line) for line in rest)]

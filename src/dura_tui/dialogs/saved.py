@@ -16,6 +16,7 @@ from textual.widgets.option_list import Option
 
 from dura_tui import format as fmt
 from dura_tui.dialogs.dialog import Dialog, Paragraph
+from dura_tui.dialogs.menu import Menu
 from dura_tui.settings import saved
 from dura_tui.settings.bookmark import Bookmark
 from dura_tui.settings.saved import LONGEST_NAME, SavedFiltersError
@@ -35,16 +36,14 @@ class SavedDialog(Dialog[Bookmark]):
         self._kept: tuple[Bookmark, ...] = ()
         self._asked: Callable[[], None] | None = None
         """What `y` does, while the dialog asks whether to delete or replace a filter."""
-        self._list = OptionList(id="saved", compact=True, markup=False)
+        self._list = Menu(id="saved")
         self._message = Paragraph(id="message")
         self._entry = Entry(placeholder="a name for it", id="name", compact=True, max_length=LONGEST_NAME)
-        self._foot = Paragraph(classes="foot")
 
     def body(self) -> ComposeResult:
         yield self._list
         yield self._message
         yield self._entry
-        yield self._foot
 
     def on_mount(self) -> None:
         self._fill()
@@ -67,35 +66,41 @@ class SavedDialog(Dialog[Bookmark]):
             self._tell("none yet: filter or sort a list, then come here to keep that")
         else:
             self._tell("")
-        self._foot.update(self._keys())
+        self._show_keys()
         if self._kept:
             self._list.highlighted = min(marked, len(self._kept) - 1)
             self._list.focus()
         elif self._entry.display:
             self._entry.focus()
 
-    def _keys(self) -> str:
-        keys = ["enter shows it · d deletes it"] * bool(self._kept)
-        keys += ["tab to the name, enter keeps it"] * bool(self._entry.display)
-        return " · ".join([*keys, "esc leaves"])
+    def _show_keys(self) -> None:
+        if self._entry.has_focus:
+            keys = ["enter save", "tab list" * bool(self._kept)]
+        else:
+            keys = [
+                "enter show · d delete" * bool(self._kept),
+                "tab save the present one" * self._entry.display,
+            ]
+        self.show_keys(" · ".join([*keys, "esc back"]))
 
     def _tell(self, text: str, style: str = "") -> None:
-        self._message.update(Text(fmt.printable(text), style))
+        self._message.update(Text.assemble((fmt.printable(text), style)))
         self._message.display = bool(text)
 
-    def _ask(self, question: str, then: Callable[[], None]) -> None:
+    def _ask(self, question: str, verb: str, then: Callable[[], None]) -> None:
         """Wait for `y`. Nothing has the focus meanwhile, since the name's line would take that key as text."""
         self._asked = then
         self.set_focus(None)
         self._tell(question, "yellow")
-        self._foot.update("y does it · any other key goes back")
+        self.show_keys(f"y {verb} · esc back")
 
     def on_descendant_focus(self) -> None:
         """A click into the list or the line withdraws the question."""
         if self._asked is not None and self.focused is not None:
             self._asked = None
             self._tell("")
-            self._foot.update(self._keys())
+        if self._asked is None:
+            self._show_keys()
 
     def on_key(self, event: Key) -> None:
         """Take the answer to a question, or `d`, which asks whether to delete the marked filter."""
@@ -107,10 +112,10 @@ class SavedDialog(Dialog[Bookmark]):
             self._fill(place or 0)
             if event.key == "y":
                 confirmed()
-        elif event.character == "d" and self._list.has_focus and place is not None:
+        elif event.key == "d" and self._list.has_focus and place is not None:
             event.stop()
             name = self._kept[place].name
-            self._ask(f"Delete {name!r}?", partial(self._delete, name, place))
+            self._ask(f"Delete {name!r}?", "delete", partial(self._delete, name, place))
 
     def _delete(self, name: str, place: int) -> None:
         try:
@@ -128,7 +133,7 @@ class SavedDialog(Dialog[Bookmark]):
             return
         bookmark = replace(self._present, name=name)
         if any(kept.name == name for kept in self._kept):
-            self._ask(f"{name!r} exists. Replace it?", partial(self._save, bookmark))
+            self._ask(f"{name!r} exists. Replace it?", "replace", partial(self._save, bookmark))
         else:
             self._save(bookmark)
 

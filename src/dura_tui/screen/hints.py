@@ -23,11 +23,17 @@ def hints(
     if view.marked() or view.all_filtered():
         # What was searched for is there, so the keys of actions come before those that search.
         found.sort(key=lambda hint: hint[2] in ("screen.filter", "screen.sort"))
-    found.append(("q", "quit", "screen.quit"))
+    found += [("q", "quit", "screen.quit"), (":", "go to", "screen.jump")]
     # How to go on must be in sight, even where there is no room for all.
-    found.insert(0 if frozen else -1, freeze)
+    found.insert(0 if frozen else len(found), freeze)
     found.append(("?", "help", "screen.help"))
     return _with_keys(found, keymap)
+
+
+def all_hints(view: View, keymap: Keymap, now: Sequence[Hint]) -> list[Hint]:
+    """The keys that apply `now`, and after those of the view the actions that it offers for other rows."""
+    offered = [(ACTIONS[name].hotkey, ACTIONS[name].label, f"screen.act('{name}')") for name in view.acts]
+    return list(dict.fromkeys([*_with_keys([*view.hints(), *offered], keymap), *now]))
 
 
 def _with_keys(found: Sequence[Hint], keymap: Keymap) -> list[Hint]:

@@ -11,6 +11,7 @@ from rich.text import Text
 from textual import on
 from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
+from textual.events import DescendantFocus
 from textual.screen import Screen
 from textual.widgets import Static
 
@@ -19,7 +20,7 @@ from dura.address import short_name
 from dura.checks import absolute
 from dura.errors import InvalidFilter
 from dura.presentation import summary
-from dura.records import Snapshot, Want
+from dura.records import Snapshot, StateRow, Want
 from dura.text import shown_time
 from dura_tui import dialogs, views
 from dura_tui import format as fmt
@@ -30,20 +31,22 @@ from dura_tui.dialogs.dialog import Dialog, Result
 from dura_tui.reading.messages import CopyAsked
 from dura_tui.reading.open_store import OpenStore
 from dura_tui.running_app import RunningApp
-from dura_tui.screen.hints import hints
+from dura_tui.screen.hints import all_hints, hints
 from dura_tui.settings import saved
 from dura_tui.settings.bookmark import Bookmark, InvalidBookmark, bookmark_command, check_bookmark
 from dura_tui.settings.keys import KEYS
 from dura_tui.settings.view_specs import VIEW_FILTERS, VIEWS
 from dura_tui.views.panes import Panes
 from dura_tui.views.tabs import Tab, tab_strip, tabs
-from dura_tui.views.view import View
+from dura_tui.views.view import Hint, View
 from dura_tui.widgets.bars import Freshness, Line, key_line, message_text, title_line, trouble_text
+from dura_tui.widgets.filter_line import CompletedLine
 from dura_tui.widgets.live_table import LiveTable
 from dura_tui.widgets.store_line import severity_badge, store_line
 
 if TYPE_CHECKING:
     from dura_tui.views.history import HistoryView
+    from dura_tui.views.state import StateView
     from dura_tui.views.tasks import TasksView
 
 _OUTCOME_SECONDS: Final = 12.0
@@ -167,9 +170,21 @@ class MainScreen(Screen[None]):
             # Below a dialog, Textual would draw the whole screen for each change.
             self._draw_tabs()
         self._draw_trouble(fresh, now)
-        self._draw_status(now)
-        keys = hints(self.view, app.operator, app.keymap, frozen=app.frozen, more=self.panes.hints())
-        self._keys.put(key_line(width, keys))
+        self._draw_foot()
+
+    @on(View.CursorMoved)
+    @on(DescendantFocus)
+    def _draw_foot(self) -> None:
+        """Draw the status and the keys, which are the only lines that depend on the cursor and the focus."""
+        if self.store is self.dura_app.store and self.panes.is_attached:
+            self._draw_status(self.dura_app.now())
+            self._keys.put(key_line(self.size.width, self._hints()))
+
+    def _hints(self) -> list[Hint]:
+        if isinstance(self.focused, CompletedLine):
+            return self.focused.hints()
+        app = self.dura_app
+        return hints(self.view, app.operator, app.keymap, frozen=app.frozen, more=self.panes.hints())
 
     def _draw_tabs(self) -> None:
         self._tabs.put(tab_strip(*self.app.size, self._offered(), self.panes.tab))
@@ -311,7 +326,16 @@ class MainScreen(Screen[None]):
         self._open(dialogs.SavedDialog(saved.default_path(), kept), self.go)
 
     def action_jump(self) -> None:
-        self._open(dialogs.JumpDialog(), self._show_task)
+        self._open(dialogs.JumpDialog(self._offered()), self._jump)
+
+    def _jump(self, found: str | Bookmark | StateRow) -> None:
+        if isinstance(found, str):
+            self._show_task(found)
+        elif isinstance(found, Bookmark):
+            self.action_view(found.view)
+        else:
+            cast("StateView", self.panes.views["state"]).show_key(found)
+            self.action_view("state")
 
     @on(View.OpenTask)
     def _open_task(self, event: View.OpenTask) -> None:
@@ -415,10 +439,6 @@ class MainScreen(Screen[None]):
     def _want_changed(self) -> None:
         self.dura_app.want_changed()
 
-    @on(View.CursorMoved)
-    def _cursor_moved(self) -> None:
-        self.draw_lines()
-
     @on(View.Redraw)
     def _redraw(self) -> None:
         self.panes.draw(self.dura_app.now())
@@ -444,11 +464,11 @@ class MainScreen(Screen[None]):
             self.tell("actions here are done to marked rows, or to one", done=False)
             return
         table.mark_all()
-        self.draw_lines()
+        self._redraw()
 
     def action_unmark(self) -> None:
         self.view.unmark()
-        self.draw_lines()
+        self._redraw()
 
     @property
     def _has_left_list(self) -> bool:
@@ -479,7 +499,9 @@ class MainScreen(Screen[None]):
     # --- the screen --------------------------------------------------------------------------------------------------
 
     def action_help(self) -> None:
-        lines = dialogs.help_lines(self.shown, self.view.about, self.dura_app.keymap)
+        keymap = self.dura_app.keymap
+        keys = [(key, label) for key, label, _ in all_hints(self.view, keymap, self._hints())]
+        lines = dialogs.help_lines(self.shown, self.view.about, keymap, keys, self.size.width)
         self.app.push_screen(dialogs.ReadingDialog("Help", lines))
 
     def action_freeze(self) -> None:

@@ -118,7 +118,7 @@ KEYS: Final = (
             for view in VIEW_SPECS
         ),
         ("v", "views", "Views", "All views in a list, with their keys"),
-        (":", "jump", "Jump", "Find a task by any part of its key or id"),
+        (":", "jump", "Jump", "Go to a task, a view or a state key by any part of its name; :q quits"),
         ("-", "last_view", "Last view", "The view before this one"),
         ("[", "neighbour(-1)", "View to the left", "The view to the left"),
         ("]", "neighbour(1)", "View to the right", "The view to the right"),
@@ -134,7 +134,7 @@ KEYS: Final = (
         "Lists",
         ("space", "mark", "Mark", "Mark or unmark the row: actions then apply to the marked rows"),
         ("V", "mark_range", "Mark range", "Mark all rows from the one marked last to this one"),
-        ("*", "mark_all", "All that match", "Act on all that match the filter, not only on what is shown"),
+        ("*", "mark_all", "All that match", "Mark all that match the filter, not only what is shown"),
         ("u", "unmark", "Unmark", "Remove all marks"),
         ("/", "filter", "Filter", "Filter the list; where a view has no filter, the tasks"),
         ("A", "everywhere", "Search everywhere", "Search for the last filter term alone"),
@@ -158,11 +158,11 @@ KEYS: Final = (
         ("r", "refresh", "Refresh", "Read the store now, and draw the whole screen again"),
         ("!", "quiet", "Quiet", "Silence the current alerts until they are raised again"),
         ("^g", "app.next_store", "Next store", "The next store, if several are open; also in dialogs"),
-        ("F", "fill", "Fill", "Let the task fill a wide screen; again to show the list beside it"),
+        ("F", "fill", "Fill", "Let the task fill the screen; again to show the list with it"),
         ("U", "utc", "UTC", "Show times in UTC; again for local time"),
         ("T", "theme", "Next theme", "The next theme: dark, light, and two for the colour-blind"),
         ("?", "help", "Help", "This help"),
-        ("q", "quit", "Quit", "Quit"),
+        ("q", "quit", "Quit", "Quit; also :q, or ^c outside a dialog"),
     ),
 )
 
@@ -187,11 +187,20 @@ PALETTE: Final = "^p"
 
 FIXED: Final = (
     ("enter", "Open what is under the cursor"),
-    ("tab", "To the other table"),
+    ("tab", "To the next table"),
     (PALETTE, "Command palette: every view and action by name"),
     ("^z", "Suspend the monitor until the shell's fg; in an editor of JSON, undo"),
 )
 """Keys that cannot be changed."""
+
+IN_DIALOGS: Final = (
+    ("y", "confirm", "Do the action; Enter only moves to the next field"),
+    ("r", "reason", "Add a reason for the audit"),
+    ("^o", "copy command", "Copy the dura command that does the same"),
+    ("^s", "skip", "Skip the remaining fields"),
+    ("esc", "back", "Close the dialog, and change nothing"),
+)
+"""The keys in the dialog of an action, each with its name and what it does."""
 
 UNASSIGNABLE: Final = frozenset(
     (

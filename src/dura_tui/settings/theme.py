@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import Final
+from typing import ClassVar, Final
 
 from rich.color import Color, ColorSystem
 from rich.segment import Segment
@@ -32,6 +32,7 @@ def _rgb(colour: str) -> tuple[int, int, int]:
 def _greys(cursor: str, faint: str) -> dict[str, str]:
     """Variables for the styles. Textual would mix its own shades, which terminals with 256 colours do not have."""
     shades = dict.fromkeys(("cursor", "surface-lighten-1", "panel-lighten-1", "panel-lighten-2"), cursor)
+    shades |= dict.fromkeys(("block-cursor-background", "block-cursor-blurred-background"), cursor)
     return {**shades, "faint": faint}
 
 
@@ -55,6 +56,8 @@ def _theme(name: str, foreground: str, colours: str, bright: str) -> tuple[Theme
         panel=panel,
         variables={
             "input-selection-background": f"{blue} {35 if dark else 25}%",
+            "block-cursor-foreground": foreground,
+            "text-error": red,
             **_greys(cursor, bright.split()[0]),
         },
     )
@@ -154,6 +157,11 @@ def _recolouring(palette: TerminalTheme) -> LineFilter:
 
 class ThemedApp(App[None]):
     """An app in our colours, or in none."""
+
+    # Textual dims the explanations in the command palette, which leaves the selected one too little contrast.
+    CSS: ClassVar[str] = (
+        "CommandPalette > .command-palette--help-text { color: $foreground; text-style: not bold; }"
+    )
 
     def begin_with_theme(self, name: str) -> None:
         """Set the first theme. The ordinary way would make Textual read all styles a second time."""

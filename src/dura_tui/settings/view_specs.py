@@ -106,7 +106,7 @@ VIEW_SPECS: Final = (
         help="namespaces, keys and values",
         drawn_by="state:StateView",
         tables=(NAMESPACES,),
-        filter=ViewFilter((), "part of a key", on_screen=True),
+        filter=ViewFilter((), "part of a key, in any namespace", on_screen=True),
     ),
     ViewSpec(
         name="failures",

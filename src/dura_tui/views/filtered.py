@@ -11,7 +11,6 @@ from typing import Any, ClassVar, Final, Generic, TypeVar
 from rich.text import Text
 from textual import on
 from textual.app import ComposeResult
-from textual.widgets import Input
 
 from dura.filters import FIELDS, parse, texts, to_line, why_nothing
 from dura.presentation.cells import FAINT
@@ -94,9 +93,11 @@ class FilteredView(View, Generic[Record]):
         return {column.sort: column for column in self.table.all_columns if column.sort}
 
     def set_filter(self, line: str) -> None:
-        where = parse(line, self.filtered.fields)
+        self._change_filter(self.where, parse(line, self.filtered.fields))
+
+    def _change_filter(self, before: tuple[Condition, ...], where: tuple[Condition, ...]) -> None:
         if where != self.where:
-            earlier, added = _parts(self.where, where)
+            earlier, added = _parts(before, where)
             self.filter_by(where, earlier if added else (), added if earlier else ())
 
     def filter_by(
@@ -192,7 +193,7 @@ class FilteredView(View, Generic[Record]):
                 nothing = f"Nothing found: {self._stopped_text}."
             elif why := why_nothing(self.where, self.filtered.fields):
                 nothing = f"Nothing found: {printable(why[0])}."
-            keys = [self._hidden(0), f"{self._key('back')} clears the filter."]
+            keys = [] if self.completing else [self._hidden(0), f"{self._key('back')} clears the filter."]
             self.table.empty = f"{nothing} {'; '.join(filter(None, keys))}"
         super().show(snapshot, now)
         self._box.know_more()
@@ -318,8 +319,22 @@ class FilteredView(View, Generic[Record]):
         return self._box.is_open
 
     def edit_filter(self) -> bool:
-        line = self.filter_now
-        self._box.edit(f"{line} " if line else "")
+        # The list narrows during typing, but the filter is still an addition to the one that is in force now.
+        before, earlier, added = self.where, self.earlier, self.added
+        line, marks, key = self.filter_now, self.table.marks, self.table.key
+
+        def restore() -> None:
+            if self.where != before:
+                self.filter_by(before, earlier, added)
+                self.table.marks = marks
+                if key is not None:
+                    self.table.move_to(key)
+
+        def apply(typed: str) -> None:
+            where = parse(typed, self.filtered.fields)
+            restore() if where == before else self._change_filter(before, where)
+
+        self._box.edit(f"{line} " if line else "", apply, restore)
         self.post_message(View.WantChanged())
         return True
 
@@ -337,11 +352,6 @@ class FilteredView(View, Generic[Record]):
         self.table.focus()
         self.post_message(View.WantChanged())
         self.draw_again()
-
-    @on(Input.Submitted)
-    def _apply_filter(self, event: Input.Submitted) -> None:
-        event.stop()
-        self._box.submit(event.value, self.set_filter)
 
     @on(LiveTable.HeaderSelected)
     def _sort_by_header(self, event: LiveTable.HeaderSelected) -> None:

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any, Final
 
 from textual import on
 from textual.app import ComposeResult
 from textual.containers import Horizontal
-from textual.widgets import Input
 
 from dura.filters import parse, texts, to_line
 from dura.presentation.cells import FAINT, cell
-from dura.presentation.lists.state import KEYS, NAMESPACES
+from dura.presentation.lists.state import FOUND_KEYS, KEYS, NAMESPACES
 from dura.presentation.table import CellContext
 from dura.presentation.text import counted, json_line
 from dura.records import Condition, StateRow, Want
@@ -23,7 +22,6 @@ from dura.text.display import plural, printable
 from dura.text.shown_time import date_and_time
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.format import clip
-from dura_tui.running_app import dura_app
 from dura_tui.settings.view_filters import complete
 from dura_tui.settings.view_specs import VIEW_FILTERS
 from dura_tui.views.namespaces import Branch, branches
@@ -73,14 +71,21 @@ class RecentChanges:
 
 
 class StateView(View):
-    """Namespaces on the left, the keys of the one under the cursor beside them, the value on a wide screen."""
+    """Namespaces on the left, the keys of the one under the cursor beside them, the value on a wide screen.
+
+    During a search, one list of the matching keys of all namespaces takes the place of both lists.
+    """
+
+    DEFAULT_CSS = "StateView #state-found { width: 3fr; display: none; }"
 
     ABOUT = (
         "The key-value state.",
         "{other-way}  shows or hides the engine's own namespaces, which begin with dura.",
         "enter  shows the keys of a namespace or the value of a key, and folds or unfolds a branch of "
         "namespaces",
-        "{filter}  shows the keys whose name contains a text",
+        "{filter}  finds the keys whose name contains a text, in all namespaces. One of the engine's own is "
+        "searched only while the cursor is on it. {all-that-match}  then marks the matches in the cursor's "
+        "namespace.",
         "Δ marks a value that has changed within the last 30 seconds. The status line shows its previous "
         "value.",
     )
@@ -95,25 +100,35 @@ class StateView(View):
         self._drawn_at: datetime | None = None
         self._part: str | None = None
         """The filter: a part of a key."""
+        self._searched_from: str | None = None
+        """The namespace in which the search began. Its matches are listed first."""
         self._box = FilterBox(
             lambda line, cursor: complete(line, cursor, (), {}), placeholder=VIEW_FILTERS["state"].placeholder
         )
         self.namespaces = LiveTable[Branch](NAMESPACES.columns, empty=NAMESPACES.empty, id="state-namespaces")
-        self.keys = LiveTable[StateRow](KEYS.columns, empty=KEYS.empty, id="state-keys")
+        self._keys = LiveTable[StateRow](KEYS.columns, empty=KEYS.empty, id="state-keys")
+        self._found = LiveTable[StateRow](FOUND_KEYS.columns, empty=KEYS.empty, id="state-found")
         self._value = TextView(id="preview")
 
     def compose(self) -> ComposeResult:
         with Horizontal():
             yield self.namespaces
-            yield self.keys
+            yield self._keys
+            yield self._found
             yield self._value
         yield self._box
 
+    @property
+    def keys(self) -> LiveTable[StateRow]:
+        """The list of keys that is shown."""
+        return self._found if self._part else self._keys
+
     def want(self) -> Want:
-        return Want(namespaces=True, namespace=self._namespace, state_like=self._part)
+        everywhere = self._part and not (self._searched_from or "").startswith(RESERVED)
+        return Want(namespaces=True, namespace=None if everywhere else self._namespace, state_like=self._part)
 
     def enter(self) -> None:
-        self.namespaces.focus()
+        (self._found if self._part else self.namespaces).focus()
 
     def draw(self, now: datetime) -> None:
         if self.snapshot is None:
@@ -125,7 +140,10 @@ class StateView(View):
         first = next((branch.path for branch in tree if branch.row), None)
         if self._namespace is None and first is not None:
             self._choose(first)
-        shown = [row for row in self.snapshot.state if row.namespace == self._namespace]
+        shown = sorted(self.snapshot.state, key=lambda row: row.namespace != self._searched_from)
+        # All that match are marked within one namespace only, so the list then leaves the others out.
+        if not self._part or self._found.marks.everything:
+            shown = [row for row in shown if row.namespace == self._namespace]
         if shown or self.snapshot.namespaces:
             self._recent_changes.update(shown, now)
         context = CellContext(self.snapshot, now)
@@ -136,15 +154,16 @@ class StateView(View):
         return self._shows_reserved or not namespace.startswith(RESERVED)
 
     def _key_row(self, row: StateRow, context: CellContext) -> Row[StateRow]:
-        key, value, *rest = KEYS.cells(row, context)
+        table = FOUND_KEYS if self._part else KEYS
+        *names, value, size, age = table.cells(row, context)
         if self._recent_changes.change(row, context.now):
             value = (("Δ ", "bold yellow"), *((text, "yellow") for text, _ in value))
-        return Row(row.key, (key, value, *rest), row)
+        return Row(table.key(row), (*names, value, size, age), row)
 
     def _choose(self, namespace: str) -> None:
         if namespace != self._namespace:
             self._namespace = namespace
-            self.keys.reset()
+            self._keys.reset()
             self.post_message(View.WantChanged())
 
     def _preview(self) -> None:
@@ -169,39 +188,48 @@ class StateView(View):
             return None
         with_part = f" with {self._part!r}" if self._part else ""
         title = printable(f"all keys of {self._namespace}{with_part}")
-        return listed(title, "key", "state", limit="state_keys", most=_MOST_KEYS)
+        keys, namespace = listed(title, "key", "state", limit="state_keys", most=_MOST_KEYS), self._namespace
+        return replace(keys, reads=lambda want, part: keys.reads(replace(want, namespace=namespace), part))
 
     def toggle(self) -> bool:
         """Show or hide the engine's own namespaces."""
         self._shows_reserved = not self._shows_reserved
         self.namespaces.came_back()
         if self._namespace is not None and not self._lists(self._namespace):
-            self._namespace = None
+            self._namespace = self._searched_from = None
             self.namespaces.reset()
             self.keys.reset()
-            self.namespaces.focus()
+            self.enter()
             self.post_message(View.WantChanged())
         self.draw_again()
         return True
 
     def hints(self) -> list[Hint]:
+        search = ("/", "find a key", "screen.filter")
         if self.namespaces.has_focus:
             reserved = ("t", f"{'hide' if self._shows_reserved else 'show'} {RESERVED}*", "screen.other_way")
             branch = self.namespaces.record
             if branch is not None and branch.row is None:
-                return [("enter", "unfold" if branch.folded else "fold", "screen.open"), reserved]
-            return [("enter", "keys", "screen.open"), ("/", "filter", "screen.filter"), reserved]
-        namespaces = ("tab", "namespaces", "screen.focus_next")
-        return [("enter", "value", "screen.open"), namespaces, ("/", "filter", "screen.filter")]
+                return [("enter", "unfold" if branch.folded else "fold", "screen.open"), search, reserved]
+            return [("enter", "keys", "screen.open"), search, reserved]
+        leave = (
+            ("esc", "namespaces", "screen.back") if self._part else ("tab", "namespaces", "screen.focus_next")
+        )
+        return [("enter", "value", "screen.open"), leave, search]
 
     def describe(self) -> str:
         part = printable(f"keys with {self._part!r}   ") if self._part else ""
+        if part and self.snapshot is not None:
+            if "state" in self.snapshot.truncated:
+                part += "search stopped early: type the whole key   "
+            elif len(self.snapshot.state) >= self.want().state_keys:
+                part += f"the first {len(self.snapshot.state)}   "
         return part + self._under_cursor()
 
     def _under_cursor(self) -> str:
         row = self.keys.record
         if self.namespaces.has_focus or row is None:
-            chosen = self.namespaces.record
+            chosen = None if self._part else self.namespaces.record
             more = " or more" if chosen and chosen.capped else ""
             return printable(f"{chosen.path}: {plural(chosen.keys, 'key')}{more}") if chosen else ""
         change = self._recent_changes.change(row, self._drawn_at) if self._drawn_at else None
@@ -229,34 +257,49 @@ class StateView(View):
         return to_line([Condition(field="text", values=(self._part,))], ()) if self._part else ""
 
     def set_filter(self, line: str) -> None:
-        part = next(iter(texts(parse(line, ()))), None)
-        if part != self._part:
-            self._part = part
-            self.snapshot = None
-            back = dura_app(self).keymap.for_action("back")
-            with_part = f"No key with {clip(printable(repr(part)), 20)}; {back} shows all."
-            self.keys.empty = with_part if part else KEYS.empty
-            self.keys.reset()
-            self.post_message(View.WantChanged())
+        self._search(_part_in(line), self._namespace)
+
+    def show_key(self, row: StateRow) -> None:
+        """Search for the name of a key, and put the cursor on that key."""
+        self._search(row.key, row.namespace)
+        self._found.move_to(FOUND_KEYS.key(row))
+
+    def _search(self, part: str | None, namespace: str | None) -> None:
+        """List the keys with this part, those of `namespace` first. Without a part, go to that namespace."""
+        if part == self._part and (part is None or namespace in (self._namespace, self._searched_from)):
+            return
+        self._part, self._namespace, self._searched_from = part, namespace, namespace
+        self.snapshot = None
+        self._found.empty = f"No key has {clip(printable(repr(part)), 20)} in its name."
+        self._found.display = bool(part)
+        self.namespaces.display = self._keys.display = not part
+        self.keys.reset()
+        if not part:
+            self.namespaces.move_to(f"namespace\0{namespace}")
+        self.post_message(View.WantChanged())
 
     def edit_filter(self) -> bool:
-        self._box.edit(self.filter_now)
+        part, namespace = self._part, self._namespace
+        self._box.edit(
+            self.filter_now,
+            lambda line: self._search(_part_in(line), namespace),
+            lambda: self._search(part, namespace),
+        )
         return True
 
     @on(FilterLine.Left)
     def _leave_filter(self) -> None:
-        (self.keys if self._part else self.namespaces).focus()
+        self.enter()
         self.draw_again()
 
-    @on(Input.Submitted)
-    def _apply_filter(self, event: Input.Submitted) -> None:
-        event.stop()
-        self._box.submit(event.value, self.set_filter)
-
     def back(self) -> bool:
-        """Clear the filter, or go from the keys to the namespaces."""
+        """End the search in the namespace of the key under the cursor, or go from the keys to the namespaces."""
         if self._part:
+            row = self._found.record
             self.set_filter("")
+            self._keys.focus()
+            if row is not None:
+                self._keys.move_to(row.key)
             return True
         if self.namespaces.has_focus:
             return False
@@ -265,9 +308,15 @@ class StateView(View):
 
     def cursor_moved(self, table: LiveTable[Any]) -> None:
         chosen = self.namespaces.record
-        if table is self.namespaces and chosen is not None and chosen.row is not None:
+        if self._part and self._found.record is not None:
+            self._namespace = self._found.record.namespace
+        elif table is self.namespaces and not self._part and chosen is not None and chosen.row is not None:
             self._choose(chosen.path)
         self._preview()
+
+
+def _part_in(line: str) -> str | None:
+    return next(iter(texts(parse(line, ()))), None)
 
 
 def _branch_row(branch: Branch) -> Row[Branch]:

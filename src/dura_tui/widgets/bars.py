@@ -154,7 +154,8 @@ def message_text(width: int, text: str, style: str, *, most_lines: int) -> Text:
     lines = textwrap.wrap(
         text, max(width - 4, 10), max_lines=most_lines, placeholder=" …", break_on_hyphens=False
     )
-    return Text(" " + "\n   ".join(lines), style, end="")
+    # Textual would take the style of a whole text for CSS, whose red is not the theme's.
+    return Text.assemble((" " + "\n   ".join(lines), style), end="")
 
 
 @lru_cache(256)
@@ -165,20 +166,16 @@ def clicked(action: str) -> Style:
 
 def key_line(width: int, hints: Sequence[tuple[str, str, str]]) -> Text:
     """As many keys as fit, the most important first, and always the last one. Each is clickable."""
-    text = Text(no_wrap=True, overflow="crop", end="")
     *rest, last = hints
-    room = width - len(last[0]) - len(last[1]) - 3
-    for key, label, action in rest:
-        needed = cell_len(key) + cell_len(label) + 3
-        if needed > room:
-            continue
-        room -= needed
-        _add_hint(text, key, label, action)
-    _add_hint(text, *last)
+    room, shown = width - len(last[0]) - len(last[1]) - 3, []
+    for hint in rest:
+        if (needed := cell_len(hint[0]) + cell_len(hint[1]) + 3) <= room:
+            room -= needed
+            shown.append(hint)
+    text = Text(no_wrap=True, overflow="crop", end="")
+    # Quitting gets room before the other keys of the screen, but stands behind them.
+    for key, label, action in (*sorted(shown, key=lambda hint: hint[2] == "screen.quit"), last):
+        text.append(f" {key} ", "bold blue")
+        text.append(label, clicked(action))
+        text.append(" ")
     return text
-
-
-def _add_hint(text: Text, key: str, label: str, action: str) -> None:
-    text.append(f" {key} ", "bold blue")
-    text.append(label, clicked(action))
-    text.append(" ")

@@ -3,26 +3,35 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import ClassVar
+from contextlib import suppress
+from typing import ClassVar, Final
 
 from rich.cells import cell_len
 from rich.text import Text
 from textual import on
 from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
-from textual.containers import Vertical
+from textual.containers import Container
 from textual.message import Message
-from textual.widgets import Input
+from textual.timer import Timer
+from textual.widgets import Input, Static
 from textual.widgets.input import Selection
 
 from dura.errors import InvalidFilter
 from dura_tui import format as fmt
+from dura_tui.running_app import dura_app
 from dura_tui.settings.view_filters import Completion
 from dura_tui.widgets.bars import Line, message_text
 from dura_tui.widgets.entry import Entry
 
 Completer = Callable[[str, int], Completion]
 """Completes a line at the cursor's index."""
+
+_PAUSE_SECONDS: Final = 0.3
+"""How long typing has to pause before the list is narrowed."""
+
+_SLOW_PAUSES: Final = 3
+"""On a slow line, the pause is so many times as long."""
 
 
 class FilterLine(Entry):
@@ -31,7 +40,7 @@ class FilterLine(Entry):
     BINDINGS: ClassVar[list[BindingType]] = [("escape", "leave", "leave the filter")]
 
     class Left(Message):
-        """The line was left without a change."""
+        """The line was closed."""
 
     def on_mount(self) -> None:
         """Hide. The current filter will be edited, not typed over."""
@@ -67,6 +76,21 @@ class CompletedLine(FilterLine):
         self._chosen = -1
         self._put = ""
 
+    @property
+    def is_unfinished(self) -> bool:
+        """Whether the word before the cursor is only the beginning of a field or of a known value."""
+        completion = self._completer(self.value, self.cursor_position)
+        word = self.value[completion.start : self.cursor_position].lower()
+        begun = [each.lower() for each in completion.candidates if each.lower().startswith(word)]
+        return bool(word and begun) and word not in begun
+
+    def hints(self) -> list[tuple[str, str, str]]:
+        """Return the keys of the prompt, for the last line of the screen."""
+        keys = [("enter", "keep", "enter"), ("^u", "clear", "ctrl+u"), ("esc", "back", "escape")]
+        if self._completer("", 0).candidates:
+            keys.insert(1, ("tab", "complete", "tab"))
+        return [(shown, label, f"app.simulate_key('{key}')") for shown, label, key in keys]
+
     def offer(self) -> None:
         if self._offer is not None and self.value == self._put:
             completion, chosen = self._offer[0], self._chosen
@@ -97,57 +121,89 @@ class CompletedLine(FilterLine):
         self.offer()
 
 
-class FilterBox(Vertical):
-    """A filter line, and above it the candidates for completion, or what is wrong with the filter."""
+class FilterBox(Container):
+    """The prompt of a filter, and above it the candidates for completion, or what is wrong with the filter.
 
-    DEFAULT_CSS = "FilterBox { height: auto; display: none; }"
+    The filter is applied after each pause in typing. Enter keeps it, and Escape brings the former one back.
+    """
+
+    DEFAULT_CSS = """
+    FilterBox { layout: grid; grid-size: 2; grid-columns: 2 1fr; grid-rows: auto 1; height: auto; display: none; }
+    FilterBox > #candidates { column-span: 2; }
+    FilterBox > #prompt { padding-left: 1; background: $surface; color: $primary; text-style: bold; }
+    """
+
+    _apply: Callable[[str], object]
 
     def __init__(self, completer: Completer, *, placeholder: str) -> None:
         super().__init__()
         self._words = Line(id="candidates")
         self.line = CompletedLine(completer, self._words, placeholder)
+        self._restore: Callable[[], object] | None = None
+        self._pause: Timer | None = None
 
     def compose(self) -> ComposeResult:
         yield self._words
+        yield Static("/", id="prompt")
         yield self.line
 
     @property
     def is_open(self) -> bool:
         return self.display
 
-    def edit(self, text: str) -> None:
+    def edit(self, text: str, apply: Callable[[str], object], restore: Callable[[], object]) -> None:
+        """Open the prompt.
+
+        Args:
+            text: The line that the user begins with.
+            apply: Shows what matches a line, or raises `InvalidFilter`.
+            restore: Shows what was shown before the prompt was opened.
+        """
+        self._apply, self._restore = apply, restore
         self.display = True
         self.line.edit(text)
         self.line.offer()
-
-    def close(self) -> None:
-        self.line.action_leave()
-
-    def submit(self, line: str, apply: Callable[[str], object]) -> None:
-        """Apply the line and hide, or say what is wrong with it and mark where."""
-        try:
-            apply(line)
-        except InvalidFilter as error:
-            message = f"✗ {fmt.printable(str(error))}"
-            self._words.put(message_text(self.size.width or 80, message, "red", most_lines=2))
-            self.line.selection = Selection(error.start, error.end)
-        else:
-            self.close()
 
     def know_more(self) -> None:
         """Offer words that were read meanwhile."""
         if self.is_open and "✗" not in self._words.text:
             self.line.offer()
 
-    @on(FilterLine.Left)
-    def _hide(self) -> None:
-        self.display = False
-
     @on(Input.Changed)
     def _typed(self, event: Input.Changed) -> None:
         event.stop()
+        if self._pause is not None:
+            self._pause.stop()
         if self.is_open:
             self.line.offer()
+            seconds = _PAUSE_SECONDS * (_SLOW_PAUSES if dura_app(self).settings.slow else 1)
+            self._pause = self.set_timer(seconds, self.narrow)
+
+    def narrow(self) -> None:
+        """Apply what was typed so far, unless its last term is unfinished."""
+        if self.line.display and self.line.has_focus and not self.line.is_unfinished:
+            with suppress(InvalidFilter):
+                self._apply(self.line.value)
+
+    @on(Input.Submitted)
+    def _submit(self, event: Input.Submitted) -> None:
+        """Apply the line and hide, or say what is wrong with it and mark where."""
+        event.stop()
+        try:
+            self._apply(event.value)
+        except InvalidFilter as error:
+            message = f"✗ {fmt.printable(str(error))}"
+            self._words.put(message_text(self.size.width or 80, message, "red", most_lines=2))
+            self.line.selection = Selection(error.start, error.end)
+        else:
+            self._restore = None
+            self.line.action_leave()
+
+    @on(FilterLine.Left)
+    def _hide(self) -> None:
+        self.display = False
+        if self._restore is not None:
+            self._restore()
 
 
 def _candidates_text(candidates: tuple[str, ...], chosen: int | None, width: int) -> Text:
@@ -162,7 +218,7 @@ def _candidates_text(candidates: tuple[str, ...], chosen: int | None, width: int
     while first < marked and sum(cell_len(word) + 2 for word in shown[first : marked + 1]) > width - 8:
         first += 1
     for place in range(first, len(shown)):
-        if cell_len(text.plain) + cell_len(shown[place]) > width and place > marked:
+        if cell_len(text.plain) + cell_len(shown[place]) > width - 1 and place > marked:
             break
         style = "reverse" if place == chosen else "bold" if place == marked else "bright_black"
         text.append(shown[place], style)

@@ -1,7 +1,8 @@
-"""The lists of the key-value state: its namespaces, and the keys of one."""
+"""The lists of the key-value state: its namespaces, the keys of one, and the keys that a search has found."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
 from dura.presentation.cells import FAINT, cell
@@ -35,4 +36,11 @@ KEYS: Final[Table[StateRow]] = Table(
         Column("SIZE", 7, lambda row, _: cell(stored_size(row.value), FAINT), min_width=50, right=True),
         age("AGE", "updated_at", min_width=40),
     ),
+)
+
+
+FOUND_KEYS: Final[Table[StateRow]] = replace(
+    KEYS,
+    key=lambda row: f"{row.namespace}\0{row.key}",
+    columns=(text("NAMESPACE", "namespace", 0, "cyan"), text("KEY", "key", 0, "bold"), *KEYS.columns[1:]),
 )

@@ -32,7 +32,7 @@ from dura.store.queries.queues import counts, oldest_due, queues, ready, restric
 from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
 from dura.store.queries.recent import task_times, throughput
 from dura.store.queries.runs import deferred_tasks, leases, next_expiry, sleepers
-from dura.store.queries.state import audit, audit_page, in_use, keys, namespaces, one_key
+from dura.store.queries.state import audit, audit_page, find_keys, in_use, keys, namespaces, one_key
 from dura.store.queries.steps import retrying_tasks
 from dura.store.queries.tasks import StepTotals, chosen_tasks, find_tasks, finished_steps, removable
 from dura.store.queries.why.holdups import Surroundings, holdups, why
@@ -168,6 +168,8 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
     elif want.namespace is not None and want.state_key is not None:
         read("state", one_key, want.namespace, want.state_key)
         parts["state"] = (parts["state"],) if parts["state"] else ()
+    elif want.state_like is not None:
+        read("state", find_keys, want.state_like, want.state_keys)
     if want.entry is not None:
         read("entry", one_key, *want.entry)
     if want.audit:

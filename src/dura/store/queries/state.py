@@ -31,7 +31,7 @@ _AUDIT_FIELDS: Final = ("actor", "action", "target", "text")
 
 def namespaces(tx: ReadTransaction) -> tuple[NamespaceRow, ...]:
     """Return namespaces by name, the engine's own (`dura.…`) included, with how many keys each has."""
-    names = distinct(tx, "namespace", "state WHERE namespace IS NOT NULL", tx.at_most(_MOST_NAMESPACES))
+    names = _names(tx)
     counts = tx.counts(
         "SELECT COUNT(*) FROM (SELECT 1 FROM state WHERE namespace = ? LIMIT ?) s",
         [(name, _MOST_COUNTED) for name in names],
@@ -50,6 +50,29 @@ def keys(tx: ReadTransaction, namespace: str, limit: int, part: str | None = Non
         f"namespace = :namespace AND {has_part} ORDER BY key",
         values | {"namespace": namespace, "limit": limit},
     )
+
+
+def find_keys(tx: ReadTransaction, part: str, limit: int) -> tuple[StateRow, ...]:
+    """Return the keys that contain `part` in all namespaces but the engine's own, by namespace and key.
+
+    If the search runs out of time or reaches the limit, keys that equal `part` are still found, through the
+    index.
+    """
+    if "\0" in part:
+        return ()  # PostgreSQL would refuse to look.
+    has_part, values = containing("key", part)
+    found: list[StateRow] = []
+    for outside, edge in (("namespace < :edge", RESERVED), ("namespace >= :edge", RESERVED_END)):
+        where = f"{outside} AND {has_part} ORDER BY namespace, key"
+        found += _state_rows(tx, where, values | {"edge": edge, "limit": limit - len(found)})
+    if tx.truncated or len(found) == limit:
+        tx.restart_clock()
+        rows = tx.rows_for_each(
+            "SELECT namespace, key, substr(value, 1, ?) AS value, updated_at FROM state WHERE namespace = ? AND key = ?",
+            [(LIST_VALUE_LIMIT + 1, name, part) for name in _names(tx) if not name.startswith(RESERVED)],
+        )
+        found = [*dict.fromkeys([*map(_state_row, rows), *found])][:limit]
+    return tuple(sorted(found, key=lambda row: (row.namespace, row.key)))
 
 
 def one_key(tx: ReadTransaction, namespace: str, key: str) -> StateRow | None:
@@ -86,12 +109,20 @@ def audit(tx: ReadTransaction, limit: int) -> tuple[StateRow, ...]:
     )
 
 
+def _names(tx: ReadTransaction) -> list[str]:
+    return distinct(tx, "namespace", "state WHERE namespace IS NOT NULL", tx.at_most(_MOST_NAMESPACES))
+
+
 def _state_rows(tx: ReadTransaction, where: str, values: dict[str, Any]) -> tuple[StateRow, ...]:
     rows = tx.rows(
         f"SELECT namespace, key, substr(value, 1, :length) AS value, updated_at FROM state WHERE {where} LIMIT :limit",  # noqa: S608 - constants
         values | {"length": LIST_VALUE_LIMIT + 1},
     )
-    return tuple(record(StateRow, row, value=shortened(row["value"])) for row in rows)
+    return tuple(map(_state_row, rows))
+
+
+def _state_row(row: Row) -> StateRow:
+    return record(StateRow, row, value=shortened(row["value"]))
 
 
 # --- the audit by page ------------------------------------------------------------------------------------------------

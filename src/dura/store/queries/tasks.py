@@ -213,23 +213,31 @@ def find_tasks(
         if not rows or in_id in part.lower():
             sql = "SELECT rowid FROM tasks WHERE task_id >= '' AND instr(task_id, ?) > 0 ORDER BY task_id DESC LIMIT ?"
             rows += tx.rows(sql, (in_id, limit))
-        if by_key and len(rows) < limit:
+        if by_key and len({row[0] for row in rows}) < limit:
             rows += _with_name(tx, part, limit)
     tx.restart_clock()
     return task_rows(tx, list(dict.fromkeys(row[0] for row in rows))[:limit], totals)
 
 
 def _with_key(tx: ReadTransaction, part: str, limit: int) -> list[Row]:
+    """Return the task whose key is `part`, and then the latest tasks whose keys contain it."""
     has_part, values = containing("idempotency_key", part)
+    exact = tx.rows("SELECT rowid FROM tasks WHERE idempotency_key = ?", (part,))
     sql = f"SELECT rowid FROM tasks WHERE idempotency_key > '' AND {has_part} LIMIT :limit"  # noqa: S608 - binds its values
-    return tx.rows(sql, values | {"limit": limit})
+    some = sorted(tx.rows(sql, values | {"limit": limit}), key=lambda row: -row[0])
+    # The index of the keys finds a few matches fastest. Of many matches, only the table has the latest first.
+    return [*exact, *(_latest(tx, "idempotency_key", part, limit) if len(some) == limit else ()), *some]
 
 
 def _with_name(tx: ReadTransaction, part: str, limit: int) -> list[Row]:
     # No index has the names, but the counters tell whether it is worth reading the table.
     if tx.has_counters and not any(contains(name, part) for name in {row.name for row in counts(tx)}):
         return []
-    has_part, values = containing("task_name", part)
+    return _latest(tx, "task_name", part, limit)
+
+
+def _latest(tx: ReadTransaction, column: str, part: str, limit: int) -> list[Row]:
+    has_part, values = containing(column, part)
     sql = f"SELECT rowid FROM tasks WHERE rowid < :last AND {has_part} ORDER BY rowid DESC LIMIT :limit"  # noqa: S608 - binds its values
     return tx.rows(sql, values | {"last": LAST_ROWID, "limit": limit})
 
