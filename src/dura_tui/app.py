@@ -383,6 +383,8 @@ class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
                 self.main.draw_lines()
             else:
                 self.main.draw(self.now())
+            for dialog in self._dialogs():
+                dialog.tick()
 
     def on_snapshot_arrived(self, message: SnapshotArrived) -> None:
         if not self.is_running:

@@ -50,7 +50,6 @@ def tabs(
     snapshot: Snapshot | None,
     keymap: Keymap = DEFAULT_KEYMAP,
     judged: Snapshot | None = None,
-    endangered: int = 0,
 ) -> tuple[Tab, ...]:
     """Return a tab for each view.
 
@@ -58,14 +57,13 @@ def tabs(
         snapshot: The newest snapshot, so that a count agrees with its list.
         keymap: The keys of the views.
         judged: The snapshot of the last verdict, which also has the workers and the failed attempts.
-        endangered: The number of leases in danger.
     """
     counts: dict[str, str] = {}
     holds: dict[str, object] = {}
     if snapshot is not None:
         totals = snapshot.totals()
         counts = {
-            "leases": _count(endangered),
+            "leases": "99+" if len(snapshot.endangered) > 99 else _count(len(snapshot.endangered)),
             "failures": _count(totals.get("failed", 0), more=not snapshot.counts_exact),
             # Most events come from programs, so only questions call for a person.
             "approvals": _count(snapshot.waiting_questions, more="waiting" in snapshot.truncated),

@@ -56,7 +56,8 @@ class FilterLine(Entry):
     def action_leave(self) -> None:
         """Hide, and post `Left`."""
         self.display = False
-        self.post_message(self.Left())
+        # A message does not bubble beyond its sender, which would otherwise be the widget that calls this.
+        self.post_message(self.Left().set_sender(self))
 
 
 class CompletedLine(FilterLine):
