@@ -107,7 +107,7 @@ async def test_a_state_key_is_found_without_knowing_its_namespace(path: Address,
         await pilot.press("escape")
         await says(pilot, "billing", "zones / last_sync")
         await pilot.press("1", "colon", *"curs")
-        await says(pilot, "state key  feeds / cursor", "state key  zones / cursor")
+        await says(pilot, "state key    feeds / cursor", "state key    zones / cursor")
         await pilot.press("down", "enter")
         target = view(pilot).target()
         assert target is not None
@@ -155,7 +155,7 @@ async def test_a_view_is_offered_but_a_task_that_matches_too_is_opened(
     engine.set_state(namespace="feeds", key="audit", value=1)
     async with running(path, clock) as pilot:
         await pilot.press("colon", *"audit")
-        await says(pilot, "view  Audit", "state key  feeds / audit")
+        await says(pilot, "view         Audit", "state key    feeds / audit")
         await pilot.press("enter")
         assert monitor(pilot).main.shown == "detail"
         await pilot.press("colon", *"lea", "enter")

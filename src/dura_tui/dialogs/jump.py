@@ -14,7 +14,6 @@ from textual.binding import Binding, BindingType
 from textual.widgets import Input, OptionList
 from textual.widgets.option_list import Option
 
-from dura.presentation.cells import plain
 from dura.presentation.lists.tasks import state_cell, task_cell
 from dura.presentation.parameters import Differences
 from dura.presentation.printing import to_text
@@ -30,9 +29,8 @@ from dura_tui.widgets.entry import Entry
 
 _MOST: Final = 20
 _LONGEST: Final = 200
-_ROOM: Final = 18
-"""A task that needs more characters for its name, key and parameters gets the short form of its id."""
-
+_KIND_CELLS, _NAME_CELLS = 11, 28
+"""The widths of a choice's kind or state, and at most of a task's name."""
 
 _MOST_KEYS: Final = 10
 
@@ -90,7 +88,9 @@ class JumpDialog(Dialog[str | Bookmark | StateRow]):
             return
         chosen = None if self._is_searching else self._chosen()
         self._differences.compare(snapshot.found)
-        tasks = {task.task_id: _line(task, self._differences, now) for task in snapshot.found[:_MOST]}
+        found = snapshot.found[:_MOST]
+        short = fmt.told_apart([task.name for task in found], _NAME_CELLS)
+        tasks = {task.task_id: _line(task, short[task.name], self._differences, now) for task in found}
         views = [tab for tab in self._tabs if tab.name.startswith(self._part.lower())]
         rows: list[tuple[str, Text, str | Bookmark | StateRow]] = [
             *((f"\0{tab.name}", _other("view", tab.label, tab.key), Bookmark(tab.name)) for tab in views),
@@ -179,7 +179,7 @@ def _what_is_missing(snapshot: Snapshot, *, found: bool) -> str:
 def _other(kind: str, name: str, more: str) -> Text:
     """Return the line of a choice that is not a task."""
     return Text.assemble(
-        (f"{kind}  ", "cyan"),
+        (f"{kind:{_KIND_CELLS}}  ", "cyan"),
         (fmt.printable(name), "bold"),
         (f"  {more[:_LONGEST]}", "bright_black"),
         no_wrap=True,
@@ -187,17 +187,11 @@ def _other(kind: str, name: str, more: str) -> Text:
     )
 
 
-def _line(task: TaskRow, differences: Differences, now: datetime) -> Text:
-    pieces = task_cell(task, differences)
-    (name, _), *rest = pieces
-    task_id = task.task_id if len(plain(pieces)) <= _ROOM else short_id(task.task_id)
-    line = to_text(
-        (
-            *state_cell(task),
-            (f"  {name}", "bold"),
-            *rest,
-            (fmt.printable(f"  {task_id}  {fmt.ago(task.enqueued_at, now)}"), "bright_black"),
-        )
-    )
+def _line(task: TaskRow, name: str, differences: Differences, now: datetime) -> Text:
+    _, *rest = task_cell(task, differences)
+    more = fmt.printable(f"  {short_id(task.task_id)}  {fmt.ago(task.enqueued_at, now)}")
+    line = to_text(state_cell(task))
+    line.pad_right(_KIND_CELLS - line.cell_len)
+    line.append_text(to_text(((f"  {name}", "bold"), *rest, (more, "bright_black"))))
     line.no_wrap, line.overflow = True, "ellipsis"
     return line

@@ -49,23 +49,23 @@ class ReadingDialog(Dialog[None]):
         self.heading = title
         self._lines = lines
         self._source = source
-        self._view = TextView()
+        self._text_view = TextView()
         self._line = FilterLine(placeholder="any part of the text", id="search")
         self._hint = Paragraph(classes="hint")
         self._part = ""
 
     def body(self) -> ComposeResult:
-        yield self._view
+        yield self._text_view
         yield self._line
         yield self._hint
 
     def on_mount(self) -> None:
-        self._view.show_lines(self._lines)
-        self._view.focus()
+        self._text_view.show_lines(self._lines)
+        self._text_view.focus()
         self._say()
 
     def _say(self) -> None:
-        at, count = self._view.place
+        at, count = self._text_view.place
         hint = f"{MARK} stands for what may be secret; start with --reveal to see it" * (MARK in self._source)
         if self._part:
             found = f"line {at} of {count} with" if count else "nothing has"
@@ -79,7 +79,7 @@ class ReadingDialog(Dialog[None]):
         self.show_keys("enter search · esc back")
 
     def action_found(self, step: int) -> None:
-        self._view.next_found(step)
+        self._text_view.next_found(step)
         self._say()
 
     @on(Input.Submitted)
@@ -87,12 +87,12 @@ class ReadingDialog(Dialog[None]):
         event.stop()
         self._part = event.value
         self._line.action_leave()
-        self._view.search(self._part)
+        self._text_view.search(self._part)
         self._say()
 
     @on(FilterLine.Left)
     def _leave_search(self) -> None:
-        self._view.focus()
+        self._text_view.focus()
         self._say()
 
     def action_copy(self) -> None:

@@ -129,8 +129,7 @@ class MainScreen(Screen[None]):
         self.draw(self.dura_app.now())
 
     def on_resize(self) -> None:
-        if self.app.is_running and self.store.snapshot is not None:
-            self.draw_lines()
+        self._draw_tabs()
 
     def on_screen_suspend(self) -> None:
         """A dialog has opened, so the title must say that the view stands still."""

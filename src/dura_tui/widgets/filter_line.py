@@ -11,7 +11,7 @@ from rich.text import Text
 from textual import on
 from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
-from textual.containers import Container
+from textual.containers import Horizontal, Vertical
 from textual.message import Message
 from textual.timer import Timer
 from textual.widgets import Input, Static
@@ -122,16 +122,17 @@ class CompletedLine(FilterLine):
         self.offer()
 
 
-class FilterBox(Container):
+class FilterBox(Vertical):
     """The prompt of a filter, and above it the candidates for completion, or what is wrong with the filter.
 
     The filter is applied after each pause in typing. Enter keeps it, and Escape brings the former one back.
     """
 
     DEFAULT_CSS = """
-    FilterBox { layout: grid; grid-size: 2; grid-columns: 2 1fr; grid-rows: auto 1; height: auto; display: none; }
-    FilterBox > #candidates { column-span: 2; }
-    FilterBox > #prompt { padding-left: 1; background: $surface; color: $primary; text-style: bold; }
+    FilterBox { height: auto; display: none; }
+    FilterBox > Horizontal { height: 1; }
+    FilterBox CompletedLine { width: 1fr; }
+    FilterBox #prompt { width: 2; padding-left: 1; background: $surface; color: $primary; text-style: bold; }
     """
 
     _apply: Callable[[str], object]
@@ -145,8 +146,7 @@ class FilterBox(Container):
 
     def compose(self) -> ComposeResult:
         yield self._words
-        yield Static("/", id="prompt")
-        yield self.line
+        yield Horizontal(Static("/", id="prompt"), self.line)
 
     @property
     def is_open(self) -> bool:
