@@ -1,4 +1,4 @@
-"""Runs `dura-tui` on a pseudo-terminal of 80x24."""
+"""Runs `dura-tui` on a pseudo-terminal."""
 
 from __future__ import annotations
 
@@ -11,12 +11,16 @@ import subprocess
 import sys
 import termios
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
 _AT_ONCE: Final = 65_536
 _PATIENCE_SECONDS: Final = 60.0
+
+_REST_SECONDS: Final = 0.3
+"""A program that uses hardly any processor time for so long has done the work of a key. The task pane follows sooner."""
 
 _READY: Final = "● live".encode()
 """What the title says once the store has been read."""
@@ -28,18 +32,20 @@ _MISLEADING: Final = ("NO_COLOR", "TMUX", "PYTHONDONTWRITEBYTECODE")
 class OpenMonitor:
     """The monitor of a store, which is killed when the block is left."""
 
-    def __init__(self, path: str) -> None:
-        self._path = path
+    def __init__(self, path: str, *, size: tuple[int, int] = (80, 24), program: Sequence[str] = ()) -> None:
+        """`size` is in columns and rows. `program` has the arguments with which Python runs something else than the monitor."""
+        self._path, self._size = path, size
+        self._program = program or ("-m", "dura_tui", path)
 
     def __enter__(self) -> Self:
         self._master, slave = pty.openpty()
-        fcntl.ioctl(slave, termios.TIOCSWINSZ, struct.pack("HHHH", 24, 80, 0, 0))
+        fcntl.ioctl(slave, termios.TIOCSWINSZ, struct.pack("HHHH", *reversed(self._size), 0, 0))
         inherited = {name: value for name, value in os.environ.items() if name not in _MISLEADING}
         # The user's own settings must neither count nor change.
         folders = dict.fromkeys(("XDG_CONFIG_HOME", "XDG_STATE_HOME"), str(Path(self._path).parent))
         self._began = time.perf_counter()
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "dura_tui", self._path],
+            [sys.executable, *self._program],
             stdin=slave,
             stdout=slave,
             stderr=slave,
@@ -80,6 +86,37 @@ class OpenMonitor:
         while (left := ends - time.perf_counter()) > 0:
             if not self._read(left) and self._process.poll() is not None:
                 raise RuntimeError("the monitor has ended")
+
+    def cost_of(self, keys: Sequence[str], pause: float = 0.0) -> float:
+        """Press keys, with a pause in seconds after each. Returns the processor time that is used until the program rests.
+
+        Raises:
+            RuntimeError: The program has ended, or does not come to rest.
+        """
+        began = self._rest()
+        for key in keys:
+            os.write(self._master, key.encode())
+            self.read_for(pause)
+        return self._rest() - began
+
+    def _rest(self) -> float:
+        """Wait until the program rests, and return the processor time that it has used since its start."""
+        ends = time.perf_counter() + _PATIENCE_SECONDS
+        while time.perf_counter() < ends:
+            before = self._processor_time()
+            self.read_for(_REST_SECONDS)
+            if (after := self._processor_time()) - before < _REST_SECONDS / 100:
+                return after
+        raise RuntimeError("the program does not come to rest")
+
+    def _processor_time(self) -> float:
+        if sys.platform == "linux":
+            # This is the id that `clock_getcpuclockid` gives the clock of a process. Python lacks that function.
+            return time.clock_gettime(~self._process.pid << 3 | 2)
+        else:  # noqa: RET505 - mypy checks only the branch of one system
+            told = subprocess.check_output(["ps", "-o", "time=", "-p", str(self._process.pid)], text=True)
+            minutes, seconds = told.split(":")
+            return 60 * int(minutes) + float(seconds)
 
     def _read(self, seconds: float) -> bytes:
         if not select.select([self._master], [], [], seconds)[0]:

@@ -36,6 +36,7 @@ _TIME: Final = (Measure("seconds", "seconds"),)
 _LARGE_TO_EMPTY: Final = (Measure("large", "seconds", reference="an empty store"),)
 _FIVE_STEPS: Final = {"workers": 8, "steps": 5}
 _LARGE: Final = {"tiny": {"size": 2_000}, "quick": {"size": 300_000}, "full": {"size": 1_000_000}}
+_BARE_MOVE: Final = "a move in a bare table"
 _SHORT: Final = {"full": {"seconds": 1.5}}
 _STARTS: Final = {"tiny": {"starts": 1}, "quick": {"starts": 5}}
 
@@ -347,7 +348,32 @@ def _growth(shape: str, title: str, size: int, *, in_turn: bool = False) -> Row:
     )
 
 
+def _keys(keys: str, title: str, *measures: Measure) -> Row:
+    """What keys cost the monitor, as a multiple of a move in Textual's own table."""
+    return Row(
+        f"monitor-{keys}",
+        title,
+        "keys",
+        measures or (Measure(keys, "seconds", reference="bare single", reference_title=_BARE_MOVE),),
+        ENGINE,
+        options={"keys": keys},
+        sized={"tiny": {"tasks": 12, "times": 1}, "quick": {"tasks": 200, "times": 7}},
+        timed=False,
+        published=max(len(measures), 1),
+        most_rounds=3,
+    )
+
+
 UNPUBLISHED: Final = (
+    # A held key should cost at most three times the bare table, and a single move less than 100 ms.
+    _keys(
+        "cursor",
+        "Processor time of a held key beside the task pane",
+        Measure("held", "seconds", reference="bare held", reference_title="a bare table"),
+        Measure("single", "seconds", "a single move", reference="bare single", reference_title=_BARE_MOVE),
+    ),
+    _keys("views", "Processor time to switch the monitor's view"),
+    _keys("dialog", "Processor time to open the requeue dialog"),
     Row(
         "async-waiting",
         "1,000 async tasks that wait 1 s",

@@ -29,7 +29,7 @@ ROWS_OF_EACH_WORKLOAD = (
     ("start", "help"),
     ("claims", "first-screen", "monitor"),
     ("async-waiting", "replay", "turns", "growth-children", "in-turn-messages"),
-    ("rates",),
+    ("rates", "monitor-cursor"),
     ("answer", "tokens", "idle"),
 )
 """Each group is one run of the command, whose start takes as long as a tiny row."""
