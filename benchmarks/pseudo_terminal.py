@@ -113,7 +113,7 @@ class OpenMonitor:
         if sys.platform == "linux":
             # This is the id that `clock_getcpuclockid` gives the clock of a process. Python lacks that function.
             return time.clock_gettime(~self._process.pid << 3 | 2)
-        else:  # noqa: RET505 - mypy checks only the branch of one system
+        else:
             told = subprocess.check_output(["ps", "-o", "time=", "-p", str(self._process.pid)], text=True)
             minutes, seconds = told.split(":")
             return 60 * int(minutes) + float(seconds)

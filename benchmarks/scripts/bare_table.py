@@ -9,7 +9,9 @@ class BareTable(App[None]):
         table = DataTable[str](cursor_type="row")
         table.add_columns("STATE", "TASK", "ID", "STEPS", "NEXT", "AGE")
         # The benchmark takes `● live` for the sign that the first screen is there.
-        table.add_rows(("● live", f"import_row {row}", f"{row:08x}", "2/3", "ended", "1m") for row in range(200))
+        table.add_rows(
+            ("● live", f"import_row {row}", f"{row:08x}", "2/3", "ended", "1m") for row in range(200)
+        )
         yield table
 
 

@@ -9,12 +9,11 @@ from typing import Any, Final
 from rich.text import Text
 from textual import on
 from textual.app import ComposeResult
-from textual.events import DescendantFocus
+from textual.events import DescendantFocus, Resize
 from textual.widget import Widget
-from textual.widgets import Static
 
 from dura.presentation.cells import EMPTY, Cell, cell, plain
-from dura.presentation.printing import lines, to_text
+from dura.presentation.printing import to_text
 from dura.presentation.table import Column
 from dura.presentation.task.attempts import has_rounds, run_name
 from dura.presentation.task.conversation import awaited_topics, conversation_lines
@@ -31,7 +30,7 @@ from dura.presentation.task.family import family_progress
 from dura.presentation.task.journal import log_lines, log_of, progress_line
 from dura.presentation.task.steps import givable_steps
 from dura.presentation.task.why import stack_lines
-from dura.records import Condition, Conversation, Progress, TaskDetail, TaskQuery, Want
+from dura.records import Approval, Condition, Conversation, Progress, TaskDetail, TaskQuery, Want
 from dura.states import State
 from dura.text.display import printable, prose_lines
 from dura_tui.actions.requests import Target
@@ -41,7 +40,7 @@ from dura_tui.views.task_panes import Contents, TaskPanes
 from dura_tui.views.view import Hint, View
 from dura_tui.widgets.bars import Line
 from dura_tui.widgets.conversation_view import ConversationView
-from dura_tui.widgets.error_text import ErrorText
+from dura_tui.widgets.error_text import ErrorText, Paragraph
 from dura_tui.widgets.live_table import LiveTable, Row
 from dura_tui.widgets.log_view import LogView
 from dura_tui.widgets.preview import Preview
@@ -62,6 +61,8 @@ _WIDE: Final = 100
 
 class DetailView(View):
     """A task; Escape leads back to where it was opened from."""
+
+    DEFAULT_CSS = "DetailView.-below { border-top: solid $panel-lighten-1; }"
 
     ABOUT = (
         "Steps in the order in which they finished, runs or rounds with the latest first, then parameters "
@@ -95,7 +96,7 @@ class DetailView(View):
         """Which of `_WAYS` is shown."""
         self._summary = (Line(id="what"), Line(id="doing"), Line(id="since"))
         self._error = ErrorText(id="error")
-        self._why = Static(id="why")
+        self._why = Paragraph(id="why")
         self._progress = Line(id="progress")
         self._earlier: tuple[str, Progress] | None = None
         """The run whose progress was seen first, and that progress: it tells how fast the run gets on."""
@@ -117,6 +118,10 @@ class DetailView(View):
         """The line on which the view has put the cursor. While the cursor is there, the view may move it on."""
         self._in_times = False
         """Whether the timeline had the focus last, and not the facts."""
+        self._has = dict.fromkeys((_LOG, _CONVERSATION), False)
+        """Whether the task has something to show in those ways that not every task has."""
+        self._below: object = None
+        """The record of the row that the page stands below; None if it stands beside a list, or alone."""
 
     def compose(self) -> ComposeResult:
         yield from self._summary
@@ -125,8 +130,25 @@ class DetailView(View):
         yield self._progress
         yield self._panes
 
-    def show_task(self, task_id: str | None) -> None:
-        """Show another task; None hides the view."""
+    def stand_below(self, record: object) -> None:
+        """Stand below the list whose selected row has this record, or with None no longer.
+
+        There the page takes no keys, and it begins with the traceback, or with what the row asks for.
+        """
+        before, self._below = self._below, record
+        self.set_class(record is not None, "-below")
+        for pane in (self.table, self.times, self.conversation, self._reading, self.log_view):
+            pane.can_focus = record is None
+        if record != before and self._last is not None:
+            self._follow_cursor()
+            self._fit()
+
+    def on_click(self) -> None:
+        if self._below is not None and self._task_id is not None:
+            self.post_message(View.OpenTask(self._task_id))
+
+    def show_task(self, task_id: str | None, *, is_read: bool = False) -> None:
+        """Show another task; None hides the view. If the task `is_read`, its snapshot follows at once."""
         self._task_id = task_id
         if self._trail[-1:] != [task_id]:
             self._trail = [task_id]
@@ -136,11 +158,13 @@ class DetailView(View):
         self.snapshot = None
         self.log_view.clear()
         self.conversation.clear()
-        self.remove_class("-has-log", "-has-conversation")
+        self._has = dict.fromkeys(self._has, False)
         if self._way in (_LOG, _CONVERSATION):
             self._switch(_FACTS)
         self.table.reset()
         self.times.reset()
+        if is_read:
+            return  # Each change of what is displayed costs a layout.
         for line in self._summary:
             line.put(Text(""))
         self._why.display = self._error.display = self._progress.display = False
@@ -157,6 +181,8 @@ class DetailView(View):
 
     @property
     def _front(self) -> Widget:
+        if self._below is not None and self._fact is not None:
+            return self._reading
         ways = {_CONVERSATION: self.conversation, _FACTS: self.table, _LOG: self.log_view}
         return ways.get(self._way, self.times)
 
@@ -171,7 +197,7 @@ class DetailView(View):
 
     @property
     def _next_way(self) -> str:
-        ways = [way for way in _WAYS if way not in (_LOG, _CONVERSATION) or self.has_class(f"-has-{way}")]
+        ways = [way for way in _WAYS if self._has.get(way, True)]
         return ways[(ways.index(self._way) + 1) % len(ways)]
 
     def _switch(self, way: str) -> None:
@@ -194,7 +220,7 @@ class DetailView(View):
                 (each.log.rstrip("\n").count("\n") + 1 for each in attempts if each.log), default=0
             ),
             has_failures=any(fact.failure or fact.stack for fact in self.table.records.values()),
-            has_conversation=self.has_class("-has-conversation"),
+            has_conversation=self._has[_CONVERSATION],
         )
         self._panes.fit(self._front, contents)
 
@@ -216,12 +242,14 @@ class DetailView(View):
         self.table.show_rows([Row(fact.key, fact.cells, fact) for fact in found], now)
         self._draw_why(detail, now)
         self._draw_progress(detail, now)
-        self.set_class(any(attempt.log for attempt in detail.attempts), "-has-log")
+        self._has[_LOG] = any(attempt.log for attempt in detail.attempts)
         self._draw_conversation(detail, now)
         self._draw_times(detail, {fact.key: fact for fact in found}, now)
-        self._fit()
         self._lead_cursor(detail, found)
         self._now = now
+        if self._below is not None:
+            self._follow_cursor()  # There the text decides how high its pane is.
+        self._fit()
         self._follow_cursor()
 
     def _lead_cursor(self, detail: TaskDetail, found: list[Fact]) -> None:
@@ -234,14 +262,10 @@ class DetailView(View):
 
     def _draw_why(self, detail: TaskDetail, now: datetime) -> None:
         sentence, *rest = why_lines(detail, now, dura_app(self).operator.path) or [EMPTY]
-        self._why.display = bool(sentence)
-        if sentence:
-            wrapped = wrap(sentence, max(self.size.width - 2, 20))
-            # The end of a chain matters more than its middle.
-            shown = (
-                wrapped if len(wrapped) <= _WHY_LINES else [wrapped[0], cell("…"), *wrapped[2 - _WHY_LINES :]]
-            )
-            self._why.update(lines([((" ", ""), *line) for line in (*shown, *rest)]))
+        wrapped = wrap(sentence, max(self.size.width - 2, 20))
+        # The end of a chain matters more than its middle.
+        shown = wrapped if len(wrapped) <= _WHY_LINES else [wrapped[0], cell("…"), *wrapped[2 - _WHY_LINES :]]
+        self._why.show_lines([*shown, *rest] if sentence else [])
 
     def _draw_progress(self, detail: TaskDetail, now: datetime) -> None:
         last = detail.attempts[-1] if detail.attempts else None
@@ -258,8 +282,7 @@ class DetailView(View):
         if detail.conversation is None and not awaited_topics(detail):
             self.conversation.follow([])
             return
-        is_new = not self.has_class("-has-conversation")
-        self.add_class("-has-conversation")
+        is_new, self._has[_CONVERSATION] = not self._has[_CONVERSATION], True
         # Of a task in trouble, the traceback or the chain matters more.
         if is_new and self._way == _FACTS and detail.task.state != State.FAILED and not self._why.display:
             self._switch(_CONVERSATION)
@@ -289,6 +312,8 @@ class DetailView(View):
 
     def _draw_missing(self) -> None:
         what, doing, since = self._summary
+        if self._last is None:
+            self._why.display = self._error.display = self._progress.display = False
         what.put(
             to_text(cell(f" ✗ task {printable(self._task_id or '')} is not in the store", "bold yellow"))
         )
@@ -298,10 +323,25 @@ class DetailView(View):
     @property
     def _fact(self) -> Fact | None:
         """The line under the cursor, in the table that had the focus last. In the conversation, that of an open question."""
+        if self._below is not None:
+            return self._fact_for(self._below)
         if self._way == _CONVERSATION and not self.table.has_focus:
             asked = (wait.question for wait in (self._last.waits if self._last else ()) if wait.question)
             return next((Fact(question=question) for question in asked), None)
         return (self.times if self._in_times else self.table).record
+
+    def _fact_for(self, record: object) -> Fact | None:
+        """The line that a row of a list is about: its question, the parameters of a request, or the traceback."""
+        found, asked = self.table.records, getattr(record, "question", None)
+        if isinstance(record, Approval) and asked is None:
+            return found.get("data\0params")
+        questions = (fact for fact in found.values() if fact.question is not None)
+        if asked is not None:
+            questions = (
+                fact for fact in questions if fact.question and fact.question.event_name == asked.event_name
+            )
+        led = found.get(self._led_to or "")
+        return next(questions, led if led and (led.failure or led.stack) else None)
 
     def _follow_cursor(self) -> None:
         """Show the value or the traceback, and the log, of the line under the cursor."""
@@ -319,7 +359,7 @@ class DetailView(View):
         self._error.put(detail, self._now, self.size.width, instead=instead)
         # Until the operator chooses a line, the log is that of the run that goes on.
         is_led = not self._in_times and self.table.key == self._led_to and detail.task.ended_at is None
-        if self.has_class("-has-log") and (attempt := log_of(detail, None if is_led else fact.run_id)):
+        if self._has[_LOG] and (attempt := log_of(detail, None if is_led else fact.run_id)):
             is_read = attempt.attempt > detail.task.attempts - _LOGS_READ
             empty = "Nothing was logged." if is_read else f"Only the latest {_LOGS_READ} logs are read."
             self.log_view.follow(attempt.run_id, attempt.log or "", empty=empty)
@@ -382,6 +422,8 @@ class DetailView(View):
 
     def open(self) -> None:
         """Answer the question under the cursor, go to a relative, or read the line in full."""
+        if self._below is not None:
+            return  # There a click opens the page.
         fact = self._fact
         if self._answers:
             self.post_message(View.Act("answer"))
@@ -411,10 +453,12 @@ class DetailView(View):
         self.post_message(View.OpenTask(self._trail[-1] or ""))
         return True
 
+    @on(Resize)
     @on(LiveTable.Fitted)
     def _fitted(self) -> None:
-        # The timeline is as wide as its column, which has no width before the first layout.
-        self.draw_again()
+        # The timeline and the wrapped lines depend on sizes, which are not known before the first layout.
+        if self._now is not None:
+            self.draw(self._now)
 
     def cursor_moved(self, table: LiveTable[Any]) -> None:  # noqa: ARG002
         self._follow_cursor()

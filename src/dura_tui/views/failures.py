@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import datetime
-from typing import Any, Final
-
-from textual.app import ComposeResult
+from typing import Final
 
 from dura.presentation.cells import FAINT
 from dura.presentation.lists.failures import FAILURE_GROUPS
@@ -19,8 +17,6 @@ from dura_tui.actions.requests import Selection, Target
 from dura_tui.views.filtered import FilteredView, new_caption
 from dura_tui.views.selections import failed_in_group, together
 from dura_tui.views.view import Hint, View
-from dura_tui.widgets.error_text import ErrorText
-from dura_tui.widgets.live_table import LiveTable
 
 _OTHER: Final = {"error": "step", "step": "error"}
 
@@ -52,22 +48,15 @@ class FailuresView(FilteredView[FailureGroup]):
         super().__init__(id=id)
         self.by = "error"
         """How failures are grouped: `error` or `step`."""
-        self._error = ErrorText()
-        """Of the latest task in the group under the cursor."""
-
-    def compose(self) -> ComposeResult:
-        yield from super().compose()
-        yield self._error
 
     def want(self) -> Want:
-        return replace(super().want(), failure_groups=self.by, task_id=self.task_id())
+        return replace(super().want(), failure_groups=self.by)
 
     def draw(self, now: datetime) -> None:
         found = self.snapshot.failure_groups if self.snapshot else None
         if found is not None and found.by == self.by:
             self.show_records(self.in_order(found.groups), now)
             self._draw_caption(found, now)
-            self._draw_error(now)
 
     def _draw_caption(self, found: FailureGroups, now: datetime) -> None:
         assert self.snapshot is not None
@@ -87,19 +76,6 @@ class FailuresView(FilteredView[FailureGroup]):
         if found.tasks_capped:
             text.append("   older failures are not counted", "yellow")
         self.caption.put(text)
-
-    def _draw_error(self, now: datetime) -> None:
-        """Show why the latest task failed, unless the whole task is shown beside the list."""
-        detail = self.snapshot.task if self.snapshot else None
-        is_shown = detail is not None and detail.task.task_id == self.task_id()
-        is_beside = self.size.width < self.app.size.width
-        self._error.put(detail if is_shown and not is_beside else None, now, self.size.width)
-
-    def on_resize(self) -> None:
-        self.draw_again()  # The error is wrapped for the width.
-
-    def cursor_moved(self, table: LiveTable[Any]) -> None:  # noqa: ARG002
-        self.post_message(View.WantChanged())
 
     def toggle(self) -> bool:
         self.by = _OTHER[self.by]

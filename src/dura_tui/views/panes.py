@@ -1,10 +1,10 @@
-"""The views of a store: one is in front, and on a wide screen the task under its cursor is beside it."""
+"""The views of a store: one is in front, and the task under its cursor is beside it or below it, if there is room."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from datetime import datetime
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from textual import on
 from textual.containers import Horizontal
@@ -23,9 +23,19 @@ from dura_tui.widgets.live_table import LiveTable
 
 if TYPE_CHECKING:
     from dura_tui.views.detail import DetailView
+    from dura_tui.views.filtered import FilteredView
 
 _SIDE_BY_SIDE: Final = 160
 """Columns of a screen that has room for a list and a task."""
+
+_LEAST_PAGE: Final = 8
+"""The rows that a task's page needs below a list, with the line above it."""
+
+_ABOVE_ROWS: Final = 2
+"""The lines of a list's caption and header."""
+
+_SLACK: Final = 2
+"""So many rows may leave a list before the page below it moves up. The page of a busy list would jump otherwise."""
 
 _FOLLOW_SECONDS: Final = 0.2
 _SLOW_FOLLOW_SECONDS: Final = 1.0
@@ -33,7 +43,13 @@ _SLOW_FOLLOW_SECONDS: Final = 1.0
 
 
 class Panes(Horizontal):
-    """Shows one view, or a list and a task beside each other."""
+    """Shows one view, or a list with the page of its selected task.
+
+    On a wide screen the page is beside the list, and can take the keys. On a narrower one it is below a short list, only to
+    be read, and a task that is opened fills the screen.
+    """
+
+    DEFAULT_CSS = "Panes { layout: vertical; }"
 
     def __init__(self) -> None:
         """Begin with the overview. The other views take longer to make, so `add_others` does that later."""
@@ -52,8 +68,12 @@ class Panes(Horizontal):
         """Whether an open task takes the list's room too."""
         self._filled_from = "detail"
         """The view that had the keys before that."""
+        self._rows_above = 0
+        """How many rows the list has room for while the page is below it; otherwise 0."""
         self._beside: str | None = None
-        """The task that is shown beside the list, or about to be read."""
+        """The task that is shown beside or below the list, or about to be read."""
+        self._for_page: Snapshot | None = None
+        """The snapshot that was read on a frozen screen because the cursor had moved. The list does not take it."""
         self._following: Timer | None = None
         """Runs out when the cursor has rested on a row."""
         self._returned = False
@@ -98,29 +118,38 @@ class Panes(Horizontal):
         return self._has_room and self._list.HAS_TASKS and "detail" in self.views
 
     @property
+    def _has_page(self) -> bool:
+        """Whether a list and a task are both shown."""
+        return self._side_by_side or self._rows_above > 0
+
+    @property
     def _in_sight(self) -> tuple[View, ...]:
-        return (self._list, self._detail) if self._side_by_side else (self.view,)
+        return (self._list, self._detail) if self._has_page else (self.view,)
 
     # --- drawing -----------------------------------------------------------------------------------------------------
 
     def want(self) -> Want:
         """What must be read for what is shown."""
         want = self.view.want()
-        if self._side_by_side:
+        if self._has_page:
             want = replace(together(self._detail.want(), self._list.want()), task_id=self._beside)
         return replace(want, known=self.view.completing)
 
     def show(self, snapshot: Snapshot, now: datetime) -> None:
         """Take a snapshot that answers `want`."""
+        is_other_task = self._has_page and self._beside != self._detail.task_id()
+        if is_other_task:
+            # Only now, so that the task before it is shown until there is another.
+            self._detail.show_task(self._beside, is_read=True)
         if self._returned:
             self._returned = False
             for table in self.view.query(LiveTable):
                 table.came_back()
-        if self._side_by_side and self._beside != self._detail.task_id():
-            # Only now, so that the task before it is shown until there is another.
-            self._detail.show_task(self._beside)
-        for view in self._in_sight:
+        elif is_other_task and dura_app(self).frozen and self._list.snapshot is not None:
+            self._for_page = snapshot
+        for view in (self._detail,) if self._has_page and snapshot is self._for_page else self._in_sight:
             view.show(snapshot, now)
+        self._fit_page()
         if not self.is_following:
             self._follow()
 
@@ -128,6 +157,7 @@ class Panes(Horizontal):
         """Draw what was read last as of `now`."""
         for view in self._in_sight:
             view.draw(now)
+        self._fit_page()
 
     def dim_if_old(self, now: datetime) -> Freshness:
         """Dim the views in sight unless they show the store as it is now. Returns how up to date they are."""
@@ -187,26 +217,54 @@ class Panes(Horizontal):
     def _bring(self, name: str) -> None:
         self._fills = self._fills and name == "detail"
         self._returned = self._returned or not self.views[name].display
-        self.shown = name
+        self.shown, self._rows_above = name, 0
         self._arrange()
         self.view.enter()
         self.post_message(View.WantChanged())
 
     def _arrange(self) -> None:
         """Show the views that are to be seen, and no others."""
+        self._rows_above = rows = self._room_for_rows()
         in_sight = self._in_sight
         with self.app.batch_update():
             for view in self.views.values():
                 view.display = view in in_sight
-            if "detail" in self.views:
+            if (table := self._table) is not None:
+                self._list.styles.height, table.styles.height = ("auto", rows + 1) if rows else (None, None)
+            if self.views.get("detail") in in_sight:
                 self._detail.set_class(self._side_by_side, "-beside")
+                self._detail.stand_below(table.record if table and rows else None)
         self._follow(at_once=True)
+
+    @property
+    def _table(self) -> LiveTable[Any] | None:
+        """The table of a list of tasks."""
+        return cast("FilteredView[Any]", self._list).table if self._list.HAS_TASKS else None
+
+    def _room_for_rows(self) -> int:
+        """How many rows the list gets above the task's page; 0 if the page is not below the list."""
+        table = self._table
+        if self._has_room or self.shown == "detail" or table is None or not table.row_count:
+            return 0
+        rows, most = table.row_count, self.size.height - _ABOVE_ROWS - _LEAST_PAGE
+        if rows <= self._rows_above <= min(rows + _SLACK, most):
+            return self._rows_above
+        # A group of failures does not say where its error was raised, so even a long list of them makes room.
+        return rows if rows <= most else most if self.place == "failures" and most > _SLACK else 0
+
+    def _fit_page(self) -> None:
+        """Move the page below the list, if the list has grown or shrunk."""
+        if self._room_for_rows() != self._rows_above:
+            self._arrange()
+            self.post_message(View.WantChanged())
 
     def on_resize(self, event: Resize) -> None:
         had_room, self._has_room = self._has_room, event.size.width >= _SIDE_BY_SIDE
-        if self._has_room != had_room and "detail" in self.views:
+        if self._has_room != had_room:
+            self.styles.layout = "horizontal" if self._has_room else "vertical"
             self._arrange()
             self.post_message(View.WantChanged())
+        self._fit_page()
 
     @on(DescendantFocus)
     def _focus_moved(self, event: DescendantFocus) -> None:
@@ -215,11 +273,11 @@ class Panes(Horizontal):
             self.shown = "detail" if self._detail in event.widget.ancestors else self.tab
             self.post_message(View.CursorMoved())
 
-    # --- the task beside the list ------------------------------------------------------------------------------------
+    # --- the task of the list's row ----------------------------------------------------------------------------------
 
     @property
     def is_following(self) -> bool:
-        """Whether the task beside the list is about to change."""
+        """Whether the task beside or below the list is about to change."""
         return self._following is not None
 
     @on(View.CursorMoved)
@@ -227,13 +285,15 @@ class Panes(Horizontal):
         self._follow()
 
     def _follow(self, *, at_once: bool = False) -> None:
-        """Show the task under the list's cursor beside it, when the cursor rests."""
+        """Show the page of the task under the list's cursor, when the cursor rests."""
         if self._following is not None:
             self._following.stop()
             self._following = None
-        if not self._side_by_side or self.shown == "detail" or self._list.snapshot is None:
+        if not self._has_page or self.shown == "detail" or self._list.snapshot is None:
             return
         if self._list.task_id() == self._beside:
+            if self._rows_above and self._table is not None:
+                self._detail.stand_below(self._table.record)  # A task has a row for each of its questions.
             return
         if at_once or self._beside is None:
             self._read_beside()

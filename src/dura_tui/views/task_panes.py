@@ -126,6 +126,12 @@ class TaskPanes(Container):
         # A table that is still empty has all rows, so that it does not scroll to show its first cursor.
         if front is self._log or not self._facts.row_count:
             return [(front, room)]
+        if front is self._preview:
+            return [
+                (front, self._preview.line_count + 1),
+                (self._facts, 4),
+                (self._facts, _height_of(self._facts)),
+            ]
         if front is self._conversation:
             with_facts = room >= _TALL and not (self.parent and self.parent.has_class("-beside"))
             facts = [(self._facts, min(_height_of(self._facts), room - first))] if with_facts else []

@@ -18,13 +18,8 @@ from dura_tui.settings.view_filters import total
 from dura_tui.views.filtered import PagedView, new_caption
 from dura_tui.views.selections import all_tasks
 from dura_tui.views.targets import task_target
-from dura_tui.views.view import show_records
 
 PAGE: Final = 200
-
-_NARROW: Final = 120
-_NARROW_NAME: Final = 14
-"""In a table of fewer cells, names are cut to this many characters to make room for parameters."""
 
 
 class TasksView(PagedView[TaskRow, TaskQuery]):
@@ -66,8 +61,9 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
             assert self.snapshot is not None
             self._differences.compare(page.tasks)
             self._undo_questions.update(page.undo_questions)
-            table = tasks_with(self._differences, _NARROW_NAME if self.size.width < _NARROW else None)
-            show_records(self.table, table, page.tasks, CellContext(self.snapshot, now))
+            self.table.show_records(
+                tasks_with(self._differences), page.tasks, CellContext(self.snapshot, now)
+            )
             self._draw_caption(page)
 
     def _draw_caption(self, page: TaskPage) -> None:

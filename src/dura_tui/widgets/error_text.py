@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import datetime
 from typing import Final
 
@@ -17,16 +18,33 @@ _MESSAGE_LINES: Final = 3
 """Maximum number of lines for type and message."""
 
 
-class ErrorText(Static):
+class Paragraph(Static):
+    """Lines with a margin on either side, which are hidden while there are none."""
+
+    DEFAULT_CSS = (
+        "Paragraph { display: none; height: auto; padding: 0 1; text-wrap: nowrap; text-overflow: ellipsis; }"
+    )
+
+    _lines: Sequence[Cell] = ()
+
+    def show_lines(self, shown: Sequence[Cell]) -> None:
+        """Show these lines. The screen is laid out again only if their number has changed."""
+        self.display = bool(shown)
+        if shown != self._lines:
+            self.update(lines(shown), layout=len(shown) != len(self._lines))
+            self._lines = shown
+
+
+class ErrorText(Paragraph):
     """Hidden as long as there is no error."""
 
     def put(
-        self, detail: TaskDetail | None, now: datetime, width: int, *, instead: list[Cell] | None = None
+        self, detail: TaskDetail, now: datetime, width: int, *, instead: list[Cell] | None = None
     ) -> None:
         """Show the error of a task in so many columns. The lines of another error, `instead`, take as many rows."""
-        error = error_lines(detail, now) if detail else []
-        self.display = bool(error)
+        error = error_lines(detail, now)
         if not error:
+            self.show_lines([])
             return
         width = max(width - 2, 20)
         height = min(len(wrap(error[0], width)), _MESSAGE_LINES) + len(error) - 1
@@ -35,4 +53,4 @@ class ErrorText(Static):
         room = height - len(rest)
         shown = [*(wrap(headline, width)[:room] if room > 1 else [headline]), *rest]
         shown += [()] * (height - len(shown))
-        self.update(lines([((" ", ""), *line) for line in shown]))
+        self.show_lines(shown)

@@ -6,14 +6,14 @@ Three rules make it safe to act from and cheap to watch over a slow line:
   pressed at that moment then acts on the row it was meant for (and the engine refuses it), never on its neighbour.
 - A list stays at its top, where the newest or most urgent rows are, until the user moves or opens something in it. From
   then on it keeps the cursor's row in sight, and its header says how many rows are scrolled out above.
-- Only rows whose cells have changed are drawn again.
+- Only rows whose cells have changed are drawn again. A row that is out of sight gets new cells only if its record is new.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
+from functools import cached_property, lru_cache, partial
 from typing import Any, ClassVar, Final, Generic, TypeVar
 
 from rich.cells import cell_len
@@ -26,8 +26,8 @@ from textual.message import Message
 from textual.scroll_view import ScrollView
 from textual.strip import Strip
 
-from dura.presentation.cells import Cell, cell
-from dura.presentation.table import Column, widen
+from dura.presentation.cells import Cell, cell, plain
+from dura.presentation.table import CellContext, Column, Table, widen
 from dura_tui import format as fmt
 from dura_tui.widgets.marks import Marks
 
@@ -43,16 +43,24 @@ _MIN_ELASTIC_WIDTH: Final = 8
 _MOST_SPACE: Final = 6
 """Free cells that each column gets at most, so that the eye finds the next one."""
 
+_LEAST_NAME: Final = 14
+_NAME_SHARE: Final = 0.6
+"""A name that has more text after it is cut to this share of its column, but to no fewer cells than `_LEAST_NAME`."""
 
-@dataclass(frozen=True, slots=True)
+_Cells = tuple[Cell, ...]
+
+
 class Row(Generic[Record]):
     """One row of a live table."""
 
-    key: str
-    cells: tuple[Cell, ...]
-    """One for each of the table's columns, shown or not."""
-    record: Record
-    """What the row shows; actions are about it."""
+    def __init__(self, key: str, cells: _Cells | Callable[[], _Cells], record: Record) -> None:
+        """`cells` may be a function, which is called when they are first needed. Actions are about `record`."""
+        self.key, self._cells, self.record = key, cells, record
+
+    @cached_property
+    def cells(self) -> _Cells:
+        """One for each of the table's columns, shown or not."""
+        return self._cells() if callable(self._cells) else self._cells
 
 
 class LiveTable(ScrollView, Generic[Record], can_focus=True):
@@ -125,7 +133,7 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
         self._unneeded = {index for index, column in enumerate(self.all_columns) if column.usual is not None}
         """The columns in which every row has the usual cell."""
         self._names: dict[int, frozenset[str]] = {}
-        """The names in each column that has names."""
+        """The names so far of each column that has names."""
         self._ghost: tuple[str, datetime] | None = None
         self._awaited_key: str | None = None
         self._was_read = False
@@ -133,8 +141,9 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
         self._follows_top = True
         self._highlighted: str | None = None
         self._hovered = -1
+        self._frame = Style(), 0
+        """The style and the width in which lines are drawn."""
         self._sort: tuple[str, bool] | None = None
-        self._heading: Cell = ()
 
     # --- what the views use ------------------------------------------------------------------------------------------
 
@@ -173,6 +182,11 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
         """The table was hidden: rows that have left the list in the meantime need no ghost."""
         self._is_stale = True
 
+    def show_records(self, table: Table[Any], records: Sequence[Record], context: CellContext) -> None:
+        """Show a row for each of these records."""
+        rows = [Row(table.key(record), partial(table.cells, record, context), record) for record in records]
+        self.show_rows(rows, context.now)
+
     def show_rows(self, rows: Sequence[Row[Record]], now: datetime) -> None:
         """Show these rows in this order, keeping cursor and scroll position on their keys."""
         wanted = self._with_ghost(rows, now)
@@ -197,19 +211,13 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
         self._sort = (sort, back) if sort else None
         self.refresh()
 
-    def show_heading(self, heading: Cell) -> None:
-        """Show this in place of the label of a table that has one column."""
-        if heading != self._heading:
-            self._heading = heading
-            self.refresh()
-
     def reset(self) -> None:
         """Forget rows, cursor, scroll position and ghost: another list comes next."""
         self._ghost = self._awaited_key = self._highlighted = None
         self._was_read, self._follows_top = False, True
         self.rows, self.keys, self.cursor_row = {}, (), 0
         self.marks = Marks()
-        self._needed = {}
+        self._needed, self._names = {}, {}
         self.scroll_to(y=0, animate=False, force=True)
 
     def move_to(self, key: str) -> None:
@@ -267,7 +275,7 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
             return wanted
         struck = tuple(tuple((text, _GHOST_STYLE) for text, _ in pieces) for pieces in row.cells)
         order = list(rows)
-        order.insert(self.cursor_row, replace(row, cells=struck))
+        order.insert(self.cursor_row, Row(row.key, struck, row.record))
         return {row.key: row for row in order}
 
     def _replace_rows(self, wanted: dict[str, Row[Record]]) -> None:
@@ -373,12 +381,11 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
         self._go_to_awaited_key()
         if self.cursor_row >= self.scroll_offset.y + self._height > 0:
             self._move_cursor(self.cursor_row)  # It became lower, and the cursor was left below it.
-        self.post_message(self.Fitted())
 
     def _choose_widths(self) -> None:
         """Choose the columns that fit. What their texts do not need goes between them, or to a column that fills the rest."""
         # The scroll bar always has its column, so that the widths do not change when it appears.
-        width = self.outer_size.width - self.styles.scrollbar_size_vertical
+        width, before = self.outer_size.width - self.styles.scrollbar_size_vertical, self._widths
         shown = {
             index: column
             for index, column in enumerate(self.all_columns)
@@ -391,15 +398,29 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
         for index in filling or [index for index, column in shown.items() if index or not column.right]:
             self._widths[index] += left if filling else min(left // len(shown), _MOST_SPACE)
         self.virtual_size = Size(width, len(self.keys) + 1)
-        self.refresh()
+        if self._widths != before:
+            self.refresh()
+            self.post_message(self.Fitted())
 
     def _make_room(self, rows: Sequence[Row[Record]]) -> None:
         """Choose the widths again if a column has a longer text than before, or has begun or ceased to be needed."""
+        top, before = self.scroll_offset.y, self.rows
+        in_sight = set(self.keys[top : top + self._height])
+        measured = [
+            row
+            for row in rows
+            if row.key in in_sight or row.key not in before or row.record != before[row.key].record
+        ]
+        for index in (index for index, column in enumerate(self.all_columns) if column.named):
+            names = {row.cells[index][0][0] for row in measured if row.cells[index]}
+            if not names <= (known := self._names.get(index, frozenset())):
+                self._names[index] = known | names
+                self.refresh()
         needed = {
             index: max(
                 self._needed.get(index, 0),
                 len(self._titles[index]) + 1,
-                max((sum(cell_len(text) for text, _ in row.cells[index]) for row in rows), default=0),
+                max((sum(cell_len(text) for text, _ in row.cells[index]) for row in measured), default=0),
             )
             for index, column in enumerate(self.all_columns)
             if column.zoned or not (column.width or column.fills)
@@ -414,8 +435,13 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
             if self._widths:  # Else it has no size yet.
                 self._choose_widths()
 
+    def render_lines(self, crop: Region) -> list[Strip]:
+        """Look up the style and the width once for all lines, since Textual works them out anew each time."""
+        self._frame = self.rich_style, self.scrollable_content_region.width
+        return super().render_lines(crop)
+
     def render_line(self, y: int) -> Strip:
-        base, width = self.rich_style, self.scrollable_content_region.width
+        base, width = self._frame
         if y == 0:
             return self._header(base, width)
         if not self.keys and y == 1:
@@ -436,19 +462,19 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
         return Strip([Segment(_MARK.text, base + _MARK.style), *line.crop(1)], line.cell_length)
 
     def _line(self, cells: Sequence[Cell], base: Style, width: int) -> Strip:
-        space = Segment(" ", base)
         segments: list[Segment] = []
         for index, room in self._widths.items():
-            column = self.all_columns[index]
-            pieces = _clip_middle(cells[index], room) if column.middle and cells[index] else cells[index]
-            segments += (space, *_fit(pieces, room, base, right=column.right), space)
-        return Strip(segments).adjust_cell_length(width, base)
+            column, names = self.all_columns[index], self._names.get(index, frozenset())
+            segments += _fit(cells[index], room, base, names, right=column.right, middle=column.middle)
+        return Strip(segments, sum(self._widths.values()) + 2 * len(self._widths)).adjust_cell_length(
+            width, base
+        )
 
     def _header(self, base: Style, width: int) -> Strip:
         """The labels, and at the right end the number of rows that are scrolled out above."""
         base += self.get_component_rich_style("table--header")
         labels = [cell(self._label(index, column)) for index, column in enumerate(self.all_columns)]
-        line = self._line([self._heading] if self._heading else labels, base, width)
+        line = self._line(labels, base, width)
         if not self.scroll_offset.y:
             return line
         above = fmt.clip(f" ▴ {fmt.number(self.scroll_offset.y)} above", width)
@@ -473,11 +499,27 @@ def _clip_middle(pieces: Cell, width: int) -> Cell:
     return (*before, (fmt.clip_middle(last, room), style))
 
 
-def _fit(pieces: Cell, width: int, base: Style, *, right: bool) -> Strip:
-    """A cell as wide as its column, cut with an ellipsis if it is longer."""
-    strip = Strip([Segment(text, base + Style.parse(style)) for text, style in pieces])
+def _clip_name(pieces: Cell, width: int, names: frozenset[str]) -> Cell:
+    """Cut the name with which a cell begins, so that it keeps the part in which it differs from the other names."""
+    (name, style), *rest = pieces
+    room = min(width, max(int(width * _NAME_SHARE), _LEAST_NAME)) if any(text for text, _ in rest) else width
+    return ((_told_apart(names, room).get(name, name), style), *rest)
+
+
+_told_apart: Final = lru_cache(32)(fmt.told_apart)
+
+
+@lru_cache(4096)
+def _fit(
+    pieces: Cell, width: int, base: Style, names: frozenset[str], *, right: bool, middle: bool
+) -> tuple[Segment, ...]:
+    """A cell as wide as its column, with a space on either side. This is the only place where a table cuts its cells."""
+    if cell_len(plain(pieces)) > width:
+        pieces = _clip_name(pieces, width, names) if names else pieces
+        pieces = _clip_middle(pieces, width) if middle else pieces
+    strip = Strip([Segment(text, base + Style.parse(style)) for text, style in pieces if text])
     if strip.cell_length > width:
         style = next((segment.style for segment in strip.crop(width - 1, width)), base)
         strip = Strip([*strip.crop(0, width - 1), Segment("…", style)])
-    space = Segment(" " * (width - strip.cell_length), base)
-    return Strip([space, *strip] if right else [*strip, space])
+    edge, space = Segment(" ", base), Segment(" " * (width - strip.cell_length + 1), base)
+    return tuple(Segment.simplify([space, *strip, edge] if right else [edge, *strip, space]))

@@ -24,7 +24,8 @@ class TailView(TextView):
     def clear(self) -> None:
         """Forget everything."""
         self.follows = True
-        self.replace_lines([])
+        if self._lines:
+            self.replace_lines([])
 
     def to_end(self) -> None:
         """Show the end, and follow it."""

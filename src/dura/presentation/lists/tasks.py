@@ -102,15 +102,12 @@ def label(row: TaskRow | Lease | Sleeper | Approval, listed: Iterable[Listed]) -
     return f"{printable(row.name)}{cells.plain(differences.suffix(row))}  {short_id(row.task_id)}"
 
 
-def task_cell(
-    task: TaskRow, differences: Differences, *, longest_name: int | None = None, whole_key: bool = False
-) -> Cell:
+def task_cell(task: TaskRow, differences: Differences, *, whole_key: bool = False) -> Cell:
     """The name, the key under which the application knows the task, and the parameters that tell it from others.
 
     Args:
         task: The task.
         differences: Those of the list.
-        longest_name: To how many characters the name is cut to make room for parameters that differ.
         whole_key: Whether the key of a schedule's task is spelled out. Otherwise `scheduled` stands for it, unless
             parameters tell the task apart.
     """
@@ -121,15 +118,13 @@ def task_cell(
     )
     if not whole_key and is_schedule_key(key):
         values = differences.cell(task) if differ else ()
-        return ((f"{name} ", ""), *(values or cell("scheduled", FAINT)), ("", ""))
+        return ((name, ""), (" ", ""), *(values or cell("scheduled", FAINT)), ("", ""))
     shown_key = cell(f" {key}", FAINT) if key else ()
     params = differences.cell(task) if differ or not key else ()
     if not params or is_told_by(key, params):
         return ((name, ""), *shown_key)
-    if differ and longest_name and len(name) > longest_name:
-        name = f"{name[: longest_name // 3]}…{name[longest_name // 3 + 1 - longest_name :]}"
     if len(key) > _SHORT_KEY:
-        return ((f"{name} ", ""), *params, *shown_key)
+        return ((name, ""), (" ", ""), *params, *shown_key)
     # The last piece is cut in its middle, which would join parts of two values.
     return ((name, ""), *shown_key, (" ", ""), *params, ("", ""))
 
@@ -196,11 +191,11 @@ TASKS: Final[Table[TaskRow]] = Table(
 )
 
 
-def tasks_with(differences: Differences, longest_name: int | None) -> Table[TaskRow]:
-    """`TASKS` for a screen, which keeps the differences while it refreshes. See `task_cell` for the arguments."""
+def tasks_with(differences: Differences) -> Table[TaskRow]:
+    """`TASKS` for a screen, which keeps the differences while it refreshes."""
 
     def task(row: TaskRow, _: CellContext) -> Cell:
-        return task_cell(row, differences, longest_name=longest_name)
+        return task_cell(row, differences)
 
     columns = (replace(column, cell=task) if column.cell is _task else column for column in TASKS.columns)
     return replace(TASKS, columns=tuple(columns))
