@@ -62,7 +62,11 @@ _WIDE: Final = 100
 class DetailView(View):
     """A task; Escape leads back to where it was opened from."""
 
-    DEFAULT_CSS = "DetailView.-below { border-top: solid $panel-lighten-1; }"
+    DEFAULT_CSS = """
+    DetailView TaskPanes { padding-right: 1; }
+    DetailView.-below { margin-right: 1; border-top: solid $panel-lighten-1; }
+    DetailView.-below TaskPanes { padding-right: 0; }
+    """
 
     ABOUT = (
         "Steps in the order in which they finished, runs or rounds with the latest first, then parameters "

@@ -34,8 +34,8 @@ _LEAST_PAGE: Final = 8
 _ABOVE_ROWS: Final = 2
 """The lines of a list's caption and header."""
 
-_SLACK: Final = 2
-"""So many rows may leave a list before the page below it moves up. The page of a busy list would jump otherwise."""
+_LEAST_GROUPS: Final = 3
+"""The rows that the list of failures keeps at least."""
 
 _FOLLOW_SECONDS: Final = 0.2
 _SLOW_FOLLOW_SECONDS: Final = 1.0
@@ -246,11 +246,9 @@ class Panes(Horizontal):
         table = self._table
         if self._has_room or self.shown == "detail" or table is None or not table.row_count:
             return 0
-        rows, most = table.row_count, self.size.height - _ABOVE_ROWS - _LEAST_PAGE
-        if rows <= self._rows_above <= min(rows + _SLACK, most):
-            return self._rows_above
+        rows, most = table.steady_count, self.size.height - _ABOVE_ROWS - _LEAST_PAGE
         # A group of failures does not say where its error was raised, so even a long list of them makes room.
-        return rows if rows <= most else most if self.place == "failures" and most > _SLACK else 0
+        return rows if rows <= most else most if self.place == "failures" and most >= _LEAST_GROUPS else 0
 
     def _fit_page(self) -> None:
         """Move the page below the list, if the list has grown or shrunk."""

@@ -43,6 +43,9 @@ _MIN_ELASTIC_WIDTH: Final = 8
 _MOST_SPACE: Final = 6
 """Free cells that each column gets at most, so that the eye finds the next one."""
 
+_SLACK: Final = 2
+"""So many rows may leave a list before `steady_count` follows."""
+
 _LEAST_NAME: Final = 14
 _NAME_SHARE: Final = 0.6
 """A name that has more text after it is cut to this share of its column, but to no fewer cells than `_LEAST_NAME`."""
@@ -123,6 +126,8 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
         """All rows by key in their order, including the ghost."""
         self.keys: tuple[str, ...] = ()
         self.cursor_row = 0
+        self.steady_count = 0
+        """The number of rows, or a little more after some have left. What stands below a busy list would jump otherwise."""
         self.marks = Marks[Record]()
         """The rows that are marked for an action."""
         self._titles = [column.label for column in self.all_columns]
@@ -189,7 +194,10 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
 
     def show_rows(self, rows: Sequence[Row[Record]], now: datetime) -> None:
         """Show these rows in this order, keeping cursor and scroll position on their keys."""
+        slack = _SLACK if self._was_read and not self._is_stale else 0
         wanted = self._with_ghost(rows, now)
+        if not 0 <= self.steady_count - len(wanted) <= slack:
+            self.steady_count = len(wanted)
         self.marks.by_key.update({row.key: row.record for row in rows if row.key in self.marks.by_key})
         if (titles := [column.title(now) for column in self.all_columns]) != self._titles:
             self._titles = titles

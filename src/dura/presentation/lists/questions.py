@@ -68,7 +68,7 @@ QUESTIONS: Final[Table[Approval]] = Table(
         Column("ASKED", 7, _asked, min_width=30, right=True),
         Column("EXPIRES IN", 11, expiry_cell, min_width=40),
         _on("FOR", "to", 14, min_width=50),
-        text("TASK", "name", min_width=80),
+        text("TASK", "name", min_width=80, named=True),
         text("STEP", "step_name", 14, min_width=100),
         Column("DETAILS", 0, details_cell, min_width=120),
     ),

@@ -72,7 +72,11 @@ COUNTS: Final[Table[NameTotal]] = Table(
     records=_by_name,
     key=lambda row: f"{row.queue}\0{row.name}",
     empty="No tasks yet.",
-    columns=(text("QUEUE", "queue", 10, FAINT, min_width=56), text("NAME", "name"), *map(_in_state, State)),
+    columns=(
+        text("QUEUE", "queue", 10, FAINT, min_width=56),
+        text("NAME", "name", named=True),
+        *map(_in_state, State),
+    ),
 )
 
 NAMES: Final = replace(
@@ -118,7 +122,7 @@ QUEUES: Final[Table[QueueRow]] = Table(
     key=lambda row: row.queue,
     empty="No tasks yet.",
     columns=(
-        Column("QUEUE", 0, _queue, sort="queue", sort_key="queue"),
+        Column("QUEUE", 0, _queue, named=True, sort="queue", sort_key="queue"),
         count("READY", "ready", 6, "yellow", capped="ready_capped", sort="ready"),
         Column(
             "OLDEST",

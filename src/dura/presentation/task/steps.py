@@ -17,7 +17,6 @@ from dura.records import (
     AbandonedStep,
     CheckpointRow,
     EventRow,
-    RetryingTasks,
     StepInProgress,
     StepRetry,
     TaskDetail,
@@ -148,12 +147,6 @@ def retry_history(retry: StepRetry) -> Cell:
         (f"{', '.join(counts)}  ", "yellow" if retry.failures else "magenta"),
         (printable(retry.reason), ""),
     )
-
-
-def tasks_waiting(waiting: RetryingTasks) -> Cell:
-    """For example `sync: 12 tasks wait to retry step fetch, RetryAfter: rate limited`."""
-    many = f"{'at least ' if waiting.capped else ''}{plural(waiting.tasks, 'task')} {'waits' if waiting.tasks == 1 else 'wait'}"
-    return ((printable(waiting.name), "bold"), (f": {many} to retry ", ""), *retry_wait(waiting.retry))
 
 
 def abandonment(step: AbandonedStep) -> Cell:

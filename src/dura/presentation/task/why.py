@@ -258,6 +258,8 @@ def predicate(reason: Reason, now: datetime) -> Cell:
             return cell(f"is due, but no worker serves queue {printable(reason.queue)}", "bold red")
         case Cause.NOT_TAKEN:
             return cell(f"has been due{since}: {not_taken(reason)}", "bold red")
+        case Cause.CANNOT_RUN if not reason.note:
+            return cell("has no worker that knows this task", "bold red")
         case Cause.CANNOT_RUN:
             return cell(f"cannot be run by any worker: {cannot_run(reason)}", "bold red")
         case Cause.SERVING_FAILED:
@@ -313,8 +315,8 @@ def not_taken(reason: Reason) -> str:
 
 
 def cannot_run(reason: Reason) -> str:
-    """Why no worker can run a task."""
-    return one_line(reason.note).replace(f"{reason.name} has", "it has", 1) or "none knows this name"
+    """Why no worker can run a task, for a reason that has a note."""
+    return one_line(reason.note).replace(f"{reason.name} has", "it has", 1)
 
 
 def one_line(text: str) -> str:
