@@ -59,7 +59,7 @@ async def test_an_unrenewed_lease_is_named_before_it_expires_and_x_y_extends_it(
         await says(pilot, "▲ export  loses its lease in 14s", "x extend", "X release", task.task_id[-8:])
         await pilot.press("x", "y")
         assert stored(path, clock, task.task_id).due_at > ends
-        await says(pilot, "no alarm")
+        await until(pilot, lambda: "no alarm" in text(pilot) and "→ Extend" not in text(pilot))
         assert monitor(pilot).main.shown == "overview"
 
 

@@ -105,9 +105,11 @@ class ProblemTable(TitledTable[Problem]):
         return lines
 
     def _below(self, problem: Problem, *, with_keys: bool) -> list[Cell]:
-        """The rest of the problem's sentence, and its remedy."""
+        """The rest of the problem's sentence, and its remedy. A problem that has left the list has neither."""
+        if problem.key not in self._sentences:
+            return []
         remedy = self._remedies.get(problem.key, Remedy()) if with_keys else None
-        rest = [cell(" " * self._indent + line) for line in self._sentences.get(problem.key, ())[1:]]
+        rest = [cell(" " * self._indent + line) for line in self._sentences[problem.key][1:]]
         indent = self._indent if self._room >= _LEAST_FOR_REMEDY else _BEFORE_LABEL
         room = self._room + self._indent - indent
         helps = remedy_lines(problem, remedy, dura_app(self).keymap, self.app.console, room)

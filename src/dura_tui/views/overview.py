@@ -32,7 +32,7 @@ from dura_tui.views import due_next
 from dura_tui.views.attention import ProblemTable
 from dura_tui.views.overview_layout import CHART_LINES, lay_out, lines_used
 from dura_tui.views.remedies import known_leases, target_of_task
-from dura_tui.views.view import Hint, View, show_records
+from dura_tui.views.view import Hint, View
 from dura_tui.widgets.bars import Line
 from dura_tui.widgets.chart import PERIODS, Chart, has_bars, small_chart
 from dura_tui.widgets.live_table import LiveTable, Row
@@ -128,7 +128,7 @@ class OverviewView(View):
             if table is not current:
                 table.came_back()  # No key can be meant for a row that has left.
         names = sorted(NAMES.records(snapshot), key=lambda total: -total.by_state.get(State.FAILED, 0))
-        show_records(self.name_table, NAMES, names, context)
+        self.name_table.show_records(NAMES, names, context)
         due_width = width - self._names_width if self._is_wide else width
         due = due_next.due_rows(due_next.due_tasks(snapshot), self._differences, context, due_width)
         self.due_table.show_rows(due, now)

@@ -113,7 +113,7 @@ class TitledTable(LiveTable[Record]):
             self.refresh(Region(0, self._line_of(index), self.size.width, 1))
 
     def render_line(self, y: int) -> Strip:
-        base, width = self.rich_style, self.size.width
+        base, width = self._frame
         _, labelled, totals, above, below = self._parts
         if y == 0:
             text = rule(self._title, self._note(), width)
