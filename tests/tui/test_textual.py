@@ -1,4 +1,4 @@
-"""The private parts of Textual that the monitor uses: one method and two kinds of updates in `terminal/drawing.py`, and its driver.
+"""The private parts of Textual that the monitor uses: two methods and two kinds of updates in `terminal/drawing.py`, and its driver.
 
 A release of Textual may change them at any time. Then one of the first tests here fails and names what has changed. The others show that
 the monitor still works, and only sends more bytes.
@@ -18,6 +18,7 @@ import pytest
 from textual._compositor import ChopsUpdate, LayoutUpdate
 from textual.app import App
 from textual.geometry import Region
+from textual.screen import Screen
 
 import dura_tui
 from dura import DurableEngine
@@ -30,6 +31,10 @@ from tui.far_end import Terminal
 
 def test_an_app_writes_updates_with_the_method_that_drawing_replaces() -> None:
     assert list(inspect.signature(App._display).parameters) == ["self", "screen", "renderable"]
+
+
+def test_a_screen_renders_with_the_method_that_drawing_holds_back() -> None:
+    assert "self._dirty_widgets.clear()" in inspect.getsource(Screen._compositor_refresh)
 
 
 def test_updates_of_a_region_hold_what_drawing_reads() -> None:
@@ -87,7 +92,7 @@ def classes() -> Iterator[type]:
 
 
 @pytest.mark.posix(reason="it imports every module, and the driver for Linux needs termios")
-def test_no_class_but_one_uses_or_hides_a_private_name_of_its_textual_base() -> None:
+def test_no_class_outside_drawing_uses_or_hides_a_private_name_of_its_textual_base() -> None:
     used = {
         f"{owner.__qualname__}.{name}"
         for owner in classes()
@@ -95,7 +100,7 @@ def test_no_class_but_one_uses_or_hides_a_private_name_of_its_textual_base() -> 
         if base.__module__.startswith("textual.")
         for name in names_in(owner) & names_in(base)
     }
-    assert used == {"DrawingApp._display"}
+    assert used == {"DrawingApp._display", "HoldingScreen._compositor_refresh"}
 
 
 def test_no_module_imports_a_private_module_of_textual() -> None:
@@ -138,6 +143,7 @@ sys.exit(main([path]))
     ("module", "name"),
     [
         ("textual", "_display"),
+        ("textual", "_compositor_refresh"),
         ("textual", "render_segments"),
         ("textual._compositor", "self.strips"),
         ("textual._compositor", "self.chops"),

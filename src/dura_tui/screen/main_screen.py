@@ -12,7 +12,6 @@ from textual import on
 from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
 from textual.events import DescendantFocus
-from textual.screen import Screen
 from textual.widgets import Static
 
 from dura.actions.request import Outcome, Status
@@ -36,6 +35,7 @@ from dura_tui.settings import saved
 from dura_tui.settings.bookmark import Bookmark, InvalidBookmark, bookmark_command, check_bookmark
 from dura_tui.settings.keys import KEYS
 from dura_tui.settings.view_specs import VIEW_FILTERS, VIEWS
+from dura_tui.terminal.drawing import HoldingScreen
 from dura_tui.views.panes import Panes
 from dura_tui.views.tabs import Tab, tab_strip, tabs
 from dura_tui.views.view import Hint, View
@@ -53,7 +53,7 @@ _OUTCOME_SECONDS: Final = 12.0
 """How long the outcome of an action is shown."""
 
 
-class MainScreen(Screen[None]):
+class MainScreen(HoldingScreen):
     """All that is shown of a store, below its dialogs."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
@@ -268,6 +268,15 @@ class MainScreen(Screen[None]):
         self._way = []
         if name in self.panes.views:  # It may be clicked in the moment before it is there.
             self.panes.show_view(name)
+            self._await_view()
+
+    def _await_view(self) -> None:
+        """Draw the view that has come to the front once its data are read. Only a slow read lets its old rows show."""
+        self._draw_tabs()
+        self._draw_foot()
+        if self.dura_app.trouble is None and self.store.snapshot is not None:
+            self.hold(lambda: self.dura_app.has_data, lambda: self.draw(self.dura_app.now()))
+        else:
             self.draw(self.dura_app.now())
 
     def action_last_view(self) -> None:
@@ -342,7 +351,7 @@ class MainScreen(Screen[None]):
 
     def _show_task(self, task_id: str) -> None:
         self.panes.show_task(task_id)
-        self.draw(self.dura_app.now())
+        self._await_view()
 
     @on(View.ListTasks)
     def _list_tasks(self, event: View.ListTasks) -> None:

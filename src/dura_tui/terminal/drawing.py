@@ -3,14 +3,15 @@
 Textual writes whole regions that may have changed. Over a slow line that is most of what is sent, and most of it is on the
 screen already. So each of its updates is compared here with what was written before.
 
-This is the only module that touches private parts of Textual: the method by which an app writes an update, and what the
-two kinds of updates hold. Where a release of Textual has changed them, the monitor draws as Textual does, with more bytes.
+This is the only module that touches private parts of Textual: the methods by which a screen renders an update and
+an app writes it, and what the two kinds of updates hold. Where a release of Textual has changed them, the monitor draws
+as Textual does, with more frames and bytes.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Any, Final
 
@@ -20,6 +21,7 @@ from rich.console import COLOR_SYSTEMS, Console
 from rich.style import Style
 from textual.app import App
 from textual.events import Resize
+from textual.screen import Screen
 from textual.strip import Strip
 
 _SHORT_GAP: Final = 6
@@ -42,6 +44,49 @@ _DISPUTED: Final = re.compile(r"[\u200d\ufe0f\U0001f3fb-\U0001f3ff]")
 _LAYOUT: Final = {"region", "strips"}
 _CHOPS: Final = {"chops", "chop_ends", "spans"}
 """What the updates hold that Textual's compositor makes: for a whole region, and for parts of lines."""
+
+_FRAME_SECONDS: Final = 1 / 50
+_MOST_HELD: Final = 10
+"""For how many frames a screen is held at most."""
+
+
+class HoldingScreen(Screen[None]):
+    """A screen that can be held while it changes.
+
+    A new view takes several layouts and reads, and Textual would render the whole screen after each of them.
+    """
+
+    _is_held = False
+    _has_skipped = False
+    """Whether a frame was skipped since the last look."""
+
+    def hold(self, is_complete: Callable[[], bool], too_late: Callable[[], object]) -> None:
+        """Render nothing until the screen is complete and at rest. If that takes too long, call `too_late`."""
+
+        def look(left: int, owes_frame: bool) -> None:
+            has_skipped, self._has_skipped = self._has_skipped, False
+            if not self.app.is_running:
+                return
+            if left and (has_skipped or not is_complete()):
+                self.set_timer(_FRAME_SECONDS, lambda: look(left - 1, owes_frame or has_skipped))
+                return
+            self._is_held = False
+            if not is_complete():
+                too_late()
+            if owes_frame or has_skipped:
+                self._compositor_refresh()
+
+        if not self._is_held:
+            self._is_held = True
+            self.set_timer(_FRAME_SECONDS, lambda: look(_MOST_HELD, False))
+
+    def _compositor_refresh(self) -> None:
+        """Take the place of Textual's method that renders what has changed."""
+        if self._is_held and self.is_active:
+            self._has_skipped = True
+            vars(self).get("_dirty_widgets", set()).clear()  # The compositor keeps their regions.
+        else:
+            super()._compositor_refresh()
 
 
 class DrawingApp(App[None]):
