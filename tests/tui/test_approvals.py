@@ -208,6 +208,6 @@ async def test_the_dialog_fits_where_there_is_little_room(
         await go_to(pilot, "8", run)
         await pilot.press("e")
         await until(pilot, lambda: editor(pilot).has_focus)
-        await pilot.press("tab", "tab")
-        await says(pilot, "Emit event")
+        await pilot.press(*"null", "tab", "tab")
+        await says(pilot, "Press y to emit the event.", "y emit")
         assert all(len(line) <= 40 for line in text(pilot).splitlines())

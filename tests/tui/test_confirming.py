@@ -9,6 +9,7 @@ import pytest
 from rich.segment import Segment
 from rich.style import Style
 from textual.widget import Widget
+from textual.widgets import OptionList
 
 from dura import DurableEngine
 from dura_tui.settings.theme import OURS
@@ -200,6 +201,13 @@ async def test_a_selected_row_has_one_legible_colour_and_a_refusal_the_red_of_th
             assert len({piece.style and piece.style.color for piece in row}) == 1, name
             assert min(contrast(piece.style) for piece in row) >= 4.5, name
             await pilot.press("escape")
+        await pilot.press("ctrl+p")
+        await says(pilot, "Acknowledge")
+        menu = pilot.app.screen.query_one(OptionList)
+        menu.highlighted = 0
+        row = [piece for y in (0, 1) for piece in menu.render_line(y) if piece.text.strip()]
+        assert min(contrast(piece.style) for piece in row) >= 4.5
+        await pilot.press("escape")
         monitor(pilot).theme = "dura-safe-dark"
         await pilot.press("x", "5")
         engine.cancel_task(shop.running)
@@ -210,6 +218,19 @@ async def test_a_selected_row_has_one_legible_colour_and_a_refusal_the_red_of_th
         assert refusal.style.color is not None
         red = refusal.style.color.get_truecolor(monitor(pilot).ansi_theme).hex
         assert red == OURS["dura-safe-dark"][0].error
+
+
+async def test_the_view_around_a_dialog_follows_the_terminal_and_the_status_line(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    shop = fill(engine)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", shop.backed_off)
+        await pilot.press("w")
+        monitor(pilot).main.tell("news")
+        await says(pilot, "✓ news", "Wake sync_crm")
+        await pilot.resize_terminal(100, 30)
+        await until(pilot, lambda: "? help" in text(pilot).split("\n")[29])
 
 
 async def test_a_dialog_shows_one_scrollbar_however_many_of_its_parts_scroll(

@@ -57,7 +57,7 @@ async def test_name_in_the_filter_line_is_drawn_harmless_and_still_finds_its_tas
     path: Address, waiting: str, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await pilot.press("enter", "enter")
+        await pilot.press("enter")
         await says(pilot, "1 to 1 of 1")
         await pilot.press("slash")
         await until(pilot, lambda: isinstance(monitor(pilot).focused, Input))

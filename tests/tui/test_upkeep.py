@@ -101,7 +101,6 @@ async def test_cleanup_counts_first_asks_for_the_number_and_tells_how_far_it_is(
     clock.advance(3600)
     engine.cancel_task(shop.pending)
     async with running(path, clock) as pilot:
-        await says(pilot, "C clean up")
         await pilot.press("C")
         await says(pilot, "longer ago than", "Nothing to remove")
         await pilot.press("1", "y", "enter")
@@ -136,7 +135,7 @@ async def test_on_a_low_terminal_a_dialog_begins_with_what_it_is_about_and_keeps
 ) -> None:
     shop = fill(engine)
     tasks = {
-        "emit": (shop.waiting, "Event name"), "extend": (shop.running, "resize_image"),
+        "emit": (shop.waiting, "Event name"), "extend": (shop.running, "lease of resize"),
         "requeue": (shop.failed, "import_catalog"), "cancel": (shop.running, "resize_image"),
         "wake": (shop.backed_off, "sync_crm"), "many": (shop.failed, "all tasks"),
     }  # fmt: skip

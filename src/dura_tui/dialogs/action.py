@@ -23,7 +23,7 @@ from textual import on
 from textual.app import ComposeResult
 from textual.await_complete import AwaitComplete
 from textual.binding import Binding, BindingType
-from textual.containers import Horizontal
+from textual.containers import Horizontal, Vertical
 from textual.events import Key
 from textual.widget import Widget
 from textual.widgets import Input, OptionList, TextArea
@@ -125,7 +125,9 @@ class ActionDialog(Dialog[bool]):
         """Shows `fault`; `fields` includes it."""
         self._fields = tuple(self.fields())
         self._count = Entry(id="count", compact=True, select_on_focus=False, is_number=True)
-        self._count_row = Horizontal(Paragraph("To confirm", classes="name"), self._count, classes="row")
+        self._count_row = Horizontal(
+            Paragraph("To confirm", classes="name"), self._count, classes="row", id="count-row"
+        )
         self._reason = Entry(placeholder="reason, for the audit (optional)", id="reason", compact=True)
         self._reason.display = False
         self._notes = Paragraph(id="notes")
@@ -136,9 +138,9 @@ class ActionDialog(Dialog[bool]):
         """What has to be chosen, and what is known about it."""
         return ()
 
-    def below_fields(self, notes: Paragraph) -> Widget:
-        """What stays in sight while the fields scroll. It includes the lines of `notes`."""
-        return notes
+    def below_fields(self) -> Sequence[Widget]:
+        """What stays in sight while the fields scroll."""
+        return ()
 
     def begin_fields(self) -> None:
         """Fill the fields when the dialog opens."""
@@ -221,15 +223,11 @@ class ActionDialog(Dialog[bool]):
     # --- the box -----------------------------------------------------------------------------------------------------
 
     def body(self) -> ComposeResult:
-        """Facts, fields, number and reason, and below them what is always in sight."""
+        """Facts, fields and the reason, and below them what is always in sight."""
         yield self._facts
         yield from self._fields
-        if self.counted:
-            yield self._count_row
         yield self._reason
-        below = self.below_fields(self._notes)
-        below.add_class("below", update=False)
-        yield below
+        yield Vertical(*self.below_fields(), *[self._count_row] * self.counted, self._notes, classes="below")
 
     def on_mount(self) -> None:
         self.begin_fields()

@@ -60,10 +60,10 @@ class Box(Vertical):
         self.on_resize()
 
     def on_resize(self) -> None:
-        """Leave out the last phrases if the line is too long, but never the first one, or the way out."""
+        """Leave out the last phrases if the line is too long, but never those that confirm and go back."""
         phrases, room = list(self._phrases), (self.outer_size.width or self.app.size.width) - _CORNER_CELLS
-        spare = [phrase for phrase in phrases[1:] if phrase.split()[0] not in ("esc", "y", self._selected)]
-        while spare and cell_len(_BETWEEN.join(phrases)) > room:
+        spare = [phrase for phrase in phrases if phrase.split()[0] not in ("esc", "y", self._selected)]
+        while spare and len(phrases) > 1 and cell_len(_BETWEEN.join(phrases)) > room:
             phrases.remove(spare.pop())
         if (phrases, self._selected) != self._shown:
             self._shown = phrases, self._selected

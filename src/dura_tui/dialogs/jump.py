@@ -90,7 +90,10 @@ class JumpDialog(Dialog[str | Bookmark | StateRow]):
         self._differences.compare(snapshot.found)
         found = snapshot.found[:_MOST]
         short = fmt.told_apart([fmt.printable(task.name) for task in found], _NAME_CELLS)
-        tasks = {task.task_id: _line(task, short[fmt.printable(task.name)], self._differences, now) for task in found}
+        tasks = {
+            task.task_id: _line(task, short[fmt.printable(task.name)], self._differences, now)
+            for task in found
+        }
         views = [tab for tab in self._tabs if tab.name.startswith(self._part.lower())]
         rows: list[tuple[str, Text, str | Bookmark | StateRow]] = [
             *((f"\0{tab.name}", _other("view", tab.label, tab.key), Bookmark(tab.name)) for tab in views),

@@ -12,7 +12,7 @@ from threading import Event, Thread
 from typing import ClassVar, Final
 
 from textual.binding import Binding, BindingType
-from textual.containers import Vertical, VerticalScroll
+from textual.containers import VerticalScroll
 from textual.message import Message
 from textual.widget import Widget
 
@@ -185,10 +185,10 @@ class PlanDialog(ActionDialog):
 
     # --- drawing -----------------------------------------------------------------------------------------------------
 
-    def below_fields(self, notes: Paragraph) -> Widget:
+    def below_fields(self) -> Sequence[Widget]:
         self._plan = Paragraph()
         self._scroll = VerticalScroll(self._plan, id="plan", can_focus=False)
-        return Vertical(self._scroll, notes)
+        return (self._scroll,)
 
     def on_mount(self) -> None:
         self.watch(self._scroll, "scroll_y", self.draw_keys, init=False)
