@@ -139,7 +139,7 @@ async def test_requeueing_a_problem_leaves_acknowledged_failures_alone(
         await pilot.press("K")
         await says(pilot, "1 task.", "y acknowledge")
         await pilot.press("y")
-        await says(pilot, "✓ Acknowledged 1 task.")
+        await says(pilot, "✓ Acknowledged 1 failure.")
     others = [fail(engine), fail(engine)]
     async with running(path, clock) as pilot:
         await says(pilot, "R requeue")
@@ -178,7 +178,7 @@ async def test_an_action_that_is_no_remedy_ignores_the_selected_problem(
     async with running(path, clock) as pilot:
         await says(pilot, "R requeue")
         await pilot.press("e")
-        await says(pilot, "Emit an event", "Event name")
+        await says(pilot, "Emit an event", "Give the event a name.")
 
 
 async def test_read_only_mode_has_the_advice_without_a_key(

@@ -69,8 +69,8 @@ def due_rows(
         if cell_len(name) + _LEAST_PARAMS > room:
             params = []  # Their ellipsis would take the end of the name.
         gap = " " if params and not params[0][0].startswith(" ") else ""
-        glyph = CAUSE_GLYPHS.get(task.sleep_cause or "", GLYPHS[task.state])
-        label = ((f"{glyph} ", STYLES[task.state]), (name + gap, ""), *params)
+        glyph = CAUSE_GLYPHS.get(task.sleep_cause or "", GLYPHS.get(task.state, "·"))
+        label = ((f"{glyph} ", STYLES.get(task.state, "")), (name + gap, ""), *params)
         rows.append(Row(task.task_id, (_due_in(task, context), label, in_list(task), _then(task)), task))
     return rows
 
