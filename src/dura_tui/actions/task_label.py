@@ -18,7 +18,7 @@ def task_label(target: Target, snapshot: Snapshot | None) -> str:
     """The task as the list in this snapshot calls it, for example `sync ada`; its name if no list has it."""
     label = fmt.printable(target.name)
     if snapshot is not None:
-        for runs in (snapshot.approvals, snapshot.sleepers, snapshot.leases):
+        for runs in (snapshot.endangered, snapshot.approvals, snapshot.sleepers, snapshot.leases):
             for run in (run for run in runs if run.task_id == target.task_id):
                 label = fmt.printable(run.name) + plain(Differences(runs).suffix(run))
         tasks = snapshot.tasks.tasks if snapshot.tasks else (snapshot.task.task,) if snapshot.task else ()

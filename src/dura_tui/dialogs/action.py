@@ -17,7 +17,7 @@ from dataclasses import replace
 from datetime import datetime
 from itertools import pairwise
 from threading import Thread
-from typing import ClassVar, Final, cast
+from typing import ClassVar, Final
 
 from textual import on
 from textual.app import ComposeResult
@@ -457,7 +457,7 @@ class ActionDialog(Dialog[bool]):
         event.stop()
         lists = [field for field in self._fields if isinstance(field, OptionList) and field.display]
         if self.focused in lists[:-1]:
-            self.set_focus(dict(pairwise(lists))[cast("OptionList", self.focused)])
+            self.set_focus(dict(pairwise(lists))[self.focused])
         else:
             self.action_go_on()
 
@@ -499,8 +499,7 @@ class ActionDialog(Dialog[bool]):
         def follow(done: bool | None) -> None:
             self._acting = bool(done)
             if done:
-                self.dismiss(True)
-                dura_app(self).follow_on()
+                self.close_by_itself(True)
 
         if not self._acting:
             self._acting = True

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import lru_cache
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self, TypeVar, cast
 
 from rich.color import Color, blend_rgb
 from rich.color_triplet import ColorTriplet
@@ -50,7 +51,7 @@ class Backdrop(ModalScreen[Result]):
             )
             self._view = [
                 Strip([Segment(text, _dimmed(style, palette, ground)) for text, style, _ in line])
-                for line in Segment.split_lines(view)
+                for line in Segment.split_lines(cast("Iterable[Segment]", view))
             ]
         # While the terminal changes its size, the view may be smaller than this screen.
         lines = (self._view[y] if y < len(self._view) else Strip([]) for y in crop.line_range)

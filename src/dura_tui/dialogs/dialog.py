@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from datetime import datetime
-from typing import ClassVar, Final, TypeVar
+from typing import ClassVar, Final, TypeVar, cast
 
 from rich.cells import cell_len
 from rich.style import Style as RichStyle
@@ -25,6 +25,7 @@ from dura.records import Snapshot, Want
 from dura_tui.dialogs.backdrop import Backdrop
 from dura_tui.running_app import dura_app
 from dura_tui.settings.keys import NEXT_STORE
+from dura_tui.terminal.typeahead import Typeahead
 
 Result = TypeVar("Result")
 Next = TypeVar("Next")
@@ -170,6 +171,11 @@ class Dialog(Backdrop[Result]):
             closed(result)
 
         self.app.push_screen(dialog, back)
+
+    def close_by_itself(self, result: Result) -> None:
+        """Close without a key, and let keys that were typed ahead go on to the screen below."""
+        self.dismiss(result)
+        cast("Typeahead", self.app).follow_on()
 
     def action_leave(self) -> None:
         self.dismiss(None)

@@ -15,7 +15,6 @@ from dura_tui.actions.bulk import BulkOrder, Reason, Tally, carry_out_all
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.dialogs.dialog import Dialog, Paragraph
 from dura_tui.reading.messages import BulkProgress
-from dura_tui.running_app import dura_app
 from dura_tui.widgets.text_view import TextView
 
 _BAR_CELLS = 40
@@ -66,8 +65,7 @@ class ProgressDialog(Dialog[bool]):
     def show_tally(self, tally: Tally) -> None:
         self._tally = tally
         if tally.is_flawless and self.app.screen is self:
-            self.action_close()
-            dura_app(self).follow_on()
+            self.close_by_itself(True)
             return
         bar = fmt.bar(tally.done, tally.total, min(_BAR_CELLS, max(self.size.width - 30, 8)))
         done = f" {fmt.number(tally.done)} of {fmt.number(tally.total)}"
