@@ -67,6 +67,7 @@ _HEIGHTS: Final = [(0, "-low"), (20, "-high"), (36, "-tall")]
 _TICK_SECONDS: Final = 1.0
 _SLOW_TICK_SECONDS: Final = 5.0
 _WARNING_SECONDS: Final = 20.0
+_YOUNG_OBJECTS: Final = 10_000
 
 
 class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
@@ -258,6 +259,8 @@ class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
         self._is_complete = True
         # The objects made so far live as long as the app, so the collector need not look at them.
         gc.freeze()
+        # A frame makes thousands of objects that die at once, and each 700 would start a collection.
+        gc.set_threshold(_YOUNG_OBJECTS)
         gc.enable()
         for store in self.stores:
             store.judge()

@@ -40,7 +40,6 @@ from dura_tui.views.panes import Panes
 from dura_tui.views.tabs import Tab, tab_strip, tabs
 from dura_tui.views.view import Hint, View
 from dura_tui.widgets.bars import Freshness, Line, key_line, message_text, title_line, trouble_text
-from dura_tui.widgets.filter_line import CompletedLine
 from dura_tui.widgets.live_table import LiveTable
 from dura_tui.widgets.store_line import severity_badge, store_line
 
@@ -48,6 +47,7 @@ if TYPE_CHECKING:
     from dura_tui.views.history import HistoryView
     from dura_tui.views.state import StateView
     from dura_tui.views.tasks import TasksView
+    from dura_tui.widgets.filter_line import CompletedLine
 
 _OUTCOME_SECONDS: Final = 12.0
 """How long the outcome of an action is shown."""
@@ -180,8 +180,9 @@ class MainScreen(HoldingScreen):
             self._keys.put(key_line(self.size.width, self._hints()))
 
     def _hints(self) -> list[Hint]:
-        if isinstance(self.focused, CompletedLine):
-            return self.focused.hints()
+        # Importing the class would load Textual's inputs before the first screen.
+        if self.focused is not None and self.focused.id == "filter-line":
+            return cast("CompletedLine", self.focused).hints()
         app = self.dura_app
         return hints(self.view, app.operator, app.keymap, frozen=app.frozen, more=self.panes.hints())
 

@@ -23,7 +23,7 @@ from dura_tui.running_app import dura_app
 from dura_tui.settings.view_filters import Completion, complete, known_words
 from dura_tui.settings.view_specs import VIEW_FILTERS, ViewFilter
 from dura_tui.views.selections import listed
-from dura_tui.views.view import Hint, View, show_records
+from dura_tui.views.view import Hint, View
 from dura_tui.widgets.bars import Line
 from dura_tui.widgets.filter_line import FilterBox, FilterLine
 from dura_tui.widgets.live_table import LiveTable
@@ -211,7 +211,7 @@ class FilteredView(View, Generic[Record]):
     def show_records(self, records: Sequence[Record], now: datetime) -> None:
         """Draw a row for each of these."""
         assert self.snapshot is not None
-        show_records(self.table, self.TABLE, records, CellContext(self.snapshot, now))
+        self.table.show_records(self.TABLE, records, CellContext(self.snapshot, now))
 
     @property
     def stopped_early(self) -> bool:

@@ -5,7 +5,6 @@ Each view says what has to be read for it, shows a snapshot, redraws as time pas
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from datetime import datetime
 from typing import Any, ClassVar
 
@@ -14,7 +13,7 @@ from textual.containers import Vertical
 from textual.message import Message
 
 from dura.presentation.cells import Cell
-from dura.presentation.table import CellContext, Column, Table
+from dura.presentation.table import Column
 from dura.records import Question, Snapshot, TaskDetail, TaskQuery, Want
 from dura.text.display import number
 from dura_tui.actions.registry import OFFERED
@@ -22,18 +21,10 @@ from dura_tui.actions.requests import Selection, Target
 from dura_tui.running_app import dura_app
 from dura_tui.views.selections import marked, with_asking
 from dura_tui.views.targets import target_of
-from dura_tui.widgets.live_table import LiveTable, Row
+from dura_tui.widgets.live_table import LiveTable
 
 Hint = tuple[str, str, str]
 """A key, its label, and the screen action that a click on it runs."""
-
-
-def show_records(
-    shown: LiveTable[Any], table: Table[Any], records: Sequence[Any], context: CellContext
-) -> None:
-    """Draw a row for each of these records."""
-    rows = [Row(table.key(record), table.cells(record, context), record) for record in records]
-    shown.show_rows(rows, context.now)
 
 
 class View(Vertical):

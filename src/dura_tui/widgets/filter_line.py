@@ -70,7 +70,7 @@ class CompletedLine(FilterLine):
 
     def __init__(self, completer: Completer, candidates: Line, placeholder: str) -> None:
         """The candidates are shown in the line `candidates`."""
-        super().__init__(placeholder=placeholder)
+        super().__init__(placeholder=placeholder, id="filter-line")
         self._completer = completer
         self._candidates = candidates
         self._offer: tuple[Completion, str] | None = None
