@@ -18,7 +18,7 @@ from dura.presentation.parameters import Differences
 from dura.presentation.printing import lines, to_text
 from dura.presentation.table import CellContext, Column
 from dura.presentation.text import ago, at_least, worker_process
-from dura.records import Snapshot, TaskRow, Want
+from dura.records import Approval, Lease, Snapshot, TaskRow, Want
 from dura.records.pools import living
 from dura.records.requests import Period
 from dura.records.rows import strangers
@@ -327,7 +327,8 @@ def _about_task(task_id: str, snapshot: Snapshot) -> str:
     """For example `export orders  41ee6f96  step dump  worker vm:9674`."""
     due = snapshot.tasks.tasks if snapshot.tasks else ()
     held = known_leases(snapshot)
-    task = next((each for each in (*due, *held, *snapshot.questions) if each.task_id == task_id), None)
+    known: list[TaskRow | Lease | Approval] = [*due, *held, *snapshot.questions]
+    task = next((each for each in known if each.task_id == task_id), None)
     parts = [label(task, due) if task else f"task {short_id(task_id)}"]
     if lease := next((each for each in held if each.task_id == task_id), None):
         parts += [f"step {step.step_name}" for step in lease.in_progress[:1] if step.step_name]
