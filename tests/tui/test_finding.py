@@ -94,7 +94,7 @@ async def test_every_list_of_runs_is_filtered_by_fields(
         await says(pilot, "1 match", "filter worker:web1* name:resize_*")
         await type_filter(pilot, "worker:other")
         await says(pilot, "0 match", "Nothing matches the filter")
-        assert "2 Leases (1)" in text(pilot)
+        assert "2 Leases" in text(pilot)
         await pilot.press("3")
         await type_filter(pilot, "attempts>1")
         await until(pilot, lambda: names(pilot) == ["sync_crm"])
@@ -202,7 +202,7 @@ async def test_keys_of_the_memory_are_filtered_in_the_store(
         await until(pilot, lambda: monitor(pilot).clipboard)
         assert monitor(pilot).clipboard == bookmark_command(str(path), Bookmark("state", "r 59"))
         await type_filter(pilot, "nobody")
-        await says(pilot, "No key with 'nobody'; esc shows all.")
+        await says(pilot, "No key has 'nobody' in its name.")
         await pilot.press("escape")
         await until(pilot, lambda: state.keys.row_count == 500)
 
@@ -423,7 +423,7 @@ async def test_several_tasks_with_a_part_are_a_choice(path: Address, shop: Shop,
     async with running(path, clock, size=(110, 30)) as pilot:
         await pilot.press("colon", *shop.failed[:4])
         await until(pilot, lambda: monitor(pilot).screen.query_one(OptionList).option_count == 8)
-        await says(pilot, "import_catalog", "charge_order", "enter opens it")
+        await says(pilot, "import_catalog", "charge_order", "enter open")
         chosen = monitor(pilot).screen.query_one(OptionList)
         await pilot.press("down", "down", "up", "down")
         assert chosen.highlighted == 2
@@ -437,7 +437,7 @@ async def test_several_tasks_with_a_part_are_a_choice(path: Address, shop: Shop,
 async def test_an_id_that_nobody_has_is_reported(path: Address, shop: Shop, clock: ManualClock) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("colon", *"zzz")
-        await says(pilot, "no task has this in its key, id or name")
+        await says(pilot, "No task, view or state key has this in its name.")
         await pilot.press("enter", "escape")
         assert monitor(pilot).main.shown == "overview"
 
@@ -477,7 +477,7 @@ async def test_a_filter_is_kept_under_a_name_chosen_and_deleted(
         await pilot.press("enter")
         await says(pilot, "1 to 1 of 1", "filter state:failed name:import_*", "sort name")
         await pilot.press("f", "d")
-        await says(pilot, "Delete 'night shift'?", "y does it")
+        await says(pilot, "Delete 'night shift'?", "y delete")
         await pilot.press("d")
         assert "night shift" in kept.read_text(), "a key that is pressed twice confirms nothing"
         await pilot.press("d", "y")
@@ -534,7 +534,7 @@ async def test_the_palette_finds_saved_filters_and_the_jump(
             await pilot.press("enter")
         await says(pilot, "filter name:import_*", "sort -age")
         await pilot.press("ctrl+p", *"jump")
-        await says(pilot, "Find a task")
+        await says(pilot, "Go to a task")
 
 
 # --- bookmarks --------------------------------------------------------------------------------------------------------

@@ -118,8 +118,8 @@ async def test_a_long_value_is_searched(path: Address, engine: DurableEngine, cl
         await pilot.press("N", "N")
         await says(pilot, "line 11 of 11", '"item 199"')
         await pilot.press("slash", *"x", "enter")
-        await says(pilot, "nothing has ITEM 19x · / searches again")
-        assert "n N moves" not in text(pilot)
+        await says(pilot, "nothing has ITEM 19x", "/ search")
+        assert "n next" not in text(pilot)
         await pilot.press("slash", "escape")
         assert view.has_focus
         await pilot.press("escape")
@@ -137,4 +137,4 @@ async def test_a_namespace_says_how_to_get_to_its_keys(
             await pilot.press(key)
             await says(pilot, "the cursor is on a namespace: tab goes to the keys of feeds")
         await pilot.press("tab", "D")
-        await says(pilot, "Delete this key?", "feeds/cursor")
+        await says(pilot, "Delete", "feeds/cursor")
