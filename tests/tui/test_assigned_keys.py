@@ -64,8 +64,8 @@ def test_the_help_names_no_key_that_was_taken() -> None:
     lines = [
         " ".join("".join(piece for piece, _ in line).split()) for line in help_lines("", ("{wake}",), keymap)
     ]
-    assert {"^p Wake", "↓ Down", "^d A page down", "w Quit"} <= set(lines)
-    assert any(line.startswith("backspace Back") for line in lines)
+    assert {"^p Wake", "↓ down", "^d page down A page down", "w quit"} <= set(lines)
+    assert any(line.startswith("backspace back") for line in lines)
 
 
 async def test_what_has_lost_its_key_is_in_the_palette(
@@ -89,7 +89,7 @@ async def test_what_has_lost_its_key_is_in_the_palette(
         command.callback()
         await says(pilot, "nightly")
         await pilot.press("z")
-        await says(pilot, "y does it")
+        await says(pilot, "y pause")
         await pilot.press("y")
         await says(pilot, "‖ paused")
         await pilot.press("y")

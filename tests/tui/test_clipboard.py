@@ -107,7 +107,12 @@ def test_a_copied_id_reaches_the_terminal(path: Address) -> None:
     try:
         wait_until(lambda: "charge_order" in terminal.shown().text)
         terminal.press("4")
-        wait_until(lambda: task.task_id in terminal.shown().text)
+        wait_until(
+            lambda: (
+                f"charge_order  {task.task_id[-8:]}" in terminal.shown().text
+                and "newest first" in terminal.shown().text
+            )
+        )
         terminal.press("y")
         encoded = base64.b64encode(task.task_id.encode())
         wait_until(lambda: b"\x1b]52;c;" + encoded + b"\a" in terminal.output)

@@ -6,11 +6,12 @@ from itertools import combinations
 
 import pytest
 from rich.color import Color, ColorSystem
+from rich.style import Style
 
 from dura import DurableEngine
 from dura.presentation import cells
 from dura.states import State
-from dura_tui.settings.config import THEMES
+from dura_tui.settings.config import THEMES, Settings
 from dura_tui.settings.theme import OURS, after
 from dura_tui.settings.view_specs import VIEW_SPECS
 from support.clocks import ManualClock
@@ -36,6 +37,11 @@ TOLD_APART = 20.0
 def linear(colour: tuple[int, int, int]) -> list[float]:
     shares = [value / 255 for value in colour]
     return [share / 12.92 if share <= 0.04045 else ((share + 0.055) / 1.055) ** 2.4 for share in shares]
+
+
+def brightness(colour: tuple[int, int, int]) -> float:
+    red, green, blue = linear(colour)
+    return 0.2126 * red + 0.7152 * green + 0.0722 * blue
 
 
 def lab(light: list[float]) -> tuple[float, float, float]:
@@ -73,14 +79,38 @@ def test_states_are_told_apart_by_colour_with_any_eyes(theme: str, eyes: str) ->
 
 @pytest.mark.parametrize("theme", THEMES)
 def test_every_state_stands_out_from_the_background(theme: str) -> None:
-    def brightness(colour: tuple[int, int, int]) -> float:
-        red, green, blue = linear(colour)
-        return 0.2126 * red + 0.7152 * green + 0.0722 * blue
-
     background = brightness(tuple(Color.parse(OURS[theme][0].background or "").get_truecolor()))  # type: ignore[arg-type]
     for state, colour in state_colours(theme).items():
         light, dark = sorted((brightness(colour), background), reverse=True)
         assert (light + 0.05) / (dark + 0.05) >= 4.0, state
+
+
+@pytest.mark.parametrize("theme", THEMES)
+async def test_selected_rows_have_contrast_and_errors_have_the_red_of_the_theme(
+    path: Address, engine: DurableEngine, clock: ManualClock, theme: str
+) -> None:
+    def styles(words: str) -> list[Style]:
+        strip = next(each for each in pilot.app.screen._compositor.render_strips() if words in each.text)
+        start = strip.text.index(words)
+        return [piece.style or Style() for piece in strip.crop(start, start + len(words))]
+
+    def rgb(colour: Color | None) -> tuple[int, int, int]:
+        assert colour is not None
+        return colour.get_truecolor(OURS[theme][1])
+
+    async with running(path, clock, settings=Settings(theme=theme)) as pilot:
+        await pilot.press("A")
+        assert {rgb(style.color) for style in styles("✗ nothing")} == {OURS[theme][1].ansi_colors[1]}
+        for keys, words in (
+            (["v"], "problems, what is due"),
+            (["escape", "ctrl+p", *"ackno"], "Take a failed task"),
+        ):
+            await pilot.press(*keys)
+            await says(pilot, words)
+            for style in styles(words):
+                dark, light = sorted(brightness(rgb(colour)) for colour in (style.color, style.bgcolor))
+                assert not style.dim
+                assert (light + 0.05) / (dark + 0.05) >= 4.5
 
 
 def test_states_and_causes_are_told_by_sign_and_word_as_well() -> None:

@@ -289,7 +289,7 @@ async def test_the_help_of_a_list_says_what_its_filter_takes(
     path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await pilot.press("8", "question_mark")
+        await pilot.press("8", "question_mark", "j", "j")
         await says(
             pilot,
             "/  name: queue: id: key: error: step: age> attempts> parent: meta:",

@@ -71,7 +71,7 @@ async def test_hostile_text_is_shown_as_it_is_in_every_view(
         await pilot.press("R")
         await says(pilot, f"again from step {SEEN}")
         await pilot.press("down", "enter")
-        await says(pilot, "Requeue this task?", SEEN)
+        await says(pilot, "Press y to requeue the task.", f"again from step {SEEN}")
         await pilot.press("escape", "escape", "enter")
         await until(pilot, lambda: f"step\0{EVIL}" in table(pilot).keys)
         table(pilot).move_to(f"step\0{EVIL}")

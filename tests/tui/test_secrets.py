@@ -149,7 +149,7 @@ async def test_what_is_hidden_is_a_gap_in_a_payload_to_begin_with(
         assert SECRET not in text(pilot)
         assert MARK not in pilot.app.screen.query_one("#payload", TextArea).text
         await pilot.press("ctrl+s", *"null", "ctrl+s")
-        await says(pilot, "y does it")
+        await says(pilot, "Press y to")
         await pilot.press("y")
         await says(pilot, "✓ emitted login:2")
     payload = next(row[2] for row in dump(path)["events"] if row[1] == "login:2")
@@ -167,7 +167,7 @@ async def test_a_mark_that_was_copied_from_the_screen_cannot_be_emitted(
         pilot.app.screen.query_one("#payload", TextArea).text = f'{{"token": "{MARK}"}}'
         await says(pilot, "stands for a hidden value")
         await pilot.press("ctrl+s", "enter", "enter")
-        assert "y does it" not in text(pilot)
+        assert "Press y to" not in text(pilot)
     assert dump(path) == before
 
 
@@ -203,11 +203,11 @@ async def test_a_hidden_value_is_edited_only_once_its_marks_are_replaced(
         await says(pilot, '"token": "[hidden]"', "stands for a hidden value")
         assert SECRET not in text(pilot)
         await pilot.press("ctrl+s")
-        assert "y does it" not in text(pilot)
+        assert "Press y to" not in text(pilot)
         assert dump(path) == before
         pilot.app.screen.query_one("#value", TextArea).text = '{"token": "new", "limit": 5}'
         await pilot.press("ctrl+s")
-        await says(pilot, "y does it")
+        await says(pilot, "Press y to")
         assert SECRET not in text(pilot)
         await pilot.press("y")
         await says(pilot, "✓ set stripe/account")

@@ -97,3 +97,16 @@ async def test_at_80_by_24_all_twelve_tabs_are_visible_and_none_moves(
         await pilot.click(offset=(column + 4, row))
         await caught_up(pilot)
         assert monitor(pilot).main.shown == "workers"
+
+
+async def test_the_tab_of_the_leases_counts_only_those_in_danger(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    started(engine, lease=60, name="load", params=None)
+    started(engine, lease=600, name="ship", params=None)
+    async with running(path, clock) as pilot:
+        await pilot.press("4")
+        assert "2 Leases  " in text(pilot)
+        clock.advance(50)
+        await pilot.press("r")
+        await says(pilot, "2 Leases (1)")
