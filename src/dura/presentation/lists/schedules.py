@@ -92,7 +92,7 @@ SCHEDULES: Final[Table[ScheduleRow]] = Table(
     key=lambda row: row.name,
     empty="No schedules. Workers register those of their application when they start.",
     columns=(
-        text("SCHEDULE", "name", 0, "bold", sort="name"),
+        text("SCHEDULE", "name", 0, "bold", named=True, sort="name"),
         text("TASK", "task_name", min_width=125, named=True, sort="task"),
         Column("WHEN", 0, lambda row, _: cell(printable(row.description or when(row))), min_width=40),
         Column("CRON", 0, _cron, min_width=220),

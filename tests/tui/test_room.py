@@ -1,0 +1,138 @@
+"""Lists use their room: a short one has its task's page below it, and columns and names say what differs."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+from dura import DurableEngine
+from dura.presentation.cells import plain
+from dura.presentation.lists.tasks import TASKS
+from dura.presentation.table import CellContext
+from dura.text.display import short_id
+from support.claims import claim
+from support.clocks import ManualClock
+from support.stores import Address
+from tui.harness import Screen, ask, fill, go_to, gone, monitor, running, says, table, text, tick, view
+
+pytestmark = pytest.mark.sqlite
+
+
+def below(pilot: Screen) -> str:
+    """What the screen shows between the line below the list's last row and the status line."""
+    lines = text(pilot).splitlines()[table(pilot).region.y + 1 + table(pilot).row_count : -2]
+    return "\n".join(lines[1:]) if lines and set(lines[0]) == {"─"} else ""
+
+
+async def test_a_short_list_has_the_page_of_its_task_below_it_and_keeps_the_keys(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    shop = fill(engine)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", shop.failed)
+        assert "ValueError: row 7 has no price" in below(pilot)
+        await pilot.press("tab", "k")
+        assert (view(pilot).id, table(pilot).key) == ("tasks", shop.waiting)
+        assert short_id(shop.waiting) in below(pilot)
+        assert text(pilot).splitlines()[-2].startswith(f" charge_order ord_1  {short_id(shop.waiting)}")
+        assert view(pilot).copied() == shop.waiting
+
+        await pilot.press("enter")
+        assert (view(pilot).id, view(pilot).task_id()) == ("detail", shop.waiting)
+        assert "STATE" not in text(pilot)
+        await pilot.press("escape")
+        assert short_id(shop.waiting) in below(pilot)
+        await pilot.click(offset=(30, 20))
+        await gone(pilot, "STATE")
+        assert view(pilot).id == "detail"
+
+
+async def test_the_page_makes_way_for_a_list_that_grows_but_a_frozen_list_stands_still(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    first, second = (engine.spawn_task(name="send", params=place).task_id for place in range(2))
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", second)
+        await pilot.press("p")
+        for place in range(12):
+            engine.spawn_task(name="send", params=place)
+        await pilot.press("j")
+        assert table(pilot).row_count == 2
+        assert short_id(first) in below(pilot)
+        await pilot.press("p")
+        await says(pilot, "1 to 14 of 14")
+        await gone(pilot, "enqueued")
+        assert monitor(pilot).main.want().task_id is None
+
+
+async def test_an_approver_sees_the_details_of_the_selected_question(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    for reason in ("damaged", "too late"):
+        engine.spawn_task(name="refund", params=None)
+        ask(engine, claim(engine), "Refund?", {"type": "boolean"}, details={"reason": reason})
+        clock.advance(1)
+    async with running(path, clock) as pilot:
+        await pilot.press("8")
+        assert '"reason": "damaged"' in below(pilot)
+        await pilot.press("j")
+        assert '"reason": "too late"' in below(pilot)
+
+
+async def test_leases_say_what_follows_only_if_a_run_would_fail_and_mark_only_what_hangs(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    for pause in (1, 3 * 3600, 0):
+        engine.spawn_task(name="label", params=None)
+        claim(engine, timeout_secs=86_400)
+        clock.advance(pause)
+    async with running(path, clock) as pilot:
+        await pilot.press("2")
+        await says(pilot, "EXPIRES IN")
+        assert "THEN" not in text(pilot)
+        hangs = [("hangs", "bold red") in row.cells[2] for row in table(pilot).rows.values()]
+        assert hangs == [True, True, False]
+        engine.spawn_task(name="fragile", params=None, max_reclaims=0)
+        claim(engine)
+        await tick(pilot, clock, 1)
+        await says(pilot, "THEN", "fails", "runs again")
+
+
+async def test_failures_name_the_task_and_what_they_are_grouped_by(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    fill(engine)
+    async with running(path, clock) as pilot:
+        await pilot.press("7")
+        header, first = (line.split() for line in text(pilot).splitlines()[4:6])
+        assert (header[1:3], first[1:3]) == (["ERROR", "TASK"], ["ValueError", "import_catalog"])
+        await pilot.press("t")
+        assert text(pilot).splitlines()[4].split()[1] == "STEP"
+
+
+async def test_a_task_in_backoff_is_retrying_on_the_screen_and_sleeping_for_filters_and_pipes(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    shop = fill(engine)
+    async with running(path, clock) as pilot:
+        await pilot.press("4")
+        view(pilot).set_filter("state:sleeping")
+        await says(pilot, "1 to 3 of 3", "↻ retrying")
+        snapshot, task = view(pilot).snapshot, table(pilot).records[shop.backed_off]
+    assert snapshot is not None
+    assert plain(TASKS.cells(task, CellContext(snapshot, full_ids=True))[0]) == "◐ sleeping"
+
+
+async def test_names_that_are_cut_keep_the_part_that_differs(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    ends = ("load_cover", "send_digest", "tidy_index")
+    for end in ends:
+        name = f"bookshelf.services.background.of_the_night.tasks.{end}"
+        engine.spawn_task(name=name, params={"book": 7}, available_after=timedelta(hours=1))
+    async with running(path, clock) as pilot:
+        for key in "34":
+            await pilot.press(key)
+            rows = "\n".join(text(pilot).splitlines()[table(pilot).region.y + 1 :][:3])
+            assert all(end in rows for end in ends), rows
