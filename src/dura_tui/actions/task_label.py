@@ -18,10 +18,13 @@ def task_label(target: Target, snapshot: Snapshot | None) -> str:
     """The task as the list in this snapshot calls it, for example `sync ada`; its name if no list has it."""
     label = fmt.printable(target.name)
     if snapshot is not None:
+        # The page of the task is also read for a pane, so a list that has the task overrides it.
+        if snapshot.task is not None and snapshot.task.task.task_id == target.task_id:
+            label = plain(task_cell(snapshot.task.task, Differences([snapshot.task.task])))
         for runs in (snapshot.endangered, snapshot.approvals, snapshot.sleepers, snapshot.leases):
             for run in (run for run in runs if run.task_id == target.task_id):
                 label = fmt.printable(run.name) + plain(Differences(runs).suffix(run))
-        tasks = snapshot.tasks.tasks if snapshot.tasks else (snapshot.task.task,) if snapshot.task else ()
+        tasks = snapshot.tasks.tasks if snapshot.tasks else ()
         for task in (task for task in tasks if task.task_id == target.task_id):
             label = plain(task_cell(task, Differences(tasks)))
     return fmt.clip_middle(label.strip(), _LABEL_CELLS)
