@@ -40,7 +40,7 @@ from dura_tui.views.task_panes import Contents, TaskPanes
 from dura_tui.views.view import Hint, View
 from dura_tui.widgets.bars import Line
 from dura_tui.widgets.conversation_view import ConversationView
-from dura_tui.widgets.error_text import ErrorText, Paragraph
+from dura_tui.widgets.error_text import ErrorText, PageText
 from dura_tui.widgets.live_table import LiveTable, Row
 from dura_tui.widgets.log_view import LogView
 from dura_tui.widgets.preview import Preview
@@ -100,7 +100,7 @@ class DetailView(View):
         """Which of `_WAYS` is shown."""
         self._summary = (Line(id="what"), Line(id="doing"), Line(id="since"))
         self._error = ErrorText(id="error")
-        self._why = Paragraph(id="why")
+        self._why = PageText(id="why")
         self._progress = Line(id="progress")
         self._earlier: tuple[str, Progress] | None = None
         """The run whose progress was seen first, and that progress: it tells how fast the run gets on."""

@@ -18,11 +18,11 @@ _MESSAGE_LINES: Final = 3
 """Maximum number of lines for type and message."""
 
 
-class Paragraph(Static):
+class PageText(Static):
     """Lines with a margin on either side, which are hidden while there are none."""
 
     DEFAULT_CSS = (
-        "Paragraph { display: none; height: auto; padding: 0 1; text-wrap: nowrap; text-overflow: ellipsis; }"
+        "PageText { display: none; height: auto; padding: 0 1; text-wrap: nowrap; text-overflow: ellipsis; }"
     )
 
     _lines: Sequence[Cell] = ()
@@ -35,7 +35,7 @@ class Paragraph(Static):
             self._lines = shown
 
 
-class ErrorText(Paragraph):
+class ErrorText(PageText):
     """Hidden as long as there is no error."""
 
     def put(
