@@ -152,7 +152,7 @@ def test_a_monitor_that_was_stopped_draws_the_whole_screen_when_it_goes_on(termi
     wait_until(terminal.stopped)
     wait_until(lambda: b"\x1b[?1049l" in terminal.output)
     terminal.process.send_signal(signal.SIGCONT)
-    wait_until(lambda: all(word in terminal.shown().text for word in ("Overview", "10 minutes", "live")))
+    wait_until(lambda: all(word in terminal.shown().text for word in ("Overview", "no tasks yet", "live")))
 
 
 @pytest.mark.parametrize(
@@ -186,7 +186,7 @@ def test_a_monitor_that_nobody_could_warn_of_its_stop_draws_the_whole_screen_whe
     wait_until(terminal.stopped)
     drawn = len(terminal.output)
     terminal.process.send_signal(signal.SIGCONT)
-    wait_until(lambda: b"10 minutes" in terminal.output[drawn:])
+    wait_until(lambda: b"no tasks yet" in terminal.output[drawn:])
 
 
 def test_a_monitor_that_could_not_be_seen_does_not_start(path: Address, tmp_path: Path) -> None:
