@@ -310,7 +310,7 @@ def test_what_moved_on_is_skipped_what_does_not_fit_is_refused_and_the_rest_is_d
     assert {(reason.moved, reason.count, reason.named) for reason in tally.reasons} == {
         (True, 1, (targets[0].title,)), (False, 1, (targets[4].title,)),
     }  # fmt: skip
-    assert tally.line == "requeue: changed 3, skipped 1 (moved on), refused 1"
+    assert tally.line == "Requeued 3 tasks, skipped 1 (moved on), refused 1."
     entries = rows(
         path,
         "SELECT json_extract(value, '$.actor'), json_extract(value, '$.reason'), json_extract(value, '$.after') FROM state WHERE namespace = 'dura.audit'",
@@ -327,7 +327,7 @@ def test_progress_is_reported_after_each_batch_and_a_stop_ends_before_the_next_t
     told = do(path, seen(path), stop_after=5)
     assert [tally.changed for tally in told] == [2, 4, 5]
     assert (told[-1].stopped, told[-1].ended) == (True, True)
-    assert told[-1].line == "requeue: changed 5, not tried 1"
+    assert told[-1].line == "Requeued 5 tasks, not tried 1."
     assert states(path) == {"pending": 5, "failed": 1}
 
 
@@ -404,7 +404,7 @@ async def test_a_group_is_requeued_once_its_number_was_typed(
         await pilot.press("R")
         await says(pilot, "Type 12", "again from step load")
         await pilot.press("down", "1", "2", "y")
-        await says(pilot, "12 of 12", "requeue: changed 12", "12 with a warning", "esc closes")
+        await says(pilot, "12 of 12", "Requeued 12 tasks, 12 with a warning.", "esc close")
         await pilot.press("escape")
         await until(pilot, lambda: len(pilot.app.screen_stack) == 1)
         assert rows(path, "SELECT * FROM checkpoints") == []
@@ -465,7 +465,7 @@ async def test_a_stop_key_ends_a_long_order(
 
         monkeypatch.setattr(performing, "perform", stop_at_the_third)
         await pilot.press("4", "0", "enter", "y")
-        await says(pilot, "changed 3, not tried 37", "stopped · esc closes")
+        await says(pilot, "Requeued 3 tasks, not tried 37.", "esc close")
         for width in (40, 100):
             await pilot.resize_terminal(width, 24)
             await until(pilot, lambda: bar_cells(pilot) == min(width - 30, 40))  # noqa: B023

@@ -15,7 +15,7 @@ from dura_tui.widgets.live_table import LiveTable
 from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import Address
-from tui.harness import fail_in_step, go_to, running, says, table, text, until, view
+from tui.harness import fail_in_step, go_to, in_dialog, running, says, table, text, until, view
 
 TRACEBACK = 'Traceback (most recent call last):\n  File "/srv/shop/imports.py", line 41, in parse\n    int(row["price"])\n'
 
@@ -103,7 +103,7 @@ async def test_a_step_that_failed_is_repeated_and_not_kept(
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", task_id)
         await pilot.press("R")
-        await says(pilot, "keeping the finished step 'fetch', and retry 'parse'")
+        await until(pilot, lambda: "keeping the finished step 'fetch', and retry 'parse'" in in_dialog(pilot))
 
 
 async def test_progress_has_numbers_a_rate_and_the_time_that_is_left(

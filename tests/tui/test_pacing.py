@@ -15,18 +15,18 @@ async def test_a_wake_starts_a_debounced_task_and_warns_one_that_waits_for_its_r
         await pilot.press("3")
         await says(pilot, "◷ debounce", "1 spawn of site:[bold]docs", "‖ rate", "crm:acme (1 per 1m)")
         await pilot.press("j", "w")
-        await says(pilot, "Wake this task?", "It gives up its turn")
+        await says(pilot, "Wake fetch", "It gives up its turn")
         await pilot.press("escape")
-        await gone(pilot, "Wake this task?")
+        await gone(pilot, "Wake fetch")
         await pilot.press("enter")
         await says(pilot, '{"user": "[red]ann"}')
         assert "waits for rate limit crm:acme (1 per 1m); its turn is in" in unbroken(pilot)
         await pilot.press("t")
         await says(pilot, "‖ its rate limit")
         await pilot.press("escape", "g", "w")
-        await says(pilot, "Wake this task?")
+        await says(pilot, "Wake build")
         await pilot.press("y")
-        await gone(pilot, "Wake this task?")
+        await gone(pilot, "Wake build")
     assert site.engine.get_task(debounced).state == "pending"
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from dura import Dura, DurableEngine, Monitor
 from dura.records import Want
-from dura_tui.views.tabs import tabs, used
+from dura_tui.views.tabs import tabs
 from support.clocks import ManualClock
 from support.scheduling import scheduled
 from support.stores import Address
@@ -15,11 +15,11 @@ from tui.harness import go_to, running, says, table, until
 pytestmark = pytest.mark.server_screen
 
 
-def test_only_a_store_with_schedules_is_offered_their_view(path: Address, engine: DurableEngine) -> None:
+def test_the_tab_of_schedules_is_dimmed_until_a_store_has_some(path: Address, engine: DurableEngine) -> None:
     def offered() -> list[str]:
         with Monitor(path) as monitor:
             snapshot = monitor.snapshot(Want(waiting=True))
-        return [tab.name for tab in tabs(snapshot, shown=used(snapshot))]
+        return [tab.name for tab in tabs(snapshot) if not tab.is_empty]
 
     assert "schedules" not in offered()
     scheduled(engine)

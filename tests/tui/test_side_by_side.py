@@ -102,7 +102,7 @@ async def test_a_dialog_for_the_task_beside_the_list_knows_it_at_once(
         await says(pilot, "again from step load")
 
 
-async def test_a_screen_that_becomes_narrow_shows_one_of_the_two(
+async def test_a_screen_that_becomes_narrow_gives_an_open_task_all_its_room(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
@@ -110,7 +110,7 @@ async def test_a_screen_that_becomes_narrow_shows_one_of_the_two(
         await go_to(pilot, "4", shop.failed)
         await until(pilot, lambda: short_id(shop.failed) in beside(pilot))
         await pilot.resize_terminal(100, 30)
-        await until(pilot, lambda: "RUNS" not in text(pilot))
+        await until(pilot, lambda: view(pilot).size.width == 100)
         await pilot.press("enter")
         await says(pilot, "RUNS")
         assert "NEXT" not in text(pilot)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from rich.text import Text
 
 from dura import DurableEngine
 from dura.address import is_server
+from dura.presentation.cells import Cell
 from dura.records import Snapshot
 from dura_tui.app import DuraApp
 from dura_tui.settings.keys import KEYS
@@ -55,7 +55,7 @@ async def test_the_chart_shows_failures_where_nothing_else_happens(
         engine.fail_run(run_id=task.run_id, reason={"type": "E"}, claim_token=task.claim_token)
         clock.advance(60)
     async with running(path, clock, size=size) as pilot:
-        await says(pilot, "3 failures in 10m")
+        await says(pilot, "0 done  3 failures")
         assert text(pilot).count("█") >= 3
 
 
@@ -63,15 +63,13 @@ async def test_the_overview_begins_with_what_is_wrong_and_enter_shows_more_of_it
     path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await says(
-            pilot, "NEEDS ATTENTION", "import_catalog: 1 failed 0s ago, ValueError: row 7 has no price"
-        )
-        await says(pilot, "○ pending", "● running", "◐ sleeping", "✓ completed", "✗ failed", "⊘ cancelled")
-        await says(pilot, "10 minutes", "2 failures in 10m", "charge_order", "resize_image")
+        await says(pilot, "Needs attention", "import_catalog  failed 0s ago: ValueError: row 7 has no price")
+        await says(pilot, "PENDING", "RUNNING", "SLEEPING", "COMPLETED", "FAILED")
+        await says(pilot, "10 minutes", "1 done  2 failures", "charge_order", "resize_image")
         await pilot.press("enter")
         await says(pilot, "filter error:ValueError", "by error")
         await until(pilot, lambda: rows_shown(pilot) == 1)
-        await pilot.press("1", "tab")
+        await pilot.press("1", "tab", "tab")
         assert len(table(pilot).keys) == 6
         await pilot.press("enter", "enter")
         await says(pilot, "filter name:", "queue:default")
@@ -80,20 +78,21 @@ async def test_the_overview_begins_with_what_is_wrong_and_enter_shows_more_of_it
         engine.requeue_task(shop.failed)
         await says(pilot, "has left the list")
         await tick(pilot, clock, 1)
-        await says(pilot, "has left the list", "import_catalog: 1 failed")
+        await says(pilot, "has left the list", "import_catalog  failed")
         await tick(pilot, clock, 6)
-        await gone(pilot, "import_catalog: 1 failed")
-        await gone(pilot, "NEEDS ATTENTION")
+        await gone(pilot, "import_catalog  failed")
 
 
-async def test_a_large_screen_shows_changes_workers_times_and_the_file(
+async def test_a_large_screen_shows_changes_and_times_and_workers_have_the_file(
     path: Address, shop: Shop, engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.cancel_task(shop.delayed, actor="ann")
     async with running(path, clock, size=(200, 50)) as pilot:
         await says(pilot, f"ann cancelled task {shop.delayed[-8:]}", "first ValueError of import_catalog")
-        await says(pilot, "WAITED P50/P95", "0s / 0s", "web1:4711:1", "1 run, the oldest due for")
-        await says(pilot, "PostgreSQL" if is_server(engine.db_path) else "wal")
+        await says(pilot, "WAITED P50/P95", "0s / 0s")
+        await pilot.press("9")
+        await says(pilot, "web1:4711:1", "PostgreSQL" if is_server(engine.db_path) else "wal")
+        await pilot.press("1")
         table(pilot).screen.query_one("#changes", LiveTable).focus()
         await pilot.press("enter")
         await says(pilot, "Audit", "filter target:", "cancel")
@@ -107,7 +106,7 @@ async def test_escape_leads_back_to_where_a_list_was_opened(
         reason = {"type": "KeyError", "message": "'day'"}
         engine.fail_run(run_id=task.run_id, reason=reason, claim_token=task.claim_token)
     async with running(path, clock) as pilot:
-        await says(pilot, "import_catalog: 2 failed")
+        await says(pilot, "import_catalog  failed 2 times")
         await pilot.press("enter")
         await says(pilot, "2 failed tasks", "filter error:KeyError")
         await pilot.press("enter")
@@ -115,7 +114,7 @@ async def test_escape_leads_back_to_where_a_list_was_opened(
         await pilot.press("escape")
         await says(pilot, "2 failed tasks", "filter error:KeyError")
         await pilot.press("escape")
-        await says(pilot, "NEEDS ATTENTION")
+        await says(pilot, "Needs attention")
         await pilot.press("7")
         await says(pilot, "2 failed tasks")
         await gone(pilot, "filter error:KeyError")
@@ -126,20 +125,20 @@ async def test_the_numbers_of_the_overview_cover_ten_minutes_an_hour_or_a_day(
 ) -> None:
     clock.advance(1800)
     async with running(path, clock, size=(200, 50)) as pilot:
-        await says(pilot, "0 done  0 failures in 10m", "5 minutes ago")
+        await says(pilot, "10 minutes 0 done")
         await pilot.press("t")
         await says(pilot, "1 done  2 failures in 1h", "30 minutes ago", "/min ┤")
         await pilot.press("t")
         await says(pilot, "1 done  2 failures in 1d", "12 hours ago", "3.0/h ┤")
         await pilot.press("t")
-        await says(pilot, "0 done  0 failures in 10m")
+        await says(pilot, "10 minutes 0 done")
 
 
-async def test_the_counts_in_the_tabs_are_the_rows_in_the_lists(
+async def test_the_tabs_count_only_what_needs_a_person_and_the_lists_have_all_rows(
     path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock, size=(150, 24)) as pilot:
-        counts = ("2 Leases (1)", "3 Sleeping (3)", "4 Tasks (8)", "7 Failures (1)")
+        counts = ("2 Leases  ", "3 Sleeping  ", "4 Tasks  ", "7 Failures (1)")
         await until(pilot, lambda: all(count in header(pilot) for count in counts))
         for number, count in (("2", 1), ("3", 3), ("4", 8)):
             await pilot.press(number)
@@ -158,7 +157,7 @@ async def test_the_counts_and_the_lists_of_one_look_agree_under_a_writer(
             assert snapshot is not None
             if snapshot.tasks is not None:
                 assert len(snapshot.tasks.tasks) == sum(snapshot.totals().values())
-        await until(pilot, lambda: rows_shown(pilot) == 60 and "4 Tasks (60)" in header(pilot))
+        await until(pilot, lambda: rows_shown(pilot) == 60 and "1 to 60 of 60" in text(pilot))
 
 
 async def test_leases_count_down_and_say_what_happens_at_zero(
@@ -174,7 +173,7 @@ async def test_leases_count_down_and_say_what_happens_at_zero(
         await says(pilot, "overdue 4s", "fails", "48s")
         assert "-" not in "".join(line[:12] for line in text(pilot).splitlines()[4:8])
         await go_to(pilot, "2", table(pilot).keys[1])
-        await says(pilot, f"task {shop.running}")
+        await says(pilot, f"resize_image  {shop.running[-8:]}  worker web1:4711:1")
 
 
 async def test_sleeping_says_why_until_when_and_for_what(
@@ -325,7 +324,7 @@ async def test_a_row_that_has_left_the_list_says_so_in_words_for_terminals_that_
         await pilot.press("2")
         await until(pilot, lambda: len(table(pilot).keys) == 1)
         engine.cancel_task(shop.running)
-        await says(pilot, "has left the list", shop.running)
+        await says(pilot, f"has left the list  resize_image  {shop.running[-8:]}")
         await tick(pilot, clock, 7)
         await gone(pilot, "has left the list")
 
@@ -348,10 +347,10 @@ async def test_a_lease_that_ran_out_and_nobody_took_back_is_said_in_the_overview
     path: Address, shop: Shop, clock: ManualClock
 ) -> None:
     async with running(path, clock) as pilot:
-        await says(pilot, "NEEDS ATTENTION")
-        assert "a lease expired" not in text(pilot)
+        await says(pilot, "Needs attention")
+        assert "lost its lease" not in text(pilot)
         await tick(pilot, clock, 67)
-        await says(pilot, "a lease expired 7s ago")
+        await says(pilot, "lost its lease 7s ago")
 
 
 async def test_refresh_reads_at_once_even_while_frozen(
@@ -387,7 +386,7 @@ async def test_every_view_and_dialog_works_on_a_small_screen(
         await pilot.press("enter", "escape", "1")
         assert monitor(pilot).trouble is None
         await pilot.resize_terminal(80, 24)
-        await says(pilot, "○ pending", "charge_order")
+        await says(pilot, "PENDING", "charge_order")
 
 
 async def test_a_view_is_chosen_from_the_list_by_its_key_or_enter_and_the_last_one_is_a_key_away(
@@ -399,7 +398,7 @@ async def test_a_view_is_chosen_from_the_list_by_its_key_or_enter_and_the_last_o
             pilot,
             "2  Leases",
             "which worker holds which run",
-            *(view.label for view in VIEW_SPECS if not view.optional),
+            *(view.label for view in VIEW_SPECS),
         )
         await pilot.press("4")
         await says(pilot, "1 to 8 of 8")
@@ -465,14 +464,14 @@ async def test_the_overview_is_drawn_to_no_width_but_its_own(
     widths: list[int] = []
     totals = overview._totals
 
-    def spy(snapshot: Snapshot, width: int) -> tuple[Text, Text]:
+    def spy(snapshot: Snapshot, width: int) -> tuple[Cell, ...]:
         widths.append(width)
         return totals(snapshot, width)
 
     monkeypatch.setattr(overview, "_totals", spy)
     monkeypatch.setattr(DuraApp, "tick", lambda self: None)
     async with running(path, clock) as pilot:
-        await says(pilot, "✗ failed")
+        await says(pilot, "FAILED")
         await pilot.resize_terminal(100, 24)
         await until(pilot, lambda: widths[-1] == 100)
     assert set(widths) == {80, 100}

@@ -120,7 +120,8 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
         if task.next_retry is not None:
             return f"{shown}  waits for {plain(retry_wait(task.next_retry))}"
         acknowledged = "  acknowledged" if task.acknowledged else ""
-        more = task.error or plain(self._differences.cell(task, labelled=True))
+        params = plain(self._differences.cell(task, labelled=True))
+        more = task.error or ("" if f" {params}  " in shown else params)
         return printable(f"{shown}{acknowledged}  {more}".rstrip())
 
     def list_tasks(self, query: TaskQuery) -> None:
