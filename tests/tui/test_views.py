@@ -69,7 +69,7 @@ async def test_the_overview_begins_with_what_is_wrong_and_enter_shows_more_of_it
         await pilot.press("enter")
         await says(pilot, "filter error:ValueError", "by error")
         await until(pilot, lambda: rows_shown(pilot) == 1)
-        await pilot.press("1", "tab", "tab")
+        await pilot.press("1", "tab")
         assert len(table(pilot).keys) == 6
         await pilot.press("enter", "enter")
         await says(pilot, "filter name:", "queue:default")
@@ -350,6 +350,7 @@ async def test_a_lease_that_ran_out_and_nobody_took_back_is_said_in_the_overview
         await says(pilot, "Needs attention")
         assert "lost its lease" not in text(pilot)
         await tick(pilot, clock, 67)
+        await pilot.press("r")
         await says(pilot, "lost its lease 7s ago")
 
 
