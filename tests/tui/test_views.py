@@ -69,9 +69,9 @@ async def test_the_overview_begins_with_what_is_wrong_and_enter_shows_more_of_it
         await pilot.press("enter")
         await says(pilot, "filter error:ValueError", "by error")
         await until(pilot, lambda: rows_shown(pilot) == 1)
-        await pilot.press("1", "tab")
+        await pilot.press("1", "tab", "tab")
         assert len(table(pilot).keys) == 6
-        await pilot.press("enter", "enter")
+        await pilot.press("enter")
         await says(pilot, "filter name:", "queue:default")
         await until(pilot, lambda: rows_shown(pilot) == 1)
         await pilot.press("1")

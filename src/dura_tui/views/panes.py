@@ -22,6 +22,7 @@ from dura_tui.widgets.bars import Freshness
 from dura_tui.widgets.live_table import LiveTable
 
 if TYPE_CHECKING:
+    from dura_tui.terminal.drawing import HoldingScreen
     from dura_tui.views.detail import DetailView
     from dura_tui.views.filtered import FilteredView
 
@@ -141,6 +142,8 @@ class Panes(Horizontal):
         if is_other_task:
             # Only now, so that the task before it is shown until there is another.
             self._detail.show_task(self._beside, is_read=True)
+            # Another page takes two layouts, and only the last is worth rendering.
+            cast("HoldingScreen", self.screen).hold(lambda: True, lambda: None)
         if self._returned:
             self._returned = False
             for table in self.view.query(LiveTable):

@@ -66,7 +66,7 @@ def _hung_tasks(context: CellContext) -> set[str]:
         for lease in context.snapshot.leases:
             for step in lease.in_progress or (StepInProgress(step_name="", since=lease.held_since),):
                 if (lease.name, step.step_name) == (end.name, end.step.step_name if end.step else ""):
-                    signs = (step.since, step.logged_at, lease.progress and lease.progress.at)
+                    signs = (step.since, step.logged_at, lease.progress.at if lease.progress else None)
                     silent.append((max(filter(None, signs), default=context.now), lease.task_id))
         # Under a filter, the list may lack some of those that hang.
         longest = sorted(silent)[: holdup.tasks] if any(task == end.task_id for _, task in silent) else ()
