@@ -34,6 +34,7 @@ from tui.harness import (
     table,
     text,
     tick,
+    unbroken,
     until,
 )
 
@@ -74,7 +75,7 @@ async def test_the_overview_begins_with_what_is_wrong_and_enter_shows_more_of_it
         await pilot.press("enter")
         await says(pilot, "filter name:", "queue:default")
         await until(pilot, lambda: rows_shown(pilot) == 1)
-        await pilot.press("1")
+        await pilot.press("1", "shift+tab", "shift+tab")
         engine.requeue_task(shop.failed)
         await says(pilot, "has left the list")
         await tick(pilot, clock, 1)
@@ -414,7 +415,10 @@ async def test_a_view_is_chosen_from_the_list_by_its_key_or_enter_and_the_last_o
 async def test_help_lists_every_key(path: Address, shop: Shop, clock: ManualClock) -> None:
     async with running(path, clock, size=(110, 70 + len(KEYS))) as pilot:
         await pilot.press("question_mark")
-        await says(pilot, *(key.help for key in KEYS), "● ", "running", "sleeps: backoff")
+        await says(pilot, "● ", "running", "sleeps: backoff")
+        # An explanation that begins with the key's name does not repeat it.
+        shown = unbroken(pilot).lower().replace(":", "")
+        assert [key.help for key in KEYS if key.help.lower().replace(":", "") not in shown] == []
 
 
 async def test_a_file_of_1_3_0_is_shown_as_it_is_and_its_actions_are_refused(
