@@ -64,7 +64,7 @@ class OverviewView(View):
         "Needs attention: what is wrong, the worst first. ■ is critical, ▲ a warning, · a notice. Below the problem "
         "under the cursor is what helps, with the keys that do it.",
         "Due next: the nearest ends of leases, retries and timeouts, each with the progress of its task. "
-        "{extend} extends a lease, {release} releases its task, and {wake} wakes a task before its retry.",
+        "{extend-lease} extends a lease, {release} releases its task, and {wake} wakes a task before its retry.",
         "Tasks: the tasks by queue, name and state, names with failures first. A wide screen adds how long they "
         "waited and ran (median and 95th percentile). Recent changes: what happened in the last ten minutes.",
         "enter  the task or list behind a row, or the history of a name",
