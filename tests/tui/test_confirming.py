@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from rich.segment import Segment
 from rich.style import Style
+from textual.events import Key
 from textual.widget import Widget
 from textual.widgets import OptionList
 
@@ -21,6 +22,7 @@ from tui.clicking import click
 from tui.harness import (
     Screen,
     ask,
+    caught_up,
     fill,
     go_to,
     gone,
@@ -72,8 +74,10 @@ async def test_the_same_letter_twice_answers_and_so_do_the_sequences_with_enter(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     ways = {
-        "y y": True, "n n": False, "n y y": True, "y n n": False, "right n": False,
-        "y enter y": True, "n enter y": False, "n enter n": False, "n ctrl+s y": False, "n tab tab tab enter": False,
+        "y y": True, "n n": False, "n y y": True, "y n n": False, "down y y": True,
+        "y enter y": True, "n enter y": False, "n enter n n": False, "n ctrl+s y": False, "n tab tab tab enter": False,
+        "n right right enter": False, "y right right enter": True, "y right y": True, "n left y": False,
+        "n enter n y enter y": True, "n enter enter y enter y": True, "y enter enter n enter y": False,
     }  # fmt: skip
     events = {keys: question(engine) for keys in ways}
     async with running(path, clock) as pilot:
@@ -104,6 +108,45 @@ async def test_a_question_is_its_heading_and_a_text_with_a_double_letter_does_no
         assert answers(path, event) == []
         await click(pilot, "n no")
         assert answers(path, event) == [False]
+
+
+async def at_once(pilot: Screen, *keys: str) -> None:
+    """Send keys that were all pressed at the same moment, like those of a pasted text."""
+    events = [Key(key, None) for key in keys]
+    for event in events:
+        event.time = events[0].time
+        pilot.app.post_message(event)
+    await caught_up(pilot)
+
+
+async def test_a_held_letter_or_a_pasted_text_answers_no_question_and_confirms_nothing(
+    path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    events = [question(engine), question(engine)]
+    shop = fill(engine)
+    monkeypatch.setattr(typeahead, "_TEXT_SECONDS", 1e-9)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", shop.backed_off)
+        await at_once(pilot, "w", "enter", *"delay")
+        await says(pilot, "Press y to wake the task.")
+        await pilot.press("escape")
+        await go_to(pilot, "8", events[0])
+        await pilot.press("i")
+        for pasted in ("lynn", "nnnnn", "yyyy", "nanny", "y"):
+            await at_once(pilot, *pasted)
+            assert audit(path) == [], pasted
+        await at_once(pilot, *"nn")
+    assert [answers(path, event) for event in events] == [[False], []]
+
+
+async def test_a_number_that_is_typed_after_the_last_field_replaces_the_one_before(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    shop = fill(engine)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", shop.running)
+        await at_once(pilot, *"x30", "enter", "enter", *"45", "enter", "y")
+    assert str(run_of(path, shop.running)["claim_expires_at"]).startswith("2026-01-01T00:01:45")
 
 
 async def test_y_extends_from_the_number_and_the_deadline_counts_until_then(

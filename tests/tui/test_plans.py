@@ -115,6 +115,18 @@ async def shows(pilot: Screen, *words: str) -> None:
     await until(pilot, lambda: len(pilot.app.screen_stack) > 1 and all(w in in_dialog(pilot) for w in words))
 
 
+async def test_enter_passes_over_the_list_about_the_children(orders: Shop, clock: ManualClock) -> None:
+    task_id = orders.run("parent")
+    async with running(orders.path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        await pilot.press("R")
+        await says(pilot, "tab children")
+        await shows(pilot, REFUNDED)
+        await pilot.press("enter", "escape", "enter", "right", "enter")
+        await says(pilot, "✓ requeued")
+    assert "failed" not in orders.states()
+
+
 @pytest.mark.parametrize(
     ("name", "warning"),
     [

@@ -1,8 +1,8 @@
 """The dialog of every action, for one target or many.
 
-`y` confirms every action. Enter only leads on, and never closes the dialog, so a key that is pressed twice or held down does
-nothing. After the last field no widget has the focus, which makes `y` a key even after a text. From there, Tab and the arrows
-select the words in the bottom border that confirm, and only such a word is pressed by Enter.
+`y` confirms every action. Enter leads past the last field and never closes the dialog, so it does nothing when it
+is pressed twice or held down. There no widget has the focus, so `y` confirms even after a text was typed. Tab and
+the arrows then select a word in the bottom border, and Enter presses the selected word.
 
 For many targets, their number is typed first, and a report tells what became of those that were not changed.
 An action with something to choose has a subclass that adds its fields. The dialog stays open until the action is done, so that
@@ -15,7 +15,6 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
-from itertools import pairwise
 from threading import Thread
 from typing import ClassVar, Final
 
@@ -410,20 +409,24 @@ class ActionDialog(Dialog[bool]):
         return widget is not None and any(part in self._fields for part in widget.ancestors_with_self)
 
     def on_key(self, event: Key) -> None:
-        """Send digits to the number of targets. After the last field, keys that edit that field lead back into it."""
+        """Send digits to the number of targets. After the last field, lead back into a number or a list."""
         digit = event.character if (event.character or "").isdigit() else None
         last = self._return_to if self.focused is None else None
         line = last if isinstance(last, Entry) and last.is_number else None
         if digit and self.asks_number and not isinstance(self.focused, Input | TextArea):
             line = self._count
         if line is not None and (digit or event.key == "backspace"):
-            line.select_on_focus = False
+            event.stop()
             self.set_focus(line)
-            if digit:
-                event.stop()
-                line.replace(digit, *line.selection)
-        elif isinstance(last, OptionList) and event.key in ("up", "down"):
+            # The line first handles the focus, which may select its text.
+            line.call_later(
+                lambda: line.replace(digit, *line.selection) if digit else line.action_delete_left()
+            )
+        elif isinstance(last, OptionList) and event.key in ("up", "down", "home", "end"):
             self.set_focus(last)
+        elif self._is_at_end and not digit and event.is_printable and event.key not in self.active_bindings:
+            # This text was meant for something else, so a `y` in it must not confirm.
+            dura_app(self).drop_rest_of_text()
 
     def action_go_on(self) -> None:
         """Go past the last field, or to what is missing or wrong."""
@@ -455,11 +458,7 @@ class ActionDialog(Dialog[bool]):
     @on(OptionList.OptionSelected)
     def _entered(self, event: Input.Submitted | JsonEditor.Entered | OptionList.OptionSelected) -> None:
         event.stop()
-        lists = [field for field in self._fields if isinstance(field, OptionList) and field.display]
-        if self.focused in lists[:-1]:
-            self.set_focus(dict(pairwise(lists))[self.focused])
-        else:
-            self.action_go_on()
+        self.action_go_on()
 
     def action_enter(self) -> None:
         """Press the selected word, if there is one."""
@@ -484,9 +483,10 @@ class ActionDialog(Dialog[bool]):
 
     def action_select_word(self, step: int) -> None:
         """Select the next word, or with -1 the one before. From a field, only leave the fields."""
-        words = self._words
-        place = words.index(self._selected) + step if self.focused is None and self._selected in words else 0
-        self._go_to_word(words[place % len(words)])
+        words = ["", *"*" * bool(self._filtered), "y"]
+        word = words[(words.index(self._selected) + step) % len(words)] if self.focused is None else ""
+        if word in self._words:
+            self._go_to_word(word)
 
     def action_all(self) -> None:
         """Ask about all that match the filter instead."""

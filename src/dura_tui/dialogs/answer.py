@@ -17,7 +17,6 @@ from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
 from textual.containers import Horizontal, Vertical, VerticalScroll
 from textual.events import Key
-from textual.message import Message
 from textual.strip import Strip
 from textual.widget import Widget
 from textual.widgets import Input
@@ -135,18 +134,24 @@ class AnswerDialog(ActionDialog):
         """In a list of choices, `y` may be the first letter of a word, so it confirms nothing there."""
         if action == "read_on":
             return self._text.show_vertical_scrollbar and not isinstance(self.focused, VerticalScroll)
+        if action == "select_word" and isinstance(self._answer, _Answers):
+            return bool(self._answer.chosen)
         return action != "yes" or self.focused is None or isinstance(self.focused, Entry)
 
     def action_no(self) -> None:
-        """Give the answer no if it is chosen, and go back otherwise."""
+        """Go back. If the answer no is chosen, go back to it, so that a second `n` gives it."""
         if self.focused is None and isinstance(self._answer, _Answers) and self._answer.chosen == "no":
-            self.action_yes()
+            self._answer.action_choose(1)
+            self.set_focus(self._answer)
         else:
             self.action_leave()
 
-    def on_answers_given(self, message: Message) -> None:
-        message.stop()
-        self.action_yes()
+    def action_enter(self) -> None:
+        """Stay in the line of yes and no, where the next letter may choose the other answer."""
+        if isinstance(self._answer, _Answers) and self._return_to is self._answer and not self._selected:
+            self.set_focus(self._answer)
+        else:
+            super().action_enter()
 
     def action_read_on(self, pages: int) -> None:
         """Scroll a long question."""
@@ -179,7 +184,7 @@ class AnswerDialog(ActionDialog):
         if isinstance(focused, _Json) and not focused.is_json:
             enter = "enter new line"
         if confirm and isinstance(answer, _Answers):
-            confirm = f"{'y' if self._selected else answer.chosen[0]} answer {answer.chosen}"
+            confirm += f" {answer.chosen}"
         return [enter, confirm, more, *rest]
 
 
@@ -274,28 +279,30 @@ class _YesOrNo(_Choices):
 
 
 class _Answers(_YesOrNo):
-    """Yes and no in one line. The letter of the chosen answer gives that answer."""
+    """Yes and no in one line. The same letter twice gives the answer, unless it is held down or part of a text.
 
-    BINDINGS: ClassVar[list[BindingType]] = [
-        Binding("left", "first", show=False),
-        Binding("right", "last", show=False),
-    ]
+    Left and right choose nothing. They lead to the word that confirms, as in every other dialog.
+    """
 
-    class Given(Message, namespace="answers"):
-        """The chosen answer was confirmed."""
-
-    _typed: int | None = None
-    """The place of the answer whose letter was pressed last."""
+    _typed = ""
+    """The answer whose letter was pressed last."""
 
     def action_choose(self, place: int) -> None:
-        if self.highlighted == place:
-            self.post_message(self.Given())
-        self._typed = self.highlighted = place
+        super().action_choose(place)
+        self._typed = self.chosen
+        self.refresh()
 
-    def on_key(self, event: Key) -> None:
-        """Ignore the rest of a text after a letter without a meaning, since a pasted `cannot` would answer no."""
-        if event.is_printable and event.key not in ("y", "n", "r"):
-            dura_app(self).drop_rest_of_text()
+    async def on_key(self, event: Key) -> None:
+        """Confirm at the second letter. Ignore the rest of a text such as `cannot`, which would answer no."""
+        app = dura_app(self)
+        if self._typed == self.chosen and event.key == self.chosen[:1]:
+            event.stop()
+            if await app.text_goes_on():
+                app.drop_rest_of_text()
+            elif self.is_attached and self.screen.is_active:
+                self.screen.call_later(cast("AnswerDialog", self.screen).action_yes)
+        elif event.is_printable and event.key not in self.screen.active_bindings:
+            app.drop_rest_of_text()
 
     def render_line(self, y: int) -> Strip:  # noqa: ARG002
         plain, selected = self.rich_style, self.get_component_rich_style("option-list--option-highlighted")
@@ -319,9 +326,9 @@ class _Answers(_YesOrNo):
         if not self.chosen:
             return self._how * self.has_focus
         if self.screen.focused is None:
-            return f"Press {'n or ' * (self.chosen == 'no')}y to answer {self.chosen}."
-        again = " again" * (self._typed == self.highlighted)
-        return f"Press {self.chosen[0]}{again} to answer {self.chosen}." * self.has_focus
+            return "Press y to answer yes." if self.chosen == "yes" else "Press n twice to answer no."
+        times = "again" if self._typed == self.chosen else "twice"
+        return f"Press {self.chosen[0]} {times} to answer {self.chosen}." * self.has_focus
 
 
 class _Line(Entry):

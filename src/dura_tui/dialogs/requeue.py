@@ -171,6 +171,11 @@ class RequeueDialog(PlanDialog):
             bool(family and (family.failed or family.cancelled)) and self._way() != _SCRATCH
         )
 
+    def keys(self) -> list[str]:
+        """Enter passes over the list about the children, so the border names the key that leads there."""
+        enter, confirm, *rest = super().keys()
+        return [enter, confirm, "tab children" * (self._family.display and self.focused is self._ways), *rest]
+
     def choose(self, target: Target) -> Requeue:
         way = self._way()
         step = way.removeprefix(_STEP) if way.startswith(_STEP) else None

@@ -10,6 +10,7 @@ A `KeyDone` message is sent after each key, through the same widgets. When it ar
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from functools import partial
 from time import monotonic
@@ -29,6 +30,9 @@ _LONGEST_SECONDS: Final = 10.0
 
 _TEXT_SECONDS: Final = 0.3
 """Characters that follow each other sooner are one text, pasted or typed quickly."""
+
+_REPEAT_SECONDS: Final = 0.15
+"""A key that is held down repeats within this time."""
 
 _READING_SECONDS: Final = 1.0
 """How long a key waits, in seconds, for the data of what the previous one has opened."""
@@ -104,8 +108,16 @@ class Typeahead(App[None]):
         await self._take_next()
 
     def drop_rest_of_text(self) -> None:
-        """A dialog closes. If a character of a pasted text did it, ignore the rest of that text."""
+        """If the key that is being handled is a character of a pasted text, ignore the rest of that text."""
         self._drops_rest = True
+
+    async def text_goes_on(self) -> bool:
+        """Wait a moment, and tell whether the key that is being handled is held down or begins a longer text.
+
+        Only a widget may wait here, since the app has to queue the following keys meanwhile.
+        """
+        await asyncio.sleep(_REPEAT_SECONDS)
+        return bool(self._typed) and _same_text(self._last_key, self._typed[0])
 
     def _is_dropped(self, event: Key | Paste) -> bool:
         before, self._last_key = self._last_key, event
