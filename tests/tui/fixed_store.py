@@ -16,7 +16,16 @@ from typing import Any
 
 import pytest
 
-from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended, ids
+from dura import (
+    ClaimedTask,
+    Context,
+    Dura,
+    DurableEngine,
+    RetryStrategy,
+    WorkflowSuspended,
+    ids,
+    process_task,
+)
 from dura.monitor import Monitor
 from dura.records import Snapshot, Want
 from dura.redaction import BUILT_IN
@@ -276,6 +285,23 @@ def _hold_up(night: _Night) -> None:
     night.engine.database.write(lambda tx: pools.register(tx, pool))
 
 
+def _ask_before_undo(night: _Night, path: Path) -> None:
+    """A task that has met a bug after its charge, and asks whether to undo that."""
+    night.at("03:11:50")
+    app = Dura(path, attempts=1)
+    app.use(night.engine)
+
+    @app.task(ask_before_undo=True, queue="people")
+    def pay_order(ctx: Context) -> None:
+        ctx.step("charge", str, "ch_21")
+        ctx.on_failure("refund", str, "re_21")
+        raise NameError("name 'numbr' is not defined")
+
+    pay_order.spawn()
+    task = claim(night.engine, worker_id="web1:4711:1", queue="people")
+    process_task(night.engine, handlers=app.handlers(), task=task)
+
+
 def make(
     path: Path,
     *,
@@ -286,6 +312,7 @@ def make(
     chats: bool = False,
     retries: bool = False,
     recorded: bool = False,
+    undoes: bool = False,
 ) -> None:
     """Make the store; one in which tasks ask people, chat, are retried, stalled or held up, or that has schedules or a history, only for the pictures of that."""
     clock = ManualClock()
@@ -311,6 +338,8 @@ def make(
             clock.moment = NOW - timedelta(seconds=11)
             stalled.abandoned(engine, clock.advance)
             stalled.throttled(engine)
+        if undoes:
+            _ask_before_undo(night, path)
         clock.moment = NOW
         if recorded:
             bad_deploys(engine, "send_receipt")

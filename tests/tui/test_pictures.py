@@ -16,6 +16,7 @@ from typing import Final
 import pytest
 from textual.widgets import Input, TextArea
 
+from dura import DurableEngine
 from dura.presentation import cells
 from dura.records import Want
 from dura_tui.app import DuraApp
@@ -56,7 +57,7 @@ _FAILED: Final = "✗ failed import_catalog"
 _WAITING: Final = "◐ sleeping charge_order"
 
 VIEWS: Final = (
-    *(Scene(view.name, view.key, wide=True) for view in VIEW_SPECS if not view.optional),
+    *(Scene(view.name, view.key, wide=True) for view in VIEW_SPECS if view.name != "schedules"),
     Scene("failures-by-step", "7 t", wide=True),
     Scene("detail", "4", _FAILED, "enter", wide=True),
     Scene("timeline", "t", wide=True),
@@ -67,6 +68,7 @@ VIEWS: Final = (
     Scene("filtered", "4 slash n a m e : i m * enter"),
     Scene("marked", "escape space space"),
     Scene("all-marked", "3 asterisk"),
+    Scene("state-found", "u 6 slash c u r enter"),
 )
 DIALOGS: Final = (
     Scene("emit", "e"),
@@ -115,13 +117,15 @@ CHATS: Final = (Scene("conversation", "4", "chat", "enter", wide=True), Scene("s
 HISTORY: Final = (
     Scene("history", "", history="send_receipt", wide=True),
     Scene("history-week", "t t b b", wide=True),
-    Scene("history-empty", "", history="remind"),
+    Scene("history-none", "", history="remind"),
 )
 RETRIES: Final = (
     Scene("detail-retries", "4", "book_journey", "enter", wide=True),
     Scene("set-result", "H 7"),
     Scene("timeline-retries", "escape t t", wide=True),
 )
+UNDO: Final = (Scene("undo-question", "4", "pay_order", "i"),)
+EMPTY: Final = (Scene("empty", ""), Scene("empty-tasks", "4", wide=True))
 _TOURS: Final = {
     "retries": RETRIES,
     "history": HISTORY,
@@ -132,6 +136,8 @@ _TOURS: Final = {
     "dialogs": DIALOGS,
     "questions": QUESTIONS,
     "schedules": SCHEDULES,
+    "undo": UNDO,
+    "empty": EMPTY,
 }
 
 
@@ -194,6 +200,7 @@ class Stage:
         await self.press(scene.keys)
         if scene.row:
             self.put_cursor(scene.row)
+            await self.settle()  # The page of the task follows the cursor after a pause.
             await self.press(scene.more)
         return await self.take()
 
@@ -201,6 +208,24 @@ class Stage:
         """The picture, once nothing is left to be drawn."""
         await settled(self.app)
         return take(self.app)
+
+
+def make_for(tour: str, path: Path) -> None:
+    """Make the store that a tour leads through."""
+    if tour == "empty":
+        DurableEngine(path).close()
+        return
+    make(
+        path,
+        asks=tour == "questions",
+        schedules=tour == "schedules",
+        stalls=tour == "steps",
+        holds=tour == "pools",
+        chats=tour == "chats",
+        retries=tour == "retries",
+        recorded=tour == "history",
+        undoes=tour == "undo",
+    )
 
 
 def pictured(scenes: Sequence[Scene], size: tuple[int, int]) -> list[Scene]:
@@ -262,22 +287,16 @@ def differences(folder: Path, pictures: dict[str, str]) -> Iterator[str]:
         ("history", (200, 50), THEMES[:1]),
         ("schedules", (80, 24), THEMES[:1]),
         ("schedules", (200, 50), THEMES[:1]),
+        ("undo", (80, 24), THEMES[:1]),
+        ("empty", (80, 24), THEMES[:1]),
+        ("empty", (200, 50), THEMES[:1]),
     ],
     ids=lambda value: "x".join(map(str, value)) if isinstance(value, tuple) and len(value) == 2 else None,
 )
 async def test_every_view_and_dialog_looks_as_it_did(
     tour: str, size: tuple[int, int], themes: tuple[str, ...], tmp_path: Path
 ) -> None:
-    make(
-        path := tmp_path / "orders.db",
-        asks=tour == "questions",
-        schedules=tour == "schedules",
-        stalls=tour == "steps",
-        holds=tour == "pools",
-        chats=tour == "chats",
-        retries=tour == "retries",
-        recorded=tour == "history",
-    )
+    make_for(tour, path := tmp_path / "orders.db")
     walks = {theme: await walk(path, _TOURS[tour], theme, size) for theme in themes}
     pictures = {
         scene.name: written({theme: taken[scene.name] for theme, taken in walks.items()})
