@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import ClassVar, Final
+from typing import Final
 
 from rich.color import Color, ColorSystem
 from rich.segment import Segment
@@ -157,11 +157,6 @@ def _recolouring(palette: TerminalTheme) -> LineFilter:
 
 class ThemedApp(App[None]):
     """An app in our colours, or in none."""
-
-    # Textual dims the explanations in the command palette, which leaves the selected one too little contrast.
-    CSS: ClassVar[str] = (
-        "CommandPalette > .command-palette--help-text { color: $foreground; text-style: not bold; }"
-    )
 
     def begin_with_theme(self, name: str) -> None:
         """Set the first theme. The ordinary way would make Textual read all styles a second time."""

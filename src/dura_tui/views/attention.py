@@ -36,7 +36,7 @@ _LEAST_FOR_REMEDY: Final = 45
 """If a sentence has fewer cells than this, the remedy begins below the subject."""
 
 _MOST_LINES: Final = 3
-"""Of the headline, and of the sentence under the cursor."""
+"""The headline and the sentence under the cursor each take at most this many lines."""
 
 
 class ProblemTable(TitledTable[Problem]):
@@ -58,7 +58,7 @@ class ProblemTable(TitledTable[Problem]):
 
     @property
     def remedy(self) -> Remedy:
-        """That of the problem under the cursor."""
+        """Return the remedy for the problem under the cursor."""
         return self._remedies.get(self.key or "", Remedy())
 
     def show_problems(self, snapshot: Snapshot, now: datetime, width: int, *, has_headline: bool) -> None:

@@ -90,6 +90,7 @@ class DetailView(View):
     def __init__(self, *, id: str | None = None) -> None:  # noqa: A002
         super().__init__(id=id)
         self._task_id: str | None = None
+        self.visible = False  # Beside an empty list it never gets a task.
         self._last: TaskDetail | None = None
         """The task as it was read last."""
         self._now: datetime | None = None
@@ -231,7 +232,7 @@ class DetailView(View):
     # --- drawing -----------------------------------------------------------------------------------------------------
 
     def draw(self, now: datetime) -> None:
-        if self.snapshot is None:
+        if self.snapshot is None or self._task_id is None:
             return
         detail = self.snapshot.task
         if detail is None:
@@ -310,7 +311,7 @@ class DetailView(View):
         for track in tracks:
             shown = (track.label, track.words or drawn[track.key], track.note)
             rows.append(Row(track.key, shown, known.get(track.key, Fact())))
-        rows.append(Row("legend", (*timeline.legend(drawn.values()), EMPTY), Fact()))
+        rows.append(Row("legend", (*timeline.legend(drawn.values(), width), EMPTY), Fact()))
         self.times.came_back()  # A line that has left needs no ghost: no action applies to it.
         self.times.show_rows(rows, now)
 

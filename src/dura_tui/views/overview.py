@@ -104,6 +104,11 @@ class OverviewView(View):
         yield self._chart
         yield Vertical(self.due_table, self.name_table, self.change_table, id="tables")
 
+    @property
+    def acts(self) -> tuple[str, ...]:
+        """An empty store has nothing to clean up."""
+        return super().acts if self.name_table.keys else ()
+
     def want(self) -> Want:
         return replace(OVERVIEW, period=self.period)
 

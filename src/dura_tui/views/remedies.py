@@ -137,12 +137,12 @@ def _retrying(problem: Problem, snapshot: Snapshot) -> Target | None:
 
 def _keys(problem: Problem, remedy: Remedy, keymap: Keymap) -> Cell:
     """For example `R requeue  K acknowledge`. If no action works from the overview, Enter leads to where it does."""
-    keys = [(keymap.for_action(f"act('{name}')") or "", ACTIONS[name].label) for name in remedy.actions]
-    pieces = [piece for key, label in keys for piece in (("  ", ""), (key, "bold blue"), (f" {label}", ""))][
-        1:
-    ]
+    pieces: Cell = ()
+    for name in remedy.actions:
+        key, gap = keymap.for_action(f"act('{name}')") or "", "  " if pieces else ""
+        pieces += ((gap + key, "bold blue"), (f" {ACTIONS[name].label}", ""))
     if pieces and remedy.target is not None:
-        return tuple(pieces)
+        return pieces
     if pieces:
         return (("enter", "bold blue"), (", then ", FAINT), *pieces)
     return (("enter", "bold blue"), (" open", "")) if problem.view != "overview" else ()

@@ -36,6 +36,8 @@ _MOST_KEYS: Final = 1_000
 _CHANGE_SECONDS: Final = 30.0
 """How long a changed value is marked."""
 _BEFORE_CELLS: Final = 60
+_KEY_COLUMNS: Final = FOUND_KEYS.columns[1:]
+"""The column of the keys is as wide as their names need."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +108,7 @@ class StateView(View):
             lambda line, cursor: complete(line, cursor, (), {}), placeholder=VIEW_FILTERS["state"].placeholder
         )
         self.namespaces = LiveTable[Branch](NAMESPACES.columns, empty=NAMESPACES.empty, id="state-namespaces")
-        self._keys = LiveTable[StateRow](KEYS.columns, empty=KEYS.empty, id="state-keys")
+        self._keys = LiveTable[StateRow](_KEY_COLUMNS, empty=KEYS.empty, id="state-keys")
         self._found = LiveTable[StateRow](FOUND_KEYS.columns, empty=KEYS.empty, id="state-found")
         self._value = TextView(id="preview")
 
@@ -136,10 +138,10 @@ class StateView(View):
         self._drawn_at = now
         namespaces = [row for row in self.snapshot.namespaces if self._lists(row.namespace)]
         tree = branches(namespaces, self._folded)
-        self.namespaces.show_rows([_branch_row(branch) for branch in tree], now)
         first = next((branch.path for branch in tree if branch.row), None)
         if self._namespace is None and first is not None:
             self._choose(first)
+        self.namespaces.show_rows([_branch_row(branch, self._namespace) for branch in tree], now)
         shown = sorted(self.snapshot.state, key=lambda row: row.namespace != self._searched_from)
         # All that match are marked within one namespace only, so the list then leaves the others out.
         if not self._part or self._found.marks.everything:
@@ -319,9 +321,11 @@ def _part_in(line: str) -> str | None:
     return next(iter(texts(parse(line, ()))), None)
 
 
-def _branch_row(branch: Branch) -> Row[Branch]:
+def _branch_row(branch: Branch, shown: str | None) -> Row[Branch]:
+    """The namespace whose keys are `shown` is bold, since the cursor may be on a branch that has no keys."""
     sign = "" if branch.row else "▸ " if branch.folded else "▾ "
     style = FAINT if branch.path.startswith(RESERVED) else "" if branch.row else "cyan"
+    style = "bold" if branch.row and branch.path == shown else style
     keys = counted(branch.keys, branch.capped)
     label = "  " * branch.depth + sign + printable(branch.label)
     return Row(

@@ -361,15 +361,19 @@ def draw(track: Track, of: Scale, width: int) -> Cell:
     )
 
 
-def legend(lines: Iterable[Cell]) -> tuple[Cell, Cell]:
-    """Explain the signs that occur in these drawn lines: first those of single moments, then the others."""
+def legend(lines: Iterable[Cell], width: int) -> tuple[Cell, Cell]:
+    """Explain the signs that occur in these drawn lines, in a cell below the labels and a cell below the lines.
+
+    The first cell could be taken for a label, so it is used only if `width` is too small for all signs.
+    """
     drawn = set("".join(map(cells.plain, lines)))
 
     def explained(meanings: dict[tuple[str, str], str]) -> Cell:
         pairs = ((sign, (f" {word} ", FAINT)) for sign, word in meanings.items() if sign[0] in drawn)
         return tuple(piece for pair in pairs for piece in pair)
 
-    return explained(_MOMENTS), explained(_STRETCHES)
+    whole = explained(_STRETCHES | _MOMENTS)
+    return ((), whole) if len(cells.plain(whole)) <= width else (explained(_MOMENTS), explained(_STRETCHES))
 
 
 def axis(of: Scale, width: int) -> Cell:

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import lru_cache
+from pathlib import PurePath
 from typing import Final
 
 from rich.cells import cell_len
@@ -131,7 +132,10 @@ def title_line(
     if room < 14:
         brand = ""
     text.append(brand, "bold")
-    text.append(" " + fmt.clip_middle(path, max(room - len(brand) - 2, 0)))
+    cells, name = max(room - len(brand) - 1, 0), PurePath(path).name
+    # The name of a file says more than both ends of its path.
+    shown = fmt.clip_middle(path, cells)
+    text.append(" " + (shown if name in shown or cell_len(name) > cells else name))
     text.append(" " * max(room - cell_len(text.plain), 0))
     for badge, style in right:
         text.append(" " * _GAP)

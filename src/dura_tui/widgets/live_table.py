@@ -387,7 +387,10 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
     def on_resize(self) -> None:
         self._choose_widths()
         self._go_to_awaited_key()
-        if self.cursor_row >= self.scroll_offset.y + self._height > 0:
+        if not self.can_focus:
+            # No key can bring back the rows that were scrolled out while the table was lower.
+            self.scroll_to(y=max(self.cursor_row - self._height + 1, 0), animate=False, force=True)
+        elif self.cursor_row >= self.scroll_offset.y + self._height > 0:
             self._move_cursor(self.cursor_row)  # It became lower, and the cursor was left below it.
 
     def _choose_widths(self) -> None:
@@ -485,7 +488,7 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
         line = self._line(labels, base, width)
         if not self.scroll_offset.y:
             return line
-        above = fmt.clip(f" ▴ {fmt.number(self.scroll_offset.y)} above", width)
+        above = fmt.clip(f" ▴ {fmt.number(self.scroll_offset.y)} above ", width)
         return Strip(
             [*line.crop(0, width - len(above)), Segment(above, base + Style(bold=True, color="yellow"))]
         )
