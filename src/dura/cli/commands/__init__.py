@@ -31,7 +31,7 @@ COMMANDS: Final[Mapping[str, Command]] = _Commands()
 
 _NOTES: Final = (
     "On a terminal, lists have the columns that fit, and ids are cut to their last eight characters, "
-    "which every command accepts. In a pipe nothing is cut. For scripts, use --json. Notes and errors go "
+    "which every command accepts. In a pipe no column is cut. For scripts, use --json. Notes and errors go "
     "to standard error. docs/reference/formats.md describes filters, durations, times and the JSON.\n\n"
     "The commands that only show accept files of older versions, and so do `replay`, and `answer` without "
     "an answer. The other commands refuse an older store until you upgrade it.\n\n"
