@@ -18,6 +18,7 @@ from rich.markup import escape
 from textual import on
 from textual.app import App, SystemCommand
 from textual.binding import Binding
+from textual.dom import DOMNode
 from textual.message import Message
 from textual.screen import Screen
 
@@ -146,6 +147,11 @@ class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
         for length, points in zip(self.size, (_WIDTHS, _HEIGHTS), strict=True):
             self.main.add_class([name for least, name in points if least <= length][-1], update=False)
         return self.main
+
+    def update_styles(self, node: DOMNode, animate: bool = True) -> None:
+        """Skip a widget that sets a class before it is mounted, since Textual styles it again then."""
+        if node.is_attached:
+            super().update_styles(node, animate)
 
     def get_driver_class(self) -> type[Driver]:
         """This package's driver instead of Textual's `LinuxDriver`."""

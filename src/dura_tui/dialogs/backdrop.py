@@ -12,6 +12,7 @@ from rich.segment import Segment
 from rich.style import Style
 from rich.terminal_theme import TerminalTheme
 from textual.color import TRANSPARENT
+from textual.events import ScreenResume
 from textual.geometry import Region
 from textual.renderables.background_screen import BackgroundScreen
 from textual.screen import ModalScreen
@@ -39,7 +40,9 @@ class Backdrop(ModalScreen[Result]):
             self._view = None
         return super().refresh(*regions, **options)
 
-    def on_screen_resume(self) -> None:
+    def on_screen_resume(self, event: ScreenResume) -> None:
+        """A screen that has no size yet was styled just now, so Textual need not do that again."""
+        event.refresh_styles &= bool(self.outer_size)
         self._view = None
 
     def render_lines(self, crop: Region) -> list[Strip]:
