@@ -444,7 +444,7 @@ async def test_no_number_of_enter_presses_does_an_action_or_closes_its_dialog(
         elif name == "set-result":
             await pilot.press("1")
         elif name == "answer":
-            await pilot.press("down")
+            await pilot.press("down", "enter")
         elif name == "cleanup":
             dialog.query_one("#age", Input).value = "0s"
             await says(pilot, "Type 3")
@@ -453,8 +453,9 @@ async def test_no_number_of_enter_presses_does_an_action_or_closes_its_dialog(
         await says(pilot, f"Press y to {ACTIONS[name].verb} ")
         at_end = in_dialog(pilot)
         # Enter has reached a state that it does not change, so no further press can do more.
+        # In the line of yes and no, every other press lets the letters choose again.
         for _ in range(2):
-            await pilot.press("enter")
+            await pilot.press("enter", *["enter"] * (name == "answer"))
             assert (pilot.app.screen, pilot.app.focused, in_dialog(pilot)) == (dialog, None, at_end)
         assert str(dialog.command()).startswith("dura ")
         await pilot.press("ctrl+o")

@@ -20,7 +20,7 @@ FIELDS = {"type": "object", "properties": {"a": {"type": "integer"}, "b": {"type
 SENDS, GOES_ON = "y answer", "enter next"
 
 WALKS: dict[str, tuple[dict[str, Any], list[tuple[str, str]], Any]] = {
-    "yes or no": ({"type": "boolean"}, [("enter", "Press y or n."), ("y n", "Press n again"), ("enter", "Press n twice")], False),
+    "yes or no": ({"type": "boolean"}, [("enter", "Press y or n."), ("y n", "Press n again"), ("enter", "Press y, or n twice")], False),
     "choices": (
         {"enum": ["red", "yellow"]},
         [("enter", "↓ ↑ choose"), ("down y", GOES_ON), ("enter", "Press y to answer red."),

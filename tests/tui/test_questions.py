@@ -74,7 +74,7 @@ async def test_yes_or_no_is_chosen_before_it_can_be_sent(sandbox: Sandbox, clock
         await pilot.press("enter", "enter")
         await says(pilot, "Press y or n.")
         await pilot.press("n", "enter")
-        await says(pilot, "Press n twice to answer no.")
+        await says(pilot, "Press y, or n twice, to answer no.")
         await pilot.press("y")
         await says(pilot, "✓ answered ship", ": false")
     sandbox.drain()

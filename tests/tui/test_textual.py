@@ -37,6 +37,7 @@ def test_a_screen_renders_with_the_method_that_drawing_holds_back() -> None:
     source = inspect.getsource(Screen)  # The harness replaces the method itself.
     assert "def _compositor_refresh(self)" in source
     assert "self._dirty_widgets.clear()" in source
+    assert "self._repaint_required = True" in source
 
 
 def test_updates_of_a_region_hold_what_drawing_reads() -> None:

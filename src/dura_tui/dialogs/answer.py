@@ -326,7 +326,7 @@ class _Answers(_YesOrNo):
         if not self.chosen:
             return self._how * self.has_focus
         if self.screen.focused is None:
-            return "Press y to answer yes." if self.chosen == "yes" else "Press n twice to answer no."
+            return "Press y to answer yes." if self.chosen == "yes" else "Press y, or n twice, to answer no."
         times = "again" if self._typed == self.chosen else "twice"
         return f"Press {self.chosen[0]} {times} to answer {self.chosen}." * self.has_focus
 

@@ -35,8 +35,11 @@ class Backdrop(ModalScreen[Result]):
     """The dimmed lines of the main screen; None if it has changed since."""
 
     def refresh(self, *regions: Region, **options: Any) -> Self:
-        """Textual passes regions when the screen below has changed there."""
-        if regions:
+        """Textual passes regions when the screen below has changed there.
+
+        A single column is a scrollbar, which Textual draws again after each layout, although the view stands still.
+        """
+        if any(region.width > 1 for region in regions):
             self._view = None
         return super().refresh(*regions, **options)
 

@@ -86,7 +86,11 @@ class HoldingScreen(Screen[None]):
             self._has_skipped = True
             vars(self).get("_dirty_widgets", set()).clear()  # The compositor keeps their regions.
         else:
+            was_due = vars(self).get("_repaint_required")
             super()._compositor_refresh()
+            if was_due is False and not self.is_active:
+                # Below a dialog, Textual would follow each changed line with a frame of the whole screen.
+                vars(self)["_repaint_required"] = False
 
 
 class DrawingApp(App[None]):
