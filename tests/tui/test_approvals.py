@@ -98,7 +98,7 @@ async def test_a_wait_is_answered_with_a_payload_like_the_last_one(
         await says(pilot, '"by": "ann"')
         await pilot.press("ctrl+s", "y")
         await says(pilot, "✓ emitted approved:ord_2: woke 1 run")
-        await until(pilot, lambda: table(pilot).ghost == run)
+        await until(pilot, lambda: run not in table(pilot).keys)
         assert "waiting for an event" not in text(pilot)
     [(payload,)] = rows(path, "SELECT payload FROM events WHERE event_name = 'approved:ord_2'")
     assert json.loads(payload) == {"approved": True, "by": "ann"}

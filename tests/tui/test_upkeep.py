@@ -71,7 +71,7 @@ async def test_keys_are_deleted_one_or_several(path: Address, clock: ManualClock
         await says(pilot, "Delete this key?", "feeds/cursor", '{"page": 12}')
         await pilot.press("y")
         await says(pilot, "✓ deleted feeds/cursor")
-        await until(pilot, lambda: table(pilot).row_count == 2 or table(pilot).ghost == "cursor")
+        await until(pilot, lambda: table(pilot).row_count == 2)
         await pilot.press("asterisk", "D")
         await says(pilot, "all keys of feeds", "2 keys. Type 2 to go on", "feeds/etag, feeds/seen")
         await pilot.press("2", "y")

@@ -17,7 +17,10 @@ def hints(
 ) -> list[Hint]:
     """The keys of a view, then those of actions, `more`, and those of the screen, the most important first."""
     freeze = ("p", "go on" if frozen else "freeze", "screen.freeze")
-    found = [*view.hints(), *_actions(view, operator), *more]
+    found = view.hints()
+    # Where Enter answers, the key of that action is named only for marked rows.
+    named = () if view.marked() else [label for key, label, _ in found if key == "enter"]
+    found = [*found, *(hint for hint in _actions(view, operator) if hint[1] not in named), *more]
     if (detail := view.shown_task()) is not None and detail.app is not None:
         found.append(("d", "debug", "screen.debug"))
     if view.marked() or view.all_filtered():

@@ -239,7 +239,7 @@ class MainScreen(HoldingScreen):
             text.append(f"{'; '.join(self.dura_app.alarms.lines)}   {quiet} quiets", "bold red")
         else:
             if self._has_left_list:
-                text.append("has left the list  ", "bold yellow")
+                text.append("This row has left the list  ", "bold yellow")
             text.append(self.view.describe() or self.view.describe_empty(), "bright_black")
         self._status.put(text)
 
@@ -267,6 +267,8 @@ class MainScreen(HoldingScreen):
 
     def action_view(self, name: str) -> None:
         self._way = []
+        if self._outcome is not None and self._outcome[0].done and not self._outcome[0].warning:
+            self._outcome = None  # It would hide the status of another view's row.
         if name in self.panes.views:  # It may be clicked in the moment before it is there.
             self.panes.show_view(name)
             self._await_view()
@@ -498,7 +500,12 @@ class MainScreen(HoldingScreen):
         if filtered is not None and action.why_not_selection(filtered):
             filtered = None
 
+        table = self.focused if isinstance(self.focused, LiveTable) and not action.whole_store else None
+        key = table.key if table is not None and (marks is None or (table.key or "") in table.marks) else None
+
         def closed(done: bool) -> None:
+            if done and table is not None:
+                table.acted_on(key, self.dura_app.now())
             if done and marks is not None:
                 self.action_unmark()
 

@@ -66,6 +66,9 @@ class ProblemTable(TitledTable[Problem]):
         found = problems(snapshot, now, watched=True)
         labels = told_apart({each.label for each in found}, max(width // 4, 8))
         column = max(map(cell_len, labels.values()), default=0) + _AFTER_LABEL
+        if self.key is not None and all(each.key != self.key for each in found):
+            # The problem under the cursor stays as a ghost, and the others keep in line with it.
+            column = max(column, self._indent - _BEFORE_LABEL)
         self._indent = _BEFORE_LABEL + column
         self._room = width - self._indent - 1
         can_act = dura_app(self).operator.why_read_only is None

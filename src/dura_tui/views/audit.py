@@ -25,7 +25,8 @@ class AuditView(PagedView[AuditRow, AuditQuery]):
     ABOUT = (
         "What operators did with this monitor, the command line, or an engine call that names an actor. On a "
         "wide screen, CHANGE is the state before and after, or a payload.",
-        "enter  the task, or the whole entry of an event    {next-page} {page-back}  older and newer entries",
+        "enter  the task, or the whole entry of an event",
+        "{next-page} {page-back}  older and newer entries",
     )
 
     def first_query(self) -> AuditQuery:

@@ -35,13 +35,15 @@ class FailuresView(FilteredView[FailureGroup]):
     ABOUT = (
         "Failed attempts, grouped by the type of their error or by the step in which they failed. By step, "
         "or with a filter, only the latest 5,000 are grouped; counts that may be too low then have a ≥.",
-        "FAILED counts tasks that are failed now, ATTEMPTS all failed attempts, including those that were "
-        "tried again. The bars show attempts in the last hour (5 minutes each) and the last day (1 hour "
-        "each).",
+        "FAILED counts the tasks that are failed now. TASK also names tasks that succeeded in a later attempt, "
+        "which {requeue} leaves alone. A wide screen adds ATTEMPTS, which counts all failed attempts, and bars "
+        "for those of the last hour (5 minutes each) and the last day (1 hour each).",
         "A group also says how many tasks ask before undo. {answer} resumes or undoes them all, and so does "
         "{requeue} if the group has no failed tasks.",
-        "{other-way}  groups by error or by step    enter  its failed tasks    {requeue}  requeues the "
-        "group's failed tasks    {acknowledge}  acknowledges them",
+        "{other-way}  groups by error or by step",
+        "enter  lists the group's failed tasks",
+        "{requeue}  requeues them",
+        "{acknowledge}  acknowledges them",
     )
 
     def __init__(self, *, id: str) -> None:  # noqa: A002

@@ -30,8 +30,11 @@ class HistoryView(View, can_focus=True):
         "failed; its solid part ended a task for good. DURATION is how long completed tasks ran, without "
         "waits for people and timers. BACKLOG counts the tasks that waited for dura or its workers.",
         "▲ a pool that has this task started    · not recorded    ↑ beyond the scale",
-        "← →  move the cursor; also a click    home  the first point    end  the whole period",
-        "{page-back} {next-page}  the previous or next start of a pool    {other-way}  an hour, a day or a week",
+        "← →  move the cursor; also a click",
+        "home  the first point",
+        "end  the whole period",
+        "{page-back} {next-page}  the previous or next start of a pool",
+        "{other-way}  an hour, a day or a week",
         "enter  the tasks of this name",
     )
 

@@ -88,7 +88,8 @@ class ApprovalsView(FilteredView[Approval]):
         "First the questions that tasks ask, then runs that wait for an event. Those that expire within ten "
         "minutes are at the top, then the oldest. The store does not know which events people emit, so all "
         "of them are listed; {filter} finds a part of a name, for example approved:",
-        "enter  answers a question, or shows the waiting task    {other-way}  shows the task that asks",
+        "enter  answers a question, or shows the waiting task",
+        "{other-way}  shows the task that asks",
         "{emit-event}  emits the event that a run waits for. The payload begins with a template from the "
         "state namespace `templates` (key: the event's name, or its beginning up to : or /), or with the "
         "latest event of the same kind.",

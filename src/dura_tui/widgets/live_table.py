@@ -4,6 +4,7 @@ Three rules make it safe to act from and cheap to watch over a slow line:
 
 - The cursor follows its key. When that row leaves the list, it stays for a few seconds, struck through, as a ghost. A key
   pressed at that moment then acts on the row it was meant for (and the engine refuses it), never on its neighbour.
+  A row that leaves through the operator's own action has no ghost, so that the next key is for the next row.
 - A list stays at its top, where the newest or most urgent rows are, until the user moves or opens something in it. From
   then on it keeps the cursor's row in sight, and its header says how many rows are scrolled out above.
 - Only rows whose cells have changed are drawn again. A row that is out of sight gets new cells only if its record is new.
@@ -35,6 +36,9 @@ Record = TypeVar("Record")
 
 GHOST_SECONDS: Final = 5.0
 """How long a row that has left the list stays under the cursor."""
+
+_OWN_SECONDS: Final = 2.0
+"""A row that leaves this soon after the operator's action on it is taken to leave because of that action."""
 
 _GHOST_STYLE: Final = "strike bright_black"
 _MARK: Final = Segment("*", Style(color="yellow", bold=True))
@@ -140,6 +144,8 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
         self._names: dict[int, frozenset[str]] = {}
         """The names so far of each column that has names."""
         self._ghost: tuple[str, datetime] | None = None
+        self._acted_on: tuple[str | None, datetime] | None = None
+        """The key of the row that the operator has changed last, and until when it leaves without a ghost."""
         self._awaited_key: str | None = None
         self._was_read = False
         self._is_stale = False
@@ -186,6 +192,10 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
     def came_back(self) -> None:
         """The table was hidden: rows that have left the list in the meantime need no ghost."""
         self._is_stale = True
+
+    def acted_on(self, key: str | None, now: datetime) -> None:
+        """The operator has changed this row. If it leaves the list for that reason, it needs no ghost."""
+        self._acted_on = key, now + timedelta(seconds=_OWN_SECONDS)
 
     def show_records(self, table: Table[Any], records: Sequence[Record], context: CellContext) -> None:
         """Show a row for each of these records."""
@@ -273,7 +283,8 @@ class LiveTable(ScrollView, Generic[Record], can_focus=True):
         """The rows by key, and the cursor's row, struck through, if it has just left the list."""
         wanted = {row.key: row for row in rows}
         row, is_stale, self._is_stale = self.row, self._is_stale, False
-        if is_stale or row is None or row.key in wanted:
+        is_own = self._acted_on is not None and self._acted_on[0] == self.key and now <= self._acted_on[1]
+        if is_stale or is_own or row is None or row.key in wanted:
             self._ghost = None
             return wanted
         if self._ghost is None or self._ghost[0] != row.key:

@@ -392,7 +392,7 @@ def _wait(wait: Waiter, now: datetime) -> Fact:
     shown = (name, what, EMPTY, EMPTY, cells.due_countdown(wait.timeout_at, now))
     key, question = step_key(wait.step_name), wait.question
     told = details(question) if question else None
-    title = "" if question is None else f"question of {printable(wait.step_name)}"
+    title = "" if question is None else f"question in step {printable(wait.step_name)}"
     return Fact(key, shown, title, told, question=question)
 
 
