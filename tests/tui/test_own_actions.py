@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 from dura import DurableEngine
 from support.claims import claim
 from support.clocks import ManualClock
@@ -28,7 +30,7 @@ async def test_questions_are_answered_one_after_the_other(
         await pilot.press("4")
         assert "✓ answered" not in text(pilot)
     answers = dict(rows(path, "SELECT event_name, payload FROM events"))
-    assert [answers.get(event) for event in events] == ["true", "false", None]
+    assert [json.loads(answers[event])["answer"] for event in events if event in answers] == [True, False]
 
 
 async def test_a_row_that_outlasts_the_action_leaves_a_ghost_later(
