@@ -1,72 +1,171 @@
-"""Creates the images of the monitor for the documentation, with the demo store: `make images`."""
+"""Creates the images and the animation of the monitor for the documentation, with the demo store: `make images`."""
 
 from __future__ import annotations
 
 import asyncio
+import html
+import inspect
 import re
+import tempfile
+from contextlib import chdir
 from pathlib import Path
+from typing import NamedTuple
 from unittest.mock import patch
 
 from textual.pilot import Pilot
 
+from dura.presentation import cells
 from dura_tui.app import DuraApp
-from dura_tui.demo import DemoStore
+from dura_tui.demo import DemoStore, shop
 from dura_tui.settings.config import Settings
 from dura_tui.views.view import View
+from dura_tui.widgets.live_table import LiveTable
 
 SIZE = (100, 28)
-HERE = Path(__file__).parent
+HERE = Path(__file__).resolve().parent
 
 SCENES = {
     "overview": ["1"],
     "history": ["t", "t"],
     "detail": ["escape", "4", "slash", *"state:failed name:sync_crm", "enter", "enter"],
     "requeue": ["escape", "R"],
-    "answer": ["escape", "8", "j", "enter"],
+    "answer": ["escape", "escape", "8", "j", "enter"],
     "conversation": ["escape", "colon", *"assistant", "enter", "m", *"It arrived broken.", "enter"],
 }
 """Image names, and the keys to press before each."""
 
 
-def plain(svg: str) -> str:
-    """The image without references to external fonts. Some viewers drop leading spaces unless they are told to keep them."""
+class Frame(NamedTuple):
+    """One screen of the animation, and the way to it from the one before."""
+
+    caption: str
+    shows: str
+    """The frame is taken once the screen has this text."""
+    keys: str = ""
+    row: str = ""
+    """After the keys, the cursor moves to the row that has this text."""
+    seconds: float = 2.0
+
+
+ANIMATION = "monitor"
+FRAMES = (
+    Frame("A step hangs", "hung", "1", row="print_label", seconds=3.5),
+    Frame("A step hangs: enter shows the line", "printer.recv", "enter", seconds=4),
+    Frame("A task asks: 8 lists the questions", "Ship order", "escape 8", row="Ship order", seconds=2.5),
+    Frame("A task asks: enter opens the question", "esc back", "enter"),
+    Frame("A task asks: y chooses yes", "again", "y", seconds=1.5),
+    Frame("A task asks: y answers, and the task goes on", "nswered", "y"),
+    Frame("Invoices have failed: 7 groups the failures", "503", "7", row="send_invoice", seconds=3),
+    Frame("Invoices have failed: R requeues the group", "requeue", "R", seconds=2.5),
+    Frame("Invoices have failed: the number confirms it", "requeue", "2 0", seconds=1.5),
+    Frame("Invoices have failed: y requeues them", "Requeued 20 tasks", "y"),
+    Frame("The invoices have been sent", "Due next", "1", seconds=3),
+)
+
+
+def still(app: DuraApp, title: str) -> str:
+    """The screen as a small SVG without external fonts."""
+    svg = app.export_screenshot(title=title, simplify=True)
+    svg = re.sub(
+        r'@font-face \{.*?\}|<!--.*?-->|<defs>.*</defs>| clip-path="[^"]*"', "", svg, flags=re.DOTALL
+    )
+    svg = re.sub(r"<text [^>]*>(&#160;|\s)*</text>", "", svg).replace("terminal-", "t")
+    svg = re.sub(r"\s*\n\s*", "\n", svg).replace("&#160;", "\N{NO-BREAK SPACE}")
+    for folder in (tempfile.gettempdir(), str(HERE.parents[1])):
+        if f"{folder}/" in svg:
+            raise SystemExit(f"The screen {title!r} shows the folder {folder}.")
+    # Some viewers drop leading spaces unless they are told to keep them.
     svg = svg.replace("<svg ", '<svg xml:space="preserve" ', 1)
-    svg = re.sub(r"@font-face \{.*?\}", "", svg, flags=re.DOTALL)
     return svg.replace("Fira Code, monospace", "ui-monospace, Menlo, Consolas, monospace")
 
 
-async def settle(pilot: Pilot[None], app: DuraApp) -> None:
-    """Wait until the keys have taken effect and the data has been read."""
+def animated(stills: list[str]) -> str:
+    """One SVG that shows the stills of `FRAMES` in a loop. A viewer that does not animate shows the first."""
+    length, begin = sum(frame.seconds for frame in FRAMES), 0.0
+    rules, groups = [], []
+    for number, (frame, svg) in enumerate(zip(FRAMES, stills, strict=True)):
+        first, last = 100 * begin / length, 100 * (begin + frame.seconds) / length
+        begin += frame.seconds
+        # The first frame always lies below the others.
+        if number:
+            rules.append(
+                f"@keyframes f{number} {{ {first:.2f}% {{ opacity: 1 }} {last:.2f}% {{ opacity: 0 }} }}"
+            )
+            rules.append(f"#f{number} {{ opacity: 0; animation: f{number} {length:g}s step-end infinite }}")
+        groups.append(f'<g id="f{number}">{svg.partition(">")[2].rpartition("</svg>")[0]}</g>')
+    rules.append("@media (prefers-reduced-motion) { g { animation: none !important } }")
+    return "\n".join((f"{stills[0].partition('>')[0]}>", "<style>", *rules, "</style>", *groups, "</svg>\n"))
+
+
+async def settle(pilot: Pilot[None], app: DuraApp, shows: str = "") -> None:
+    """Wait until the keys have taken effect, the data has been read, and the screen has the text `shows`."""
     await pilot.pause(1.0)
-    for _ in range(200):
-        if not app.typing:
-            break
+    for _ in range(300):
+        screen = html.unescape(re.sub(r"<[^>]+>", "", app.export_screenshot().replace("&#160;", " ")))
+        if not app.typing and shows in screen:
+            await pilot.pause(1.0)
+            return
         await pilot.pause(0.1)
-    await pilot.pause(1.0)
+    raise SystemExit(f"The screen does not show {shows!r}:\n{screen}")
+
+
+async def film(pilot: Pilot[None], app: DuraApp) -> str:
+    """Play `FRAMES`, and return the animation."""
+    stills = []
+    for frame in FRAMES:
+        for key in frame.keys.split():
+            await pilot.press(key)
+        await settle(pilot, app, frame.shows)
+        if frame.row:
+            table = app.main.focused
+            assert isinstance(table, LiveTable)
+            said = {key: " ".join(map(cells.plain, row.cells)) for key, row in table.rows.items()}
+            table.move_to(next(key for key, text in said.items() if frame.row in text))
+            await settle(pilot, app)
+        stills.append(still(app, frame.caption))
+    return animated(stills)
+
+
+async def photograph(pilot: Pilot[None], app: DuraApp) -> None:
+    """Write the images of `SCENES`."""
+    for name, keys in SCENES.items():
+        if name == "history":
+            # The place of a name in the overview depends on what its tasks are doing.
+            app.main.post_message(View.OpenHistory("sync_crm"))
+            await settle(pilot, app)
+        for key in keys:
+            await pilot.press(key)
+        await settle(pilot, app)
+        (HERE / f"{name}.svg").write_text(still(app, "dura-tui --demo"), "utf-8")
+
+
+def rename_shop() -> None:
+    """Have tracebacks name the shop's file `shop.py`, without the folders of this checkout."""
+    for value in vars(shop).values():
+        function = getattr(value, "__wrapped__", value)
+        if inspect.isfunction(function) and function.__module__ == shop.__name__:
+            function.__code__ = function.__code__.replace(co_filename="shop.py")
 
 
 async def main() -> None:
-    """Let the demo run for a while, then create the images."""
+    """Let the demo run for a while, then create the images and the animation."""
+    rename_shop()
     with (
         patch("getpass.getuser", return_value="mia"),
         patch("socket.gethostname", return_value="office"),
         DemoStore() as demo,
+        chdir(Path(demo.path).parent),
     ):
-        await asyncio.sleep(15)
-        app = DuraApp(demo.path, demo=True, settings=Settings(utc=True))
+        # For a minute, a notice about the demo's second server would name this machine.
+        await asyncio.sleep(70)
+        app = DuraApp(Path(demo.path).name, demo=True, settings=Settings(utc=True))
         async with app.run_test(size=SIZE) as pilot:
             await settle(pilot, app)
-            for name, keys in SCENES.items():
-                if name == "history":
-                    # The place of a name in the overview depends on what its tasks are doing.
-                    app.main.post_message(View.OpenHistory("sync_crm"))
-                    await settle(pilot, app)
-                for key in keys:
-                    await pilot.press(key)
-                await settle(pilot, app)
-                (HERE / f"{name}.svg").write_text(
-                    plain(app.export_screenshot(title="dura-tui --demo")), "utf-8"
-                )
+            await photograph(pilot, app)
+        app = DuraApp(Path(demo.path).name, demo=True, settings=Settings(utc=True))
+        async with app.run_test(size=SIZE) as pilot:
+            await settle(pilot, app)
+            (HERE / f"{ANIMATION}.svg").write_text(await film(pilot, app), "utf-8")
 
 
 if __name__ == "__main__":

@@ -10,6 +10,7 @@ import subprocess
 import sys
 from pathlib import Path
 from types import ModuleType
+from xml.etree import ElementTree
 
 import pytest
 
@@ -39,16 +40,28 @@ def test_table_of_keys_is_current() -> None:
 
 def test_monitor_page_lists_every_view_and_shows_every_image() -> None:
     assert [view.name for view in VIEW_SPECS if f"| `{view.key}` | {view.label} |" not in MONITOR] == []
-    shown = set(IMAGE.findall(MONITOR))
-    assert shown == set(script("images/make.py").SCENES)
-    assert shown == {image.stem for image in (DOCS / "images").glob("*.svg")}
+    shown, make = set(IMAGE.findall(MONITOR)), script("images/make.py")
+    assert shown == set(make.SCENES)
+    assert shown | {make.ANIMATION} == {image.stem for image in (DOCS / "images").glob("*.svg")}
 
 
 def test_images_do_not_name_the_machine_and_load_no_fonts() -> None:
     for image in (DOCS / "images").glob("*.svg"):
         text = image.read_text("utf-8")
-        assert str(ROOT) not in text, image
+        shown = " ".join(ElementTree.fromstring(text).itertext())
+        assert re.findall(r"dura-demo-\w+|(?<![\w:/.])/\w+/\S+", shown) == [], image
         assert "@font-face" not in text, image
+
+
+def test_readme_shows_an_animation_of_less_than_a_megabyte() -> None:
+    make = script("images/make.py")
+    assert IMAGE.findall((ROOT / "README.md").read_text("utf-8")) == [make.ANIMATION]
+    file = DOCS / "images" / f"{make.ANIMATION}.svg"
+    assert file.stat().st_size < 1_000_000
+    frames = ElementTree.parse(file).findall("{*}g")
+    for frame, drawn in zip(make.FRAMES, frames, strict=True):
+        shown = " ".join("".join(drawn.itertext()).split())
+        assert frame.caption in shown, "run `make images`"
 
 
 def test_page_of_guarantees_names_tests_that_exist() -> None:
