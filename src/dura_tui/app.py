@@ -445,7 +445,8 @@ class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
         tally = message.tally
         message.on_progress(tally)
         if tally.ended:
-            self._screens[message.sender].tell(tally.line, done=not tally.trouble)
+            is_done = not tally.trouble and bool(tally.changed or not tally.reasons)
+            self._screens[message.sender].tell(tally.line, done=is_done)
             self._sender(message).read_now()
 
     # --- copying -----------------------------------------------------------------------------------------------------

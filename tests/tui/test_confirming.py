@@ -110,6 +110,24 @@ async def test_a_question_is_its_heading_and_a_text_with_a_double_letter_does_no
         assert answers(path, event) == [False]
 
 
+async def test_a_question_says_that_it_is_no_longer_open_and_a_refusal_closes_it(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    task = started(engine, name="refund", params=None)
+    event = ask(engine, task, REFUND, {"type": "boolean"})
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "8", event)
+        await pilot.press("i")
+        assert "no longer open" not in in_dialog(pilot)
+        engine.answer_question(task_id=task.task_id, answer=True, actor="ann")
+        await says(pilot, "This question is no longer open.")
+        assert "Press" not in in_dialog(pilot)
+        await pilot.press("n", "n")
+        await says(pilot, "ann has already answered")
+        assert len(pilot.app.screen_stack) == 1
+    assert answers(path, event) == [True]
+
+
 async def at_once(pilot: Screen, *keys: str) -> None:
     """Send keys that were all pressed at the same moment, like those of a pasted text."""
     events = [Key(key, None) for key in keys]
@@ -221,7 +239,7 @@ async def test_a_bulk_action_without_refusals_closes_and_reports_in_the_status_l
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", task_id)
         await pilot.press("asterisk", "R")
-        await says(pilot, "Type 6")
+        await says(pilot, "Type 6", "▸ keep every finished step and go on (none has finished)", "[type 6")
         await pilot.press("enter", "enter", "6", "enter", "enter")
         await says(pilot, "Press y to requeue 6 tasks.")
         assert rows(path, "SELECT DISTINCT state FROM tasks") == [("cancelled",)]

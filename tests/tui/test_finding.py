@@ -462,7 +462,7 @@ async def test_a_filter_is_kept_under_a_name_chosen_and_deleted(
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("f")
-        await says(pilot, "none yet: filter or sort a list")
+        await says(pilot, "There are none yet. Filter or sort a list")
         await pilot.press("escape", "4")
         await type_filter(pilot, "state:failed name:import_*")
         await pilot.press("s", "2", "f")

@@ -68,7 +68,7 @@ async def test_marked_rows_are_acted_upon_and_no_others(
         await says(pilot, "* 2 marked", "u unmark")
         assert stars(pilot) == 2
         await pilot.press("c")
-        await says(pilot, "2 marked runs", "2 runs. Type 2 to go on", "sync", "remind")
+        await says(pilot, "2 marked runs", "2 tasks. Type 2 to go on", "sync", "remind")
         await pilot.press("ctrl+o")
         await until(pilot, lambda: sum(run in pilot.app.clipboard for run in runs) == 2)
         await confirm(pilot, "2")
@@ -112,7 +112,7 @@ async def test_marked_rows_that_moved_on_are_left_out_and_told_and_the_number_is
         engine.requeue_task(many[1])
         await says(pilot, "* 3 marked, 2 of them not listed here")
         await pilot.press("w")
-        await says(pilot, "1 run.", "left out (changed since)", "1 pending, run 1")
+        await says(pilot, "1 task.", "left out (changed since)", "1 pending, run 1")
         await confirm(pilot, "")
     assert {task for task, state in states(path).items() if state == "sleeping"} == {many[1], *many[3:]}
     assert [entry["target"] for entry in audit(path)] == [many[2]]
@@ -137,7 +137,7 @@ async def test_what_moves_on_while_the_dialog_is_open_is_skipped_with_its_presen
         await says(
             pilot,
             "Woke 1 task, skipped 1 (moved on).",
-            "skipped 1: cannot wake task",
+            "skipped 1: cannot wake the task:",
             "cancelled, not sleeping",
             "sync ",
         )

@@ -232,7 +232,7 @@ async def test_the_number_of_many_confirms_a_risk_only_after_it_was_shown(
         await shows(pilot, "known to be harmless")
         gate.set()
         await shows(pilot, f"2 tasks named refunding {REFUNDED}", "with new idempotency keys", "press y")
-        await shows(pilot, "To confirm 4", "pgdn shows")
+        await shows(pilot, "To confirm [4", "pgdn shows")
         assert set(orders.states()) == {"failed"}
         await pilot.press("pagedown", "pagedown")
         await shows(pilot, "will start from scratch under a new id")

@@ -76,7 +76,7 @@ async def test_yes_or_no_is_chosen_before_it_can_be_sent(sandbox: Sandbox, clock
         await pilot.press("n", "enter")
         await says(pilot, "Press y, or n twice, to answer no.")
         await pilot.press("y")
-        await says(pilot, "✓ answered ship", ": false")
+        await says(pilot, "✓ answered ship", ": no")
     sandbox.drain()
     assert handle.result() is False
     [(actor,)] = rows(path, "SELECT emitted_by FROM events")

@@ -101,7 +101,7 @@ async def test_a_value_read_in_full_says_how_to_see_it_and_is_copied_as_it_is_sh
         await until(pilot, lambda: monitor(pilot).clipboard)
         assert json.loads(monitor(pilot).clipboard) == {"api_key": MARK, "limit": 5}
         await pilot.press("slash", *"hunter", "enter")
-        await says(pilot, "nothing has hunter")
+        await says(pilot, "no match for hunter")
 
 
 async def test_the_rules_of_the_command_line_are_those_of_the_screen(

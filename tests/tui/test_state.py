@@ -111,14 +111,14 @@ async def test_a_long_value_is_searched(path: Address, engine: DurableEngine, cl
         await says(pilot, '"item 0"', "/ search")
         view = monitor(pilot).screen.query_one(TextView)
         await pilot.press("slash", *"ITEM 19", "enter")
-        await says(pilot, "line 1 of 11 with ITEM 19", '"item 19"')
+        await says(pilot, "match 1 of 11 for ITEM 19", '"item 19"')
         assert view.has_focus
         await pilot.press("n")
-        await says(pilot, "line 2 of 11", '"item 190"')
+        await says(pilot, "match 2 of 11", '"item 190"')
         await pilot.press("N", "N")
-        await says(pilot, "line 11 of 11", '"item 199"')
+        await says(pilot, "match 11 of 11", '"item 199"')
         await pilot.press("slash", *"x", "enter")
-        await says(pilot, "nothing has ITEM 19x", "/ search")
+        await says(pilot, "no match for ITEM 19x", "/ search")
         assert "n next" not in text(pilot)
         await pilot.press("slash", "escape")
         assert view.has_focus

@@ -199,6 +199,7 @@ def _note(reasons: dict[str, Reason], text: str, target: Target, *, moved: bool,
         # A command in backticks must stay whole.
         words, *rest = text.split("`")
         text = "`".join([words.replace(part, "…") if part else words, *rest])
+    text = text.replace(" task …", " the task").replace(" run …", " the run")
     if text not in reasons and len(reasons) >= _REASONS_KEPT:
         text = "other warnings" if warns else "other reasons"
     reason = reasons.get(text) or Reason(text, moved, warns=warns)

@@ -92,7 +92,8 @@ class _Answer(Action):
         return "no question under the cursor"
 
     def told(self, request: events.Answer, outcome: Outcome, now: datetime) -> str:  # noqa: ARG002
-        return f"{outcome.text}: {fmt.clip(as_json(request.value), TITLE_CELLS)}"
+        shown = ("no", "yes")[request.value] if isinstance(request.value, bool) else as_json(request.value)
+        return f"{outcome.text}: {fmt.clip(shown, TITLE_CELLS)}"
 
     def arguments(self, request: events.Answer) -> tuple[list[str], list[str]]:
         question = seen(request).question

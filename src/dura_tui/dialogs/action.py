@@ -48,6 +48,7 @@ MOST: Final = 20_000
 """Targets of one bulk action; the rest needs another one."""
 
 _NAMED: Final = 4
+_COUNT_CELLS: Final = 16
 _KINDS_SHOWN: Final = 4
 
 
@@ -124,9 +125,9 @@ class ActionDialog(Dialog[bool]):
         """Shows `fault`; `fields` includes it."""
         self._fields = tuple(self.fields())
         self._count = Entry(id="count", compact=True, select_on_focus=False, is_number=True)
-        self._count_row = Horizontal(
-            Paragraph("To confirm", classes="name"), self._count, classes="row", id="count-row"
-        )
+        self._count.styles.width, self._count.styles.padding = _COUNT_CELLS, 0
+        before, after = (Paragraph(word, classes="word", markup=False) for word in ("To confirm  [", "]"))
+        self._count_row = Horizontal(before, self._count, after, classes="row", id="count-row")
         self._reason = Entry(placeholder="reason, for the audit (optional)", id="reason", compact=True)
         self._reason.display = False
         self._notes = Paragraph(id="notes")
@@ -321,7 +322,8 @@ class ActionDialog(Dialog[bool]):
     def facts(self) -> list[Cell]:
         """The lines above the fields. A task is named in the heading."""
         if self.selection is not None:
-            return [cell(self.selection.title, "bold"), *self._found_lines(self.noun)]
+            noun = "task" if (self.noun, self.act.thing) == ("run", "task") else self.noun
+            return [cell(self.selection.title, "bold"), *self._found_lines(noun)]
         [target] = self.targets
         lines = [cell(target.title, "bold")] if target.title and not target.task_id else []
         if target.state and self._has_left_list:
@@ -362,10 +364,9 @@ class ActionDialog(Dialog[bool]):
         is_typing = isinstance(focused, Input | TextArea)
         takes_y = self.check_action("yes", ()) and not (focused and focused.check_consume_key("y", "y"))
         is_number = isinstance(focused, Entry) and focused.is_number
-        confirm = f"type {fmt.number(self.number or 0)}, then y" if self._lacks_number else "y"
         return [
             "enter next" * (focused is not None and not is_number),
-            f"{confirm} {self.verb}" * bool(takes_y and self._can_confirm),
+            f"y {self.verb}" * bool(takes_y and self._can_confirm),
             f"* {self._filtered.quantity}" if self._filtered and not is_typing else "",
             self.field_keys * self._is_field(focused),
             "r reason" * (not is_typing),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from itertools import pairwise
 from typing import Any, ClassVar, Final, cast
@@ -28,6 +29,7 @@ from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.lists.questions import heading
 from dura.presentation.printing import lines, to_text
 from dura.presentation.text import details, json_lines
+from dura.records import Snapshot, Want
 from dura.stored_json import jsontext
 from dura.text.display import prose_lines
 from dura.text.shown_time import as_typed
@@ -44,6 +46,9 @@ Form = Mapping[str, Any]
 
 _JSON_WIDTH: Final = 62
 """Lists and objects that fit into it stay on one line."""
+
+_MOST_WAITS: Final = 200
+"""So many waits of a task are read, so a question may be open although it is not among them."""
 
 _CHOICE_CELLS: Final = 24
 _NAME_CELLS: Final = 20
@@ -62,6 +67,8 @@ class AnswerDialog(ActionDialog):
 
     _value: Any = None
     """The answer, as `fault` has read it."""
+    is_closed = False
+    """Whether the question was answered or has expired since it was seen."""
 
     def fields(self) -> Sequence[Widget]:
         [target] = self.targets
@@ -85,6 +92,18 @@ class AnswerDialog(ActionDialog):
     def first_field(self) -> Widget:
         return self._answer.first()
 
+    def field_wants(self, want: Want) -> Want:
+        return replace(want, task_id=self.targets[0].task_id)
+
+    def fill_in(self, snapshot: Snapshot) -> None:
+        if (detail := snapshot.task) and detail.task.task_id == self.targets[0].task_id:
+            asked = {wait.question.event_name for wait in detail.waits if wait.question}
+            self.is_closed = self._question.event_name not in asked and len(detail.waits) < _MOST_WAITS
+
+    @property
+    def worth_keeping(self) -> bool:
+        return not isinstance(self._answer, _Answers) or self.reason is not None
+
     def facts(self) -> list[Cell]:
         """The task is named beside the deadline, to leave room for the details."""
         return []
@@ -100,13 +119,14 @@ class AnswerDialog(ActionDialog):
         if title != self.heading:
             self.show_heading(title)
         task = cell("" if self._text.display else f"{self.task_label}, ", FAINT)
-        self._asked.update(to_text((*task, *heading(self._question, self.now))))
+        closed = cell("This question is no longer open.", "yellow")
+        self._asked.update(to_text(closed if self.is_closed else (*task, *heading(self._question, self.now))))
         if isinstance(self._answer, _Line):
             self._label.update("; ".join(filter(None, (self._wanted, self._answer.reading()))))
 
     def prompt(self) -> str:
         """Name the choice, which a list without the focus hardly shows. Yes and no have the prompt beside them."""
-        if isinstance(self._answer, _Answers):
+        if self.is_closed or isinstance(self._answer, _Answers):
             return ""
         if isinstance(self._answer, _Choices):
             return f"Press y to answer {fmt.clip(self._answer.chosen, _CHOICE_CELLS)}."
@@ -242,7 +262,7 @@ class _Choices(Menu):
 
     def __init__(self, choices: Mapping[str, Any], how: str) -> None:
         """`how` is what to say as long as none is chosen."""
-        super().__init__(*map(fmt.printable, choices), id="answers")
+        super().__init__(*map(fmt.printable, choices), id="answers", marks=True)
         self._names, self._values = list(choices), list(choices.values())
         self._how = how
         self.highlighted = None
@@ -323,6 +343,8 @@ class _Answers(_YesOrNo):
         return line.adjust_cell_length(self.size.width, plain)
 
     def _hint(self) -> str:
+        if cast("AnswerDialog", self.screen).is_closed:
+            return ""
         if not self.chosen:
             return self._how * self.has_focus
         if self.screen.focused is None:
@@ -394,12 +416,13 @@ class _Json(JsonEditor):
 class _Rows(Vertical):
     """A line for each field of an object. One that is left empty has its default."""
 
-    def __init__(self, form: Form) -> None:
+    def __init__(self, form: Form, optional: str = ", optional") -> None:
+        """`optional` ends the hint of each field that may stay empty."""
         super().__init__(id="rows")
         self._form = form
         needed, definitions = form.get("required", ()), form.get("$defs", {})
         self._rows = [
-            _Row(name, {**field, "$defs": definitions}, needed=name in needed)
+            _Row(name, {**field, "$defs": definitions}, needed=name in needed, optional=optional)
             for name, field in form["properties"].items()
         ]
 
@@ -438,11 +461,11 @@ class _Rows(Vertical):
 class _Row(Horizontal):
     """The name of a field, its value, and what that must be."""
 
-    def __init__(self, name: str, form: Form, *, needed: bool) -> None:
+    def __init__(self, name: str, form: Form, *, needed: bool, optional: str) -> None:
         super().__init__(classes="row")
         self.title = name
         self.line = _Line(form, name)
-        self._needed = needed
+        self._needed, self._optional = needed, "" if needed else optional
         self._wanted = fmt.printable(describe(form))
         if "default" in form:
             self.line.placeholder = fmt.printable(shown_answer(form, form["default"]))
@@ -458,7 +481,7 @@ class _Row(Horizontal):
         value, fault = self.line.read()
         if not self.line.value:
             fault = cell(f"{fmt.printable(self.title)} is needed.", FAINT) if self._needed else EMPTY
-            self._hint.update(to_text(cell(self._wanted + ("" if self._needed else ", optional"), FAINT)))
+            self._hint.update(to_text(cell(self._wanted + self._optional, FAINT)))
         else:
             self._hint.update(
                 to_text(

@@ -90,7 +90,8 @@ def sort_dialog(sorts: Mapping[str, Column], own: str, now: str) -> ChoiceDialog
     for number, (name, column) in enumerate(sorts.items(), 1):
         by_this, back = now.removeprefix("-") == name, now == f"-{name}"
         sign = " " if not by_this else "▾" if column.largest_first != back else "▴"
-        text = Text(f"{sign} {name.ljust(10)}{column.label.lower()}", "bold" if by_this else "")
+        label = column.label.lower()
+        text = Text(f"{sign} {name.ljust(10)}{label * (label != name)}", "bold" if by_this else "")
         choices.append((f"-{name}" if now == name else name, str(number) if number < 10 else "", text))
     chosen = f"-{now}" if now in sorts else now.removeprefix("-")
     keys = "enter sort · the same column again reverses · esc back"

@@ -56,10 +56,12 @@ class _CancelDialog(PlanDialog):
     def fields(self) -> Sequence[Widget]:
         if self.selection is not None:
             return ()
-        self._ways = Menu("undo what it has done first", "cancel at once, and undo nothing", id="ways")
+        self._ways = Menu(
+            "undo what it has done first", "cancel at once, and undo nothing", id="ways", marks=True
+        )
         self._ways.highlighted = 0
         self._ways.display = False
-        self._family = Menu("cancel its children too", "let its children go on", id="family")
+        self._family = Menu("cancel its children too", "let its children go on", id="family", marks=True)
         self._family.highlighted = 0
         self._family.display = False
         return self._ways, self._family

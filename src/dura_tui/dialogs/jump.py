@@ -32,6 +32,9 @@ _LONGEST: Final = 200
 _KIND_CELLS, _NAME_CELLS = 11, 28
 """The widths of a choice's kind or state, and at most of a task's name."""
 
+_LABEL_CELLS: Final = 36
+"""Labels are padded up to this width, so that the ids stand below each other and stay in sight."""
+
 _MOST_KEYS: Final = 10
 
 _QUIT: Final = "\0quit"
@@ -90,14 +93,15 @@ class JumpDialog(Dialog[str | Bookmark | StateRow]):
         self._differences.compare(snapshot.found)
         found = snapshot.found[:_MOST]
         short = fmt.told_apart([fmt.printable(task.name) for task in found], _NAME_CELLS)
+        labels = [_label(task, short[fmt.printable(task.name)], self._differences) for task in found]
+        width = min(max((label.cell_len for label in labels), default=0), _LABEL_CELLS)
         tasks = {
-            task.task_id: _line(task, short[fmt.printable(task.name)], self._differences, now)
-            for task in found
+            task.task_id: _line(task, label, width, now) for task, label in zip(found, labels, strict=True)
         }
         views = [tab for tab in self._tabs if tab.name.startswith(self._part.lower())]
         rows: list[tuple[str, Text, str | Bookmark | StateRow]] = [
-            *((f"\0{tab.name}", _other("view", tab.label, tab.key), Bookmark(tab.name)) for tab in views),
             *([(_QUIT, _other("command", "Quit", ""), "")] if self._part in ("q", "q!", "quit") else ()),
+            *((f"\0{tab.name}", _other("view", tab.label, tab.key), Bookmark(tab.name)) for tab in views),
             *((task_id, line, task_id) for task_id, line in tasks.items()),
             *(
                 (
@@ -190,11 +194,14 @@ def _other(kind: str, name: str, more: str) -> Text:
     )
 
 
-def _line(task: TaskRow, name: str, differences: Differences, now: datetime) -> Text:
-    _, *rest = task_cell(task, differences)
+def _label(task: TaskRow, name: str, differences: Differences) -> Text:
+    return to_text(((name, "bold"), *task_cell(task, differences)[1:]))
+
+
+def _line(task: TaskRow, label: Text, width: int, now: datetime) -> Text:
     more = fmt.printable(f"  {short_id(task.task_id)}  {fmt.ago(task.enqueued_at, now)}")
     line = to_text(state_cell(task))
     line.pad_right(_KIND_CELLS - line.cell_len)
-    line.append_text(to_text(((f"  {name}", "bold"), *rest, (more, "bright_black"))))
+    line.append("  ").append_text(label).append(" " * (width - label.cell_len)).append(more, "bright_black")
     line.no_wrap, line.overflow = True, "ellipsis"
     return line

@@ -11,12 +11,20 @@ from textual.widgets import OptionList
 class Menu(OptionList):
     """A list of plain texts. Its selected row has one foreground colour, whichever colours its text has elsewhere."""
 
-    def __init__(self, *choices: str, id: str) -> None:  # noqa: A002
-        super().__init__(*choices, id=id, compact=True, markup=False)
+    DEFAULT_CSS = "Menu.-marks > .option-list--option { padding: 0 0 0 2; }"
+
+    def __init__(self, *choices: str, id: str, marks: bool = False) -> None:  # noqa: A002
+        """A menu that `marks` puts a sign before the selected row, so that sentences look like choices."""
+        super().__init__(*choices, id=id, classes="-marks" * marks, compact=True, markup=False)
 
     def render_line(self, y: int) -> Strip:
         line = super().render_line(y)
-        if not any(style and style.meta.get("option", -1) == self.highlighted for _, style, _ in line):
+        if not self._is_selected(line):
             return line
+        if self.has_class("-marks") and not (y and self._is_selected(super().render_line(y - 1))):
+            line = Strip([Segment("▸", next(iter(line)).style), *line.crop(1)], line.cell_length)
         selected = self.get_component_rich_style("option-list--option-highlighted")
         return Strip(Segment.apply_style(line, post_style=Style(color=selected.color)), line.cell_length)
+
+    def _is_selected(self, line: Strip) -> bool:
+        return any(style and style.meta.get("option", -1) == self.highlighted for _, style, _ in line)

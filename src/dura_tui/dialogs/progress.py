@@ -33,7 +33,8 @@ class ProgressDialog(Dialog[bool]):
 
     def __init__(self, order: BulkOrder) -> None:
         super().__init__()
-        self.heading = f"{ACTIONS[order.action].label.capitalize()}: {fmt.plural(order.total, order.noun)}"
+        action = ACTIONS[order.action]
+        self.heading = f"{action.label.capitalize()}: {fmt.plural(order.total, action.thing)}"
         self._order = order
         self._stop = Event()
         self._tally = Tally(order.action, order.total)
@@ -47,6 +48,7 @@ class ProgressDialog(Dialog[bool]):
 
     def on_mount(self) -> None:
         self._report.focus()
+        self.watch(self._report, "show_vertical_scrollbar", self.on_resize, init=False)
         self.show_tally(self._tally)
         Thread(target=self._carry_out, name=f"dura-tui-{self._order.action}-many", daemon=True).start()
 
@@ -74,7 +76,7 @@ class ProgressDialog(Dialog[bool]):
         self._report.display = bool(tally.reasons)
         self._report.show_lines([line for reason in tally.reasons for line in _lines(reason)])
         if tally.ended:
-            self.show_keys("esc close" + " · ↓ ↑ scroll" * bool(tally.reasons))
+            self.show_keys("esc close" + " · ↓ ↑ scroll" * self._report.show_vertical_scrollbar)
         else:
             self.show_keys("stopping …" if self._stop.is_set() else "esc stop · what is done stays done")
 

@@ -68,7 +68,7 @@ class ReadingDialog(Dialog[None]):
         at, count = self._text_view.place
         hint = f"{MARK} stands for what may be secret; start with --reveal to see it" * (MARK in self._source)
         if self._part:
-            found = f"line {at} of {count} with" if count else "nothing has"
+            found = f"match {at} of {count} for" if count else "no match for"
             hint = f"{found} {fmt.clip(fmt.printable(self._part), 30)}"
         put(self._hint, Text(hint))
         keys = ["n next · N previous" * bool(count), "/ search", "y copy" * bool(self._source)]
@@ -118,7 +118,7 @@ def help_lines(
         own: The keys that work in this view, each with its name in the last line.
         width: The width of the terminal.
     """
-    room = width * 96 // 100 - _FRAME_CELLS
+    room = width - _FRAME_CELLS
     lines = [cell(f"Keys in {view.capitalize()}", "bold cyan"), *_in_columns(own, room), cell("")]
     lines.append(cell("What it shows", "bold cyan"))
     for paragraph in about:

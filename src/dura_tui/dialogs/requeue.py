@@ -49,8 +49,8 @@ class RequeueDialog(PlanDialog):
     """The first of them, if they are many."""
 
     def fields(self) -> Sequence[Widget]:
-        self._ways = Menu(id="ways")
-        self._family = Menu(*_CHILDREN.values(), id="family")
+        self._ways = Menu(id="ways", marks=True)
+        self._family = Menu(*_CHILDREN.values(), id="family", marks=True)
         self._family.highlighted = 0
         self._family.display = False
         return self._ways, self._family
@@ -110,7 +110,10 @@ class RequeueDialog(PlanDialog):
             ways.highlighted = int(chosen == _NO_UNDO and ways.option_count > 1)
             self.field_keys = "↓ ↑ choose" * (ways.option_count > 1)
             return
-        ways.add_option(Option("keep every finished step and go on", id=_KEEP))
+        has_none = not self._detail.checkpoints if self._detail else self._steps == () and not self._partial
+        ways.add_option(
+            Option("keep every finished step and go on" + " (none has finished)" * has_none, id=_KEEP)
+        )
         for step in self._steps or ():
             text = Text(f"again from step {fmt.printable(step.name)}{self._without(step)}")
             ways.add_option(Option(text, id=_STEP + step.name))
@@ -173,8 +176,9 @@ class RequeueDialog(PlanDialog):
 
     def keys(self) -> list[str]:
         """Enter passes over the list about the children, so the border names the key that leads there."""
-        enter, confirm, *rest = super().keys()
-        return [enter, confirm, "tab children" * (self._family.display and self.focused is self._ways), *rest]
+        keys = super().keys()
+        keys.insert(2, "tab children" * (self._family.display and self.focused is self._ways))
+        return keys
 
     def choose(self, target: Target) -> Requeue:
         way = self._way()

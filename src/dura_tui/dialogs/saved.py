@@ -63,7 +63,7 @@ class SavedDialog(Dialog[Bookmark]):
         elif self._present is not None:
             self._tell(f"keep the present one: {_words(self._present)}")
         elif not self._kept:
-            self._tell("none yet: filter or sort a list, then come here to keep that")
+            self._tell("There are none yet. Filter or sort a list, then save it here.")
         else:
             self._tell("")
         self._show_keys()

@@ -55,7 +55,7 @@ class _NewTaskDialog(ActionDialog):
     """The registered tasks; None until they are read."""
 
     def option_fields(self) -> Widget:
-        self._options = _Rows(_OPTIONS)
+        self._options = _Rows(_OPTIONS, optional="")
         return Vertical(Paragraph("Options", classes="label"), self._options, classes="row")
 
     def show_defaults(self, queue: str, priority: int) -> None:

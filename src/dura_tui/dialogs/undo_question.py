@@ -30,7 +30,7 @@ class UndoQuestionDialog(ActionDialog):
     def fields(self) -> Sequence[Widget]:
         self.heading = f"Resume or undo{self.task_label and ' '}{self.task_label}?"
         choices = (f"{answer}: {effect}" for answer, (_, effect) in _ANSWERS.items())
-        self._ways = Menu(*choices, id="ways")
+        self._ways = Menu(*choices, id="ways", marks=True)
         self._ways.highlighted = 0
         return (self._ways,)
 
