@@ -39,6 +39,7 @@ from dura_tui.dialogs.action import ActionDialog
 from dura_tui.dialogs.dialog import Paragraph
 from dura_tui.dialogs.menu import Menu
 from dura_tui.running_app import dura_app
+from dura_tui.terminal.typeahead import Typeahead
 from dura_tui.widgets.editor import JsonEditor
 from dura_tui.widgets.entry import Entry
 
@@ -317,7 +318,7 @@ class _Answers(_YesOrNo):
         app = dura_app(self)
         if self._typed == self.chosen and event.key == self.chosen[:1]:
             event.stop()
-            if await app.text_goes_on():
+            if await cast("Typeahead", app).text_goes_on():
                 app.drop_rest_of_text()
             elif self.is_attached and self.screen.is_active:
                 self.screen.call_later(cast("AnswerDialog", self.screen).action_yes)
