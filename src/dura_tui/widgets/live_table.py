@@ -24,13 +24,13 @@ from textual.binding import Binding, BindingType
 from textual.events import Click, MouseMove
 from textual.geometry import Region, Size
 from textual.message import Message
-from textual.scroll_view import ScrollView
 from textual.strip import Strip
 
 from dura.presentation.cells import Cell, cell, plain
 from dura.presentation.table import CellContext, Column, Table, widen
 from dura_tui import format as fmt
 from dura_tui.widgets.marks import Marks
+from dura_tui.widgets.scrolling import ScrolledLines
 
 Record = TypeVar("Record")
 
@@ -70,7 +70,7 @@ class Row(Generic[Record]):
         return self._cells() if callable(self._cells) else self._cells
 
 
-class LiveTable(ScrollView, Generic[Record], can_focus=True):
+class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
     """Rows by key, updated in place, below a header line."""
 
     class RowMessage(Message):

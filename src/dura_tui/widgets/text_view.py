@@ -10,11 +10,11 @@ from rich.segment import Segment
 from rich.style import Style
 from textual.binding import Binding, BindingType
 from textual.geometry import Region, Size
-from textual.scroll_view import ScrollView
 from textual.strip import Strip
 
 from dura.presentation.cells import Cell, cell, plain
 from dura_tui import format as fmt
+from dura_tui.widgets.scrolling import ScrolledLines
 
 MOST_CHARACTERS: Final = 400_000
 """Longer values are cut here; the view says so."""
@@ -108,7 +108,7 @@ def _split(line: Cell, places: list[int]) -> list[Cell]:
     return [tuple(piece for piece in part if piece[0]) for part in parts]
 
 
-class TextView(ScrollView, can_focus=True):
+class TextView(ScrolledLines, can_focus=True):
     """Lines of cells, wrapped and scrolled."""
 
     # The scroll bar always has its column. If it took one when it appears, the text would have been wrapped too wide.
