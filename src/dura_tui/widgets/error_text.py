@@ -21,9 +21,7 @@ _MESSAGE_LINES: Final = 3
 class PageText(Static):
     """Lines with a margin on either side, which are hidden while there are none."""
 
-    DEFAULT_CSS = (
-        "PageText { display: none; height: auto; padding: 0 1; text-wrap: nowrap; text-overflow: ellipsis; }"
-    )
+    DEFAULT_CSS = "PageText { display: none; padding: 0 1; text-wrap: nowrap; text-overflow: ellipsis; }"
 
     _lines: Sequence[Cell] = ()
 
@@ -31,7 +29,9 @@ class PageText(Static):
         """Show these lines. The screen is laid out again only if their number has changed."""
         self.display = bool(shown)
         if shown != self._lines:
-            self.update(lines(shown), layout=len(shown) != len(self._lines))
+            # With an automatic height, Textual may keep the old one after two updates in quick succession.
+            self.styles.height = len(shown)
+            self.update(lines(shown), layout=False)
             self._lines = shown
 
 
