@@ -91,6 +91,8 @@ class HoldingScreen(Screen[None]):
             if was_due is False and not self.is_active:
                 # Below a dialog, Textual would follow each changed line with a frame of the whole screen.
                 vars(self)["_repaint_required"] = False
+                # Only that frame would have taken hidden widgets off this list.
+                vars(self).get("_dirty_widgets", set()).clear()
 
 
 class DrawingApp(App[None]):
