@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final, Self, TypeVar, cast
 
@@ -12,6 +13,7 @@ from rich.segment import Segment
 from rich.style import Style
 from rich.terminal_theme import TerminalTheme
 from textual.color import TRANSPARENT
+from textual.errors import NoWidget
 from textual.events import ScreenResume
 from textual.geometry import Region
 from textual.renderables.background_screen import BackgroundScreen
@@ -39,9 +41,24 @@ class Backdrop(ModalScreen[Result]):
 
         A single column is a scrollbar, which Textual draws again after each layout, although the view stands still.
         """
-        if any(region.width > 1 for region in regions):
+        if not all(region.width == 1 or self._renew_line(region) for region in regions):
             self._view = None
         return super().refresh(*regions, **options)
+
+    def _renew_line(self, region: Region) -> bool:
+        """Dim the region alone if it is a line that one widget draws, such as the title. Return whether it is."""
+        if self._view and region == (0, region.y, self.size.width, 1) and region.y < len(self._view):
+            with suppress(NoWidget):
+                widget, place = self.app.screen_stack[0].get_widget_at(0, region.y)
+                if place == region and not widget.children:
+                    [line] = widget.render_lines(region.reset_offset)
+                    self._view[region.y] = self._dim(BackgroundScreen.process_segments(line, TRANSPARENT))
+                    return True
+        return False
+
+    def _dim(self, line: Iterable[Segment]) -> Strip:
+        palette, ground = self.app.ansi_theme, ColorTriplet(*self.styles.background.rgb)
+        return Strip([Segment(text, _dimmed(style, palette, ground)) for text, style, _ in line])
 
     def on_screen_resume(self, event: ScreenResume) -> None:
         """A screen that has no size yet was styled just now, so Textual need not do that again."""
@@ -50,15 +67,11 @@ class Backdrop(ModalScreen[Result]):
 
     def render_lines(self, crop: Region) -> list[Strip]:
         if self._view is None:
-            console, palette = self.app.console, self.app.ansi_theme
-            ground = ColorTriplet(*self.styles.background.rgb)
+            console = self.app.console
             view = BackgroundScreen(self.app.screen_stack[0], TRANSPARENT).__rich_console__(
                 console, console.options
             )
-            self._view = [
-                Strip([Segment(text, _dimmed(style, palette, ground)) for text, style, _ in line])
-                for line in Segment.split_lines(cast("Iterable[Segment]", view))
-            ]
+            self._view = [self._dim(line) for line in Segment.split_lines(cast("Iterable[Segment]", view))]
         # While the terminal changes its size, the view may be smaller than this screen.
         lines = (self._view[y] if y < len(self._view) else Strip([]) for y in crop.line_range)
         return [line.crop_extend(crop.x, crop.right, Style()) for line in lines]
