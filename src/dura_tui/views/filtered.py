@@ -334,7 +334,7 @@ class FilteredView(View, Generic[Record]):
             where = parse(typed, self.filtered.fields)
             restore() if where == before else self._change_filter(before, where)
 
-        self._box.edit(f"{line} " if line else "", apply, restore)
+        self._box.edit(f"{line} " if line else "", apply, restore, slow=dura_app(self).settings.slow)
         self.post_message(View.WantChanged())
         return True
 

@@ -22,6 +22,7 @@ from dura.text.display import plural, printable
 from dura.text.shown_time import date_and_time
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.format import clip
+from dura_tui.running_app import dura_app
 from dura_tui.settings.view_filters import complete
 from dura_tui.settings.view_specs import VIEW_FILTERS
 from dura_tui.views.namespaces import Branch, branches
@@ -286,6 +287,7 @@ class StateView(View):
             self.filter_now,
             lambda line: self._search(_part_in(line), namespace),
             lambda: self._search(part, namespace),
+            slow=dura_app(self).settings.slow,
         )
         return True
 

@@ -19,7 +19,6 @@ from textual.widgets.input import Selection
 
 from dura.errors import InvalidFilter
 from dura_tui import format as fmt
-from dura_tui.running_app import dura_app
 from dura_tui.settings.view_filters import Completion
 from dura_tui.widgets.bars import Line, message_text
 from dura_tui.widgets.entry import Entry
@@ -136,6 +135,7 @@ class FilterBox(Vertical):
     """
 
     _apply: Callable[[str], object]
+    _pause_seconds: float
 
     def __init__(self, completer: Completer, *, placeholder: str) -> None:
         super().__init__()
@@ -152,15 +152,19 @@ class FilterBox(Vertical):
     def is_open(self) -> bool:
         return self.display
 
-    def edit(self, text: str, apply: Callable[[str], object], restore: Callable[[], object]) -> None:
+    def edit(
+        self, text: str, apply: Callable[[str], object], restore: Callable[[], object], *, slow: bool
+    ) -> None:
         """Open the prompt.
 
         Args:
             text: The line that the user begins with.
             apply: Shows what matches a line, or raises `InvalidFilter`.
             restore: Shows what was shown before the prompt was opened.
+            slow: Whether the terminal is on a slow line.
         """
         self._apply, self._restore = apply, restore
+        self._pause_seconds = _PAUSE_SECONDS * (_SLOW_PAUSES if slow else 1)
         self.display = True
         self.line.edit(text)
         self.line.offer()
@@ -177,8 +181,7 @@ class FilterBox(Vertical):
             self._pause.stop()
         if self.is_open:
             self.line.offer()
-            seconds = _PAUSE_SECONDS * (_SLOW_PAUSES if dura_app(self).settings.slow else 1)
-            self._pause = self.set_timer(seconds, self.narrow)
+            self._pause = self.set_timer(self._pause_seconds, self.narrow)
 
     def narrow(self) -> None:
         """Apply what was typed so far, unless its last term is unfinished."""
