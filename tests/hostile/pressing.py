@@ -16,7 +16,7 @@ from typing import Final
 from textual import events
 from textual.binding import Binding
 from textual.screen import Screen as TextualScreen
-from textual.widgets import Button, Input, TextArea
+from textual.widgets import Input, TextArea
 
 from dura_tui import dialogs
 from dura_tui.actions.payload import first_gap
@@ -149,11 +149,6 @@ async def answer(pilot: Screen) -> int:
             writing = isinstance(screen.focused, Input | TextArea) and key == "y"
             if pilot.app.screen is screen and not writing:
                 await hit(pilot, key)
-                pressed += 1
-        for button in list(screen.query(Button)):
-            if pilot.app.screen is screen and button.id != "no":
-                button.press()
-                await settle(pilot)
                 pressed += 1
     await leave(pilot)
     return pressed

@@ -35,9 +35,9 @@ from support.stores import Address, plain
 from tui.harness import fill
 from tui.test_queues import found
 
-STATEMENTS, OF_THE_OVERVIEW = 40, 213
+STATEMENTS, OF_LARGER_VIEWS = 40, {"overview": 213, "leases": 45}
 """That a look at a view may ask; the overview counts two outcomes in each of sixty buckets of time, and judges
-three minutes of a store in which no pool records."""
+three minutes of a store in which no pool records. Leases also finds out which steps hang."""
 
 # Fixtures of the shared tests.
 look = test_verdict.look
@@ -225,7 +225,7 @@ def test_a_look_costs_few_statements_and_one_when_nothing_changed(
             looking.snapshot()
             asked.clear()
             looking.snapshot(view.want())
-            assert len(asked) <= (OF_THE_OVERVIEW if name == "overview" else STATEMENTS), name
+            assert len(asked) <= OF_LARGER_VIEWS.get(name, STATEMENTS), name
             asked.clear()
             assert not looking.changed()
             assert asked == ["PRAGMA data_version"]

@@ -112,7 +112,7 @@ async def test_an_action_on_a_vanished_file_fails_with_a_reason(still: Path, clo
         await pilot.press("p")
         still.rename(still.with_suffix(".kept"))
         await pilot.press("c")
-        await says(pilot, "Cancel this task?")
+        await says(pilot, "Cancel send_receipt ann?")
         await pilot.press("y")
         await says(pilot, "✗ cancel failed", "no such file")
     assert not still.exists()
