@@ -13,6 +13,8 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from functools import lru_cache
+from itertools import compress, count, repeat
+from operator import itemgetter, ne
 from typing import Any, Final
 
 from rich.cells import cell_len
@@ -40,6 +42,9 @@ _SEQUENCE: Final = re.compile(
 
 _DISPUTED: Final = re.compile(r"[\u200d\ufe0f\U0001f3fb-\U0001f3ff]")
 """Terminals disagree on the width of a sequence that has one of these."""
+
+_NARROW: Final = re.compile(r"[\x00-\x7f\u2500-\u259f]*")
+"""ASCII, the lines of boxes, and blocks. Each of these characters takes one cell."""
 
 _LAYOUT: Final = {"region", "strips"}
 _CHOPS: Final = {"chops", "chop_ends", "spans"}
@@ -208,6 +213,9 @@ def _cells(strip: Strip, room: int, colours: ColorSystem) -> list[Cell]:
         if control:
             continue
         code = _code(style, colours)
+        if _NARROW.fullmatch(text):
+            cells += _narrow_cells(text, code)
+            continue
         for character in _SEQUENCE.findall(text) if _DISPUTED.search(text) else text:
             width = 1 if character.isascii() else cell_len(character)
             if width:
@@ -217,6 +225,12 @@ def _cells(strip: Strip, room: int, colours: ColorSystem) -> list[Cell]:
                 # It changes the character before it, an accent for example.
                 cells[-1] = (cells[-1][0] + character, code)
     return cells[: min(room, strip.cell_length)]
+
+
+@lru_cache(2048)
+def _narrow_cells(text: str, code: str) -> tuple[Cell, ...]:
+    """The cells of a text that has one for each character. Most texts, and all gaps, come again and again."""
+    return tuple(zip(text, repeat(code)))
 
 
 def _differences(new: list[tuple[int, list[Cell], int, list[Cell]]]) -> str:
@@ -248,9 +262,9 @@ def _changed(old: list[Cell], new: list[Cell]) -> Iterator[tuple[int, int]]:
     """Runs of new cells that differ from the old ones, with both cells of the wide characters at their ends."""
     if old == new:
         return
-    places = [place for place, cell in enumerate(new) if cell != old[place]]
+    places = list(compress(count(), map(ne, new, old)))
     start = places[0]
-    if any(len(text) > 1 and _DISPUTED.search(text) for text, _ in new):
+    if _DISPUTED.search("".join(map(itemgetter(0), new))):
         # The terminal may draw it over its neighbours.
         yield 0, len(new)
         return
