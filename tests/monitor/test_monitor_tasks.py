@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -14,6 +15,7 @@ from dura import DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.errors import InvalidValue
 from dura.monitor import Monitor
 from dura.records import TASK_SORTS, TaskDetail, TaskPage, TaskQuery, TaskRow, Want
+from dura.store.lifecycle.transitions import note_activity
 from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address, plain
@@ -472,3 +474,12 @@ def test_the_page_of_an_ended_task_reads_no_queues(engine: DurableEngine, monito
     assert monitor.snapshot(Want(task_id=task_id)).queues
     engine.cancel_task(task_id)
     assert monitor.snapshot(Want(task_id=task_id)).queues == ()
+
+
+def test_a_step_that_finished_after_its_pools_last_report_is_not_in_progress(engine, monitor):
+    task = started(engine)
+    report = json.dumps({"claim": task.claim_token, "steps": [{"name": "load"}, {"name": "scale"}]})
+    engine.database.write(lambda tx: note_activity(tx, task.run_id, task.claim_token, report))
+    engine.checkpoint(task_id=task.task_id, step_name="load", fn=dict, owner_run_id=task.run_id)
+    detail = monitor.snapshot(Want(task_id=task.task_id)).task
+    assert [step.step_name for step in detail.in_progress] == ["scale"]

@@ -119,7 +119,7 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
         waits=waits,
         retries=retries_of(tx, tasks[0], waits),
         abandoned=abandoned_steps(tx, task_id),
-        in_progress=_in_progress(tx, tasks[0]),
+        in_progress=_in_progress(tx, tasks[0], checkpoints),
         paused=next((each for each in paused if each.queue == tasks[0].queue), None),
         queue_limit=next((each for each in queue_limits if each.queue == tasks[0].queue), None),
         limit=limit,
@@ -164,11 +164,16 @@ def _family(tx: ReadTransaction, task_id: str, totals: StepTotals) -> Family:
     )
 
 
-def _in_progress(tx: ReadTransaction, task: TaskRow) -> tuple[StepInProgress, ...]:
+def _in_progress(
+    tx: ReadTransaction, task: TaskRow, checkpoints: Sequence[CheckpointRow]
+) -> tuple[StepInProgress, ...]:
+    """Pools report only once a second, so their last report may name a step that has finished since."""
     if task.state != State.RUNNING:
         return ()
     row = tx.first("SELECT activity, claim_token FROM runs WHERE run_id = ?", (task.run_id,))
-    return steps_in_progress(row["activity"], row["claim_token"]) if row else ()
+    reported = steps_in_progress(row["activity"], row["claim_token"]) if row else ()
+    finished = {step.name for step in checkpoints if not step.failed}
+    return tuple(step for step in reported if step.step_name not in finished)
 
 
 def _worker_gone(tx: ReadTransaction, attempts: Sequence[AttemptRow]) -> bool:
