@@ -110,7 +110,7 @@ async def test_a_gone_worker_that_holds_something_comes_first_and_its_run_can_be
         await says(pilot, "Cancel lost?")
         await pilot.press("y")
         await says(pilot, "✓ cancelled lost")
-        await until(pilot, lambda: table(pilot).ghost == f"run\0{run}")
+        await until(pilot, lambda: f"run\0{run}" not in table(pilot).keys)
     assert rows(path, "SELECT state FROM runs WHERE run_id = ?", run) == [("cancelled",)]
 
 
