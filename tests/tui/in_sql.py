@@ -337,7 +337,7 @@ def state(store: Store) -> Lines:
     [(_, count)] = [each for each in namespaces if each[0] == "feeds"]
     return {
         "state-namespaces": [f"feeds {count}"],
-        "state-keys": [f"{key} {value} {store.ago(at)}" for key, value, at in keys],
+        "state-keys": [f"{key} {value} {len(value)} B {store.ago(at)}" for key, value, at in keys],
         "status": [f"feeds: {count} keys"],
     }  # fmt: skip
 
