@@ -152,8 +152,6 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
         self._follows_top = True
         self._highlighted: str | None = None
         self._hovered = -1
-        self._frame = Style(), 0
-        """The style and the width in which lines are drawn."""
         self._sort: tuple[str, bool] | None = None
 
     # --- what the views use ------------------------------------------------------------------------------------------
@@ -456,11 +454,6 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
             self._needed, self._unneeded = needed, unneeded
             if self._widths:  # Else it has no size yet.
                 self._choose_widths()
-
-    def render_lines(self, crop: Region) -> list[Strip]:
-        """Look up the style and the width once for all lines, since Textual works them out anew each time."""
-        self._frame = self.rich_style, self.scrollable_content_region.width
-        return super().render_lines(crop)
 
     def render_line(self, y: int) -> Strip:
         base, width = self._frame

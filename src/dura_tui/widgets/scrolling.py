@@ -2,11 +2,22 @@
 
 from __future__ import annotations
 
+from rich.style import Style
+from textual.geometry import Region
 from textual.scroll_view import ScrollView
+from textual.strip import Strip
 
 
 class ScrolledLines(ScrollView):
     """A scroll view whose scroll bar is in the right place when it appears."""
+
+    _frame = Style(), 0
+    """The style and the width in which lines are drawn."""
+
+    def render_lines(self, crop: Region) -> list[Strip]:
+        """Look up the style and the width once for all lines, since Textual works them out anew each time."""
+        self._frame = self.rich_style, self.scrollable_content_region.width
+        return super().render_lines(crop)
 
     def watch_show_vertical_scrollbar(self, shown: bool) -> None:
         """Move the bar to the present position, since Textual does not move a bar that is hidden."""

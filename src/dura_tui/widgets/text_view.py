@@ -9,7 +9,7 @@ from rich.cells import cell_len
 from rich.segment import Segment
 from rich.style import Style
 from textual.binding import Binding, BindingType
-from textual.geometry import Region, Size
+from textual.geometry import Size
 from textual.strip import Strip
 
 from dura.presentation.cells import Cell, cell, plain
@@ -132,8 +132,6 @@ class TextView(ScrolledLines, can_focus=True):
         self._found: list[int] = []
         """The wrapped lines that hold a match."""
         self._at = 0
-        self._frame = Style(), 0
-        """The style and the width in which lines are drawn."""
 
     @property
     def place(self) -> tuple[int, int]:
@@ -208,11 +206,6 @@ class TextView(ScrolledLines, can_focus=True):
 
     def on_resize(self) -> None:
         self._wrap()
-
-    def render_lines(self, crop: Region) -> list[Strip]:
-        """Look up the style and the width once for all lines, since Textual works them out anew each time."""
-        self._frame = self.rich_style, self.scrollable_content_region.width
-        return super().render_lines(crop)
 
     def render_line(self, y: int) -> Strip:
         base, width = self._frame
