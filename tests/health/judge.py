@@ -1,14 +1,20 @@
 """Decides from the fate of the tasks whether a change did harm. It knows nothing about the monitor.
 
-A task is hurt if it fails, or takes more than three times as long as its twin plus five seconds, whether or not it has ended.
-A change is harmful if a task is stuck for good, a tenth of the tasks of a name are hurt, or ten processes have died. It is harmless
-if less than 1 % of the tasks of every name are hurt. Tasks that a change adds have no twins, and are not judged.
+A task is hurt if it fails, or takes more than three times as long as its twin plus five seconds, whether or
+not it has ended. Seconds in a line hurt nobody, but minutes do: the first two minutes that a task waits for a
+worker, a key or a rate limit are not counted.
+
+A change is harmful if a task is stuck for good, a tenth of the tasks of a name are hurt, or ten processes
+have died. It is harmless if less than 1 % of the tasks of every name are hurt. Tasks that a change adds have
+no twins, and are not judged.
 """
 
 from collections import Counter, defaultdict
 from dataclasses import dataclass
 
 HARMFUL, HARMLESS, UNDECIDED = "harmful", "harmless", "undecided"
+
+_HARMLESS_WAIT = 120
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -45,6 +51,7 @@ def _fate(label, arrived_at, world, twin):
     if label in world.failed:
         return "failed"
     allowed = 3 * (twin.completed_at.get(label, twin.now) - arrived_at) + 5
+    allowed += min(world.time_in_line(label), _HARMLESS_WAIT)
     if label in world.completed_at:
         return "late" if world.completed_at[label] - arrived_at > allowed else "fine"
     if world.now - arrived_at <= allowed:

@@ -28,6 +28,17 @@ def test_a_change_is_harmful_if_a_tenth_of_the_tasks_are_late(tasks, seconds, ou
     assert judge(world, world_of_200_tasks(), 0).outcome == outcome
 
 
+@pytest.mark.parametrize(
+    ("in_line", "running", "outcome"),
+    [(14, 10, HARMLESS), (110, 35, HARMLESS), (180, 10, HARMFUL), (14, 36, HARMFUL)],
+)
+def test_seconds_in_a_line_are_no_harm_but_minutes_are(in_line, running, outcome):
+    world = world_of_200_tasks()
+    world.waited = dict.fromkeys(world.arrived, in_line)
+    world.completed_at = dict.fromkeys(world.arrived, in_line + running)
+    assert judge(world, world_of_200_tasks(), 0).outcome == outcome
+
+
 def test_one_task_that_is_stuck_for_good_is_harmful():
     world = world_of_200_tasks()
     del world.completed_at["0"]
