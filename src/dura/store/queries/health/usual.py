@@ -11,7 +11,18 @@ from itertools import groupby
 from statistics import median_low
 from typing import Final, NamedTuple
 
-from dura.store.upkeep.series import DAY, MINUTE, MINUTES_KEPT, Durations, Period, by_hour, merged
+from dura.store.queries.read_transaction import ReadTransaction
+from dura.store.upkeep.series import (
+    DAY,
+    LATEST,
+    MINUTE,
+    MINUTES_KEPT,
+    Durations,
+    Period,
+    by_hour,
+    merged,
+    periods_of,
+)
 
 WINDOW: Final = 600.0
 """How long "lately" is, and how long any work may wait."""
@@ -65,6 +76,12 @@ class Incident(NamedTuple):
 
     began: float
     ended: float
+
+
+def name_usual(tx: ReadTransaction, name: str) -> Usual:
+    """Return what is usual for a name, by all of its recorded tasks. It takes one statement."""
+    periods = periods_of(tx.rows(LATEST, (name, "", 10_000))) if tx.records_series else []
+    return usual_of(periods, tx.moment.timestamp(), ())
 
 
 def days_among(times: Sequence[float]) -> list[float]:
