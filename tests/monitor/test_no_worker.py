@@ -21,10 +21,12 @@ from support.pools import seen
 pytestmark = pytest.mark.core
 
 
-def register(engine: DurableEngine, worker: str, *queues: str) -> None:
+def register(engine: DurableEngine, worker: str, *queues: str, task: str = "job") -> Registration:
     """A pool without a lock, which is dead once it has been silent for long enough."""
-    options = WorkerOptions(engine=engine, handlers={"job": print}, queues=queues or None)
-    Registration(options, [worker], "").renew()
+    options = WorkerOptions(engine=engine, handlers={task: print}, queues=queues or None)
+    registration = Registration(options, [worker], "")
+    registration.renew()
+    return registration
 
 
 def look(engine: DurableEngine) -> Snapshot:
@@ -36,6 +38,11 @@ def lines(engine: DurableEngine) -> list[tuple[str, str]]:
     process = f"{snapshot.pools[0].host}:{snapshot.pools[0].pid}"
     found = problems(snapshot, snapshot.taken_at)
     return [(each.severity, plain(each.text).replace(process, "web1")) for each in found]
+
+
+def severities(engine: DurableEngine) -> dict[str, str]:
+    """What programs see, by kind."""
+    return {each["kind"]: each["severity"] for each in status_document(look(engine))["problems"]}
 
 
 def test_tasks_that_sleep_are_not_said_to_wait(engine: DurableEngine, clock: ManualClock) -> None:
@@ -99,3 +106,82 @@ def test_the_first_line_counts_a_process_that_was_lost_and_replaced(
     assert [plain(line) for line in verdict(look(engine), clock())] == [
         "○ no alarm  1 process lost in 1h  0 done  0 failures in 10m"
     ]
+
+
+def test_after_a_clean_stop_tasks_and_schedules_are_a_notice_for_two_minutes(
+    engine: DurableEngine, clock: ManualClock
+) -> None:
+    app = Dura("unused.db", name="shop")
+    app.use(engine)
+
+    @app.task
+    def job() -> None: ...
+
+    app.add_schedule("often", 60, job)
+    register(engine, "a").stop()
+    job.spawn()
+    clock.advance(119)
+    assert lines(engine) == [
+        (
+            "notice",
+            "no worker is running: 1 waiting, the oldest 1m; web1 stopped 1m ago; no schedule will run",
+        )
+    ]
+    assert severities(engine) == {"no_pool": "notice", "schedule_unserved": "notice"}
+    clock.advance(1)
+    assert severities(engine) == {"no_pool": "critical", "schedule_unserved": "critical"}
+
+
+@pytest.mark.parametrize(
+    ("queue", "kind", "later"), [("mail", "no_pool", "critical"), ("default", "cannot_run", "warning")]
+)
+def test_the_stop_of_the_only_pool_of_a_queue_or_a_name_is_a_notice_at_first(
+    engine: DurableEngine, clock: ManualClock, queue: str, kind: str, later: str
+) -> None:
+    register(engine, "a", queue).stop()
+    other = register(engine, "b", "default", task="other")
+    engine.spawn_task(name="job", params=None, queue=queue)
+    for severity in ("notice", later):
+        clock.advance(60)
+        other.renew()
+        assert severities(engine) == {kind: severity}
+
+
+def test_a_pool_that_drains_is_no_alarm_for_two_minutes(engine: DurableEngine, clock: ManualClock) -> None:
+    options = WorkerOptions(engine=engine, handlers={"job": print})
+    registration = Registration(options, ["a"], "")
+    options.stop_event.set()
+    registration.renew()
+    engine.spawn_task(name="job", params=None)
+    for severity in ("notice", "critical"):
+        clock.advance(60)
+        registration.renew()
+        assert severities(engine) == {"no_pool": severity}
+
+
+def test_only_the_pool_that_ended_last_decides_on_patience(engine: DurableEngine, clock: ManualClock) -> None:
+    older = register(engine, "a")
+    register(engine, "dies")
+    clock.advance(600)
+    older.stop()
+    engine.spawn_task(name="job", params=None)
+    clock.advance(10)
+    assert severities(engine) == {"no_pool": "notice"}
+    register(engine, "dies too")
+    clock.advance(SILENT_SECONDS + 1)
+    assert severities(engine) == {"no_pool": "critical"}
+
+
+def test_before_the_first_pool_the_notice_stands_first_with_its_advice(
+    engine: DurableEngine, clock: ManualClock
+) -> None:
+    engine.spawn_task(name="job", params=None, queue="mail")
+    engine.pause_queue("mail")
+    engine.spawn_task(name="job", params=None)
+    clock.advance(119)
+    first, advice, warning, *_ = map(plain, verdict(look(engine), clock()))
+    assert first == "· no worker takes up tasks: 1 waiting, the oldest 1m"
+    assert advice == "  → start a worker that serves its queue"
+    assert warning.startswith("! mail is paused")
+    clock.advance(1)
+    assert severities(engine)["no_pool"] == "critical"

@@ -166,7 +166,9 @@ def test_work_that_no_worker_takes_up_comes_first(
     clock.advance(4)
     assert len(lines(look())) == 1
     clock.advance(5)
-    assert lines(look())[0] == "no worker takes up tasks: 1 waiting, the oldest 9s"
+    assert plain(verdict(look(), clock())[0]) == "· no worker takes up tasks: 1 waiting, the oldest 9s"
+    clock.advance(111)
+    assert lines(look())[0] == "no worker takes up tasks: 1 waiting, the oldest 2m"
 
 
 def test_a_paused_queue_says_who_paused_it_and_is_not_late(

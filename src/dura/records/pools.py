@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Final
 
 from dura.records.constants import LOST_SECONDS
@@ -100,6 +100,8 @@ class PoolRow:
     """If its process ended without being asked to stop, when another pool found that out. For a pool without a lock, it is the
     time of the last heartbeat. Otherwise None.
     """
+    draining_at: datetime | None = None
+    """When the pool stopped taking tasks, or was asked to."""
 
     def serves(self, queue: str) -> bool:
         """Whether it takes the tasks of a queue."""
@@ -109,6 +111,19 @@ class PoolRow:
 def living(pools: Iterable[PoolRow]) -> list[PoolRow]:
     """The pools that are not known to have ended."""
     return [pool for pool in pools if pool.presence in ("alive", "unknown")]
+
+
+def taking_tasks(pools: Iterable[PoolRow]) -> list[PoolRow]:
+    """The living pools that have not begun to stop."""
+    return [pool for pool in living(pools) if pool.draining_at is None]
+
+
+def last_to_end(pools: Iterable[PoolRow]) -> PoolRow | None:
+    """The pool that took tasks last. A pool that still takes them counts as later, as does a death without a date."""
+    never = datetime.max.replace(tzinfo=UTC)
+    return max(
+        pools, key=lambda pool: pool.stopped_at or pool.lost_at or pool.draining_at or never, default=None
+    )
 
 
 def lost_lately(pools: Iterable[PoolRow], now: datetime) -> list[PoolRow]:

@@ -1,4 +1,7 @@
-"""One line for all that follows from the lack of a worker: due tasks, interrupted runs and schedules."""
+"""All that follows from the lack of a worker: due tasks, interrupted runs and schedules.
+
+It is one line for people, and only a notice while a deploy or a first start may still bring a worker.
+"""
 
 from __future__ import annotations
 
@@ -9,25 +12,42 @@ from typing import Final
 
 from dura.presentation.problems.headline import has_no_worker
 from dura.presentation.problems.holdups import fate
-from dura.presentation.problems.problem import Kind, Problem, Severity, worst
-from dura.records import Cause, Snapshot
-from dura.text.display import plural
+from dura.presentation.problems.problem import Kind, Problem, Severity, seconds_since, worst
+from dura.records import Cause, PoolRow, Snapshot
+from dura.records.pools import last_to_end
+from dura.text.display import plural, printable
 
 _CONSEQUENCES: Final = (Kind.WORKER_DIED, Kind.LEASE_EXPIRED, Kind.SCHEDULE_UNSERVED)
+
+_PATIENCE_SECONDS: Final = 120.0
+"""How long a worker may be missing after a clean stop, or before the first pool of a store."""
 
 
 def no_worker(snapshot: Snapshot, now: datetime) -> Problem:
     """For example `no worker is running; web1:90 has died`. The store must have had a pool."""
+    last = last_to_end(snapshot.pools)
     return Problem(
         kind=Kind.NO_POOL,
-        severity=Severity.WARNING,
+        severity=Severity.WARNING if last and last.presence == "gone" else Severity.NOTICE,
         weight=850,
         key="no pool",
         label="no worker",
-        sentence=f"is running{fate(snapshot.pools[0], now)}",
+        sentence=f"is running{fate(last, now)}",
         view="workers",
         advice="start a worker",
     )
+
+
+def with_patience(found: Sequence[Problem], snapshot: Snapshot, now: datetime) -> list[Problem]:
+    """Make notices of the alarms about a worker that is still expected."""
+    return [
+        replace(each, severity=Severity.NOTICE, is_early=True)
+        if each.kind in (Kind.NO_POOL, Kind.CANNOT_RUN, Kind.SCHEDULE_UNSERVED)
+        and each.severity is not Severity.NOTICE
+        and _is_expected(each, snapshot, now)
+        else each
+        for each in found
+    ]
 
 
 def with_consequences_merged(found: Sequence[Problem], snapshot: Snapshot, now: datetime) -> list[Problem]:
@@ -42,6 +62,30 @@ def with_consequences_merged(found: Sequence[Problem], snapshot: Snapshot, now: 
         groups = [(cause, _deaths_behind(cause, found, snapshot)) for cause in causes]
     kept = [each for each in found if not any(each is cause or each in effects for cause, effects in groups)]
     return [*kept, *(_merged(cause, effects, snapshot) for cause, effects in groups)]
+
+
+def _is_expected(problem: Problem, snapshot: Snapshot, now: datetime) -> bool:
+    """Whether the last pool that did this work has only just stopped, or a new store has only just needed one."""
+    if last := last_to_end(pool for pool in snapshot.pools if _has_served(pool, problem)):
+        since = None if last.presence == "gone" else last.stopped_at or last.draining_at
+    elif snapshot.pools or snapshot.workers:
+        return False
+    else:
+        due = (row.next_at for row in snapshot.schedules if row.paused_at is None)
+        since = min(
+            filter(None, (snapshot.oldest_due, *due, *(each.next_at for each in snapshot.added_schedules))),
+            default=None,
+        )
+    return since is not None and seconds_since(since, now) < _PATIENCE_SECONDS
+
+
+def _has_served(pool: PoolRow, problem: Problem) -> bool:
+    """Whether a pool has the task, the queue or the schedule that lacks a worker. Without a subject, all of them lack one."""
+    if problem.kind is Kind.CANNOT_RUN:
+        return problem.label in map(printable, pool.task_names)
+    if problem.kind is Kind.NO_POOL:
+        return not problem.subject or pool.serves(problem.subject)
+    return problem.subject in ("", *pool.schedules, *pool.task_names)
 
 
 def _deaths_behind(cause: Problem, found: Sequence[Problem], snapshot: Snapshot) -> list[Problem]:
@@ -70,4 +114,7 @@ def _merged(cause: Problem, effects: Sequence[Problem], snapshot: Snapshot) -> P
             "; scheduled work is overdue" if of_schedules is Severity.CRITICAL else "; no schedule will run"
         )
     severity = worst([cause, *effects]) or cause.severity
-    return replace(cause, severity=severity, sentence=cause.sentence + more, tasks=cause.tasks + runs)
+    is_early = severity is Severity.NOTICE and any(each.is_early for each in (cause, *effects))
+    return replace(
+        cause, severity=severity, sentence=cause.sentence + more, tasks=cause.tasks + runs, is_early=is_early
+    )

@@ -19,7 +19,7 @@ from dura.presentation.problems.expiring_leases import expiring_leases
 from dura.presentation.problems.failure_problems import failure_problems
 from dura.presentation.problems.headline import has_no_worker, headline
 from dura.presentation.problems.holdups import blocked_loop, holdup_problems, paused_by
-from dura.presentation.problems.no_worker import no_worker, with_consequences_merged
+from dura.presentation.problems.no_worker import no_worker, with_consequences_merged, with_patience
 from dura.presentation.problems.problem import (
     Kind,
     Problem,
@@ -119,17 +119,29 @@ def problems(
         *_store(snapshot),
     ]
     found = with_symptoms(found, snapshot, now)
+    found = with_patience(found, snapshot, now)
     if merged:
         found = with_consequences_merged(found, snapshot, now)
     order = list(Severity)
     return sorted(
-        found, key=lambda problem: (-order.index(problem.severity), -problem.weight, -problem.tasks)
+        found,
+        key=lambda problem: (
+            -order.index(problem.severity),
+            not problem.is_early,
+            -problem.weight,
+            -problem.tasks,
+        ),
     )
 
 
 def alarms(found: Sequence[Problem]) -> list[Problem]:
     """The warnings and the critical problems."""
     return [problem for problem in found if problem.severity is not Severity.NOTICE]
+
+
+def as_shown(found: Sequence[Problem]) -> list[Problem]:
+    """The problems in the order for people: a worker that is still expected comes first, since it may have been forgotten."""
+    return sorted(found, key=lambda problem: not problem.is_early)
 
 
 def signed(problem: Problem) -> Cell:
@@ -141,9 +153,9 @@ def verdict(snapshot: Snapshot, now: datetime) -> list[Cell]:
     """Lines for each problem and what helps, after the headline if there is no alarm."""
     found = problems(snapshot, now)
     lines = [] if alarms(found) else [headline(snapshot, now)]
-    for problem in found:
+    for problem in as_shown(found):
         lines.append(signed(problem))
-        if problem.advice and problem.severity is not Severity.NOTICE:
+        if problem.advice and (problem.is_early or problem.severity is not Severity.NOTICE):
             lines.append(cell(f"  → {problem.advice}", FAINT))
     return lines
 
@@ -196,8 +208,8 @@ def _pools(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
                 advice="restart its worker",
             )
     is_told = causes & {Cause.NO_POOL, Cause.WORKER_DIED}
-    if has_no_worker(snapshot) and snapshot.pools[0].presence == "gone" and not is_told:
-        yield no_worker(snapshot, now)
+    if has_no_worker(snapshot) and not is_told:
+        yield from alarms([no_worker(snapshot, now)])
     for lost in takeovers(snapshot, now, _TAKEOVER_SECONDS) if Cause.WORKER_DIED not in causes else ():
         if lost.gone:
             yield Problem(

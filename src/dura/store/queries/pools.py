@@ -33,7 +33,7 @@ def pools(tx: ReadTransaction) -> tuple[PoolRow, ...]:
     rows = tx.rows(
         """
         SELECT pool_id, host, pid, version, lock_number, file, workers, concurrency, queues, tasks, schedules, started_at,
-               seen_at, stopped_at, missed_at, stop_asked_at, blocked, serving_failure
+               seen_at, stopped_at, missed_at, stop_asked_at, draining_at, blocked, serving_failure
         FROM dura_pools ORDER BY rowid DESC
         """
     )
@@ -131,6 +131,7 @@ def _pool(row: Row, presence: str) -> PoolRow:
         row,
         presence=presence,
         lost_at=moment_of(row["seen_at" if row["lock_number"] is None else "missed_at"]) if is_lost else None,
+        draining_at=moment_of(row["draining_at"] or row["stop_asked_at"]),
         worker_ids=_names(row["workers"]),
         queues=None if row["queues"] is None else _names(row["queues"]),
         task_names=tuple(tasks),

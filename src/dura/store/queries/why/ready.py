@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import datetime
 
 from dura.records import Cause, DeferredTasks, Lease, PoolRow, QueueRow, Reason, WorkerRow
-from dura.records.pools import living
+from dura.records.pools import last_to_end, taking_tasks
 from dura.records.reasons import LATE_SECONDS, LONG_WAIT_SECONDS
 from dura.records.rows import strangers
 from dura.store.queries.why.chains import Wait, rank
@@ -36,7 +36,7 @@ class ReadyTasks:
         self._now, self._running = now, running
         self._queues = {queue.queue: queue for queue in queues}
         self._pools = pools
-        self._living = living(pools)
+        self._living = taking_tasks(pools)
         self._strangers = strangers(workers, pools)
         self._active = {
             each.worker_id
@@ -67,7 +67,7 @@ class ReadyTasks:
         if self._strangers or not (self._pools or self._age(due) >= LATE_SECONDS):
             return None
         if not serving:
-            last = next((pool for pool in self._pools if pool.serves(queue)), None)
+            last = last_to_end(pool for pool in self._pools if pool.serves(queue))
             return replace(reason, subject=last.pool_id if last else "", count=len(self._living))
         if name and not is_known:
             return replace(reason, cause=Cause.CANNOT_RUN)
