@@ -21,6 +21,7 @@ from dura.redaction import Redaction
 from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
 from dura.store.queries.snapshot import snapshot
 from dura.store.queries.tasks import StepTotals, find_tasks
+from dura.store.sqlite.disk_space import low_disk
 from dura.store.sqlite.read_transaction import in_read_transaction
 from dura.store.sqlite.reading import Reader
 
@@ -109,7 +110,8 @@ class Monitor:
             lambda tx, source: snapshot(tx, source, want, self._step_totals), complete=want.complete
         )
         if want.holdups:
-            taken = replace(taken, write_faults=self._reader.write_faults())
+            disk = low_disk(self.path) if isinstance(self._reader, Reader) else None
+            taken = replace(taken, write_faults=self._reader.write_faults(), low_disk=disk)
         found = self._redacted(taken)
         return replace(found, hidden=found is not taken, read_seconds=time.perf_counter() - began)
 

@@ -129,7 +129,12 @@ def test_an_idle_pool_with_every_job_writes_nothing(
         with monkeypatch.context() as patch:
 
             def noting(operation: Any, **options: Any) -> Any:
-                if threading.current_thread().name in ("dura-workers", "dura-scheduler", "dura-upkeep"):
+                if threading.current_thread().name in (
+                    "dura-workers",
+                    "dura-scheduler",
+                    "dura-upkeep",
+                    "dura-cleanup",
+                ):
                     writes.append(operation)
                 return write(operation, **options)
 
@@ -196,19 +201,21 @@ def test_a_drain_registers_at_once_and_takes_nothing_over(engine: DurableEngine)
     assert turns == ["registration", "takeover", "registration"]
 
 
-def test_the_recorder_has_its_turns_during_a_long_cleanup(engine: DurableEngine, now: list[float]) -> None:
-    recorded, cleanups = [], []
-
-    def clean() -> None:
-        cleanups.append(now[0])
-        for now[0] in (60, 120):
-            runner.between_batches()
-
+def test_the_recorder_has_its_turn_while_a_cleanup_hangs(engine: DurableEngine, now: list[float]) -> None:
+    recorded, hangs, may_end = [], threading.Event(), threading.Event()
     with closing(Runner(engine)) as runner:
         runner.add("recorder", lambda: recorded.append(now[0]))
-        runner.add("cleaner", clean)
-        runner.run_due("upkeep")
-    assert (recorded, cleanups, runner.between_batches()) == ([0, 60, 120], [0], True)
+        runner.add("cleaner", lambda: hangs.set() or may_end.wait(120))
+        runner.start()
+        assert hangs.wait(60)
+
+        def has_recorded_since() -> bool:
+            now[0] += 1
+            return any(recorded)
+
+        wait_until(has_recorded_since)
+        may_end.set()
+    assert runner.between_batches()
 
 
 def test_an_exit_in_a_job_does_not_end_its_thread(engine: DurableEngine) -> None:

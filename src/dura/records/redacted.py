@@ -22,6 +22,7 @@ from dura.records.health import FailingTasks
 from dura.records.numbers import FailureGroup
 from dura.records.other_arguments import OtherArguments
 from dura.records.pools import PoolRow, RegisteredTask, StackFrame
+from dura.records.process_faults import FailingJob, FailingProcess
 from dura.records.progress import Progress
 from dura.records.queues import PausedQueue, ScheduleRow
 from dura.records.reasons import OpenFailures, Reason
@@ -187,6 +188,8 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     Discrepancy: {"used": _json, "unused": _json},
     EventRow: {"payload": lambda rules, event, value: rules.json(value, (event.event_name,))},
     FailedCall: {"message": _text, "traceback": _text},
+    FailingJob: {"error": _text},
+    FailingProcess: {"error": _text},
     FailingTasks: {"error": _text},
     FailureGroup: {"latest_error": _text},
     FailureInfo: {"failure_reason": _decoded, "reason_text": _json, "params": _json},

@@ -14,6 +14,7 @@ from dura.records.history import History
 from dura.records.numbers import FailureGroup, TaskTimes, Throughput
 from dura.records.other_arguments import TasksWithOtherArguments
 from dura.records.pools import PoolRow, RegisteredTask
+from dura.records.process_faults import FailingJob, FailingProcess
 from dura.records.queues import AddedSchedules, PausedQueue, QueueLimit, QueueRow, ScheduleRow
 from dura.records.reasons import Holdup, OpenFailures
 from dura.records.requests import AuditQuery, FailureKey, TaskQuery
@@ -33,7 +34,7 @@ from dura.records.rows import (
 )
 from dura.records.state import AuditRow, NamespaceRow, StateRow
 from dura.records.steps import ResultForm, RetryingTasks
-from dura.records.store_file import StoreFile
+from dura.records.store_file import LowDisk, StoreFile
 from dura.records.write_faults import WriteFault
 
 
@@ -189,6 +190,12 @@ class Snapshot:
     """
     write_faults: tuple[WriteFault, ...] = ()
     """What keeps the store from being written. It is filled if you ask for `holdups`."""
+    low_disk: LowDisk | None = None
+    """The space on a file's disk if that is nearly full, and otherwise None. It is filled if you ask for `holdups`."""
+    failing_jobs: tuple[FailingJob, ...] = ()
+    """The periodic jobs of pools that keep failing. It is filled if you ask for `holdups`."""
+    failing_processes: tuple[FailingProcess, ...] = ()
+    """The processes that fail the tasks which others complete. It is filled if you ask for `holdups`."""
     open_failures: tuple[OpenFailures, ...] = ()
     asking: tuple[OpenFailures, ...] = ()
     """The tasks that ask before undo, by the type of their error. It is filled if you ask for `open_failures`."""

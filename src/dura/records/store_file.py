@@ -44,3 +44,13 @@ class StoreFile:
     """
     server: StoreServer | None = None
     """The PostgreSQL server, or None for a file."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class LowDisk:
+    """The disk of a file, while it is nearly full."""
+
+    free: int
+    """How many bytes are left for users other than root."""
+    size: int
+    """The used and the free bytes together."""

@@ -126,6 +126,7 @@ def _supervise_one(options: WorkerOptions, worker_id: str, ended: threading.Even
             while not ended.wait(_DRAIN_CHECK_SECONDS):
                 jobs.run_due()
     finally:
+        jobs.close()
         registration.stop()
         if lock is not None:
             lock.release()

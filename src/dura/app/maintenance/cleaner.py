@@ -61,7 +61,10 @@ class Cleaner:
         self._warned_of: set[str] = set()
 
     def turn(self, stopped: Callable[[], bool]) -> float:
-        """Clean up, unless there is nothing to remove or another pool is at it. Returns the seconds until the next turn."""
+        """Clean up, unless there is nothing to remove or another pool is at it. Returns the seconds until the next turn.
+
+        What an overridden `cleanup` raises is raised here too, so that the pool reports it.
+        """
         database = self._engine.database
         if self._failure_ttl is not None:
             self._warn_of_other_applications()
@@ -88,8 +91,11 @@ class Cleaner:
                 return found
         return database.read(partial(retention.finds_others, cutoff=cutoffs.usual, now=now))
 
-    def clean(self, stopped: Callable[[], bool] | None = None) -> int:
-        """Clean up without a lease. Returns how many tasks were removed."""
+    def clean(self, stopped: Callable[[], bool] | None = None, *, raises: bool = False) -> int:
+        """Clean up without a lease. Returns how many tasks were removed.
+
+        An error of an overridden `cleanup` is only logged, unless `raises` is true or it comes from the store.
+        """
         database, cutoffs = self._engine.database, self._cutoffs()
         if getattr(self._engine.cleanup, "__func__", None) is MaintenanceCalls.cleanup:
             return clean_up(database, cutoffs, Actor(), stopped=stopped)
@@ -97,10 +103,10 @@ class Cleaner:
         before = pool_cleanup.set(cleanup)
         try:
             self._call_override(cleanup.stopped)
-        except StoreError:
-            raise
-        except (Exception, SystemExit):
+        except (Exception, SystemExit) as error:
             # The pool must not remove the tasks itself: the override may have failed to archive them.
+            if raises or isinstance(error, StoreError):
+                raise
             logger.exception(
                 "the cleanup of %s has failed, and will be tried again", type(self._engine).__name__
             )
@@ -158,9 +164,18 @@ class Cleaner:
                 is_lost, renew_at = not held, database.stopwatch() + _LEASE_SECONDS / 3
             return is_lost or stopped()
 
-        removed = self.clean(must_stop)
-        if held and renew_at:
-            database.write(partial(retention.lease, seen=held, seconds=0), patience=PATIENCE)
+        def release() -> None:
+            if held and renew_at:
+                database.write(partial(retention.lease, seen=held, seconds=0), patience=PATIENCE)
+
+        try:
+            removed = self.clean(must_stop, raises=True)
+        except Exception:
+            # Behind a lease that is left, the next turn would do nothing, and so count as a success.
+            with suppress(StoreError):
+                release()
+            raise
+        release()
         if removed:
             logger.info("removed %d tasks that have outlived their retention", removed)
 

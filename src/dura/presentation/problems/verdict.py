@@ -29,6 +29,7 @@ from dura.presentation.problems.problem import (
     seconds_since,
     text_filter,
 )
+from dura.presentation.problems.process_problems import process_problems
 from dura.presentation.problems.schedule_problems import schedule_problems
 from dura.presentation.problems.serving_problems import serving_problems
 from dura.presentation.problems.symptoms import MANY_RETRIES, with_symptoms
@@ -107,6 +108,7 @@ def problems(
         *expiring_leases(snapshot, now, Severity.WARNING if watched else Severity.NOTICE),
         *crash_loop(snapshot, now),
         *write_problems(snapshot),
+        *process_problems(snapshot, now),
         *failure_problems(snapshot, now),
         *asking_problems(snapshot),
         *_pauses(snapshot, now),

@@ -1,4 +1,4 @@
-"""What keeps a store from being written, as problems."""
+"""What keeps a store from being written, or soon will, as problems."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final
 
 from dura.presentation.problems.problem import Kind, Problem, Severity
 from dura.records import Snapshot, WriteFault
-from dura.text.display import printable
+from dura.text.display import printable, size
 from dura.text.durations import duration
 
 _OF_DISK: Final = {
@@ -40,6 +40,17 @@ def write_problems(snapshot: Snapshot) -> Iterator[Problem]:
             sentence=f"{'are blocked' if is_partial else 'cannot be written'}: {what}",
             view="workers",
             advice=advice,
+        )
+    if (disk := snapshot.low_disk) and all(fault.cause != "full" for fault in snapshot.write_faults):
+        yield Problem(
+            kind=Kind.LOW_DISK,
+            severity=Severity.WARNING,
+            weight=850,
+            key="disk",
+            label="the store's disk",
+            sentence=f"is nearly full: {size(disk.free)} of {size(disk.size)} are free",
+            view="overview",
+            advice=_OF_DISK["full"][1],
         )
 
 

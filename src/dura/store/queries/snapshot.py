@@ -28,6 +28,7 @@ from dura.store.queries.health.measuring import failing_tasks
 from dura.store.queries.health.symptoms import SAMPLE, recording_lags, symptoms
 from dura.store.queries.open_failures import open_failures
 from dura.store.queries.pools import pools, registered_tasks
+from dura.store.queries.process_faults import failing_jobs, failing_processes
 from dura.store.queries.queues import counts, oldest_due, queues, ready, restrictions
 from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
 from dura.store.queries.recent import task_times, throughput
@@ -117,6 +118,8 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         read("oldest_due", oldest_due)
     if want.holdups:
         read("holdups", holdups, _surroundings(parts))
+        read("failing_jobs", failing_jobs)
+        read("failing_processes", failing_processes, parts["pools"], parts["workers"])
         read("unfinished_since", unfinished_since, parts["counts"])
     if want.symptoms:
         read("failing", failing_tasks, parts["counts"], SAMPLE)

@@ -2,6 +2,7 @@
 
 A job is one method, its turn. It does what is due, and returns the seconds until it has more to do, or None if it cannot know. An error
 in a turn is logged once, and the job is tried again with a backoff. It never ends the pool, a thread or another job.
+A job that keeps failing, or that does not return, is reported to the monitor.
 """
 
 from __future__ import annotations
@@ -12,22 +13,33 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from itertools import pairwise
 from traceback import walk_tb
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from dura.clock import monotonic
 from dura.engine import DurableEngine
 from dura.errors import StoreBusy, StoreError
 from dura.log import logger_of
+from dura.store.operations.job_reports import JobTrouble
+from dura.workers.executor import message_of
+from dura.workers.maintenance.job_report import JobReport
 
 logger = logger_of("dura.workers")
 
 Turn = Callable[[], float | None]
 
-Thread = Literal["leases", "scheduler", "upkeep"]
-"""`leases` is the pool's main thread, whose jobs must be brief. `scheduler` has to be punctual. `upkeep` is for work of any length."""
+Thread = Literal["leases", "scheduler", "upkeep", "cleanup"]
+"""`leases` is the pool's main thread, whose jobs must be brief. `scheduler` has to be punctual. `upkeep` may take seconds.
+`cleanup` may run code of the application, which need never return."""
 
 TURN_SECONDS: Final = 1.0
 """The usual pause between two turns of a job, and the first one after an error."""
+
+_FAILING_TURNS: Final = 3
+_FAILING_SECONDS: Final = 5.0
+"""A job is reported when so many turns in a row have failed, over at least so many seconds."""
+
+_HUNG_SECONDS: Final = 3_600.0
+"""A job is also reported when its turn has shown no progress for so long."""
 
 _END_SECONDS: Final = 2.0
 """How long a pool that ends waits for the turns on its other threads."""
@@ -64,9 +76,26 @@ JOBS: Final = (
     Job(name="scheduler", thread="scheduler", pause=(0.01, 1), in_supervisor=True, in_sandbox=True),
     Job(name="pacer", thread="scheduler", pause=(0.5, 1), in_supervisor=True, in_sandbox=True),
     Job(name="recorder", thread="upkeep", longest_backoff=60),
-    Job(name="cleaner", thread="upkeep", pause=(1, 600), in_supervisor=True, in_sandbox=True),
+    Job(name="job report", thread="upkeep", in_supervisor=True),
+    Job(
+        name="cleaner",
+        thread="cleanup",
+        pause=(1, 600),
+        longest_backoff=60,
+        in_supervisor=True,
+        in_sandbox=True,
+    ),
 )
 """Jobs that are due together on a thread run in this order."""
+
+
+class _Failures(NamedTuple):
+    """The turns of a job that have failed in a row. The times are by the monotonic clock."""
+
+    turns: int
+    first_at: float
+    last_at: float
+    error: str
 
 
 @dataclass(slots=True)
@@ -79,6 +108,28 @@ class _Timer:
     backoff: float = 0.0
     problem: str = ""
     """What was logged, until a turn succeeds."""
+    failures: _Failures | None = None
+    progress_at: float = math.inf
+    """During a turn, when it began or last showed progress. It is infinite between turns."""
+
+    def note_failure(self, error: BaseException) -> None:
+        now = monotonic()
+        turns, first_at = self.failures[:2] if self.failures else (0, now)
+        text = ": ".join(filter(None, (type(error).__name__, message_of(error))))
+        self.failures = _Failures(turns + 1, first_at, now, text)
+
+    def trouble(self, name: str) -> JobTrouble | None:
+        """What to report about the job, if anything. Any thread may call it."""
+        now, failures = monotonic(), self.failures
+        if (seconds := now - self.progress_at) >= _HUNG_SECONDS:
+            return JobTrouble(name, seconds, None)
+        if (
+            failures
+            and failures.turns >= _FAILING_TURNS
+            and failures.last_at - failures.first_at >= _FAILING_SECONDS
+        ):
+            return JobTrouble(name, now - failures.first_at, failures.error)
+        return None
 
 
 class Runner:
@@ -93,6 +144,8 @@ class Runner:
         self._threads: list[threading.Thread] = []
         self._ended = threading.Event()
         self._is_draining = False
+        self._report = JobReport(engine.database)
+        self.add("job report", self._report_troubles)
 
     def add(self, name: str, turn: Turn) -> None:
         """Give a job of the list its turn, before `start`."""
@@ -115,8 +168,9 @@ class Runner:
                 return  # Each further job would wait for the same server.
 
     def between_batches(self) -> bool:
-        """Run what is due on the thread `upkeep`, from inside a long turn there. Returns whether the pool has ended."""
-        self.run_due("upkeep")
+        """Note that a long turn on the thread `cleanup` makes progress. Returns whether the pool has ended."""
+        for _, timer in self._jobs_of("cleanup"):
+            timer.progress_at = max(timer.progress_at, monotonic())
         return self._ended.is_set()
 
     def begin_drain(self) -> None:
@@ -132,6 +186,12 @@ class Runner:
         while self._threads:
             if (thread := self._threads.pop()).is_alive():
                 thread.join(max(deadline - monotonic(), 0))
+        if self._on_one_thread:
+            self._report.withdraw()
+
+    def _report_troubles(self) -> None:
+        found = (timer.trouble(job.name) for job, timer in self._timers.items() if job.name != "job report")
+        self._report.renew([trouble for trouble in found if trouble is not None])
 
     def _jobs_of(self, thread: Thread) -> list[tuple[Job, _Timer]]:
         return [
@@ -149,6 +209,8 @@ class Runner:
                     self.run_due(thread)
                     due = min((timer.due for _, timer in self._jobs_of(thread)), default=math.inf)
                     self._ended.wait(min(max(due - monotonic(), 0), TURN_SECONDS))
+            if thread == "upkeep":
+                self._report.withdraw()
         finally:
             self._engine.close()
 
@@ -156,10 +218,11 @@ class Runner:
         """Run a turn, and set the time of the next. Returns False if the server is away."""
         shortest, longest = job.pause or (TURN_SECONDS, TURN_SECONDS)
         timer.due, pause = math.inf, min(longest, TURN_SECONDS)
+        timer.progress_at = monotonic()
         try:
             seconds = timer.turn()
             pause = longest if seconds is None else min(max(seconds, shortest), longest)
-            timer.backoff, timer.problem = 0.0, ""
+            timer.backoff, timer.problem, timer.failures = 0.0, "", None
         except BaseException as error:
             if job.thread == "leases" and _is_interruption(error):
                 raise
@@ -168,9 +231,10 @@ class Runner:
             if isinstance(error, StoreBusy) or database.was_unavailable(error):
                 return not database.was_disconnected(error)
             pause = timer.backoff = min(2 * timer.backoff or TURN_SECONDS, job.longest_backoff)
+            timer.note_failure(error)
             self._log(job, timer, error)
         finally:
-            timer.due = monotonic() + pause
+            timer.due, timer.progress_at = monotonic() + pause, math.inf
         return True
 
     def _log(self, job: Job, timer: _Timer, error: BaseException) -> None:

@@ -1,0 +1,51 @@
+"""Periodic jobs that keep failing, and processes in which nearly every attempt fails, as problems."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+
+from dura.presentation.problems.problem import Kind, Problem, Severity, text_filter
+from dura.presentation.task.why import one_line
+from dura.presentation.text import ago
+from dura.records import Snapshot
+from dura.text.display import number, plural, printable
+
+
+def process_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
+    """A warning for each failing process, and one for each failing job in however many processes."""
+    for each in snapshot.failing_processes:
+        process = f"{each.host}:{each.pid}"
+        yield Problem(
+            kind=Kind.FAILING_PROCESS,
+            severity=Severity.WARNING,
+            weight=830,
+            key=f"failing {process}",
+            label=f"worker {printable(process)}",
+            sentence=f"has failed {number(each.failed)} of {plural(each.failed + each.completed, 'attempt')} "
+            f"in {ago(each.since, now)}, while other processes completed {number(each.completed_by_others)} "
+            f"such tasks: {one_line(each.error)}",
+            view="workers",
+            filter=text_filter(process),
+            advice="stop that process, so that the others take its tasks; then check its machine and settings",
+            subject=process,
+        )
+    for name in sorted({job.name for job in snapshot.failing_jobs}):
+        job, *others = (job for job in snapshot.failing_jobs if job.name == name)
+        where = printable(f"{job.host}:{job.pid}") + (
+            f" (and in {plural(len(others), 'other pool')})" if others else ""
+        )
+        what = "shown no progress" if job.error is None else "failed"
+        yield Problem(
+            kind=Kind.JOB_FAILING,
+            severity=Severity.WARNING,
+            weight=260,
+            key=f"job {name}",
+            label=f"the job {printable(repr(name))}",
+            sentence=f"has {what} for {ago(job.since, now)} in process {where}"
+            + (f": {one_line(job.error)}" if job.error else ""),
+            view="workers",
+            advice="correct the cause, which that process has logged; the job is tried again by itself"
+            if job.error
+            else "restart that process, unless the job is known to take so long",
+        )

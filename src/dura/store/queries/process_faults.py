@@ -1,0 +1,119 @@
+"""The periodic jobs that keep failing, and the processes in which nearly every attempt fails."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Final
+
+from dura.clock import add_seconds
+from dura.records import PoolRow, WorkerRow
+from dura.records.pools import living
+from dura.records.process_faults import FailingJob, FailingProcess
+from dura.reserved import StateNamespace
+from dura.states import State
+from dura.store.core.connection import Row
+from dura.store.core.counts import ERROR, MESSAGE
+from dura.store.operations.pools import SILENT_SECONDS
+from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
+from dura.store.queries.recent import latest_failures, latest_tasks
+from dura.system.processes import process_presence
+
+_SAMPLE: Final = 2_000
+_FAILURES: Final = 10
+_TASKS: Final = 5
+"""A process must fail `_FAILURES` attempts of so many tasks, while the others complete so many tasks."""
+
+_ERROR_OF: Final = f"SELECT {ERROR}, {MESSAGE} FROM runs r WHERE run_id = ?"  # noqa: S608 - constants
+
+
+def failing_jobs(tx: ReadTransaction) -> tuple[FailingJob, ...]:
+    """Return what living processes report about their jobs."""
+    found = []
+    recent = "SELECT value FROM state WHERE namespace = ? AND updated_at >= ? ORDER BY key"
+    for (value,) in tx.rows(recent, (StateNamespace.JOBS, add_seconds(tx.now, -SILENT_SECONDS))):
+        for job in jobs if isinstance(jobs := json_of(value), list) else ():
+            match job:
+                case {"name": str(name), "host": str(host), "pid": int(pid), "error": str() | None as error}:
+                    since = moment_of(job.get("since"))
+                    found.append(FailingJob(name=name, host=host, pid=pid, since=since, error=error))
+    return tuple(job for job in found if process_presence(job.host, job.pid) != "gone")
+
+
+def failing_processes(
+    tx: ReadTransaction, pools: Sequence[PoolRow], workers: Sequence[WorkerRow]
+) -> tuple[FailingProcess, ...]:
+    """Compare the latest attempts of the living processes. Without recent failures, nothing is read."""
+    pool_of: dict[str, PoolRow | None] = {}
+    for each in living(pools):
+        # An id that the application has given to several pools names no process.
+        pool_of |= {worker: None if worker in pool_of else each for worker in each.worker_ids}
+    if (
+        len(living(pools)) < 2
+        or sum(each.failed for each in workers if each.worker_id in pool_of) < _FAILURES
+    ):
+        return ()
+    ends: defaultdict[tuple[str, int], list[Row]] = defaultdict(list)
+    for row in _latest_ends(tx):
+        if (pool := pool_of.get(row["worker"])) and (moment_of(row["at"]) or tx.moment) >= (
+            pool.started_at or tx.moment
+        ):
+            ends[pool.host, pool.pid].append(row)
+    streaks = {process: streak for process, rows in ends.items() if (streak := _streak(rows))}
+    sound = [row for process, rows in ends.items() if process not in streaks for row in rows]
+    found = []
+    for (host, pid), streak in sorted(streaks.items()):
+        failed, since = [row for row in streak if row["failed"]], str(streak[-1]["at"])
+        work = set(map(_work, failed))
+        others = [row for row in sound if str(row["at"]) >= since and _work(row) in work]
+        done = [_work(row) for row in others if not row["failed"]]
+        shared = set(done)
+        tasks = [row["task_id"] for row in failed if _work(row) in shared]
+        if (
+            len(tasks) >= _FAILURES
+            and len(set(tasks)) >= _TASKS
+            and len(done) >= max(_TASKS, 0.8 * len(others))
+        ):
+            error = tx.first(_ERROR_OF, (failed[0]["run_id"],))
+            found.append(
+                FailingProcess(
+                    host=host,
+                    pid=pid,
+                    since=moment_of(since),
+                    failed=len(failed),
+                    completed=len(streak) - len(failed),
+                    completed_by_others=len(done),
+                    error=": ".join(str(part) for part in error or () if part),
+                )
+            )
+    return tuple(found)
+
+
+def _latest_ends(tx: ReadTransaction) -> list[Row]:
+    """The failed attempts and completed tasks of the last hour, the latest first, as far back as both were read."""
+    of_run = "1 AS failed, r.failed_at AS at, r.run_id, r.task_id, r.queue, r.claimed_by AS worker"
+    name = "(SELECT t.task_name FROM tasks t WHERE t.task_id = r.task_id) AS task_name"
+    of_task = "0 AS failed, t.terminal_at AS at, t.queue, t.task_name"
+    worker = "(SELECT r.claimed_by FROM runs r WHERE r.run_id = t.last_attempt_run) AS worker"
+    values = {"since": add_seconds(tx.now, -3_600), "limit": _SAMPLE}
+    failed = tx.rows(latest_failures(tx, f"{of_run}, {name}"), values)
+    completed = tx.rows(latest_tasks(tx, f"{of_task}, {worker}"), values | {"state": State.COMPLETED.value})
+    cut = max((str(rows[-1]["at"]) for rows in (failed, completed) if len(rows) == _SAMPLE), default="")
+    ends = [row for row in completed + failed if str(row["at"]) > cut and not tx.truncated]
+    return sorted(ends, key=lambda row: str(row["at"]), reverse=True)
+
+
+def _streak(ends: list[Row]) -> list[Row]:
+    """A process's latest ends, as far back as nine in ten are failures. Three completed tasks end a streak."""
+    completed = length = 0
+    for count, row in enumerate(ends, 1):
+        completed += not row["failed"]
+        if completed > 2 + count // 10:
+            break
+        if row["failed"] and count >= _FAILURES and completed <= count // 10:
+            length = count
+    return ends[:length]
+
+
+def _work(row: Row) -> tuple[str, str]:
+    return row["queue"], row["task_name"]

@@ -1,0 +1,41 @@
+"""Tells the monitor which periodic jobs of a process keep failing. Without any, it never uses the store."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+
+from dura.errors import EngineError
+from dura.ids import new_id
+from dura.store.core.backend import PATIENCE, Backend
+from dura.store.operations.job_reports import JobTrouble, report
+from dura.store.operations.pools import HEARTBEAT_SECONDS
+
+
+class JobReport:
+    """Keeps the entry of one pool or supervisor. Only one thread may use it."""
+
+    def __init__(self, database: Backend) -> None:
+        self._database, self._key = database, new_id()
+        self._stored: list[tuple[str, bool]] = []
+        """The jobs in the entry, and whether each has an error."""
+        self._stored_at = 0.0
+
+    def renew(self, troubles: Sequence[JobTrouble]) -> None:
+        """Write the entry if other jobs are in trouble now, or if its heartbeat is due."""
+        database, jobs = self._database, [(each.name, each.error is not None) for each in troubles]
+        is_due = bool(jobs) and abs(database.stopwatch() - self._stored_at) >= HEARTBEAT_SECONDS
+        if is_due or jobs != self._stored:
+            write = partial(
+                report, key=self._key, host=socket.gethostname(), pid=os.getpid(), troubles=troubles
+            )
+            database.write(write, patience=PATIENCE)
+            self._stored, self._stored_at = jobs, database.stopwatch()
+
+    def withdraw(self) -> None:
+        """Remove the entry, if that is possible at once. Otherwise it expires."""
+        with suppress(EngineError), self._database.reconnecting_until(lambda: True):
+            self.renew(())
