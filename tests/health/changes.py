@@ -4,11 +4,9 @@ import math
 from dataclasses import dataclass, field, replace
 from random import Random
 
-from health.workloads import DAY, HOUR, MINUTE, Arrival, Job
+from health.workloads import BATCH, DAY, HOUR, MINUTE, Arrival, Job
 
-BATCH = "import"
-"""The name of the tasks of a one-off batch."""
-
+_BACKFILL_TASKS = 240
 _MOST_ADDED_TASKS = 1000
 _TASKS_BEFORE_SLOWING = 5
 """A name that was slow from its first task is the same as a healthy name with longer tasks."""
@@ -31,6 +29,14 @@ class Change:
     """One pool has a single worker, and the other has the rest. The larger one is killed first."""
     crash_every: float = 0.0
     """The larger pool is killed at this interval, and a new one takes its place."""
+    hangs: str | None = None
+    """The label of a task whose last step hangs until its worker is restarted."""
+    stop_after: float | None = None
+    """All pools are asked to stop so many seconds after the change."""
+    gap: float = 0.0
+    """How long it then takes for new pools to start, or for the first pools of a new store."""
+    watched_for: float = math.inf
+    """The case ends so many seconds after the change."""
     episodes: tuple[tuple[float, float], ...] = ((0, math.inf),)
     """When it applies, in seconds from the change."""
     events_catch_up: bool = False
@@ -41,6 +47,8 @@ class Change:
     """An earlier alarm does not count, since the harm goes on or has come back."""
     added: tuple[Arrival, ...] = field(default=(), repr=False)
     is_lasting: bool = True
+    is_operation: bool = False
+    """Whether it is a deploy, a cold start, a first day or a backfill. These have a score of their own."""
 
     def __str__(self):
         return " ".join(filter(None, (self.kind, self.strength, self.target and f"of {self.target}")))
@@ -50,7 +58,10 @@ UNCHANGED = Change(kind="twin")
 
 
 def changes_of(workload):
-    """Three mild changes and four severe ones. A loss of workers comes last, since a killed pool cannot come back."""
+    """One or two operations, three mild changes and four severe ones.
+
+    A loss of workers comes last, since a killed pool cannot come back.
+    """
     random = Random(f"changes {workload.seed}")
     if workload.is_long:
         return random.sample(list(_for_days(random, workload)), 2)
@@ -59,7 +70,41 @@ def changes_of(workload):
     specific = list(_specific(random, workload))
     specific = random.sample(specific, min(len(specific), 1))
     chosen += specific + random.sample(list(_severe(random, workload)), 4 - len(specific))
-    return sorted(chosen, key=lambda change: change.lost_pools or change.crash_every)
+    operations = [replace(each, is_operation=True) for each in _operations(workload)]
+    return operations + sorted(chosen, key=lambda change: change.lost_pools or change.crash_every)
+
+
+def changes_of_first_day(workload):
+    """The healthy first day, which is the twin, a cold start, and for some seeds a harmful sibling."""
+    random, long = Random(f"first changes {workload.seed}"), workload.arrivals[-1]
+    gap, short = random.randint(20, 90), {"watched_for": 10 * MINUTE}
+    changes = [
+        Change(kind="first day", watched_for=long.at + long.job.seconds + 10 * MINUTE),
+        Change(kind="cold start", strength=f"of {gap}s", gap=gap, **short),
+    ]
+    if workload.seed % 5 == 0:
+        changes.append(Change(kind="first pools never come", gap=math.inf, **short))
+    elif workload.seed % 5 == 1:
+        changes.append(Change(kind="first import hangs", hangs=long.label))
+    return [replace(each, is_operation=True) for each in changes]
+
+
+def _operations(workload):
+    """A deploy, and for some seeds a backfill or a deploy that fails."""
+    random = Random(f"operations {workload.seed}")
+    # A task arrives just before the stop, or just after it.
+    arrival = random.choice(sorted(each.at for each in _later(workload))[:3])
+    stop_after = max(arrival - workload.change_at + random.uniform(-15, 3), 0)
+    deploy = {"stop_after": stop_after, "watched_for": stop_after + 15 * MINUTE}
+    gap = random.randint(20, 90)
+    yield Change(kind="deploy", strength=f"with a gap of {gap}s", gap=gap, **deploy)
+    if workload.seed % 3 == 0:
+        hours, spare = random.choice((1.5, 2.5)), workload.workers - sum(each.load for each in workload.jobs)
+        job = Job(name=BATCH, seconds=hours * HOUR * spare / _BACKFILL_TASKS, priority=-10)
+        backfill = _batch(workload, f"backfill for {hours}h", job, _BACKFILL_TASKS)
+        yield replace(backfill, watched_for=hours * HOUR + 20 * MINUTE)
+    elif workload.seed % 3 == 1:
+        yield Change(kind="new pools never come", gap=math.inf, **deploy)
 
 
 def _for_days(random, workload):

@@ -34,16 +34,17 @@ def main():
     # As in the tests, a busy machine must not cut a look short.
     ReadTransaction.__init__.__defaults__ = (60.0,)
     logging.disable()
-    score = Score()
+    changes, operations = Score(), Score()
     for seed in _seeds(args.seeds):
         for case in cases_of(seed, only=args.only, with_looks=not args.no_verdict, keep=args.keep):
-            score.add(case)
+            (operations if case.change.is_operation else changes).add(case)
             if args.no_verdict:
                 about = case.workload if case.change.kind == "twin" else case.change
                 print(f"seed {seed}: {about} | {case.judgement.outcome}: {case.judgement}", flush=True)
             elif args.verbose or case.mistake:
                 print(case, flush=True)
-    print(f"{score.harmful} harmful, {score.healthy} healthy" if args.no_verdict else score)
+    for title, score in (("Changes:", changes), ("Operations:", operations)):
+        print(title, f"{score.harmful} harmful, {score.healthy} healthy" if args.no_verdict else score)
 
 
 def _seeds(text):

@@ -26,15 +26,30 @@ def test_at_most_one_in_twenty_harms_is_missed_and_one_in_twenty_healthy_stores_
     tmp_path, count, pytestconfig
 ):
     faulthandler.cancel_dump_traceback_later()  # It takes minutes without hanging.
-    score, seeds = Score(), itertools.count(FIRST_SEED)
-    while min(score.harmful, score.healthy) < CASES // pytestconfig.getoption("--one-in"):
+    changes, operations, seeds = Score(), Score(), itertools.count(FIRST_SEED)
+    # Operations are counted apart, so that these short cases do not end the search earlier.
+    while min(changes.harmful, changes.healthy) < CASES // pytestconfig.getoption("--one-in"):
         for case in cases_of(next(seeds), tmp_path):
-            score.add(case)
-    count("harmful changes", score.harmful)
-    count("harmful changes without an alarm", score.missed)
-    count("harmful changes with a flapping alarm", score.flapping)
-    count("healthy stores", score.healthy)
-    count("healthy stores with an alarm", score.false_alarms)
+            (operations if case.change.is_operation else changes).add(case)
+    count("harmful changes", changes.harmful)
+    count("harmful changes without an alarm", changes.missed)
+    count("harmful changes with a flapping alarm", changes.flapping)
+    count("healthy stores", changes.healthy)
+    count("healthy stores with an alarm", changes.false_alarms)
+    count("harmful operations", operations.harmful)
+    count("harmful operations without an alarm", operations.missed)
+    count("healthy operations", operations.healthy)
+    count("healthy operations with an alarm", operations.false_alarms)
+    count("cases with advice", changes.advised + operations.advised)
+    count("cases with harmful advice", changes.harmful_advice + operations.harmful_advice)
+    count("alarms that outlast a repair", changes.lingering + operations.lingering)
     # A sample is the beginning of the same cases, and may contain all of their mistakes.
-    assert 20 * score.missed <= max(score.harmful, CASES), str(score)
-    assert 20 * score.false_alarms <= max(score.healthy, CASES), str(score)
+    report = f"Changes: {changes}. Operations: {operations}."
+    assert 20 * changes.missed <= max(changes.harmful, CASES), report
+    assert 20 * changes.false_alarms <= max(changes.healthy, CASES), report
+    assert 20 * changes.harmful_advice <= max(changes.advised, CASES), report
+    assert 20 * changes.lingering <= max(changes.advised, CASES), report
+    assert 20 * operations.false_alarms <= max(operations.healthy, CASES), report
+    assert operations.missed == operations.harmful_advice == operations.lingering == 0, report
+    # The operator knows advice by its words, and must not fall idle when those change.
+    assert 2 * changes.advised >= changes.harmful, report

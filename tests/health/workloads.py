@@ -8,6 +8,8 @@ MINUTE, HOUR, DAY = 60, 3600, 86_400
 
 SHAPES = ("steady", "bursty", "periodic", "rare")
 NAMES = ("charge", "notify", "render")
+BATCH = "import"
+"""The name of the tasks of a one-off batch, and of a new store's first long task."""
 
 _HISTORIES = (0, 20 * MINUTE, 3 * HOUR, 3 * HOUR, 8 * HOUR, 8 * HOUR, 26 * HOUR, 50 * HOUR)
 _MOST_TASKS_IN_HISTORY = 700
@@ -25,6 +27,8 @@ class Job:
     name: str
     seconds: float
     """The median time for which an attempt occupies a worker."""
+    steps: int = 0
+    """How many equal steps share that time. A task that loses its worker repeats only the unfinished one."""
     shape: str = "steady"
     gap: float = MINUTE
     """The mean time between two tasks."""
@@ -60,6 +64,8 @@ class Job:
     def __str__(self):
         words = [f"{self.name} {self.shape} {self.group} per {self.gap * self.group:.0f}s"]
         words.append(f"takes {self.seconds:.0f}s")
+        if self.steps:
+            words.append(f"steps {self.steps}")
         if self.flaky:
             words.append(f"flaky {self.flaky:.0%}")
         if self.waits_for:
@@ -96,6 +102,8 @@ class Workload:
     arrivals: tuple[Arrival, ...]
     tick: int = MINUTE
     """How often the pools record. A workload that goes on for days does so seldom, which keeps the simulation quick."""
+    has_pools: bool = True
+    """Whether its pools run before the change. Otherwise the change starts the first ones."""
 
     @property
     def is_long(self):
@@ -119,6 +127,25 @@ def generate(seed):
         _job(random, name, each, history, len(shapes)) for name, each in zip(NAMES, shapes, strict=False)
     )
     return _workload(seed, random, jobs, history, end_at)
+
+
+def first_day(seed):
+    """A store without history or pools, with a few short tasks and one long import.
+
+    No step takes an hour. Without a history, nobody could tell such a step from one that hangs.
+    """
+    random = Random(f"first day {seed}")
+    steps = random.choice((1, 1, 6, 30))
+    seconds = (random.uniform(12, 50) if steps == 1 else random.uniform(40, 90)) * MINUTE
+    mail = Job(name="notify", seconds=random.uniform(1, 5), gap=random.uniform(4, 10) * MINUTE)
+    load = Job(name=BATCH, seconds=seconds, steps=steps, spread=0, gap=DAY)
+    # The time suffices to see the harm of an import that hangs, or that is restarted over and over.
+    end_at = round(max(3 * seconds, seconds + HOUR)) + 20 * MINUTE
+    workload = _workload(seed, random, (mail,), 0, end_at)
+    first = Arrival(label=f"{seed}/{mail.name}/first", job=mail, at=0)
+    long = Arrival(label=f"{seed}/{BATCH}", job=load, at=random.uniform(0, 5 * MINUTE))
+    arrivals = (first, *workload.arrivals, long)
+    return replace(workload, jobs=(mail, load), workers=3, arrivals=arrivals, has_pools=False)
 
 
 def _for_days(seed, random):
