@@ -23,6 +23,7 @@ INTERNAL = {
     "dura.DurableEngine": {
         "claim_next", "database", "return_claim", "seconds_until_due", "settle", "settle_and_claim",
     },
+    "dura.Expect": {"seconds"},
     "dura.Handle": {"awaited", "read_in"},
     "dura.Rate": {"demand"},
     "dura.Task": {"definition", "new"},

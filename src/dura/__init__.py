@@ -55,6 +55,7 @@ _LAZY: Final = {
     "app.children": ("Outcomes",),
     "app.context": ("Context",),
     "app.handle": ("Handle",),
+    "app.declaring.expect": ("Expect",),
     "app.declaring.hooks": ("Hooks", "Spawning", "StepInfo"),
     "app.declaring.limit": ("Debounce", "Limit", "Rate"),
     "app.notices": ("Notice",),
@@ -90,6 +91,7 @@ if TYPE_CHECKING:
     from dura.app.async_context import AsyncContext
     from dura.app.children import Outcomes
     from dura.app.context import Context
+    from dura.app.declaring.expect import Expect
     from dura.app.declaring.hooks import Hooks, Spawning, StepInfo
     from dura.app.declaring.limit import Debounce, Limit, Rate
     from dura.app.declaring.steps import Step
@@ -141,6 +143,7 @@ __all__ = [
     "EngineError",
     "EventTimeout",
     "Every",
+    "Expect",
     "FailureInfo",
     "Finding",
     "FullTaskInfo",

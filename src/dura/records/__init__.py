@@ -39,6 +39,7 @@ _LAZY: Final = {
     "constants": ("ON_TASKS",),
     "conversation": ("Conversation", "MessageRow", "MessageState", "Passage"),
     "discrepancies": ("Discrepancy", "TasksWithDiscrepancy"),
+    "expectations": ("Expectation",),
     "health": ("FailingTasks", "Symptom"),
     "history": ("History", "HistoryPoint", "HistoryQuery"),
     "numbers": ("FailureBurst", "FailureGroup", "TaskTimes", "Throughput"),
@@ -116,6 +117,7 @@ if TYPE_CHECKING:
     from dura.records.conversation import Passage as Passage
     from dura.records.discrepancies import Discrepancy as Discrepancy
     from dura.records.discrepancies import TasksWithDiscrepancy as TasksWithDiscrepancy
+    from dura.records.expectations import Expectation as Expectation
     from dura.records.health import FailingTasks as FailingTasks
     from dura.records.health import Symptom as Symptom
     from dura.records.history import History as History

@@ -9,6 +9,7 @@ from typing import Literal
 from dura.records.calls import FailureInfo
 from dura.records.choices import KnownWords, Removable, StepCount
 from dura.records.discrepancies import TasksWithDiscrepancy
+from dura.records.expectations import Expectation
 from dura.records.health import FailingTasks, Symptom
 from dura.records.history import History
 from dura.records.numbers import FailureGroup, TaskTimes, Throughput
@@ -205,6 +206,8 @@ class Snapshot:
     symptoms: tuple[Symptom, ...] = ()
     failing: tuple[FailingTasks, ...] = ()
     """The tasks that do nothing but fail. The name with the most tasks comes first. It is filled if you ask for `symptoms`."""
+    expectations: tuple[Expectation, ...] = ()
+    """What the tasks have declared with `Expect`, and whether they meet it. It is filled if you ask for `symptoms`."""
     recording_lags: bool = False
     """True if pools are running but do not record the history, so that the symptoms may be out of date. It is filled if you ask for
     `symptoms`.

@@ -18,7 +18,7 @@ These keys go into `"OPTIONS"` of the backend's entry in `TASKS`:
 **Options of a task**
 
 Besides Django's own options, `@task` takes these options of `app.task`: `attempts`, `ask_before_undo`, `crashes`, `retry`,
-`give_up_on`, `rate`, `debounce`, `limit`, `deadline`, `was`, `retention` and `failure_retention`. The options apply to the task,
+`give_up_on`, `rate`, `debounce`, `limit`, `deadline`, `was`, `retention`, `failure_retention` and `expect`. They apply to the task,
 and not to its steps. Unless the backend sets `"attempts"`, a task has one attempt and a step has five. Without `retry`, the pauses
 between a task's attempts are 1, 4, 16, 64 and 256 seconds, and then five minutes each.
 

@@ -11,7 +11,7 @@ from typing import Any
 from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
-from dura import Debounce, Dura, InvalidValue, Limit, Rate, RetryStrategy, TaskNotFound
+from dura import Debounce, Dura, Expect, InvalidValue, Limit, Rate, RetryStrategy, TaskNotFound
 from dura.contrib.django.application import ProjectApp
 from dura.contrib.django.framework import InvalidTask, backends, base, exceptions, signals, task_backends
 from dura.contrib.django.options import check_options
@@ -51,6 +51,7 @@ class DuraTask(base.Task):  # type: ignore[misc, name-defined]
     was: str | None = None
     retention: Any = None
     failure_retention: Any = None
+    expect: Expect | None = None
 
     @property
     def dura(self) -> Any:

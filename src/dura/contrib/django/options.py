@@ -23,6 +23,7 @@ OPTIONS: Final = (
     "was",
     "retention",
     "failure_retention",
+    "expect",
 )
 """The arguments of `Dura.task` that Django's `@task` and the settings pass on."""
 

@@ -43,6 +43,7 @@ class Kind(StrEnum):
     BACKLOG = "backlog"
     STUCK = "stuck"
     SLOWER = "slower"
+    UNMET_EXPECTATION = "unmet_expectation"
     RATE_DEADLINE = "rate_deadline"
     SCHEDULE_PAUSED = "schedule_paused"
     SCHEDULE_UNSERVED = "schedule_unserved"

@@ -15,6 +15,7 @@ from dura.presentation.cells import FAINT, Cell, cell, plain
 from dura.presentation.problems.asking_problems import asking_problems
 from dura.presentation.problems.crash_loop import crash_loop
 from dura.presentation.problems.discrepancy_problems import discrepancy_problems
+from dura.presentation.problems.expectations import expectation_problems, without_replaced
 from dura.presentation.problems.expiring_leases import expiring_leases
 from dura.presentation.problems.failure_problems import failure_problems
 from dura.presentation.problems.headline import has_no_worker, headline
@@ -103,8 +104,10 @@ def problems(
                 view="overview",
             )
         ]
+    snapshot = without_replaced(snapshot)
     found = [
         *holdup_problems(snapshot, now),
+        *expectation_problems(snapshot),
         *expiring_leases(snapshot, now, Severity.WARNING if watched else Severity.NOTICE),
         *crash_loop(snapshot, now),
         *write_problems(snapshot),

@@ -10,7 +10,7 @@ timers of asyncio, and the sleeps of a task that goes back to an earlier step.
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Final, NamedTuple
 
 from dura.clock import FOREVER, add_seconds, from_text, seconds_between
@@ -42,6 +42,8 @@ class _Kept:
     """By step."""
     asleep_in: str | None = None
     """The sleep that was to end first, if the task had nothing else to do when it was cancelled."""
+    requeued_for: str | None = None
+    """When the task became due after its latest requeue. Its expectations count from then."""
 
 
 def resumes_at(connection: Connection, task_id: str, now: str, *, anew: bool = False) -> str | None:
@@ -62,6 +64,7 @@ def resumes_at(connection: Connection, task_id: str, now: str, *, anew: bool = F
 def resume(tx: Transaction, task_id: str, *, anew: bool) -> str | None:
     """Decide which times a task keeps that is being requeued. Returns the end of its delay, or None if it is due now."""
     kept = _after_requeue(tx.connection, task_id, tx.now, anew=anew)
+    kept.requeued_for = tx.now if kept.delay is None else kept.delay.until
     _write(tx, task_id, kept)
     if kept.delay is None:
         return None
@@ -187,13 +190,14 @@ def _read(connection: Connection, task_id: str) -> _Kept:
         found = decode(row[0])
         sleeps = {step: span for step, times in found["sleeps"].items() if (span := _span(*times))}
         asleep_in = found["asleep_in"] if isinstance(found["asleep_in"], str) else None
-        return _Kept(_span(*found["delay"]) if found["delay"] else None, sleeps, asleep_in)
+        delay = _span(*found["delay"]) if found["delay"] else None
+        return _Kept(delay, sleeps, asleep_in, found.get("requeued_for"))
     except raised_by_dura(*UNREADABLE):
         return _Kept()
 
 
 def _write(tx: Transaction, task_id: str, kept: _Kept) -> None:
-    text = json.dumps({"delay": kept.delay, "sleeps": kept.sleeps, "asleep_in": kept.asleep_in})
+    text = json.dumps(asdict(kept))
     tx.execute(
         "UPDATE tasks SET kept_times = ? WHERE task_id = ?", (None if kept == _Kept() else text, task_id)
     )

@@ -174,9 +174,9 @@ def _line_up(tx: Transaction, task_id: str, priority: int = 0) -> None:
     ).fetchone()
     event = f"{LIMIT_EVENT}{key}"
     tx.execute(
-        "INSERT INTO waits (run_id, step_name, task_id, event_name, line_queue, line_priority) VALUES (?, ?, ?, ?, ?, ?) "
-        "ON CONFLICT DO NOTHING",
-        (run_id, LIMIT_STEP, task_id, event, *((queue, of_run) if only_running else ("", priority))),
+        "INSERT INTO waits (run_id, step_name, task_id, event_name, asked_at, line_queue, line_priority) "
+        "VALUES (?, ?, ?, ?, ?, ?, ?) ON CONFLICT DO NOTHING",
+        (run_id, LIMIT_STEP, task_id, event, tx.now, *((queue, of_run) if only_running else ("", priority))),
     )
     tx.execute(
         "UPDATE runs SET state = 'sleeping', sleep_cause = 'event', wake_event = ?, available_at = ? WHERE run_id = ?",

@@ -21,6 +21,7 @@ from dura.store.queries.events import (
     payload_template,
     questions,
 )
+from dura.store.queries.expectations import expectations
 from dura.store.queries.failure_groups import failure_groups
 from dura.store.queries.failures import asking_tasks, failed_tasks, failures
 from dura.store.queries.headline import unfinished_since, usual_throughput
@@ -124,6 +125,7 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
     if want.symptoms:
         read("failing", failing_tasks, parts["counts"], SAMPLE)
         read("symptoms", symptoms, parts["counts"], parts["pools"], parts["failing"])
+        read("expectations", expectations, parts["counts"], parts["pools"])
         read("recording_lags", recording_lags, parts["pools"])
     if want.open_failures:
         read("open_failures", open_failures)

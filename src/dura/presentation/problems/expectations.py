@@ -1,0 +1,66 @@
+"""Unmet expectations as problems, and the learnt rules that expectations replace."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter
+from dura.records import Cause, Expectation, Snapshot
+from dura.text.display import printable
+from dura.text.durations import duration, exact_duration
+
+
+def without_replaced(snapshot: Snapshot) -> Snapshot:
+    """Remove what dura has concluded by itself about things for which the user has declared a limit."""
+    starts, ends = (
+        {name for each in snapshot.expectations if each.part == part for name in each.names}
+        for part in ("start_within", "finish_within")
+    )
+    return replace(
+        snapshot,
+        symptoms=tuple(
+            each
+            for each in snapshot.symptoms
+            if each.kind == "failing"
+            or not (each.name in ends or (each.name in starts and each.behind in ("worker", "key", "rate")))
+        ),
+        holdups=tuple(h for h in snapshot.holdups if h.end.cause is not Cause.HUNG or h.end.name not in ends),
+        schedules=tuple(replace(s, stuck=False) if s.task_name in ends else s for s in snapshot.schedules),
+        added_schedules=tuple(
+            replace(s, stuck=0) if s.task_name in ends else s for s in snapshot.added_schedules
+        ),
+    )
+
+
+def expectation_problems(snapshot: Snapshot) -> Iterator[Problem]:
+    """A warning for each expectation that is not met."""
+    for each in snapshot.expectations:
+        if each.late_seconds is not None:
+            is_paused = not each.past and any(each.queue == paused.queue for paused in snapshot.paused)
+            sentence, line, advice = _words(each, duration(each.late_seconds), exact_duration(each.seconds))
+            yield Problem(
+                kind=Kind.UNMET_EXPECTATION, severity=Severity.WARNING, weight=570, tasks=each.tasks, view="tasks",
+                key=f"{each.part} {each.names[0]}", label=printable(each.names[0]), sentence=sentence,
+                filter=f"{field_filter('name', *each.names)} {line}".strip(), task_id=next(iter(each.task_ids), None),
+                advice=f"resume the queue {printable(each.queue)}" if is_paused else advice,
+            )  # fmt: skip
+
+
+def _words(each: Expectation, took: str, limit: str) -> tuple[str, str, str]:
+    """Return the sentence, the terms of the filter beside the name, and the advice."""
+    if each.part == "every":
+        sentence = f"is silent: no task has arrived in the last {took}, but one is expected every {limit}"
+        return sentence, "", "check what should spawn it, or raise `every` in its `Expect`"
+    is_start, is_one = each.part == "start_within", each.tasks == 1
+    tasks = f"{bound(each.tasks, capped=each.capped)} {'task' if is_one else 'tasks'}"
+    states = "" if each.past else " state:pending,sleeping" + ("" if is_start else ",running")
+    line = field_filter("id", *each.task_ids) if each.tasks == len(each.task_ids) else f"age>{limit}{states}"
+    if each.past:
+        sentence = f"was late in the last 5m: {tasks} {'started' if is_start else 'ended'} after {'' if is_one else 'up to '}{took}"
+        advice = "start more workers" if is_start else "see with `dura task` where the time went"
+        return f"{sentence}, but should within {limit}", line, f"if that goes on, {advice}"
+    sentence = f"is late: {tasks} {'has' if is_one else 'have'} not {'started' if is_start else 'ended'} within {limit}"
+    advice = f"see with `dura why` what holds {'it' if is_one else 'them'} up"
+    advice += "; if all workers are busy, start more" * is_start
+    return f"{sentence}; {'it' if is_one else 'the oldest'} has been due for {took}", line, advice
