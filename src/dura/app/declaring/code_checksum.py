@@ -1,0 +1,110 @@
+"""A checksum by which the monitor tells whether two pools have the same code for a task.
+
+Two processes with the same source must never differ. So unlike a fingerprint, the checksum does not follow the
+objects in variables, which may depend on settings or on what the process has done so far.
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import lru_cache
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, Final
+from zlib import crc32
+
+_PYTHON: Final = f"{sys.implementation.name}-{sys.hexversion:x}-{sys.flags.optimize}"
+"""This names the compiler. Others make other instructions from the same source."""
+
+
+def code_checksum(function: Callable[..., Any]) -> dict[str, str]:
+    """Return the checksum of a function and of the application's functions and classes that it names.
+
+    The checksum stands under the name of the compiler, since only those of one compiler can be compared.
+    """
+    package = _package(inspect.unwrap(function))
+    checksums, seen, left = set(), {id(function)}, [function]
+    while left:
+        value = left.pop()
+        reached = _parts(value)
+        if type(value) is FunctionType and _is_own(value, package):
+            checksum, names = _compiled(value.__code__)
+            checksums.add(checksum)
+            reached += _named(value, names)
+        for each in reached:
+            if id(each) not in seen:
+                seen.add(id(each))
+                left.append(each)
+    return {_PYTHON: f"{crc32(ascii(sorted(checksums)).encode()):08x}"}
+
+
+def _package(function: Callable[..., Any]) -> str:
+    """Return the top package of a function, which is the same whether its module is imported or run with `-m`."""
+    names = getattr(function, "__globals__", {})
+    return str(getattr(names.get("__spec__"), "name", names.get("__name__"))).partition(".")[0]
+
+
+def _is_own(function: FunctionType, package: str) -> bool:
+    """Return whether the application has written a function. The application may be an installed package itself."""
+    from dura.app.declaring.own_code import is_library  # Takes long to load.
+
+    file = function.__code__.co_filename
+    # Generated code, such as the `__hash__` that attrs writes, may differ from process to process.
+    return not file.startswith("<") and (not is_library(file) or _package(function) == package != "dura")
+
+
+def _parts(value: Any) -> list[Any]:
+    """Return the bases and methods of a class, or what a decorator wraps. No code of the application runs."""
+    kind = type(value)
+    if kind in (classmethod, staticmethod):
+        return [value.__func__]
+    if kind is property:
+        return [value.fget]
+    if issubclass(kind, type):
+        methods = (FunctionType, classmethod, staticmethod, property)
+        return [*value.__bases__, *(each for each in list(vars(value).values()) if type(each) in methods)]
+    if kind is FunctionType:
+        parts = [vars(value).get("__wrapped__")]
+        for cell in value.__closure__ or ():
+            with suppress(ValueError):  # The cell is empty.
+                parts.append(cell.cell_contents)
+        return parts
+    return [inspect.getattr_static(value, "__wrapped__", None)] if callable(value) else []
+
+
+def _named(function: FunctionType, names: frozenset[str]) -> list[Any]:
+    """Return the global values that a function names, also as `package.module.function`."""
+    found, modules = [*map(function.__globals__.get, names)], set()
+    for each in found:  # The list grows.
+        if type(each) is ModuleType and each not in modules:
+            modules.add(each)
+            found += map(vars(each).get, names)
+    return found
+
+
+@lru_cache(maxsize=4096)
+def _compiled(code: CodeType) -> tuple[int, frozenset[str]]:
+    """Return the checksum of instructions and constants, without file and lines, and the names that they use."""
+    codes = list(_with_nested(code))
+    parts = [(each.co_code, each.co_names, _constant(each.co_consts)) for each in codes]
+    return crc32(ascii(parts).encode()), frozenset(name for each in codes for name in each.co_names)
+
+
+def _with_nested(code: CodeType) -> Iterator[CodeType]:
+    yield code
+    for each in code.co_consts:
+        if isinstance(each, CodeType):
+            yield from _with_nested(each)
+
+
+def _constant(value: Any) -> str:
+    """Return a text for a constant that depends neither on the order of a set nor on an address."""
+    if isinstance(value, tuple):
+        return f"({','.join(map(_constant, value))})"
+    if isinstance(value, frozenset):
+        return f"{{{','.join(sorted(map(_constant, value)))}}}"
+    if isinstance(value, int):
+        return hex(value)  # Python limits the length of decimal numbers.
+    return "" if isinstance(value, CodeType) else ascii(value)
