@@ -48,16 +48,13 @@ def failing_processes(
     for each in living(pools):
         # An id that the application has given to several pools names no process.
         pool_of |= {worker: None if worker in pool_of else each for worker in each.worker_ids}
-    if (
-        len(living(pools)) < 2
-        or sum(each.failed for each in workers if each.worker_id in pool_of) < _FAILURES
-    ):
+    failures = sum(each.failed for each in workers if each.worker_id in pool_of)
+    if len(living(pools)) < 2 or failures < _FAILURES:
         return ()
     ends: defaultdict[tuple[str, int], list[Row]] = defaultdict(list)
     for row in _latest_ends(tx):
-        if (pool := pool_of.get(row["worker"])) and (moment_of(row["at"]) or tx.moment) >= (
-            pool.started_at or tx.moment
-        ):
+        pool, at = pool_of.get(row["worker"]), moment_of(row["at"])
+        if pool and at and at >= (pool.started_at or at):
             ends[pool.host, pool.pid].append(row)
     streaks = {process: streak for process, rows in ends.items() if (streak := _streak(rows))}
     sound = [row for process, rows in ends.items() if process not in streaks for row in rows]
@@ -69,11 +66,8 @@ def failing_processes(
         done = [_work(row) for row in others if not row["failed"]]
         shared = set(done)
         tasks = [row["task_id"] for row in failed if _work(row) in shared]
-        if (
-            len(tasks) >= _FAILURES
-            and len(set(tasks)) >= _TASKS
-            and len(done) >= max(_TASKS, 0.8 * len(others))
-        ):
+        others_complete = len(done) >= max(_TASKS, 0.8 * len(others))
+        if others_complete and len(tasks) >= _FAILURES and len(set(tasks)) >= _TASKS:
             error = tx.first(_ERROR_OF, (failed[0]["run_id"],))
             found.append(
                 FailingProcess(
@@ -90,7 +84,7 @@ def failing_processes(
 
 
 def _latest_ends(tx: ReadTransaction) -> list[Row]:
-    """The failed attempts and completed tasks of the last hour, the latest first, as far back as both were read."""
+    """The failed attempts and completed tasks of the last hour, the latest first, as far as both were read."""
     of_run = "1 AS failed, r.failed_at AS at, r.run_id, r.task_id, r.queue, r.claimed_by AS worker"
     name = "(SELECT t.task_name FROM tasks t WHERE t.task_id = r.task_id) AS task_name"
     of_task = "0 AS failed, t.terminal_at AS at, t.queue, t.task_name"
@@ -104,7 +98,7 @@ def _latest_ends(tx: ReadTransaction) -> list[Row]:
 
 
 def _streak(ends: list[Row]) -> list[Row]:
-    """A process's latest ends, as far back as nine in ten are failures. Three completed tasks end a streak."""
+    """A process's latest ends, as far back as nine in ten are failures. Three completions end a streak."""
     completed = length = 0
     for count, row in enumerate(ends, 1):
         completed += not row["failed"]
