@@ -103,6 +103,8 @@ class ScheduledTask:
     spawned_at: datetime | None
     state: str | None
     """The task's state, or None if cleanup has removed the task."""
+    failed_at: datetime | None = None
+    """When the task failed, or None if it has not failed or an operator has acknowledged that."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -147,6 +149,13 @@ class ScheduleRow:
     stuck: bool = False
     """True if the schedule still waits for that task, and the task takes unusually long."""
 
+    @property
+    def failed(self) -> ScheduledTask | None:
+        """Its latest task that has completed or failed, if that task has failed and nobody has dealt with it."""
+        # A task that cleanup has removed may have completed.
+        ended = next((each for each in self.recent if each.state in (None, "completed", "failed")), None)
+        return ended if ended is not None and ended.failed_at is not None else None
+
 
 OVERDUE_SECONDS: Final = 30.0
 """How late a schedule may be."""
@@ -169,3 +178,5 @@ class AddedSchedules:
     stuck: int = 0
     """How many of the schedules skip their due times because a task takes unusually long."""
     stuck_capped: bool = False
+    failed: tuple[ScheduledTask, ...] = ()
+    """The tasks that are `ScheduleRow.failed` of some of the schedules, as far as they were found."""

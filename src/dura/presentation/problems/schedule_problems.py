@@ -1,12 +1,22 @@
-"""Schedules that will not run, as problems."""
+"""Schedules that will not run, or whose tasks do not complete, as problems."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import datetime
+from functools import partial
 from typing import Any, Final
 
-from dura.presentation.problems.problem import Kind, Problem, Severity, bound, seconds_since, text_filter
+from dura.presentation.problems.problem import (
+    Kind,
+    Problem,
+    Severity,
+    bound,
+    field_filter,
+    seconds_since,
+    text_filter,
+)
 from dura.presentation.text import ago
 from dura.records import Snapshot
 from dura.records.pools import living
@@ -17,87 +27,63 @@ from dura.text.display import plural, printable
 _DEPLOY_SECONDS: Final = 300.0
 """How long after the start of a pool those with other code are expected to be replaced."""
 
+_DAY: Final = 86_400.0
+"""For how many seconds a failed task that is still in the store has a warning of its own."""
+
 
 def schedule_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     """A problem for each schedule that an operator should know of."""
-    yield from _schedules(snapshot, now)
-    yield from _removed_schedules(snapshot, now)
-    yield from _added_schedules(snapshot, now)
-    yield from _stuck_schedules(snapshot)
+    yield from _unserved(snapshot, now)
+    yield from _paused(snapshot, now)
+    yield from _removed(snapshot, now)
+    yield from _stuck(snapshot)
+    yield from _failed(snapshot, now)
 
 
-def _schedules(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """A line for each schedule of the code that is paused, or that no worker serves."""
-    served = {name for pool in living(snapshot.pools) for name in pool.schedules}
+def _unserved(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
+    """A line for each schedule of the code that is overdue or has no worker, and one per task for added ones."""
+    pools, kind = living(snapshot.pools), Kind.SCHEDULE_UNSERVED
     is_known = bool(snapshot.pools) and not strangers(snapshot.workers, snapshot.pools)
-    for row in (row for row in snapshot.schedules if not row.added):
-        kind, advice = Kind.SCHEDULE_UNSERVED, "start a worker that has it, or delete the schedule"
-        cause = "no running worker has it"
-        if row.name in served:
-            cause, advice = (
-                "its worker does not spawn it",
-                "restart the worker, and check who holds the write lock",
-            )
-        if row.paused_at is not None:
-            kind, advice = Kind.SCHEDULE_PAUSED, "resume the schedule"
-            severity, what = Severity.NOTICE, f"has been paused for {ago(row.paused_at, now)}"
-        elif seconds_since(row.next_at, snapshot.taken_at) > OVERDUE_SECONDS:
-            severity, what = (
-                Severity.CRITICAL,
-                f"is overdue by {ago(row.next_at, now)}: {cause}",
-            )
-        elif is_known and row.name not in served:
-            severity, what = Severity.WARNING, f"will not run: {cause}"
-        else:
-            continue
-        yield Problem(
-            kind=kind,
-            severity=severity,
-            weight=500,
-            key=f"schedule {row.name}",
-            label=f"schedule {printable(row.name)}",
-            sentence=what,
-            view="schedules",
-            filter=text_filter(row.name),
-            advice=advice,
-            actions=("resume",) if kind is Kind.SCHEDULE_PAUSED else (),
-            subject=row.name,
+    for row in (row for row in snapshot.schedules if not row.added and row.paused_at is None):
+        cause, advice = "no running worker has it", "start a worker that has it, or delete the schedule"
+        if is_served := any(row.name in pool.schedules for pool in pools):
+            cause = "its worker does not spawn it"
+            advice = "restart the worker, and check who holds the write lock"
+        if seconds_since(row.next_at, snapshot.taken_at) > OVERDUE_SECONDS:
+            what = f"is overdue by {ago(row.next_at, now)}: {cause}"
+            yield _problem(kind, row.name, what, severity=Severity.CRITICAL, advice=advice, subject=row.name)
+        elif is_known and not is_served:
+            yield _problem(kind, row.name, f"will not run: {cause}", advice=advice, subject=row.name)
+    for group in snapshot.added_schedules:
+        task = group.task_name
+        cause, advice = (
+            "no running worker has the task",
+            "start a worker that has it, or remove the schedules",
         )
+        if is_served := any(task in pool.task_names for pool in pools):
+            cause, advice = "the workers are behind", "read their log, and check who holds the write lock"
+        if group.overdue:
+            count = bound(group.overdue, capped=group.overdue_capped)
+            late = "is overdue by" if group.overdue == 1 else "are overdue by up to"
+            what = f"{late} {ago(group.next_at, now)}: {cause}"
+            yield _problem(kind, task, what, count, severity=Severity.CRITICAL, advice=advice, subject=task)
+        elif is_known and group.next_at is not None and not is_served:
+            yield _problem(kind, task, f"will not run: {cause}", "the added", advice=advice, subject=task)
 
 
-def _stuck_schedules(snapshot: Snapshot) -> Iterator[Problem]:
-    """A line for each schedule of the code that skips for a task that takes unusually long, and one per task for added ones."""
-    for row in snapshot.schedules:
-        if row.stuck and not row.added and (task := row.skipped_for) is not None:
-            skipped = plural(row.skipped_in_a_row, "due time")
-            yield Problem(
-                kind=Kind.SCHEDULE_STUCK,
-                severity=Severity.WARNING,
-                weight=500,
-                key=f"stuck schedule {row.name}",
-                label=f"schedule {printable(row.name)}",
-                sentence=printable(f"has skipped {skipped} in a row: its task is still {task.state}"),
-                view="tasks",
-                task_id=task.task_id,
-                advice="find out why the task does not end, or cancel it",
-                actions=("cancel",),
-            )
-    for group in (each for each in snapshot.added_schedules if each.stuck):
-        count = bound(group.stuck, capped=group.stuck_capped)
-        what = "keeps skipping: its task has" if count == "1" else "keep skipping: their tasks have"
-        yield _problem_of_added(
-            group.task_name,
-            f"{what} not ended",
-            count=count,
-            key="stuck",
-            kind=Kind.SCHEDULE_STUCK,
-            severity=Severity.WARNING,
-            advice="find out why the tasks do not end, or cancel them",
-            actions=("cancel",),
-        )
+def _paused(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
+    """A notice for each schedule of the code that is paused, and one per task for added ones."""
+    notice = partial(_problem, Kind.SCHEDULE_PAUSED, severity=Severity.NOTICE, actions=("resume",))
+    for row in (row for row in snapshot.schedules if not row.added and row.paused_at is not None):
+        what = f"has been paused for {ago(row.paused_at, now)}"
+        yield notice(row.name, what, advice="resume the schedule", subject=row.name)
+    for group in (each for each in snapshot.added_schedules if each.paused):
+        count = bound(group.paused, capped=group.paused_capped)
+        what = "is paused" if group.paused == 1 else "are paused"
+        yield notice(group.task_name, what, count, advice="resume the schedules")
 
 
-def _removed_schedules(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
+def _removed(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     """A line for each schedule that a deploy or an operator has removed, while a pool still has it."""
     pools = living(snapshot.pools)
     for name in snapshot.removed_schedules:
@@ -107,64 +93,65 @@ def _removed_schedules(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
             name not in each.schedules and seconds_since(each.started_at, now) < _DEPLOY_SECONDS
             for each in pools
         )
-        yield Problem(
-            kind=Kind.SCHEDULE_UNSERVED,
+        yield _problem(
+            Kind.SCHEDULE_UNSERVED,
+            name,
+            f"will not run: it was removed, but worker {pool.host}:{pool.pid} still has it",
             severity=Severity.NOTICE if is_deploy else Severity.WARNING,
-            weight=500,
-            key=f"schedule {name}",
-            label=f"schedule {printable(name)}",
-            sentence=printable(
-                f"will not run: it was removed, but worker {pool.host}:{pool.pid} still has it"
-            ),
             view="audit",
-            filter=text_filter(name),
             advice="restart that worker: with the same code to bring it back, or with code that lacks it",
         )
 
 
-def _added_schedules(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """For each task, a line if added schedules are overdue or not served, and one if some are paused."""
-    served = {name for pool in living(snapshot.pools) for name in pool.task_names}
-    is_known = bool(snapshot.pools) and not strangers(snapshot.workers, snapshot.pools)
-    for group in snapshot.added_schedules:
-        cause, advice = (
-            "no running worker has the task",
-            "start a worker that has it, or remove the schedules",
-        )
-        if group.task_name in served:
-            cause, advice = "the workers are behind", "read their log, and check who holds the write lock"
-        lines = []
-        if group.overdue:
-            count = bound(group.overdue, capped=group.overdue_capped)
-            late = "is overdue by" if group.overdue == 1 else "are overdue by up to"
-            lines.append((Severity.CRITICAL, count, f"{late} {ago(group.next_at, now)}: {cause}"))
-        elif is_known and group.next_at is not None and group.task_name not in served:
-            lines.append((Severity.WARNING, "the added", f"will not run: {cause}"))
-        if group.paused:
-            count = bound(group.paused, capped=group.paused_capped)
-            lines.append((Severity.NOTICE, count, "is paused" if group.paused == 1 else "are paused"))
-        for severity, count, what in lines:
-            is_pause = severity is Severity.NOTICE
-            yield _problem_of_added(
-                group.task_name,
-                what,
-                count=count,
-                key="paused" if is_pause else "unserved",
-                kind=Kind.SCHEDULE_PAUSED if is_pause else Kind.SCHEDULE_UNSERVED,
-                severity=severity,
-                advice="resume the schedules" if is_pause else advice,
-                actions=("resume",) if is_pause else (),
+def _stuck(snapshot: Snapshot) -> Iterator[Problem]:
+    """A line for each schedule of the code that skips for an unusually long task, and one per task for added ones."""
+    advice = "see with `dura why` what holds it up, and cancel only a task that has got stuck"
+    warning = partial(_problem, Kind.SCHEDULE_STUCK, advice=advice, actions=("cancel",))
+    for row in snapshot.schedules:
+        if row.stuck and not row.added and (task := row.skipped_for) is not None:
+            what = f"has skipped {plural(row.skipped_in_a_row, 'due time')} in a row: its task is still {task.state}"
+            yield warning(row.name, what, view="tasks", filter="", task_id=task.task_id)
+    for group in (each for each in snapshot.added_schedules if each.stuck):
+        count = bound(group.stuck, capped=group.stuck_capped)
+        what = "keeps skipping: its task has" if count == "1" else "keep skipping: their tasks have"
+        yield warning(group.task_name, f"{what} not ended", count)
+
+
+def _failed(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
+    """For example `schedule backup failed 3d ago, and no later task of it has completed`."""
+    found = [(row.name, "", [row.failed]) for row in snapshot.schedules if row.failed and not row.added]
+    found += [(each.task_name, "a", [*each.failed]) for each in snapshot.added_schedules]
+    for name, count, failed in found:
+        tasks = [task for task in failed if not task.state or seconds_since(task.failed_at, now) > _DAY]
+        if not tasks:
+            continue
+        what = f"failed {ago(tasks[0].failed_at, now)} ago, and no later task of it has completed"
+        what += f"; the same holds for at least {plural(len(tasks) - 1, 'other')}" if tasks[1:] else ""
+        advice = "cleanup has removed its task: correct the cause, then use `dura schedule PATH run NAME`"
+        problem = _problem(Kind.FAILED, name, what, count, weight=160, tasks=len(tasks), advice=advice)
+        if tasks[0].state:
+            problem = replace(
+                problem,
+                view="tasks",
+                filter=field_filter("id", tasks[0].task_id),
+                task_id=tasks[0].task_id,
+                advice="requeue its task, or acknowledge the failure",
+                actions=("requeue", "acknowledge"),
             )
+        yield problem
 
 
-def _problem_of_added(task_name: str, what: str, *, count: str, key: str, **fields: Any) -> Problem:
-    """Return the line that says `what` about so many added schedules of a task. `fields` are further fields of `Problem`."""
+def _problem(kind: Kind, name: str, what: str, count: str = "", **fields: Any) -> Problem:
+    """A line that says `what` about a schedule, or with a `count` about so many added schedules of a task.
+
+    It is a warning that opens the list of schedules, unless `fields` say otherwise.
+    """
+    label = f"{count} {'schedule' if count in ('1', 'a') else 'schedules'}" if count else f"schedule {name}"
+    usual = {"severity": Severity.WARNING, "weight": 500, "view": "schedules", "filter": text_filter(name)}
     return Problem(
-        weight=500,
-        key=f"{key} schedules of {task_name}",
-        label=f"{count} {'schedule' if count == '1' else 'schedules'}",
-        sentence=f"of {printable(task_name)} {what}",
-        view="schedules",
-        filter=text_filter(task_name),
-        **fields,
+        kind=kind,
+        key=f"{kind} {'schedules of' if count else 'schedule'} {name}",
+        label=printable(label),
+        sentence=printable(f"of {name} {what}" if count else what),
+        **usual | fields,
     )

@@ -84,7 +84,10 @@ class Schedule:
     paused: dict[str, str | None] | None = None
     """Since when (`at`), by whom (`by`) and why (`reason`)."""
     recent: list[dict[str, str]] = field(default_factory=list)
-    """Its latest tasks (`task_id`) and when they were spawned (`at`), the latest first."""
+    """Its latest tasks (`task_id`) and when they were spawned (`at`), the latest first.
+
+    A task that was removed while nobody had dealt with its failure also has `failed_at`.
+    """
     added: bool = False
     """Whether it was added at run time."""
     skipped: Skipped | None = None
@@ -126,6 +129,19 @@ def spawn_due(tx: Transaction, name: str) -> None:
     schedule, now = read(tx.connection, name), from_text(tx.now)
     if schedule is not None and not schedule.paused and schedule.next_at <= now:
         _serve(tx, {name: schedule}, now)
+
+
+def note_removed_failures(tx: Transaction, failed_at: Mapping[str, str]) -> None:
+    """Let the schedules of the code remember when tasks failed that are about to be removed, given by their ids."""
+    for name, text in state.items(tx.connection, StateNamespace.SCHEDULES):
+        if any(task_id in str(text) for task_id in failed_at):
+            state.lock_key(tx, StateNamespace.SCHEDULES, name)
+            if (schedule := read(tx.connection, name)) is not None:
+                recent = [
+                    each | {"failed_at": failed_at[each["task_id"]]} if each["task_id"] in failed_at else each
+                    for each in schedule.recent
+                ]
+                _write(tx, name, replace(schedule, recent=recent))
 
 
 def due_time(connection: Connection, task_id: str) -> datetime | None:

@@ -13,8 +13,9 @@ from dura.errors import InvalidValue
 from dura.records import AddedSchedules, PoolRow, ScheduledTask, ScheduleRow
 from dura.records.pools import living
 from dura.records.queues import OVERDUE_SECONDS
-from dura.reserved import StateNamespace
+from dura.reserved import StateNamespace, schedules_of_key
 from dura.states import TERMINAL
+from dura.store.core.connection import Row
 from dura.store.queries.read_transaction import ReadTransaction, distinct, json_of, moment_of
 from dura.store.queries.text_search import Binder, contains
 from dura.text import letters
@@ -38,15 +39,29 @@ _STUCK: Final = (
     "AND (SELECT 1 FROM tasks t WHERE t.task_id = stuck_on AND +t.state IN ('pending', 'running', 'sleeping')) = 1"
 )
 
-_STATES: Final = (
-    "SELECT t.task_id, t.state FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value"
-)
+_STATES: Final = """
+    SELECT t.task_id, t.state,
+           CASE WHEN t.state = 'failed' AND COALESCE(t.acknowledged_run, '') != t.last_attempt_run THEN t.terminal_at END
+    FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value
+"""
+
+_MOST_FAILED: Final = 5_000
+"""How many of the latest failed tasks are searched for those of added schedules."""
+
+_FAILED_KEYS: Final = """
+    SELECT t.idempotency_key FROM (
+        SELECT idempotency_key, scheduled_for, acknowledged_run, last_attempt_run FROM tasks
+        WHERE state = 'failed' AND terminal_at > '' ORDER BY terminal_at DESC LIMIT ?
+    ) t WHERE t.scheduled_for IS NOT NULL AND COALESCE(t.acknowledged_run, '') != t.last_attempt_run
+"""
 
 
 def added_schedules(tx: ReadTransaction) -> tuple[AddedSchedules, ...]:
     """Return a summary of the added schedules of each task. It takes no longer with many of them."""
     found = []
-    for task in distinct(tx, "task_name", "dura_schedules WHERE true", _MOST_TASKS):
+    tasks = distinct(tx, "task_name", "dura_schedules WHERE true", _MOST_TASKS)
+    failed = _with_failed_tasks(tx) if tasks else []
+    for task in tasks:
         row = tx.first(
             f"""
             SELECT (SELECT min(due_at) FROM dura_schedules WHERE task_name = :task),
@@ -67,6 +82,7 @@ def added_schedules(tx: ReadTransaction) -> tuple[AddedSchedules, ...]:
                     paused_capped=row[2] == _MOST_COUNTED,
                     stuck=row[3],
                     stuck_capped=row[3] == _MOST_COUNTED,
+                    failed=tuple(each.failed for each in failed if each.task_name == task and each.failed),
                 )
             )
     return tuple(found)
@@ -104,6 +120,18 @@ def removed_schedules(tx: ReadTransaction, pools: Sequence[PoolRow]) -> tuple[st
     return tuple(str(row[0]) for row in rows)
 
 
+def _with_failed_tasks(tx: ReadTransaction) -> list[ScheduleRow]:
+    """Return added schedules that have spawned one of the latest failed tasks.
+
+    There may be too many schedules to read them all, so the keys of those tasks say which are worth reading.
+    """
+    keys = [str(row[0]) for row in tx.rows(_FAILED_KEYS, (_MOST_FAILED,))]
+    names = list(dict.fromkeys(name for key in keys for name in schedules_of_key(key)))
+    sql = "SELECT s.name, s.value FROM json_each(?) pick CROSS JOIN dura_schedules s ON s.name = pick.value LIMIT ?"
+    rows = tx.rows(sql, (json.dumps(names), _CHUNK)) if names else []
+    return _schedules(tx, [(str(name), value) for name, value in rows], added=True)
+
+
 def _added(
     tx: ReadTransaction, groups: Sequence[AddedSchedules], most: int, like: str | None
 ) -> dict[str, str]:
@@ -137,13 +165,13 @@ def _schedules(tx: ReadTransaction, stored: Sequence[tuple[str, str]], *, added:
         ids += [held for _, row in rows if (held := _field(_field(row, "skipped", dict), "task_id"))]
         # Otherwise the tasks of a long list would seem to be removed.
         tx.restart_clock()
-        states = {task[0]: str(task[1]) for task in tx.rows(_STATES, (json.dumps(ids),))} if ids else {}
+        states = {task[0]: task for task in tx.rows(_STATES, (json.dumps(ids),))} if ids else {}
         found += [_schedule(tx, name, row, states, added=added) for name, row in rows]
     return found
 
 
 def _schedule(
-    tx: ReadTransaction, name: str, row: Any, states: Mapping[str, str], *, added: bool
+    tx: ReadTransaction, name: str, row: Any, states: Mapping[str, Row], *, added: bool
 ) -> ScheduleRow:
     paused, every = _field(row, "paused", dict), _field(row, "every", int | float)
     cron, tz = _field(row, "cron"), _field(row, "tz")
@@ -153,7 +181,7 @@ def _schedule(
     recent = tuple(_task(spawned, states) for spawned in _field(row, "recent", list) or ())
     overlap, skipped = _field(row, "overlap") or "allow", _field(row, "skipped", dict)
     held = _field(skipped, "task_id")
-    is_live = held in states and states[held] not in TERMINAL
+    is_live = held in states and states[held][1] not in TERMINAL
     return ScheduleRow(
         name=name,
         app=_field(row, "app"),
@@ -194,10 +222,14 @@ def _timing(
         return None, (due,) if due else ()
 
 
-def _task(spawned: Any, states: Mapping[str, str]) -> ScheduledTask:
+def _task(spawned: Any, states: Mapping[str, Row]) -> ScheduledTask:
     task_id = _field(spawned, "task_id") or ""
+    row = states.get(task_id)
     return ScheduledTask(
-        task_id=task_id, spawned_at=moment_of(_field(spawned, "at")), state=states.get(task_id)
+        task_id=task_id,
+        spawned_at=moment_of(_field(spawned, "at")),
+        state=None if row is None else str(row[1]),
+        failed_at=moment_of(_field(spawned, "failed_at") if row is None else row[2]),
     )
 
 

@@ -196,6 +196,7 @@ def remove(tx: Transaction, rows: Sequence[int], *, ended_before: str) -> int:
         if ended_before > (oldest := add_seconds(tx.now, -seconds)):
             _keep_history(tx, chosen, namespace, length, oldest)
     uncount_failures_of(tx, chosen)
+    _tell_schedules(tx, chosen)
     tx.execute(f"DELETE FROM waits WHERE task_id IN ({_CHOSEN})", (chosen,))  # noqa: S608 - constants
     for table in _BELONGINGS:
         if _remove_of(tx, table, _CHOSEN, chosen, _MOST_BELONGINGS) == _MOST_BELONGINGS:
@@ -211,6 +212,18 @@ def remove(tx: Transaction, rows: Sequence[int], *, ended_before: str) -> int:
         if type(queue) is type(name) is str:
             tx.count_transition(queue, name, state, None)
     return len(removed)
+
+
+def _tell_schedules(tx: Transaction, chosen: str) -> None:
+    """Keep the fact that a schedule's task has failed, so that the warning about the schedule outlasts the task."""
+    sql = """
+        SELECT t.task_id, t.terminal_at FROM json_each(?) CROSS JOIN tasks t ON t.rowid = CAST(value AS INTEGER)
+        WHERE +t.state = 'failed' AND t.scheduled_for IS NOT NULL AND COALESCE(t.acknowledged_run, '') != t.last_attempt_run
+    """
+    if failed := fetch(tx.connection, sql, (chosen,)):
+        from dura.store.operations.schedules import note_removed_failures  # Most programs have no schedules.
+
+        note_removed_failures(tx, {str(task_id): str(at) for task_id, at in failed})
 
 
 def _keep_history(tx: Transaction, chosen: str, namespace: str, length: int, oldest: str) -> None:
