@@ -255,6 +255,8 @@ def _line(shop, length):
 
 
 def hung_step(shop, dice):
+    _finished(shop, dice)
+    shop.settle()
     top = shop.spawn("deploy", "prod", family(dice, "build", "once"))
     last = _line(shop, dice.randint(1, 30))
     shop.settle(running=1)
@@ -262,6 +264,8 @@ def hung_step(shop, dice):
 
 
 def all_workers_hang(shop, dice):
+    _finished(shop, dice)
+    shop.settle()
     free = 4 - shop.reporters
     for number in range(free):
         shop.spawn("build", f"call {number}")

@@ -152,7 +152,7 @@ def test_a_sleep_of_asyncio_is_no_hang_until_it_should_have_ended(shop, seconds,
         return step is not None and step.sleep_seconds == seconds
 
     wait_until(sleep_is_recorded)
-    shop.clock.advance(1200)
+    shop.clock.advance(3700)
     # On a busy machine, a loop can seem blocked for a moment after the clock has jumped.
     wait_until(lambda: shop.why(task_id)[-1].cause == cause)
     wait_until(lambda: [each.kind for each in alarms(shop.problems())] == ["hung"] * (cause == "hung"))

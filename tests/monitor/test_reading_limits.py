@@ -81,11 +81,11 @@ def test_a_hang_and_the_line_behind_it_are_found(crowd):
     for _ in range(2):
         crowd.spawn("hold", "z")
     crowd.work()
-    crowd.clock.advance(1200)
+    crowd.clock.advance(3600)
     for _ in range(MANY):
         crowd.spawn("wait", 0)
         claim(crowd, 9000)
-    assert found(crowd) == [("hung", "critical")]
+    assert found(crowd) == [("hung", "warning")]
     assert (crowd.problems()[0].task_id, crowd.problems()[0].tasks) == (hanging.task_id, 4)
 
 

@@ -58,7 +58,7 @@ def shop(engine, path, clock, monkeypatch):
 def hangs(shop, name):
     task_id = shop.spawn(name)
     shop.settle(running=1)
-    shop.clock.advance(1200)
+    shop.clock.advance(7200)
     wait_until(lambda: (end := shop.why(task_id)[-1]).cause == "hung" and end.step and end.step.step_name)
     return task_id
 
@@ -68,17 +68,17 @@ def test_a_step_hangs_only_from_its_last_sign_of_life_on(shop, sign):
     task_id = hangs(shop, "answer")
     shop.signs.put(SIGNS[sign])
     wait_until(lambda: shop.why(task_id)[-1].cause == "running")
-    shop.clock.advance(600)
+    shop.clock.advance(3600)
     assert shop.why(task_id)[-1].cause == "hung"
     said = plain(sentence(shop.why(task_id), shop.clock()))
-    assert said.endswith("has been in step model for 30m, without progress for 10m")
+    assert said.endswith("has been in step model for 3h, without progress for 1h")
 
 
 def test_work_before_the_first_step_that_logs_neither_hangs_nor_stops_the_queue_behind_it(shop):
     task_id = shop.spawn("prepare")
     shop.settle(running=1)
     waiting = shop.spawn("mail")
-    shop.clock.advance(1200)
+    shop.clock.advance(7200)
     wait_until(lambda: (end := shop.why(task_id)[-1]).cause == "hung" and end.step)
     shop.signs.put(SIGNS["log"])
     wait_until(lambda: [reason.cause for reason in shop.why(waiting)] == ["workers_busy", "running"])

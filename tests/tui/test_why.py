@@ -9,6 +9,8 @@ shop = test_incidents.shop
 
 
 def hang(shop):
+    shop.spawn("build")
+    shop.settle()
     shop.spawn("deploy", "prod", ["build", "once"])
     last = [shop.spawn("deploy", "prod", []) for _ in range(12)][-1]
     shop.settle(running=1)

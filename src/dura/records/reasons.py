@@ -92,7 +92,8 @@ class Reason:
     """The key, event, topic, step, worker or operator that the cause is about. It may be empty."""
     note: str = ""
     """A text that depends on the cause: the question, the error before a retry, the worker of an abandoned step, the id of a cancelled
-    task that still holds a slot, why no worker can run the task, or the topics of unread messages. It may be empty.
+    task that still holds a slot, why no worker can run the task, the topics of unread messages, or why a step that has long
+    shown no progress may only be slow. It may be empty.
     """
     since: datetime | None = None
     """When the reason began."""

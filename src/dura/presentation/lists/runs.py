@@ -61,8 +61,10 @@ def _hung_tasks(context: CellContext) -> set[str]:
     A holdup counts the tasks that hang in one step, but names only one. The others are those that have been silent longest.
     """
     hung: set[str] = set()
-    for holdup in (each for each in context.snapshot.holdups if each.end.cause is Cause.HUNG):
+    for holdup in context.snapshot.holdups:
         end, silent = holdup.end, []
+        if end.cause is not Cause.HUNG or end.usual_seconds is None:
+            continue  # A step without a history is not said to hang.
         for lease in context.snapshot.leases:
             for step in lease.in_progress or (StepInProgress(step_name="", since=lease.held_since),):
                 if (lease.name, step.step_name) == (end.name, end.step.step_name if end.step else ""):

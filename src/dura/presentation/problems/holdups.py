@@ -50,7 +50,7 @@ def holdup_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     for holdup in sorted(snapshot.holdups, key=lambda each: -each.tasks - each.waiting):
         if holdup.end.cause is Cause.SERVING_FAILED:
             continue  # It is part of the line about the pool.
-        if holdup.end.cause in _WEIGHTS:
+        if holdup.end.cause in _WEIGHTS or holdup.chain[0].cause is Cause.RUNNING:
             yield _trouble(holdup, snapshot, now)
         elif holdup.chain[0].cause is Cause.KEY:
             if lines < _MOST_LINES and seconds_since(holdup.waiting_since, now) >= _LONG_LINE_SECONDS:
@@ -66,16 +66,16 @@ def _trouble(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
     end = holdup.end
     of_queue = end.cause in (Cause.NO_POOL, Cause.NOT_TAKEN, Cause.PAUSED, Cause.CANNOT_RUN)
     severity, label, sentence, view, line = (_of_waiting if of_queue else _of_running)(holdup, snapshot, now)
+    is_step = end.cause in (Cause.HUNG, Cause.RUNNING)
     # These have long lines, whose ends may be cut off.
-    says_it_first = end.cause in (Cause.HUNG, Cause.BLOCKED_LOOP, Cause.PAUSED)
-    about = {Cause.HUNG: end.name, Cause.CANNOT_RUN: end.name}.get(
-        end.cause, end.queue if of_queue else end.subject
-    )
+    says_it_first = is_step or end.cause in (Cause.BLOCKED_LOOP, Cause.PAUSED)
+    by_name = is_step or end.cause in (Cause.CANNOT_RUN, Cause.CRASHES)
+    about = end.name if by_name else end.queue if of_queue else end.subject
     return Problem(
-        kind=Kind(end.cause.value),
+        kind=Kind.HUNG if is_step else Kind(end.cause.value),
         severity=severity,
-        weight=_WEIGHTS[end.cause],
-        key=f"{end.cause} {about} {end.step.step_name if end.cause is Cause.HUNG and end.step else ''}".rstrip(),
+        weight=_WEIGHTS.get(end.cause, 130),
+        key=f"{end.cause} {about} {end.step.step_name if is_step and end.step else ''}".rstrip(),
         label=label,
         sentence=sentence if says_it_first else sentence + _holds_up(holdup),
         view=view,
@@ -98,13 +98,18 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
     end, tasks = holdup.end, holdup.tasks
     name, lasted, process = printable(end.name), ago(end.since, now), worker_process(end.subject)
     by_name = field_filter("name", end.name)
-    if end.cause is Cause.HUNG:
+    if end.cause in (Cause.HUNG, Cause.RUNNING):
         step = f"step {printable(end.step.step_name)}" if end.step and end.step.step_name else ""
-        usual = end.usual_seconds
-        about = step and f"in {step}" if usual is None else f"{step or 'it'} usually takes {duration(usual)}"
-        how = "has hung" if tasks == 1 else f"hangs in {number(tasks)} tasks, the first"
-        sentence = f"{how} for {lasted}{_at(end.stack, _holds_up(holdup), about)}"
-        return Severity.CRITICAL if holdup.waiting else Severity.WARNING, name, sentence, "leases", by_name
+        many = f"in {number(tasks)} tasks, the first"
+        if end.usual_seconds is None:
+            how = f"{'has run' if tasks == 1 else f'runs {many}'} for {lasted} without progress"
+            about = step and f"in {step}"
+            severity = Severity.WARNING if end.cause is Cause.HUNG else Severity.NOTICE
+        else:
+            how = f"{'has hung' if tasks == 1 else f'hangs {many}'} for {lasted}"
+            about = f"{step or 'it'} usually takes {duration(end.usual_seconds)}"
+            severity = Severity.CRITICAL if holdup.waiting else Severity.WARNING
+        return severity, name, how + _at(end.stack, _holds_up(holdup), about), "leases", by_name
     if end.cause is Cause.BLOCKED_LOOP and end.note:
         sentence = blocked_loop(end.since, end.stack, now)
         return Severity.CRITICAL, f"worker {printable(process)}", sentence, "workers", text_filter(process)
@@ -214,8 +219,8 @@ def fate(pool: PoolRow | None, now: datetime) -> str:
     """For example `; web1:90 has died`."""
     if pool is None:
         return ""
-    how = "has died" if pool.presence == "gone" else f"stopped {ago(pool.stopped_at, now)} ago"
-    return printable(f"; {pool.host}:{pool.pid} {how}")
+    how = f"stopped {ago(pool.stopped_at, now)} ago" if pool.stopped_at else "is stopping"
+    return printable(f"; {pool.host}:{pool.pid} {'has died' if pool.presence == 'gone' else how}")
 
 
 def _line(holdup: Holdup, now: datetime) -> Problem:

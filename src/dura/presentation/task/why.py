@@ -35,8 +35,8 @@ _MOVING: Final = frozenset(
 _ADVICE: Final = {
     Cause.DEADLOCK: "cancel one task of the circle",
     Cause.HUNG: "restart its worker, or release the task if another worker is free",
-    Cause.BLOCKED_LOOP: "restart its worker; await the call, or make it a step, which runs on a thread",
-    Cause.CRASHES: "cancel the task, and read the log of its worker",
+    Cause.BLOCKED_LOOP: "await the call, or make it a step, which runs on a thread",
+    Cause.CRASHES: "see in the log of its worker or of the system what ends the process; cancel the task if it is the cause",
     Cause.WORKER_DIED: "start a worker, or release the task to another one",
     Cause.LEASE_EXPIRED: "start a worker, or restart those that hang",
     Cause.NO_POOL: "start a worker that serves its queue",
@@ -116,6 +116,11 @@ def advice(reason: Reason) -> str:
         return "start a worker with code that fits, or cancel only the tasks that do not fit"
     if asks_before_undo(reason):
         return f"answer its question: {_ANSWERS}"
+    if _may_be_slow(reason):
+        return (
+            f"it may only be slow, since {reason.note}; an interruption would make it start over, "
+            "so first see with `dura stack` whether it is at work"
+        )
     if reason.cause is Cause.MESSAGE:
         return _sending_advice(reason)
     return _ADVICE.get(reason.cause, "")
@@ -124,9 +129,14 @@ def advice(reason: Reason) -> str:
 def actions(reason: Reason) -> tuple[str, ...]:
     """The monitor's actions on the task at the end of a chain that follow its `advice`."""
     is_full = reason.cause is Cause.MESSAGE and (reason.count or 0) >= MOST_UNREAD
-    if is_full or _lacks_undo_step(reason) or _has_unfit_payload(reason):
+    if is_full or _may_be_slow(reason) or _lacks_undo_step(reason) or _has_unfit_payload(reason):
         return ()
     return _ACTIONS.get(reason.cause, ())
+
+
+def _may_be_slow(reason: Reason) -> bool:
+    """Whether a step has long shown no progress, but an interruption might only make it start over."""
+    return reason.cause in (Cause.RUNNING, Cause.HUNG) and bool(reason.note)
 
 
 def _lacks_undo_step(reason: Reason) -> bool:
@@ -278,7 +288,9 @@ def predicate(reason: Reason, now: datetime) -> Cell:
 
 
 def _working(reason: Reason, now: datetime) -> Cell:
-    hung = "bold red" if reason.cause is Cause.HUNG else ""
+    hung = (
+        ("bold red" if reason.usual_seconds is not None else "yellow") if reason.cause is Cause.HUNG else ""
+    )
     if reason.since is None:
         return cell("is running")
     lasted = (f" for {ago(reason.since, now)}", hung)
@@ -287,7 +299,11 @@ def _working(reason: Reason, now: datetime) -> Cell:
         if reason.step.since is not None and ago(reason.step.since, now) != ago(reason.since, now):
             lasted = (f" for {ago(reason.step.since, now)}, without progress{lasted[0]}", hung)
         return (("has been in step ", hung), step, lasted, (attempt_of(reason), ""), (usually(reason), ""))
-    return (("has shown no progress" if hung else "has been running", hung), lasted, (usually(reason), ""))
+    return (
+        ("has shown no progress" if hung or reason.note else "has been running", hung),
+        lasted,
+        (usually(reason), ""),
+    )
 
 
 def attempt_of(reason: Reason) -> str:

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from dura.clock import add_seconds, to_text
-from dura.records import Condition, DeferredTasks, Lease, Loss, LostRun, Sleeper
+from dura.records import Cause, Condition, DeferredTasks, Lease, Loss, LostRun, Reason, Sleeper
 from dura.records.pacing import RateWait
 from dura.reserved import SLEEP_EVENT, WaitKind, wait_target
 from dura.retry import LONGEST_DEFERRAL
@@ -26,6 +26,9 @@ from dura.store.queries.steps import RESUMES_AT, failed_steps, next_retries
 
 MOST_LEASES: Final = 2_000
 """How many `all_leases` reads."""
+
+_MOST_LOST: Final = 5_000
+"""How many of the latest runs that have lost a worker are searched for tasks that keep losing theirs."""
 
 _PERSISTENT_DEFERRALS: Final = 4
 """After so many, about ten seconds have passed."""
@@ -84,12 +87,10 @@ def all_leases(tx: ReadTransaction) -> tuple[Lease, ...]:
     return found
 
 
-def leases_to_judge(
-    tx: ReadTransaction, *, quiet_seconds: float, crashes: int
-) -> tuple[tuple[Lease, ...], bool]:
+def leases_to_judge(tx: ReadTransaction, *, quiet_seconds: float) -> tuple[tuple[Lease, ...], bool]:
     """Return `all_leases` and the further runs that can be trouble, and whether there may be more of those.
 
-    Those have reported no progress for `quiet_seconds`, have lost a worker `crashes` times, or belong to a process that is gone.
+    Those have reported no progress for `quiet_seconds`, or belong to a process that is gone.
     """
     first = all_leases(tx)
     if len(first) < MOST_LEASES:
@@ -102,13 +103,12 @@ def leases_to_judge(
         MOST_LEASES,
         """
         r.claim_expires_at >= :last AND (
-            r.reclaims >= :crashes OR r.claimed_by IN (SELECT value FROM json_each(:gone))
+            r.claimed_by IN (SELECT value FROM json_each(:gone))
             OR r.started_at <= :quiet AND +r.available_at <= :quiet AND COALESCE(
                 CAST(CASE WHEN json_valid(r.progress) THEN json_extract(r.progress, '$.at') END AS TEXT), '') <= :quiet)
         """,
         {
             "last": "" if last is None else to_text(last),
-            "crashes": crashes,
             "gone": json.dumps([worker for worker, presence in workers.items() if presence == "gone"]),
             "quiet": add_seconds(tx.now, -quiet_seconds),
         },
@@ -225,6 +225,44 @@ def lost_runs(tx: ReadTransaction, since: str, limit: int) -> tuple[LostRun, ...
         (f'{{"at":"{since}', limit),
     )
     return tuple(record(LostRun, row, loss=loss) for row in rows if (loss := loss_of(row)) is not None)
+
+
+def crashing_tasks(tx: ReadTransaction, least: int) -> dict[str, Reason]:
+    """Return the live tasks that have lost their process most often since they last stored an outcome, by id.
+
+    They must have lost it `least` times, however long ago. The other runs of a process die with the one that
+    kills it, but less often. A task that waits for something has got past the code in which it died.
+    """
+    # An older version of dura has kept only the number of a run's expired leases.
+    lost = "lost > '' ORDER BY lost DESC" if "runs_lost" in tx.indexes else "state = 'running'"
+    rows = tx.rows(
+        f"""
+        SELECT t.task_id, t.task_name, t.queue, r.reclaims, r.lost, r.deaths, t.restarts,
+               (SELECT count(*) FROM checkpoints c WHERE c.task_id = t.task_id) AS outcomes
+        FROM (SELECT task_id, state, wake_event, reclaims, lost, deaths FROM runs WHERE {lost} LIMIT ?) r
+        CROSS JOIN tasks t ON t.task_id = r.task_id
+        WHERE r.reclaims >= ? AND t.terminal_at IS NULL
+        AND (r.state IN ('pending', 'running') OR r.state = 'sleeping' AND r.wake_event IS NULL)
+        """,  # noqa: S608 - constants
+        (_MOST_LOST, least),
+    )
+    crashes = [_crashes_in_a_row(row) for row in rows]
+    most = max([least, *crashes])
+    return {
+        str(row[0]): Reason(
+            cause=Cause.CRASHES, task_id=str(row[0]), name=str(row[1]), queue=str(row[2]), count=count
+        )
+        for row, count in zip(rows, crashes, strict=True)
+        if count == most
+    }
+
+
+def _crashes_in_a_row(row: Row) -> int:
+    """Return how often a run has lost its process since its task last stored an outcome."""
+    deaths, count = json_of(row["deaths"]), row["reclaims"] if row["lost"] is None else 0
+    if isinstance(deaths, dict) and deaths.get("position") == [row["restarts"], row["outcomes"]]:
+        count = deaths.get("in_a_row")
+    return count if type(count) is int else 0
 
 
 def excused_kills(row: Row) -> int:

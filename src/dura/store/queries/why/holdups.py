@@ -74,7 +74,7 @@ def why(tx: ReadTransaction, task_id: str, around: Surroundings) -> tuple[Reason
 
 
 def holdups(tx: ReadTransaction, around: Surroundings) -> tuple[Holdup, ...]:
-    """Return the ends that need an operator, the lines that lead to other ends, and tasks that wait to retry or will miss their turn."""
+    """Return the ends that need an operator, other lines, long steps, and tasks that wait to retry or will miss their turn."""
     live = around.live_tasks(tx, _CHILDREN_OF_EACH)
     due = dict(_add_due(live, around))
     lines, is_all = _read_suspects(tx, live)
@@ -179,13 +179,14 @@ def _is_counted_elsewhere(reasons: Sequence[Reason]) -> bool:
 def _group_of(reasons: Sequence[Reason], *, is_line: bool) -> object:
     """What a chain has in common with the others of its holdup; None if it belongs to none."""
     first, end = reasons[0], reasons[-1]
-    if end.cause not in TROUBLE:
+    is_long = first.cause is Cause.RUNNING and bool(first.note)
+    if end.cause not in TROUBLE and not is_long:
         return (
             None if not is_line else (Cause.KEY, first.subject) if first.cause is Cause.KEY else first.queue
         )
     process = end.subject.rpartition(":")[0]
-    common = {
-        Cause.HUNG: (end.name, end.step.step_name if end.step else ""),
+    common: dict[Cause, object] = {
+        **dict.fromkeys((Cause.HUNG, Cause.RUNNING), (end.name, end.step.step_name if end.step else "")),
         Cause.BLOCKED_LOOP: process,
         Cause.WORKER_DIED: process,
         Cause.DEADLOCK: end.subject,

@@ -22,7 +22,7 @@ from dura.store.queries.runs import leases, leases_to_judge
 from dura.store.queries.steps import RESUMES_AT, next_retries, supervised_calls
 from dura.store.queries.why.chains import TROUBLE, Node, Wait, decide, rank
 from dura.store.queries.why.ready import ReadyTasks
-from dura.store.queries.why.running import MANY_CRASHES, SLOW_SECONDS, RunningTasks
+from dura.store.queries.why.running import SLOW_SECONDS, RunningTasks
 
 _MOST_TASKS: Final = 4_000
 """How many other tasks are read."""
@@ -77,20 +77,23 @@ class LiveTasks:
         deferred: Sequence[DeferredTasks],
     ) -> None:
         self._tx, self._children = tx, children
-        held, self.is_partial = leases_to_judge(tx, quiet_seconds=SLOW_SECONDS, crashes=MANY_CRASHES)
+        held, self.is_partial = leases_to_judge(tx, quiet_seconds=SLOW_SECONDS)
         """Whether a limit has kept tasks from being read."""
         self._running = RunningTasks(tx, held, pools)
         waits = [(lease, self._running.wait_of(lease)) for lease in held]
         self.ready = ReadyTasks(
             tx.moment, queues=queues, pools=pools, workers=workers, deferred=deferred, running=self._running, held=waits
         )  # fmt: skip
-        self.nodes = {lease.task_id: Node([wait]) for lease, wait in waits}
+        self.nodes = {task_id: Node([Wait(reason)]) for task_id, reason in self._running.crashing.items()}
+        self.nodes |= {lease.task_id: Node([wait]) for lease, wait in waits}
         self._asked: set[str] = {_UNREAD}
         self._holders: dict[str, tuple[list[str], str]] = {}
         self._members: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
         """The live children that were read, by parent and step."""
         self._sampled: list[tuple[str, str]] = []
-        self._stuck = [lease.task_id for lease, wait in waits if wait.reason.cause is not Cause.RUNNING]
+        self._stuck = [
+            name for name, node in self.nodes.items() if node.waits[0].reason.cause is not Cause.RUNNING
+        ]
 
     def read(self, task_ids: Iterable[str]) -> None:
         """Add these tasks, if they live, and all that they wait for. Then decide the nodes."""
