@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 
 import pytest
 
 from dura import DurableEngine
-from dura.address import is_server
 from dura.presentation.cells import plain
 from dura.presentation.lists.workers import without_ended
 from dura.presentation.problems.verdict import alarms, problems, with_verdict
@@ -31,6 +31,7 @@ class Process:
         self.options = WorkerOptions(engine=engine, handlers={"job": print})
         self.registration = Registration(self.options, [f"w{pid}"], self.lock.suffix if self.lock else "")
         self.registration._facts = self.registration._facts._replace(host="web", pid=pid)
+        self.registration.start()
         self.registration.renew()
 
     def ask_to_stop(self) -> None:
@@ -85,7 +86,7 @@ def test_a_process_is_lost_for_an_hour_unless_it_was_asked_to_stop(engine, clock
 
 
 @pytest.mark.session
-@pytest.mark.parametrize(("gap", "lasts"), [(2, 300), (600, 1_800)])
+@pytest.mark.parametrize(("gap", "lasts"), [(2, 300), (600, 1_200)])
 def test_a_crash_loop_warns_while_a_successor_runs_and_ends_with_the_deaths(
     engine, clock: ManualClock, start, gap: int, lasts: int
 ) -> None:
@@ -144,16 +145,39 @@ def test_clean_stops_do_not_push_out_the_rows_of_lost_processes(
 
 
 @pytest.mark.session
-def test_on_a_server_a_survivor_notices_a_death_without_a_successor(
-    engine, clock: ManualClock, start
-) -> None:
-    if not is_server(engine.database.path):
-        pytest.skip("on a file, it notices the lock file that a real kill leaves behind")
+def test_a_survivor_notices_a_death_without_a_successor(engine, clock: ManualClock, start) -> None:
     survivor = start()
     start().kill()
     clock.advance(pools.HEARTBEAT_SECONDS)
     survivor.registration.renew()
     assert lost(engine) == [2]
+    clock.advance(3 * 3_600)
+    start()
+    assert lost(engine) == []
+
+
+@pytest.mark.session
+@pytest.mark.parametrize(
+    ("left", "dated"), [("lease", 60), ("task", 600), ("paused task", 10_800), ("", 10_800)]
+)
+def test_a_death_that_no_pool_saw_is_dated_by_the_work_that_was_left(
+    engine, clock: ManualClock, start, left: str, dated: int
+) -> None:
+    process, died_at = start(), clock()
+    if left == "lease":
+        engine.spawn_task(name="job", params=None)
+        engine.claim_task(worker_id="w1", timeout_secs=60)
+    process.kill()
+    engine.spawn_task(name="unknown to it", params=None)
+    clock.advance(600)
+    if "paused" in left:
+        engine.pause_queue("default")
+    if "task" in left:
+        engine.spawn_task(name="job", params=None)
+    clock.advance(10_200)
+    start()
+    lost_at = seen(engine, Want(pools=True)).pools[-1].lost_at
+    assert lost_at == died_at + timedelta(seconds=dated)
 
 
 def test_status_only_counts_the_workers_that_have_ended_and_hold_no_run(

@@ -23,8 +23,11 @@ _FINDING: Final = timedelta(seconds=10)
 """How long a successor may have run when it finds its predecessor dead."""
 
 _LEAST_QUIET: Final = timedelta(minutes=5)
-_QUIET_GAPS: Final = 3
+_QUIET_GAPS: Final = 2
 """A loop has ended when no process has died for this many of its average gaps, and for `_LEAST_QUIET`."""
+
+_LATEST: Final = 5
+"""The average gap is that of this many occasions, so that an earlier death does not prolong the warning."""
 
 
 def crash_loop(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
@@ -34,7 +37,8 @@ def crash_loop(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     # The line about a task that kills its workers says more.
     if len(times) < _OCCASIONS or any(each.end.cause is Cause.CRASHES for each in snapshot.holdups):
         return
-    gap = (times[-1] - times[0]) / (len(times) - 1)
+    latest = times[-_LATEST:]
+    gap = (latest[-1] - latest[0]) / (len(latest) - 1)
     if now - times[-1] >= max(_LEAST_QUIET, _QUIET_GAPS * gap):
         return
     many, last = bound(len(lost), capped=len(lost) >= MOST_LOST), lost[-1]

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from dura.clock import add_seconds
 from dura.errors import UNREADABLE, raised_by_dura
 from dura.records.constants import LOST_SECONDS, MOST_LOST
+from dura.reserved import StateNamespace
 from dura.store.core.backend import Backend
 from dura.store.core.connection import Connection
 from dura.store.core.damage import fetch
@@ -92,6 +93,19 @@ _REMOVE: Final = """
     ))
 """
 """The row of a pool that was asked to stop stays until its runs are taken back, since it proves that they have not crashed."""
+
+_FIRST_LEASES: Final = """
+    SELECT claimed_by, claim_expires_at FROM runs INDEXED BY runs_running
+    WHERE state = 'running' AND claim_expires_at > '' ORDER BY claim_expires_at LIMIT 1000
+"""
+
+_FIRST_PENDING: Final = f"""
+    SELECT r.queue, t.task_name, r.available_at FROM (
+        SELECT task_id, queue, available_at FROM runs INDEXED BY runs_pending
+        WHERE state = 'pending' AND queue > '' ORDER BY queue, priority DESC, available_at LIMIT 1000
+    ) r CROSS JOIN tasks t ON t.task_id = r.task_id
+    WHERE NOT EXISTS (SELECT 1 FROM state WHERE namespace = '{StateNamespace.PAUSED}' AND key = r.queue)
+"""  # noqa: S608 - a constant
 
 
 def file_name(path: str) -> str:
@@ -220,11 +234,14 @@ def outdated(pools: Sequence[Trace], locks: Mapping[str, bool], now: str) -> tup
     return missed, removed
 
 
-def prune(tx: Transaction, missed: Sequence[str], removed: Sequence[str]) -> None:
-    """Store what `outdated` has found."""
+def prune(
+    tx: Transaction, missed: Sequence[str], removed: Sequence[str], *, were_watched: bool = True
+) -> None:
+    """Store what `outdated` has found. `were_watched` says whether another pool lived when the `missed` ones died."""
     tx.lock_name("dura_pools")
     tx.executemany(
-        "UPDATE dura_pools SET missed_at = ? WHERE pool_id = ?", [(tx.now, each) for each in missed]
+        "UPDATE dura_pools SET missed_at = ? WHERE pool_id = ? AND missed_at IS NULL",
+        [(tx.now if were_watched else _dead_by(tx, each), each) for each in missed],
     )
     tx.executemany(_REMOVE, [(each,) for each in removed])
 
@@ -252,3 +269,23 @@ def has_dead_holder(database: Backend, run_id: str) -> bool:
         return not locks[number]
     ended = database.read(partial(heartbeat_ended, workers=[worker], now=database.now()))
     return ended[worker] if worker in ended else presence_by_id(worker) == "gone"
+
+
+def _dead_by(tx: Transaction, pool_id: str) -> str:
+    """Return the earliest time at which a pool is known to have been dead, or else the present.
+
+    A living pool renews its leases. If it holds none, it is idle and takes a task as soon as that is due.
+    """
+    pool = "SELECT workers, queues, tasks, seen_at FROM dura_pools WHERE pool_id = ?"
+    for *stored, seen_at in fetch(tx.connection, pool, (pool_id,)):
+        try:
+            workers, queues, tasks = (each and json.loads(each) for each in stored)
+            times = [at for worker, at in fetch(tx.connection, _FIRST_LEASES) if worker in workers] or [
+                at
+                for queue, name, at in fetch(tx.connection, _FIRST_PENDING)
+                if name in tasks and (queues is None or queue in queues)
+            ]
+            return min([tx.now, *(at for at in times if at >= seen_at)])
+        except raised_by_dura(*UNREADABLE):
+            break  # The row is damaged.
+    return tx.now

@@ -76,7 +76,7 @@ class Registration:
 
     def start(self) -> None:
         """Write the row, if the store can be written at once."""
-        self._briefly(self._write, PATIENCE)
+        self._briefly(self._begin, PATIENCE)
 
     def renew(self, blocked: str | None = None) -> None:
         """Write what is due; call it about once a second. `blocked`: what blocks the pool's event loop, as JSON."""
@@ -101,6 +101,11 @@ class Registration:
         self._faults.stop()
         self._facts = self._facts._replace(blocked=None)
         self._briefly(partial(self._write, patience, stopped=True), patience)
+
+    def _begin(self) -> None:
+        # The runs that dead pools have left show when they died, but only until this pool's workers take them.
+        prune_pools(self._database, self._database.now())
+        self._write()
 
     def _test_writing(self) -> None:
         # The workers log their own errors.
@@ -136,8 +141,8 @@ class Registration:
                 self._seen_at = now
             else:
                 self._write()
-            # On a server, a dead pool leaves no lock file by which the others would notice its death.
-            self._has_pruned &= not is_server(database.path)
+            # A pool that dies while it is idle leaves nothing else by which the others would notice its death.
+            self._has_pruned = False
         if not self._has_pruned:
             prune_pools(database, now)
             self._has_pruned = True

@@ -50,7 +50,11 @@ def prune_pools(database: Backend, now: str) -> None:
     numbers = {each.lock_number or "" for each in found if each.ended_at is None}
     missed, removed = pools.outdated(found, database.living(set(filter(is_pool_number, numbers))), now)
     if missed or removed:
-        database.write(partial(pools.prune, missed=missed, removed=removed), patience=PATIENCE)
+        were_watched = any(
+            each.ended_at is None and each.pool_id not in (*missed, *removed) for each in found
+        )
+        prune = partial(pools.prune, missed=missed, removed=removed, were_watched=were_watched)
+        database.write(prune, patience=PATIENCE)
 
 
 def _dead(found: list[LeaseHolder], database: Backend, now: str) -> list[LeaseHolder]:
