@@ -97,8 +97,8 @@ class PoolRow:
     left_names: tuple[str, ...] = ()
     """The names of the tasks that it leaves to other pools until the hook opens."""
     lost_at: datetime | None = None
-    """If its process ended without being asked to stop, when another pool found that out. For a pool without a lock, it is the
-    time of the last heartbeat. Otherwise None.
+    """If its process ended without being asked to stop, the time of its death, as nearly as another pool could tell. For a
+    pool without a lock, it is the time of the last heartbeat. Otherwise None.
     """
     draining_at: datetime | None = None
     """When the pool stopped taking tasks, or was asked to."""
@@ -134,6 +134,19 @@ def lost_lately(pools: Iterable[PoolRow], now: datetime) -> list[PoolRow]:
         if pool.lost_at and (now - pool.lost_at).total_seconds() < LOST_SECONDS
     }
     return [lost[key] for key in sorted(lost)]
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class MixedCode:
+    """Two groups of living pools that take the same tasks with different code, or for different applications."""
+
+    task_names: tuple[str, ...]
+    earlier: tuple[PoolRow, ...]
+    """The pools of the group that started first, the oldest first. Their code need not be the older one."""
+    later: tuple[PoolRow, ...]
+    """The pools of the other group, the oldest first."""
+    apps: tuple[str, str] | None
+    """The names of the two applications, or None if only the code differs."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

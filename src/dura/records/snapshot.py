@@ -14,7 +14,7 @@ from dura.records.health import FailingTasks, Symptom
 from dura.records.history import History
 from dura.records.numbers import FailureGroup, TaskTimes, Throughput
 from dura.records.other_arguments import TasksWithOtherArguments
-from dura.records.pools import PoolRow, RegisteredTask
+from dura.records.pools import MixedCode, PoolRow, RegisteredTask
 from dura.records.process_faults import FailingJob, FailingProcess
 from dura.records.queues import AddedSchedules, PausedQueue, QueueLimit, QueueRow, ScheduleRow
 from dura.records.reasons import Holdup, OpenFailures
@@ -189,6 +189,8 @@ class Snapshot:
     """For each name with unfinished tasks, when the oldest of them was spawned. The oldest comes first. It is filled if you ask for
     `holdups`.
     """
+    mixed_code: tuple[MixedCode, ...] = ()
+    """The pools that take the same tasks with different code or applications. It is filled if you ask for `holdups`."""
     write_faults: tuple[WriteFault, ...] = ()
     """What keeps the store from being written. It is filled if you ask for `holdups`."""
     low_disk: LowDisk | None = None

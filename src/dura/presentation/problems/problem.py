@@ -38,6 +38,7 @@ class Kind(StrEnum):
     NOT_TAKEN = "not_taken"
     CANNOT_RUN = "cannot_run"
     SERVING_FAILED = "serving_failed"
+    MIXED_CODE = "mixed_code"
     PAUSED = "paused"
     KEY_BACKLOG = "key_backlog"
     BACKLOG = "backlog"

@@ -20,6 +20,7 @@ from dura.presentation.problems.expiring_leases import expiring_leases
 from dura.presentation.problems.failure_problems import failure_problems
 from dura.presentation.problems.headline import has_no_worker, headline
 from dura.presentation.problems.holdups import blocked_loop, holdup_problems, paused_by
+from dura.presentation.problems.mixed_code import mixed_code
 from dura.presentation.problems.no_worker import no_worker, with_consequences_merged, with_patience
 from dura.presentation.problems.problem import (
     Kind,
@@ -118,6 +119,7 @@ def problems(
         *schedule_problems(snapshot, now),
         *_pools(snapshot, now),
         *serving_problems(snapshot, now),
+        *mixed_code(snapshot, now),
         *_retries(snapshot),
         *_questions(snapshot, now),
         *discrepancy_problems(snapshot, now),

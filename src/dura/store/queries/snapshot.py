@@ -121,6 +121,7 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         read("holdups", holdups, _surroundings(parts))
         read("failing_jobs", failing_jobs)
         read("failing_processes", failing_processes, parts["pools"], parts["workers"])
+        read("mixed_code", totals.code.mixed, parts["pools"])
         read("unfinished_since", unfinished_since, parts["counts"])
     if want.symptoms:
         read("failing", failing_tasks, parts["counts"], SAMPLE)

@@ -26,6 +26,7 @@ from dura.store.queries import families
 from dura.store.queries.conditions import ACKNOWLEDGED, IS_STEP, LATEST_FAILURE, STEPS_DONE
 from dura.store.queries.endangered import LeaseWatch
 from dura.store.queries.list_params import ParamsCache
+from dura.store.queries.mixed_code import CodeComparison
 from dura.store.queries.pacing import DEBOUNCE, debounce_in
 from dura.store.queries.queues import counts
 from dura.store.queries.read_transaction import (
@@ -84,6 +85,8 @@ class StepTotals:
         """The parameters that lists keep between snapshots."""
         self.leases = LeaseWatch()
         """The leases that are followed from snapshot to snapshot."""
+        self.code = CodeComparison()
+        """The differences between the pools' code, which are kept until the pools change."""
 
     def of(self, tx: ReadTransaction, names: set[str]) -> dict[str, int | None]:
         """Return the number of steps by name; None if no task of that name was completed lately."""
