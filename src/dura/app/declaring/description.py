@@ -11,6 +11,7 @@ from pathlib import Path
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
 
+from dura.app.declaring.code_checksum import code_checksum
 from dura.app.declaring.definition import Definition
 from dura.forms.parts import HINTS
 from dura.redaction import Redaction
@@ -33,6 +34,7 @@ def describe_task(task: Definition) -> dict[str, Any]:
         "about": first_line(task.fn),
         "form": _form(task),
         "app": _import_name(task),
+        "code": code_checksum(task.fn),
         "app_name": task.app.name,
         "app_retention": task.app.retention and task.app.retention.total_seconds(),
     }

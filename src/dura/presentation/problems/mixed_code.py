@@ -18,27 +18,22 @@ _DEPLOY_SECONDS: Final = 3_600.0
 def mixed_code(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     """For example `price runs with different code: on web1:90 for 3h, and on web2:77 for 5m`."""
     for each in snapshot.mixed_code:
-        name, *others = each.task_names
         how, apps = "with different code", ("", "")
         advice = "stop the workers whose code is out of date, or restart them with the current code"
         if each.apps:
             how, apps = "in different applications", (f"{each.apps[0]} ", f"{each.apps[1]} ")
             advice = "stop the workers that do not belong to this store, and give their application its own"
-        also = (
-            f", as {'does' if len(others) == 1 else 'do'} {plural(len(others), 'other task')}"
-            if others
-            else ""
-        )
+        more = len(each.task_names) - 1
+        also = f", like {plural(more, 'other task')}" if more else ""
+        where = f"{apps[0]}{_where(each.earlier, now)}, and {apps[1]}{_where(each.later, now)}"
         is_late = seconds_since(each.later[0].started_at, now) >= _DEPLOY_SECONDS
         yield Problem(
             kind=Kind.MIXED_CODE,
             severity=Severity.WARNING if is_late else Severity.NOTICE,
             weight=470,
             key=f"mixed {each.earlier[0].pool_id}",
-            label=printable(name),
-            sentence=printable(
-                f"runs {how}{also}: {apps[0]}{_where(each.earlier, now)}, and {apps[1]}{_where(each.later, now)}"
-            ),
+            label=printable(each.task_names[0]),
+            sentence=printable(f"runs {how}{also}: {where}"),
             view="workers",
             advice=advice,
         )

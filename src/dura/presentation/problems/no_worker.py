@@ -71,11 +71,9 @@ def _is_expected(problem: Problem, snapshot: Snapshot, now: datetime) -> bool:
     elif snapshot.pools or snapshot.workers:
         return False
     else:
-        due = (row.next_at for row in snapshot.schedules if row.paused_at is None)
-        since = min(
-            filter(None, (snapshot.oldest_due, *due, *(each.next_at for each in snapshot.added_schedules))),
-            default=None,
-        )
+        due = [row.next_at for row in snapshot.schedules if row.paused_at is None]
+        due += [snapshot.oldest_due, *(each.next_at for each in snapshot.added_schedules)]
+        since = min(filter(None, due), default=None)
     return since is not None and seconds_since(since, now) < _PATIENCE_SECONDS
 
 
@@ -115,6 +113,5 @@ def _merged(cause: Problem, effects: Sequence[Problem], snapshot: Snapshot) -> P
         )
     severity = worst([cause, *effects]) or cause.severity
     is_early = severity is Severity.NOTICE and any(each.is_early for each in (cause, *effects))
-    return replace(
-        cause, severity=severity, sentence=cause.sentence + more, tasks=cause.tasks + runs, is_early=is_early
-    )
+    sentence, tasks = cause.sentence + more, cause.tasks + runs
+    return replace(cause, severity=severity, sentence=sentence, tasks=tasks, is_early=is_early)

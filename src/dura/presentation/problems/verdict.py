@@ -129,15 +129,9 @@ def problems(
     found = with_patience(found, snapshot, now)
     if merged:
         found = with_consequences_merged(found, snapshot, now)
-    order = list(Severity)
+    rank = list(Severity).index
     return sorted(
-        found,
-        key=lambda problem: (
-            -order.index(problem.severity),
-            not problem.is_early,
-            -problem.weight,
-            -problem.tasks,
-        ),
+        found, key=lambda each: (-rank(each.severity), not each.is_early, -each.weight, -each.tasks)
     )
 
 

@@ -6,8 +6,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence, Set
-from typing import Any, Final, NamedTuple
+from collections.abc import Set
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from dura.clock import add_seconds
@@ -22,14 +22,6 @@ from dura.system.processes import process_presence
 
 _read: Final[WeakKeyDictionary[ReadTransaction, tuple[PoolRow, ...]]] = WeakKeyDictionary()
 """Locks can change during a transaction, but all parts of a snapshot must agree on which pools are alive."""
-
-
-class Origin(NamedTuple):
-    """Where a pool has a task from. Pools of earlier releases, and handlers of the engine, leave parts empty."""
-
-    app: str
-    code: dict[str, Any]
-    """The checksum of the task's code, under the name of its compiler."""
 
 
 def pools(tx: ReadTransaction) -> tuple[PoolRow, ...]:
@@ -68,21 +60,10 @@ def registered_tasks(tx: ReadTransaction) -> tuple[RegisteredTask, ...]:
     return tuple(found[name] for name in sorted(found))
 
 
-def task_origins(
-    tx: ReadTransaction, chosen: Sequence[PoolRow]
-) -> list[tuple[tuple[PoolRow, ...], dict[str, Origin]]]:
-    """Return the groups of pools that have registered the same tasks and queues, each with its tasks by name."""
-    ids = json.dumps([pool.pool_id for pool in chosen])
-    sql = "SELECT pool_id, definitions FROM dura_pools WHERE pool_id IN (SELECT value FROM json_each(?))"
-    stored = {row[0]: row[1] for row in tx.rows(sql, (ids,))}
-    groups: dict[tuple[Any, object], list[PoolRow]] = {}
-    for pool in chosen:
-        groups.setdefault((stored.get(pool.pool_id), pool.queues), []).append(pool)
-    return [
-        (tuple(like), {name: _origin(_object(each)) for name, each in _object(json_of(text)).items()})
-        for (text, _), like in groups.items()
-        if len(groups) > 1
-    ]
+def task_origins(stored: str | None) -> dict[str, tuple[str, dict[str, Any]]]:
+    """Read from a pool's definitions each task's application, and the checksum of its code by compiler."""
+    tasks = ((name, _object(each)) for name, each in _object(json_of(stored)).items())
+    return {name: (str(each.get("app_name") or ""), _object(each.get("code"))) for name, each in tasks}
 
 
 def renewing_workers(tx: ReadTransaction, worker_ids: Set[str]) -> set[str]:
@@ -125,10 +106,6 @@ def steps_in_progress(activity: str | None, claim_token: int) -> tuple[StepInPro
 def _definitions(tx: ReadTransaction, pool: PoolRow) -> dict[str, Any]:
     row = tx.first("SELECT definitions FROM dura_pools WHERE pool_id = ?", (pool.pool_id,))
     return _object(json_of(row[0]) if row else None)
-
-
-def _origin(stored: dict[str, Any]) -> Origin:
-    return Origin(str(stored.get("app_name") or ""), _object(stored.get("code")))
 
 
 def _presence(tx: ReadTransaction, row: Row, has_lock: bool | None) -> str:
