@@ -156,6 +156,8 @@ class Runner:
         """Start the other threads, as far as they have jobs."""
         if in_supervisor:
             self._timers = {job: timer for job, timer in self._timers.items() if job.in_supervisor}
+        if [job.name for job in self._timers] == ["job report"]:
+            return  # A supervisor without an application has no jobs to report on.
         for name in sorted({job.thread for job in self._timers} - {"leases"}):
             thread = threading.Thread(target=self._work, args=(name,), name=f"dura-{name}", daemon=True)
             self._threads.append(thread)
