@@ -5,20 +5,23 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from dataclasses import replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
 
-from dura import Debounce, Dura, DurableEngine, Expect, InvalidValue, Limit, Rate
+from dura import Debounce, Dura, DurableEngine, Every, Expect, InvalidValue, Limit, Rate
+from dura.cli import main as dura
 from dura.filters import parse
+from dura.metrics import StoreCollector
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
 from dura.presentation.problems.problem import Kind, Problem, Severity
 from dura.presentation.problems.verdict import problems, with_verdict
-from dura.records import Snapshot, Symptom, TaskQuery, Want
+from dura.records import Cause, Holdup, Reason, Snapshot, Symptom, TaskQuery, Want
 from dura.store.core import state
 from dura.store.recording import record
+from metrics.scrapes import scrape
 from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import Address
@@ -241,6 +244,26 @@ def test_an_arrival_is_known_after_cleanup_has_removed_its_task(shop: Shop) -> N
     assert shop.after(30 * DAY) == silent("9d")
 
 
+def test_the_check_and_the_metrics_need_no_pool(shop: Shop, capsys: pytest.CaptureFixture[str]) -> None:
+    shop.clock.advance((datetime.now(UTC) - shop.clock()).total_seconds() - HOUR)
+    shop.deploy(Expect(every="15m"))
+    assert dura(["status", str(shop.path), "--check", "--json"]) == 1
+    assert [each["kind"] for each in json.loads(capsys.readouterr().out)["problems"]] == ["unmet_expectation"]
+    assert scrape(StoreCollector(shop.path))["dura_problems", "unmet_expectation", "warning"] == 1
+
+
+def test_an_async_task_is_declared_when_its_workers_start(shop: Shop) -> None:
+    app = Dura(shop.path)
+    app.use(shop.engine)
+
+    @app.task(expect=Expect(every="15m"))
+    async def ingest() -> None: ...
+
+    with app.workers(1):
+        ingest.options(priority=1).spawn().result(timeout=60)
+    assert shop.after(HOUR) == silent("1h")
+
+
 # --- deploys ----------------------------------------------------------------------------------------------------------
 
 
@@ -324,3 +347,26 @@ def test_a_limit_replaces_the_symptoms_about_the_same_thing(
 
     assert kinds("ingest") == left
     assert len(kinds("other")) == 4
+
+
+@pytest.mark.parametrize(
+    ("expect", "kinds"),
+    [(Expect(start_within="1d"), {Kind.HUNG, Kind.SCHEDULE_STUCK}), (Expect(finish_within="1d"), set())],
+)
+def test_a_limit_for_the_end_replaces_hangs_and_stuck_schedules(
+    shop: Shop, expect: Expect, kinds: set[Kind]
+) -> None:
+    ingest = shop.deploy(expect)
+    shop.app.schedule("often", Every("1h", overlap="skip"), ingest)
+    for number in range(6):
+        shop.app._upkeep_now()
+        if number == 1:
+            shop.start()
+        shop.clock.advance(HOUR)
+    snapshot = shop.look()
+    assert snapshot.schedules[0].skipped_for is not None
+    hang = Reason(
+        task_id=snapshot.schedules[0].skipped_for.task_id, name="ingest", queue="default", cause=Cause.HUNG
+    )
+    found = problems(replace(snapshot, holdups=(Holdup(chain=(hang,), tasks=1),)), snapshot.taken_at)
+    assert {each.kind for each in found} & {Kind.HUNG, Kind.SCHEDULE_STUCK} == kinds
