@@ -35,6 +35,7 @@ from dura.cli import main
 from dura.contrib.django import get_app
 from dura.contrib.django.framework import InvalidTask, base, signals
 from dura.contrib.sentry import Sentry
+from dura.records import Want
 from dura.testing import Sandbox
 
 if TYPE_CHECKING:
@@ -311,6 +312,15 @@ def test_the_backends_attempts_come_last(
     assert decline.enqueue().attempts == attempts
 
 
+def test_the_settings_declare_expectations(dura_sandbox: Sandbox, configure: Callable[..., None]) -> None:
+    configure(tasks={"site_tests.decline": {"expect": dura.Expect(finish_within="5m")}})
+    decline.enqueue()
+    dura_sandbox.advance(minutes=1)
+    with dura.Monitor(get_app().engine.db_path) as monitor:
+        [found] = monitor.snapshot(Want(symptoms=True)).expectations
+    assert (found.names, found.part, found.seconds) == (("site_tests.decline",), "finish_within", 300)
+
+
 ledger: list[str] = []
 
 
@@ -382,6 +392,7 @@ WRONG_OPTIONS = [
     ({"attempts": "3"}, "OPTIONS.*attempts must be"),
     ({"ask_before_undo": 1}, "OPTIONS.*True or False"),
     ({"defaults": {"ask_before_undo": "yes"}}, "True or False.*OPTIONS"),
+    ({"defaults": {"expect": "5m"}}, "must be an Expect.*OPTIONS"),
     ({"defaults": {"retries": 3}}, 'unknown option "retries"'),
     ({"defaults": {"was": "old"}}, "former name of one task"),
     ({"defaults": 3}, '"defaults" must be a dict'),

@@ -5,13 +5,14 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from typing import Any
 
 import pytest
 
 from dura import Debounce, Dura, DurableEngine, Every, Expect, InvalidValue, Limit, Rate
 from dura.cli import main as dura
+from dura.clock import system_clock
 from dura.filters import parse
 from dura.metrics import StoreCollector
 from dura.monitor import Monitor
@@ -245,7 +246,7 @@ def test_an_arrival_is_known_after_cleanup_has_removed_its_task(shop: Shop) -> N
 
 
 def test_the_check_and_the_metrics_need_no_pool(shop: Shop, capsys: pytest.CaptureFixture[str]) -> None:
-    shop.clock.advance((datetime.now(UTC) - shop.clock()).total_seconds() - HOUR)
+    shop.clock.advance((system_clock() - shop.clock()).total_seconds() - HOUR)
     shop.deploy(Expect(every="15m"))
     assert dura(["status", str(shop.path), "--check", "--json"]) == 1
     assert [each["kind"] for each in json.loads(capsys.readouterr().out)["problems"]] == ["unmet_expectation"]
@@ -368,5 +369,8 @@ def test_a_limit_for_the_end_replaces_hangs_and_stuck_schedules(
     hang = Reason(
         task_id=snapshot.schedules[0].skipped_for.task_id, name="ingest", queue="default", cause=Cause.HUNG
     )
-    found = problems(replace(snapshot, holdups=(Holdup(chain=(hang,), tasks=1),)), snapshot.taken_at)
+    found = problems(
+        replace(snapshot, holdups=(Holdup(chain=(hang,), tasks=1, waiting=0, waiting_since=None),)),
+        snapshot.taken_at,
+    )
     assert {each.kind for each in found} & {Kind.HUNG, Kind.SCHEDULE_STUCK} == kinds
