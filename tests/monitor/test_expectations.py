@@ -354,8 +354,9 @@ def test_a_limit_replaces_the_symptoms_about_the_same_thing(
     ("expect", "kinds"),
     [(Expect(start_within="1d"), {Kind.HUNG, Kind.SCHEDULE_STUCK}), (Expect(finish_within="1d"), set())],
 )
+@pytest.mark.parametrize("cause", [Cause.HUNG, Cause.RUNNING])
 def test_a_limit_for_the_end_replaces_hangs_and_stuck_schedules(
-    shop: Shop, expect: Expect, kinds: set[Kind]
+    shop: Shop, expect: Expect, kinds: set[Kind], cause: Cause
 ) -> None:
     ingest = shop.deploy(expect)
     shop.app.schedule("often", Every("1h", overlap="skip"), ingest)
@@ -367,7 +368,7 @@ def test_a_limit_for_the_end_replaces_hangs_and_stuck_schedules(
     snapshot = shop.look()
     assert snapshot.schedules[0].skipped_for is not None
     hang = Reason(
-        task_id=snapshot.schedules[0].skipped_for.task_id, name="ingest", queue="default", cause=Cause.HUNG
+        task_id=snapshot.schedules[0].skipped_for.task_id, name="ingest", queue="default", cause=cause
     )
     found = problems(
         replace(snapshot, holdups=(Holdup(chain=(hang,), tasks=1, waiting=0, waiting_since=None),)),

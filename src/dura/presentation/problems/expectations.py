@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter
-from dura.records import Cause, Expectation, Snapshot
+from dura.records import Cause, Expectation, Holdup, Snapshot
 from dura.text.display import printable
 from dura.text.durations import duration, exact_duration
 
@@ -25,7 +25,9 @@ def without_replaced(snapshot: Snapshot) -> Snapshot:
             if each.kind == "failing"
             or not (each.name in ends or (each.name in starts and each.behind in ("worker", "key", "rate")))
         ),
-        holdups=tuple(h for h in snapshot.holdups if h.end.cause is not Cause.HUNG or h.end.name not in ends),
+        holdups=tuple(
+            each for each in snapshot.holdups if each.end.name not in ends or not _is_long_step(each)
+        ),
         schedules=tuple(replace(s, stuck=False) if s.task_name in ends else s for s in snapshot.schedules),
         added_schedules=tuple(
             replace(s, stuck=0) if s.task_name in ends else s for s in snapshot.added_schedules
@@ -45,6 +47,10 @@ def expectation_problems(snapshot: Snapshot) -> Iterator[Problem]:
                 filter=f"{field_filter('name', *each.names)} {line}".strip(), task_id=next(iter(each.task_ids), None),
                 advice=f"resume the queue {printable(each.queue)}" if is_paused else advice,
             )  # fmt: skip
+
+
+def _is_long_step(holdup: Holdup) -> bool:
+    return holdup.end.cause is Cause.HUNG or holdup.chain[0].cause is Cause.RUNNING
 
 
 def _words(each: Expectation, took: str, limit: str) -> tuple[str, str, str]:
