@@ -272,7 +272,7 @@ def test_workers_that_are_all_busy_are_named_with_what_holds_them(
 ) -> None:
     for _ in range(2):
         engine.spawn_task(name="sync", params=None)
-        claim(engine, worker_id=f"{ALIVE}_{_}", timeout_secs=3600)
+        claim(engine, worker_id=f"{ALIVE}_{_}", timeout_secs=7200)
         clock.advance(60)
     engine.spawn_task(name="send", params=None, queue="mail")
     engine.spawn_task(name="sync", params=None)
@@ -286,8 +286,10 @@ def test_workers_that_are_all_busy_are_named_with_what_holds_them(
         f"{name} is stuck: 1 waits for a worker, the oldest 1m; sync ID has been running for 3m"
         for name in ("send", "sync")
     ]
-    clock.advance(150)
-    assert lines(look()) == ["sync hangs in 2 tasks, the first for 6m; 2 tasks wait for them"]
+    clock.advance(3600)
+    assert lines(look()) == [
+        "sync runs in 2 tasks, the first for 1h 03m without progress; 2 tasks wait for them"
+    ]
 
 
 def test_a_question_comes_after_the_alarms_and_says_when_it_expires(
