@@ -35,7 +35,7 @@ _MOVING: Final = frozenset(
 _ADVICE: Final = {
     Cause.DEADLOCK: "cancel one task of the circle",
     Cause.HUNG: "restart its worker, or release the task if another worker is free",
-    Cause.BLOCKED_LOOP: "await the call, or make it a step, which runs on a thread",
+    Cause.BLOCKED_LOOP: "await the call, or make it a step, which runs on a thread, and deploy that",
     Cause.CRASHES: "see in the log of its worker or of the system what ends the process; cancel the task if it is the cause",
     Cause.WORKER_DIED: "start a worker, or release the task to another one",
     Cause.LEASE_EXPIRED: "start a worker, or restart those that hang",
@@ -116,6 +116,8 @@ def advice(reason: Reason) -> str:
         return "start a worker with code that fits, or cancel only the tasks that do not fit"
     if asks_before_undo(reason):
         return f"answer its question: {_ANSWERS}"
+    if reason.cause is Cause.BLOCKED_LOOP and reason.note:
+        return "restart its worker"  # The code that blocks the loop belongs to no running task.
     if _may_be_slow(reason):
         return (
             f"it may only be slow, since {reason.note}; an interruption would make it start over, "
