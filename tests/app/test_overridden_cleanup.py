@@ -102,7 +102,9 @@ def test_nothing_is_removed_while_it_raises(
     clock.advance(2 * 86_400)
     cleaner = Cleaner(engine, DAY)
     override(engine, fails)
-    assert cleaner.turn(bool) == 600
+    with pytest.raises(error, match="the archive is full"):
+        cleaner.turn(bool)
+    assert cleaner.clean() == 0  # A sandbox only logs the error.
     assert left(engine) == ["order"]
     assert "the archive is full" in caplog.text
     override(engine, passes_all)

@@ -137,7 +137,7 @@ def test_workers_clean_up_and_leave_no_thread(
     app.task(name="job")(lambda: None)
     with app.workers(1):
         wait_until(lambda: not tasks(path))
-    wait_until(lambda: "dura-upkeep" not in [thread.name for thread in threading.enumerate()])
+    wait_until(lambda: "dura-cleanup" not in [thread.name for thread in threading.enumerate()])
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,14 @@ _SAMPLES: Final = 40
 _TASKS: Final = _WARM_UP + _SAMPLES + 1
 _PATIENCE_SECONDS: Final = 120
 
-_PERIODIC: Final = ("dura-workers", "dura-scheduler", "dura-upkeep", "dura-pool-lock", "dura-wal")
+_PERIODIC: Final = (
+    "dura-workers",
+    "dura-scheduler",
+    "dura-upkeep",
+    "dura-cleanup",
+    "dura-pool-lock",
+    "dura-wal",
+)
 """Threads whose work depends on the time that passes, and not on the number of tasks."""
 
 _NO_CALLS: Final = ("<listcomp>", "<setcomp>", "<dictcomp>", "<genexpr>")
