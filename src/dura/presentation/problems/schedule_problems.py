@@ -148,10 +148,11 @@ def _problem(kind: Kind, name: str, what: str, count: str = "", **fields: Any) -
     """
     label = f"{count} {'schedule' if count in ('1', 'a') else 'schedules'}" if count else f"schedule {name}"
     usual = {"severity": Severity.WARNING, "weight": 500, "view": "schedules", "filter": text_filter(name)}
+    fields = usual | fields
     return Problem(
         kind=kind,
         key=f"{kind} {'schedules of' if count else 'schedule'} {name}",
         label=printable(label),
         sentence=printable(f"of {name} {what}" if count else what),
-        **usual | fields,
+        **fields,
     )

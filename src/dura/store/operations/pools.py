@@ -285,7 +285,7 @@ def _dead_by(tx: Transaction, pool_id: str) -> str:
                 for queue, name, at in fetch(tx.connection, _FIRST_PENDING)
                 if name in tasks and (queues is None or queue in queues)
             ]
-            return min([tx.now, *(at for at in times if at >= seen_at)])
+            return min([tx.now, *(str(at) for at in times if at >= seen_at)])
         except raised_by_dura(*UNREADABLE):
             break  # The row is damaged.
     return tx.now

@@ -37,6 +37,8 @@ def failing_jobs(tx: ReadTransaction) -> tuple[FailingJob, ...]:
                 case {"name": str(name), "host": str(host), "pid": int(pid), "error": str() | None as error}:
                     since = moment_of(job.get("since"))
                     found.append(FailingJob(name=name, host=host, pid=pid, since=since, error=error))
+                case _:
+                    pass  # The entry is damaged.
     return tuple(job for job in found if process_presence(job.host, job.pid) != "gone")
 
 

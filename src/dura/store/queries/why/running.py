@@ -141,7 +141,7 @@ class RunningTasks:
         # A run that a stopping pool has given back has no reclaims, but its step has begun late.
         moved_at = max(filter(None, (lease.started_at, moment_of(row[2]))), default=reason.since)
         note = "" if times else "no earlier duration is known"
-        began_late = not lease.held_exact and (reason.since - moved_at).total_seconds() >= SLOW_SECONDS
+        began_late = not lease.held_exact and self._age(moved_at) - self._age(reason.since) >= SLOW_SECONDS
         if times and (lease.reclaims or began_late):
             note = "the task has been interrupted or has waited before"
         elif times and isinstance(row[3], int) and row[3] / 1e6 >= longest / 2:
