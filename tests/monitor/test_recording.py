@@ -247,16 +247,64 @@ def test_a_batch_is_excused_only_while_it_shrinks(site):
 
 
 @pytest.mark.sqlite
-@pytest.mark.parametrize(("ahead", "is_stuck"), [(34, False), (90, True)])
-def test_new_tasks_may_wait_behind_another_name_only_if_its_line_is_about_to_end(site, ahead, is_stuck):
+@pytest.mark.parametrize(("ahead", "is_stuck"), [(18, False), (90, True)])
+def test_new_tasks_may_wait_behind_another_name_for_ten_minutes(site, ahead, is_stuck):
     site.spawn(ahead, name="import")
     shown = []
     for _ in range(20):
         site.spawn()
-        site.complete(2, seconds=1)
+        site.complete(min(2, site.engine.ready_run_count()), seconds=1)
         site.minute()
         shown += site.symptoms()
     assert ("stuck" in shown) == is_stuck
+
+
+@pytest.mark.sqlite
+@pytest.mark.parametrize(("priority", "minutes"), [(0, 10), (-1, 60)])
+def test_a_batch_of_low_priority_may_stand_still_for_an_hour(site, priority, minutes):
+    site.spawn(20, priority=priority)
+    for _ in range(minutes - 1):
+        site.minute()
+    assert site.symptoms() == []
+    site.minute()
+    site.minute()
+    assert site.symptoms() == ["stuck"]
+
+
+@pytest.mark.sqlite
+@pytest.mark.parametrize("backlog", [8, 60])
+def test_the_backlog_after_a_time_without_pools_has_no_symptom_while_it_drains(site, backlog):
+    for _ in range(70):
+        site.spawn()
+        site.complete(seconds=1)
+        site.minute()
+    site.spawn(backlog)
+    site.minute(2_400)
+    for _ in range(35):
+        assert site.symptoms() == []
+        site.spawn()
+        site.complete(min(3, site.engine.ready_run_count()), seconds=1)
+        site.minute()
+
+
+@pytest.mark.sqlite
+def test_a_storm_of_retries_is_counted_from_its_first_failure_and_ends_soon_after_the_repair(site):
+    for _ in range(40):
+        site.spawn()
+        site.complete()
+        site.minute(600)
+    for _ in range(4):
+        site.spawn(max_attempts=5, retry=RetryStrategy(kind="fixed", base_seconds=0, jitter_factor=0))
+        for _ in range(5):
+            site.fail()
+        site.minute(600)
+    [problem] = problems(seen(site.engine, Want(symptoms=True)), site.clock())
+    assert plain(problem.text) == "mail had 20 failed attempts in 40m, while 0 completed"
+    site.spawn()
+    site.complete()
+    for _ in range(6):
+        site.minute()
+    assert site.symptoms() == []
 
 
 @pytest.mark.sqlite
@@ -355,13 +403,15 @@ def test_a_task_that_waits_for_long_anyway_is_only_slower_by_minutes(site, later
 
 @pytest.mark.sqlite
 @pytest.mark.parametrize(
-    ("earlier", "is_slower"),
-    [([0] * 12, False), ([0] * 40, True), ([10, 10, 10, 20, 100] * 8, False)],
-    ids=["few", "enough", "varied"],
+    ("earlier", "later", "is_slower"),
+    [(12, 400, False), (40, 400, True), (40, 100, False)],
+    ids=["few earlier ones", "minutes", "seconds"],
 )
-def test_waits_are_only_compared_with_enough_earlier_ones(site, earlier, is_slower):
+def test_waits_are_slower_only_by_minutes_and_compared_with_enough_earlier_ones(
+    site, earlier, later, is_slower
+):
     shown = []
-    for waited in [*earlier, *[None] * 120, *[400] * 10]:
+    for waited in [*[0] * earlier, *[None] * 120, *[later] * 10]:
         if waited is not None:
             site.spawn()
             site.clock.advance(waited)
@@ -372,16 +422,14 @@ def test_waits_are_only_compared_with_enough_earlier_ones(site, earlier, is_slow
 
 
 @pytest.mark.sqlite
-@pytest.mark.parametrize(("burst", "is_slower"), [(1, True), (15, False)])
-def test_the_waits_of_a_few_bursts_do_not_show_what_is_usual(site, burst, is_slower):
+def test_a_name_with_few_tasks_is_no_longer_slower_after_three_quick_ones(site):
     shown = []
-    for tasks, waited in [*[(burst, 100), (burst, 200)] * (15 // burst), *[(0, 0)] * 240, *[(3, 600)] * 15]:
-        site.spawn(tasks)
-        site.clock.advance(waited)
-        site.complete(tasks)
-        site.minute()
-        shown += site.symptoms()
-    assert ("slower" in shown) == is_slower
+    for seconds in [2] * 60 + [60] * 20 + [2] * 4:
+        site.spawn()
+        site.complete(seconds=seconds)
+        site.minute(600)
+        shown.append(site.symptoms())
+    assert (shown[79], shown[-1]) == (["slower"], [])
 
 
 @pytest.mark.sqlite
@@ -395,7 +443,7 @@ def test_a_name_is_compared_with_its_own_usual(site):
     [problem] = alarms(problems(site.look(), site.clock()))
     assert (problem.kind, plain(problem.text)) == (
         "slower",
-        "mail has become slower: tasks run for 27s, usually 2s",
+        "mail has become slower: tasks run for about 27s, usually 2s",
     )
 
 
@@ -406,7 +454,7 @@ def test_a_line_that_grows_because_its_tasks_became_slower_says_so(site):
         site.minute()
     [problem] = problems(seen(site.engine, Want(symptoms=True)), site.clock())
     assert plain(problem.text).startswith("mail is falling behind: ")
-    assert plain(problem.text).endswith("; tasks run for 27s, usually 2s")
+    assert plain(problem.text).endswith("; tasks run for about 27s, usually 2s")
     assert "workers" not in problem.advice
 
 
@@ -437,7 +485,7 @@ def test_without_a_recording_a_growing_line_is_judged_from_its_rows(site):
     site.clock.advance(1)
     [problem] = alarms(problems(site.look(), site.clock()))
     assert problem.kind == "backlog"
-    assert plain(problem.text).startswith("mail is falling behind: 60 wait for a worker, up by 30 in 3m")
+    assert plain(problem.text).startswith("mail is falling behind: 60 wait for a worker, up by 15 in 1m")
 
 
 def test_pools_that_do_not_record_are_no_evidence(site):

@@ -44,7 +44,9 @@ class Symptom:
     for_good: bool = False
     """True if `failed` counts tasks that failed for good, instead of attempts."""
     completed: int = 0
-    """How many tasks have completed in the same time."""
+    """How many tasks have completed in the same time. For `slower`, it is 0 unless the durations are
+    those of the slowest tenth of these tasks.
+    """
     fading: bool = False
     """True if the latest minutes were better. The symptom ends if they stay so."""
 

@@ -9,10 +9,9 @@ from __future__ import annotations
 
 import json
 import math
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from functools import partial
-from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
 from dura.clock import from_text, seconds_between, to_text
@@ -26,12 +25,19 @@ from dura.store.core.transaction import Transaction
 from dura.store.queries.health import measuring
 from dura.store.queries.health.judgements import UNTIL, Judgement, judgements, recorded_until
 from dura.store.queries.health.measuring import Present
-from dura.store.queries.health.rules import MOST_DURATIONS, Evidence, judge, needs_past
-from dura.store.queries.health.usual import WINDOW, Incident, learning_edge, usual_of
+from dura.store.queries.health.rules import Evidence, judge
+from dura.store.queries.health.usual import (
+    LEARNT_AFTER,
+    LINE,
+    WINDOW,
+    learning_edge,
+    series_of,
+    usual_of,
+)
 from dura.store.queries.queues import counts
 from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction, moment_of
 from dura.store.upkeep import series
-from dura.store.upkeep.series import DAY, HOUR, HOURS_KEPT, MINUTE, Period, text_at
+from dura.store.upkeep.series import DAY, HOUR, MINUTE, Period, text_at
 
 _MOST_ENDS: Final = 1_000_000
 _MOST_OWED: Final = 20_000
@@ -41,12 +47,10 @@ _MOST_SAMPLED: Final = 5_000
 _LONGEST_PERIOD: Final = 3 * HOUR
 """Ends before that are not counted, after a time in which no pool has recorded."""
 
-_THOROUGH_SECONDS: Final = 300.0
-"""How often a name that looks well is judged by more than its last window."""
+_LATEST_PERIODS: Final = 40
+_PERIODS_IF_UNWELL: Final = 200
+"""How many periods are read to judge a name that has a line or a symptom."""
 
-_LATEST_PERIODS: Final = 200
-_LEAST_COMPARED: Final = 30
-_ALL_PERIODS: Final = 10_000
 _MOST_LEARNT: Final = 10
 """Names whose usual is learnt anew in one minute."""
 
@@ -154,34 +158,20 @@ def _changes(tx: ReadTransaction, seconds: float) -> dict[str, _Change]:
         (each.learn_at, name) for name, each in judged.items() if not now < each.learn_at <= now + HOUR
     )
     measured = _measured(tx, seconds, judged)
-    is_thorough = now // _THOROUGH_SECONDS != (now - seconds) // _THOROUGH_SECONDS
-    thorough = {
-        name
-        for name, each in measured.items()
-        if is_thorough or judged[name].symptoms or needs_past(each.present)
-    }
-    latest = {name: _latest(tx, name, is_thorough=name in thorough) for name in measured}
-    periods = {name: _with(latest[name], each.period) for name, each in measured.items()}
-    owed_to_all = Counter[float]()
-    for of_name in periods.values():
-        for each in takewhile(lambda each: each.ended > now - WINDOW, reversed(of_name)):
-            owed_to_all[each.ended] += each.owed
     changes = {}
     for name, (present, period, live) in measured.items():
-        before, last = judged[name], latest[name][-1:]
-        evidence = Evidence(
-            name,
-            periods[name],
-            present,
-            before.usual,
-            now,
-            has_past=name in thorough,
-            lives=before.lives,
-            owed_to_all=owed_to_all,
-        )
-        after = _remembered(before._replace(live=live, symptoms=judge(evidence, before.symptoms)), evidence)
+        before = judged[name]
+        most = _PERIODS_IF_UNWELL if before.symptoms or present.owed.total() >= LINE else _LATEST_PERIODS
+        rows = tx.rows(series.LATEST, (name, text_at(now - DAY), most))
+        latest = [each for each in series.periods_of(rows) if each.ended <= now]
+        evidence = Evidence(name, _with(latest, period), present, before.usual, now, before.lives)
+        after = before._replace(live=live, symptoms=judge(evidence, before.symptoms))
+        if present.ends:
+            # Only the symptoms of unfinished work have tasks.
+            is_stuck = any(each.symptom.tasks for each in after.symptoms.values())
+            after = after._replace(lives=before.lives.learnt(present.ends, now, is_stuck=is_stuck))
         if period or after != before or after.symptoms:
-            changes[name] = _Change(after, last, _with(last, period))
+            changes[name] = _Change(after, latest[-1:], _with(latest[-1:], period))
     # An idle store waits with learning and forgetting until something has to be written.
     for _, name in due[:_MOST_LEARNT] if changes else ():
         judgement = changes[name].judgement if name in changes else None
@@ -189,21 +179,6 @@ def _changes(tx: ReadTransaction, seconds: float) -> dict[str, _Change]:
             tx, name, judgement or judged[name], measured[name].period if name in measured else None
         )
     return changes
-
-
-def _remembered(judgement: Judgement, evidence: Evidence) -> Judgement:
-    """Note the lives that have just ended, and whether an incident goes on."""
-    now, present, incidents = evidence.now, evidence.present, judgement.incidents
-    # Only the symptoms of unfinished work have tasks.
-    stuck = {kind: each.symptom for kind, each in judgement.symptoms.items() if each.symptom.tasks}
-    if stuck.keys() - {"overdue"}:
-        began = now - max(present.waited, 3 * WINDOW)
-        goes_on = [each.began for each in incidents if each.ended >= began]
-        earlier = [each for each in incidents if now - HOURS_KEPT < each.ended < began]
-        judgement = judgement._replace(incidents=[*earlier, Incident(min([began, *goes_on]), now)])
-    if present.ends:
-        judgement = judgement._replace(lives=judgement.lives.learnt(present.ends, now, is_stuck=bool(stuck)))
-    return judgement
 
 
 def _measured(tx: ReadTransaction, seconds: float, judged: Mapping[str, Judgement]) -> dict[str, _Measured]:
@@ -259,18 +234,6 @@ def _period(
     return period if any(period[2:]) else None, live + arrived - ended
 
 
-def _latest(tx: ReadTransaction, name: str, *, is_thorough: bool) -> list[Period]:
-    """The periods of the last day, or only of the last window. Only those whose durations are compared have them, to save time."""
-    rows: list[Any] = []
-    since, durations = text_at(tx.moment.timestamp() - (DAY if is_thorough else WINDOW)), 0
-    for row in tx.rows(series.LATEST, (name, since, _LATEST_PERIODS)):
-        if str(row[1]) <= tx.now:
-            is_compared = durations < MOST_DURATIONS or len(rows) < _LEAST_COMPARED
-            rows.append(row if is_compared else (*[*row][:-2], "{}", "{}"))
-            durations += row[4] if isinstance(row[4], int) else 0
-    return series.periods_of(rows)
-
-
 def _with(periods: Sequence[Period], new: Period | None) -> list[Period]:
     """Add a period. A cleanup can bring several in a minute, which become one."""
     if new is None:
@@ -284,15 +247,13 @@ def _with(periods: Sequence[Period], new: Period | None) -> list[Period]:
 def _learnt(tx: ReadTransaction, name: str, judgement: Judgement, new: Period | None) -> _Change:
     """Roll the series of a name up, and learn from it."""
     now = tx.moment.timestamp()
-    before = series.periods_of(tx.rows(series.LATEST, (name, "", _ALL_PERIODS)))
+    before = series_of(tx, name)
     if not (after := series.rolled_up(_with([each for each in before if each.ended <= now], new), now)):
         return _Change(judgement._replace(learn_at=now + HOUR) if judgement.live else None, before, after)
+    # A symptom must not teach its own usual, until it has lasted for so long that it is the new one.
     starts = (each.symptom.since for each in judgement.symptoms.values())
-    unwell_since = min((each.timestamp() - 3 * WINDOW for each in starts if each is not None), default=None)
-    usual = judgement.usual
-    edge = learning_edge(after, now, unwell_since)
-    if unwell_since is None or edge > unwell_since:
-        usual = usual_of(after, edge, judgement.incidents)
+    is_unwell = any(each is not None and each.timestamp() > now - LEARNT_AFTER for each in starts)
+    usual = judgement.usual if is_unwell else usual_of(after, learning_edge(after, now))
     pause = min(max((now - after[0].began) / 8, 2 * MINUTE), HOUR)
     return _Change(judgement._replace(usual=usual, learn_at=now + pause), before, after)
 

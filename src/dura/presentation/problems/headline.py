@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import datetime
-from math import ceil
 from typing import Final
 
 from dura.presentation.cells import FAINT, Cell, cell
@@ -19,9 +18,7 @@ from dura.states import State
 from dura.text.display import printable
 from dura.text.durations import duration
 
-_LATELY_SECONDS: Final = 600.0
-
-_JUDGED: Final = ("counts", "holdups", "open_failures", "asking", "failing", "symptoms")
+_JUDGED: Final = ("counts", "holdups", "open_failures", "asking", "failing", "symptoms", "expectations")
 """The parts of a snapshot in which a problem could hide."""
 
 _OLDEST_NAMES: Final = 2
@@ -57,11 +54,8 @@ def headline_parts(snapshot: Snapshot, now: datetime) -> Iterator[Cell]:
 
 def only_failing(snapshot: Snapshot) -> list[FailingTasks]:
     """The failing tasks of the names that have never completed; of all names, if nothing has completed lately."""
-    proven = (
-        {row.name for row in snapshot.counts if row.state == State.COMPLETED}
-        if _lately(snapshot)[0]
-        else set()
-    )
+    has_completed = snapshot.throughput is not None and any(snapshot.throughput.completed)
+    proven = {row.name for row in snapshot.counts if has_completed and row.state == State.COMPLETED}
     return [each for each in snapshot.failing if each.name not in proven]
 
 
@@ -72,14 +66,3 @@ def has_no_worker(snapshot: Snapshot) -> bool:
         and not living(snapshot.pools)
         and not strangers(snapshot.workers, snapshot.pools)
     )
-
-
-def _lately(snapshot: Snapshot) -> tuple[int, int]:
-    """The completed tasks and the failed attempts of the last ten minutes, or of the buckets that cover them."""
-    if (throughput := snapshot.throughput) is None:
-        return 0, 0
-    # Whole hours end with one that has only begun.
-    buckets = ceil(_LATELY_SECONDS / throughput.bucket_seconds) + (
-        throughput.bucket_seconds > _LATELY_SECONDS
-    )
-    return sum(filter(None, throughput.completed[-buckets:])), sum(filter(None, throughput.failed[-buckets:]))

@@ -140,7 +140,7 @@ def _failing(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
 
 
 def _slower(symptom: Symptom, *_: object) -> Problem:
-    """For example `render has become slower: tasks run for 40s, usually 9s`."""
+    """For example `render has become slower: tasks run for about 40s, usually 9s`."""
     return _warning(
         symptom,
         f"has become slower: {_times(symptom)}",
@@ -154,8 +154,10 @@ def _slower(symptom: Symptom, *_: object) -> Problem:
 
 def _times(slower: Symptom) -> str:
     seconds, usual = duration(slower.seconds or 0), duration(slower.usual_seconds or 0)
-    times = f"take {seconds} with their waits and retries" if slower.behind else f"run for {seconds}"
-    return f"tasks {times}, usually {usual}"
+    times = (
+        f"take about {seconds} with their waits and retries" if slower.behind else f"run for about {seconds}"
+    )
+    return f"{'the slowest tenth of its ' * bool(slower.completed)}tasks {times}, usually {usual}"
 
 
 def _overdue(symptom: Symptom, *_: object) -> Problem:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import asdict
 from datetime import datetime
 from functools import lru_cache
-from typing import Any, NamedTuple, get_args
+from typing import Any, Final, NamedTuple, get_args
 
 from dura.clock import to_text
 from dura.errors import UNREADABLE, raised_by_dura
@@ -16,12 +16,20 @@ from dura.records.health import Behind, SymptomKind
 from dura.reserved import StateNamespace
 from dura.store.queries.health.lives import Lives
 from dura.store.queries.health.rules import ENOUGH, Held
-from dura.store.queries.health.usual import PARTS, Incident, Usual
+from dura.store.queries.health.usual import PARTS, Usual
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
 from dura.store.upkeep.series import Durations, durations_of
 
 UNTIL = "until"
 """The key in `dura.recording`."""
+
+_FACTS: Final[dict[str, type]] = {
+    **dict.fromkeys(("kind", "behind"), str),
+    **dict.fromkeys(("tasks", "growth", "failed", "completed"), int),
+    **dict.fromkeys(("seconds", "usual_seconds", "better_since"), float),
+    **dict.fromkeys(("capped", "for_good", "fading"), bool),
+}
+"""The fields of a stored symptom, with their types."""
 
 
 class Judgement(NamedTuple):
@@ -34,7 +42,6 @@ class Judgement(NamedTuple):
     """When the usual is learnt anew."""
     symptoms: Mapping[SymptomKind, Held] = {}
     lives: Lives = Lives()
-    incidents: Sequence[Incident] = ()
 
     def stored(self) -> str:
         """As JSON."""
@@ -71,15 +78,12 @@ def _judgement(name: str, text: str) -> Judgement:
     """The recorder reads those of idle names again every minute. Nobody changes a judgement or its parts."""
     stored = json.loads(text)
     usual: dict[str, Any] = {
-        field: [float(value[place]) for place in range(len(PARTS))]
-        if isinstance(value, list) and value
-        else value
-        for field, value in stored["usual"].items()
-        if field in Usual._fields
+        field: [float(value[place]) for place in range(len(PARTS) if value else 0)]
+        if isinstance(default, tuple)
+        else type(default)(value)
+        for field, default in Usual._field_defaults.items()
+        for value in [stored["usual"][field]]
     }
-    for field, default in Usual._field_defaults.items():
-        if not isinstance(default, tuple):
-            usual[field] = type(default)(usual[field])
     held = [_held(name, each) for each in stored["symptoms"]]
     return Judgement(
         int(stored["live"]),
@@ -87,7 +91,6 @@ def _judgement(name: str, text: str) -> Judgement:
         float(stored["learn_at"]),
         {each.symptom.kind: each for each in held},
         _lives(stored["lives"]) if "lives" in stored else _lives_like(Usual(**usual)),
-        [Incident(*map(float, each)) for each in stored.get("incidents", ())],
     )
 
 
@@ -115,23 +118,8 @@ def _lives_like(usual: Usual) -> Lives:
 def _held(name: str, stored: Any) -> Held:
     if stored["kind"] not in get_args(SymptomKind) or stored["behind"] not in get_args(Behind):
         raise ValueError("not a symptom")
-    seconds, usual, better = (
-        None if stored[field] is None else float(stored[field])
-        for field in ("seconds", "usual_seconds", "better_since")
-    )
-    symptom = Symptom(
-        name=name,
-        kind=stored["kind"],
-        since=moment_of(stored["since"]),
-        tasks=int(stored["tasks"]),
-        capped=bool(stored["capped"]),
-        behind=stored["behind"],
-        seconds=seconds,
-        usual_seconds=usual,
-        growth=int(stored["growth"]),
-        failed=int(stored["failed"]),
-        for_good=bool(stored["for_good"]),
-        completed=int(stored["completed"]),
-        fading=bool(stored["fading"]),
-    )
-    return Held(symptom, better)
+    facts: dict[str, Any] = {
+        field: kind(stored[field]) for field, kind in _FACTS.items() if stored[field] is not None
+    }
+    better = facts.pop("better_since", None)
+    return Held(Symptom(name=name, since=moment_of(stored["since"]), **facts), better)

@@ -10,8 +10,11 @@ import math
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from dura.store.queries.health.usual import LINE, RECURRING, TIMES, WINDOW, days_among
+from dura.store.queries.health.usual import LINE, TIMES, WINDOW
 from dura.store.upkeep.series import DAY, HOURS_KEPT, Durations
+
+_RECURRING: Final = 3
+"""On how many days late tasks must end for their lives to become usual."""
 
 _FIRST_LIVES: Final = 15
 _HALF_LIFE: Final = 4 * DAY
@@ -69,12 +72,12 @@ class Lives(NamedTuple):
         for life in lives:
             (set_aside if is_stuck else usual).add(life)
         if is_stuck and max(lives, default=0.0) > patience(usual.percentile(0.9) or 0.0):
-            late_on = days_among([*late_on, now])
-        if len(late_on) >= RECURRING:
+            late_on = _with_day(late_on, now)
+        if len(late_on) >= _RECURRING:
             usual.add_all(set_aside)
             set_aside, late_on = Durations(), []
         if timeouts := [each.life for each in ends if each.has_timed_out]:
-            timed_out_on = days_among([*timed_out_on, now])
+            timed_out_on = _with_day(timed_out_on, now)
         completed_at, timed_out = self.completed_at, self.timed_out + len(timeouts)
         if in_time := sum(each.is_completed and not each.has_timed_out for each in ends):
             if now // _HALF_LIFE != completed_at // _HALF_LIFE and usual.total() >= _LEAST_HALVED:
@@ -95,5 +98,9 @@ class Lives(NamedTuple):
 
 
 def patience(usual_seconds: float) -> float:
-    """How long work may wait that usually waits for this long. Every rule about stuck work uses it."""
+    """How long work may wait that usually waits for this long."""
     return TIMES * usual_seconds + WINDOW
+
+
+def _with_day(days: list[float], now: float) -> list[float]:
+    return days if days and now - days[-1] < 0.8 * DAY else [*days, now]

@@ -65,6 +65,8 @@ class Present:
     waited: float = 0.0
     """The longest wait for a worker or, in a line, for a key or to be read; in seconds."""
     waited_for: Behind = ""
+    is_low_priority: bool = False
+    """Whether some of those that wait for a worker have a negative priority."""
     failing: FailingTasks | None = None
     absorbed: int = 0
     """Children that have failed for good lately. Their parents may have gone on, so that nothing else tells of them."""
@@ -132,7 +134,8 @@ def _add_pending(tx: ReadTransaction, found: defaultdict[str, Present], most: in
     order = "ORDER BY queue, priority DESC, available_at" if "runs_pending" in tx.indexes else ""
     oldest = tx.rows(
         f"""
-        SELECT t.task_name, min(r.available_at) FROM (SELECT task_id, available_at FROM runs WHERE state = 'pending' {order} LIMIT ?) r
+        SELECT t.task_name, min(r.available_at), min(r.priority)
+        FROM (SELECT task_id, available_at, priority FROM runs WHERE state = 'pending' {order} LIMIT ?) r
         CROSS JOIN tasks t ON t.task_id = r.task_id GROUP BY 1
         """,  # noqa: S608 - constants
         (most,),
@@ -141,7 +144,7 @@ def _add_pending(tx: ReadTransaction, found: defaultdict[str, Present], most: in
     if sum(pending.values()) > most and "tasks_live" in tx.indexes:
         # Those at the back of a long queue may be the ones that have waited longest.
         of_name = """
-            SELECT t.task_name, min(r.available_at)
+            SELECT t.task_name, min(r.available_at), min(r.priority)
             FROM (SELECT task_name, last_attempt_run FROM tasks WHERE task_name = ? AND @in_tasks_live ORDER BY enqueue_at LIMIT ?) t
             CROSS JOIN runs r ON r.run_id = t.last_attempt_run WHERE +r.state = 'pending' GROUP BY 1
         """
@@ -149,7 +152,8 @@ def _add_pending(tx: ReadTransaction, found: defaultdict[str, Present], most: in
         oldest += tx.rows_for_each(with_fragments(of_name), [(name, each) for name in pending])
     for name, count in pending.items():
         found[name].add("worker", count)
-    for name, since in oldest:
+    for name, since, priority in oldest:
+        found[str(name)].is_low_priority |= isinstance(priority, int) and priority < 0
         found[str(name)].has_waited("worker", _age(tx, since))
 
 

@@ -1,21 +1,20 @@
-"""The symptoms for the monitor: those that a pool has recorded, or else those that the rows of the last minutes show."""
+"""The symptoms for the monitor: those that a pool has recorded, or else those that the rows of the last minute show."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from itertools import pairwise
 from typing import Final
 
 from dura.records import CountRow, FailingTasks, PoolRow, Symptom
 from dura.records.pools import living
 from dura.states import LIVE
 from dura.store.queries.health.judgements import judgements, recorded_until
-from dura.store.queries.health.measuring import Present, ends, presents
+from dura.store.queries.health.measuring import ends, presents
 from dura.store.queries.health.rules import ENOUGH, Evidence, judge
 from dura.store.queries.health.usual import Usual
-from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction, moment_of
+from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction
 from dura.store.upkeep.series import HOUR, MINUTE, Period, text_at
 
 SAMPLE: Final = 500
@@ -23,7 +22,16 @@ SAMPLE: Final = 500
 
 _FRESH_SECONDS: Final = 2.5 * MINUTE
 
-_PERIODS: Final = 3
+_ARRIVED: Final = f"""
+    SELECT t.task_name FROM (SELECT task_name, enqueue_at FROM tasks WHERE rowid < {LAST_ROWID} ORDER BY rowid DESC LIMIT ?) t
+    WHERE t.enqueue_at >= ?
+"""  # noqa: S608 - a constant
+
+_STARTED: Final = """
+    SELECT t.task_name FROM (SELECT task_id, started_at FROM runs WHERE state = 'running' ORDER BY claim_expires_at DESC LIMIT ?) r
+    CROSS JOIN tasks t ON t.task_id = r.task_id WHERE r.started_at > ?
+"""
+"""Nothing tells whether a running task makes progress, so only its start is a sign of life."""
 
 
 def symptoms(
@@ -58,70 +66,24 @@ def recording_lags(tx: ReadTransaction, pools: Sequence[PoolRow]) -> bool:
 def _unrecorded(
     tx: ReadTransaction, counts: Sequence[CountRow], failing: Sequence[FailingTasks]
 ) -> Iterator[Symptom]:
-    """Judge by the same rules, with a minute for their window, since nothing is known of the time before."""
-    found = {
-        name: each
-        for name, each in presents(tx, counts, failing, SAMPLE).items()
-        if each.owed or each.failing
-    }
-    if not found:
+    """Judge the last minute by the same rules, with a minute for their window, since nothing is known of the time before."""
+    found = presents(tx, counts, failing, SAMPLE)
+    if not any(each.owed or each.failing for each in found.values()):
         return
     now = tx.moment.timestamp()
-    for name, periods in _rebuilt(tx, found, now).items():
-        width = periods[-1].ended - periods[-1].began
-        # If only a shorter time could be read, it stands for the three minutes.
-        stretched = [
-            each._replace(
-                began=now - (now - each.began) * MINUTE / width,
-                ended=now - (now - each.ended) * MINUTE / width,
-            )
-            for each in periods
-        ]
-        present = found[name]
-        held = judge(Evidence(name, stretched, present, Usual(), now, window=MINUTE), {})
-        yield from (
-            replace(
-                each.symptom,
-                since=None,
-                seconds=_PERIODS * width if kind == "growing" else each.symptom.seconds,
-            )
-            for kind, each in held.items()
-        )
-        completed = sum(each.completed for each in periods)
+    since = text_at(began := now - MINUTE)
+    ended = ends(tx, since, "9", SAMPLE)
+    arrived, started = (
+        Counter(str(name) for (name,) in tx.rows(sql, (SAMPLE, since))) for sql in (_ARRIVED, _STARTED)
+    )
+    for name, present in found.items():
+        completed, owed = ended["completed"][name], present.owed.total()
+        growth = arrived[name] - completed - ended["failed"][name] - ended["cancelled"][name]
+        before = Period(began, began, owed=max(owed - growth, 0), waited_seconds=round(present.waited))
+        last = Period(began, now, arrived[name], completed=completed, owed=owed, running=started[name])
+        held = judge(Evidence(name, [before, last], present, Usual(), now, window=MINUTE), {})
+        yield from (replace(each.symptom, since=None) for each in held.values())
+        if "stuck" in held and completed and 0 < growth <= owed:
+            yield Symptom(name=name, kind="growing", seconds=MINUTE, growth=growth, **present.line())
         if "failing" not in held and present.failing and present.failing.tasks >= max(ENOUGH, completed):
             yield Symptom(name=name, kind="failing", tasks=present.failing.tasks, completed=completed)
-
-
-def _rebuilt(tx: ReadTransaction, found: dict[str, Present], now: float) -> dict[str, list[Period]]:
-    """The latest periods of each name. The length of its line is counted back from the present, by its arrivals and ends."""
-    newest = tx.rows(
-        "SELECT task_name, enqueue_at FROM tasks WHERE rowid < ? ORDER BY rowid DESC LIMIT ?",
-        (LAST_ROWID, SAMPLE),
-    )
-    span = _PERIODS * MINUTE
-    if len(newest) == SAMPLE and (oldest := moment_of(newest[-1][1])) is not None:
-        span = min(span, max(now - oldest.timestamp(), _PERIODS))
-    edges = [now - span * number / _PERIODS for number in range(_PERIODS + 1)]
-    owed = {name: each.owed.total() for name, each in found.items()}
-    periods: dict[str, list[Period]] = {name: [] for name in found}
-    # Nothing tells whether a running task makes progress, so only its start is a sign of life.
-    started = """
-        SELECT t.task_name FROM (SELECT task_id, started_at FROM runs WHERE state = 'running' ORDER BY claim_expires_at DESC LIMIT ?) r
-        CROSS JOIN tasks t ON t.task_id = r.task_id WHERE r.started_at > ?
-    """
-    running = Counter(str(name) for (name,) in tx.rows(started, (SAMPLE, text_at(now - MINUTE))))
-    for ended, began in pairwise(edges):
-        since, until = text_at(began), "9" if ended == now else text_at(ended)
-        counted = ends(tx, since, until, _PERIODS * SAMPLE)
-        arrived = Counter(str(name) for name, at in newest if since <= str(at) < until)
-        for name in found:
-            numbers = {
-                field: counted[field][name]
-                for field in ("completed", "failed", "failed_attempts", "cancelled")
-            }
-            period = Period(began, ended)._replace(arrived=arrived[name], owed=owed[name], **numbers)  # type: ignore[arg-type]
-            periods[name].insert(0, period._replace(running=running[name]))
-            owed[name] = max(
-                owed[name] - period.arrived + period.completed + period.failed + period.cancelled, 0
-            )
-    return periods

@@ -1,11 +1,13 @@
-"""What the tasks of a name usually do, learnt from its series.
+"""What the tasks of a name usually do, learnt from its series. No other module works that out.
 
-The usual of a number is its worst hour on an ordinary day, or on the latest day if that was worse. So one bad day is forgotten a day
-later, and a lasting change becomes the usual after twelve hours. Waits are the exception: the hours of an incident do not count for them.
+The usual of a number is its worst hour on an ordinary day, or on the latest day if that was worse. So one bad
+day is forgotten a day later, and a lasting change becomes the usual after twelve hours. Lines and failed
+tasks are the exception: only what most days have had is usual for them.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from itertools import groupby
 from statistics import median_low
@@ -15,8 +17,6 @@ from dura.store.queries.read_transaction import ReadTransaction
 from dura.store.upkeep.series import (
     DAY,
     LATEST,
-    MINUTE,
-    MINUTES_KEPT,
     Durations,
     Period,
     by_hour,
@@ -27,14 +27,14 @@ from dura.store.upkeep.series import (
 WINDOW: Final = 600.0
 """How long "lately" is, and how long any work may wait."""
 
+FELT_WAIT: Final = 120.0
+"""A shorter wait in a line harms nobody, however unusual it is."""
+
 TIMES: Final = 3.0
 """How many times worse than usual is a symptom."""
 
 LINE: Final = 10
 """How many tasks make a line. Fewer may wait for a key as long as its holder likes."""
-
-RECURRING: Final = 3
-"""On how many days long waits must come and go to be a habit, such as a nightly batch."""
 
 LEARNT_AFTER: Final = DAY / 2
 """How old a period has to be to count as usual. Of a series that is younger than a day, the older half counts."""
@@ -44,6 +44,8 @@ PARTS: Final = (0.5, 0.75, 0.9, 0.95)
 
 SAMPLE: Final = 30
 """How many durations give a percentile that can be compared."""
+
+_ALL_PERIODS: Final = 10_000
 
 
 class Usual(NamedTuple):
@@ -60,10 +62,11 @@ class Usual(NamedTuple):
     most_arrived: int = 0
     owed: int = 0
     waited: float = 0.0
-    """The longest wait in the line in nine hours of ten, or at a daily peak."""
+    """The longest wait in the line."""
     failing: float = 0.0
+    """The longest time for which a task did nothing but fail."""
     life: float = 0.0
-    """The longest time from a spawn to its completion. It stands in for `Lives` where an older pool has recorded."""
+    """The longest time from a spawn to its completion."""
     least_life: float = 0.0
     """The same in the quickest hour."""
     ran: Sequence[float] = ()
@@ -71,47 +74,30 @@ class Usual(NamedTuple):
     took: Sequence[float] = ()
 
 
-class Incident(NamedTuple):
-    """A time in which the line of a name was stuck or grew, or its tasks only failed."""
-
-    began: float
-    ended: float
-
-
 def name_usual(tx: ReadTransaction, name: str) -> Usual:
     """Return what is usual for a name, by all of its recorded tasks. It takes one statement."""
-    periods = periods_of(tx.rows(LATEST, (name, "", 10_000))) if tx.records_series else []
-    return usual_of(periods, tx.moment.timestamp(), ())
+    return usual_of(series_of(tx, name), math.inf)
 
 
-def days_among(times: Sequence[float]) -> list[float]:
-    """Of ascending times, those that come almost a day or more after the previous one that is returned."""
-    found: list[float] = []
-    for at in times:
-        if not found or at - found[-1] >= 0.8 * DAY:
-            found.append(at)
-    return found
+def series_of(tx: ReadTransaction, name: str) -> list[Period]:
+    """Return all periods of a name, the oldest first."""
+    return periods_of(tx.rows(LATEST, (name, "", _ALL_PERIODS))) if tx.records_series else []
 
 
-def learning_edge(periods: Sequence[Period], now: float, unwell_since: float | None) -> float:
-    """The time up to which the series shows what is usual."""
-    edge = now - min(LEARNT_AFTER, (now - periods[0].began) / 2)
-    if unwell_since is not None:
-        edge = min(edge, unwell_since)
-    # Of a line that is cut in two, only the tasks with the shortest waits would be learnt.
-    for each in reversed(periods):
-        if each.ended <= edge:
-            if each.owed < max(LINE, each.completed) or each.ended < max(edge - MINUTE, now - MINUTES_KEPT):
-                break
-            edge = each.began
-    return max(edge, now - LEARNT_AFTER)
+def learning_edge(periods: Sequence[Period], now: float) -> float:
+    """Return the time up to which a series shows what is usual, when the time after it is to be judged."""
+    # A line that has not ended is not usual, however long it has stood.
+    calm = (each for each in periods if each.waited_seconds < FELT_WAIT and each.owed < LINE + each.completed)
+    edge = max((periods[0].began + now) / 2, now - LEARNT_AFTER)
+    return min(edge, max((each.ended for each in calm), default=0.0))
 
 
-def usual_of(periods: Sequence[Period], edge: float, incidents: Sequence[Incident]) -> Usual:
+def usual_of(periods: Sequence[Period], edge: float) -> Usual:
     """Learn from the periods that ended up to a time. Only days on which tasks completed count."""
     old = [each for each in periods if each.ended <= edge]
     if not any(each.completed for each in old):
         return Usual()
+    edge = min(edge, periods[-1].ended)
     # The first day takes the odd hours, which alone might lack its peak.
     first = max((edge - old[0].began) // DAY - 1, 0)
     grouped = (
@@ -120,20 +106,16 @@ def usual_of(periods: Sequence[Period], edge: float, incidents: Sequence[Inciden
     days = [hours for hours in grouped if any(each.completed for each in hours)]
     totals = [merged(hours) for hours in days]
     total = merged(totals)
-
-    def ordinary(of_day: Callable[[Period], float]) -> float:
-        return _ordinary([*map(of_day, totals)])
-
-    calm = _without(incidents, days)
     return Usual(
         completed=total.completed,
         until=max(each.ended for each in old if each.completed),
-        retries=ordinary(lambda day: max(day.failed_attempts - day.failed, 0) / day.completed),
-        failed=median_low(day.failed / (day.failed + day.completed) for day in totals),
-        most_arrived=int(ordinary(lambda day: day.most_arrived)),
-        owed=int(_ordinary([max(each.owed for each in hours) for hours in calm] or [0])),
-        waited=_usual_wait(calm, lambda hour: hour.waited_seconds),
-        failing=_usual_wait(calm, lambda hour: hour.failing_seconds),
+        retries=_ordinary([max(day.failed_attempts - day.failed, 0) / day.completed for day in totals]),
+        failed=median_low(map(_failed_share, days)),
+        most_arrived=int(_ordinary([day.most_arrived for day in totals])),
+        owed=median_low(day.owed for day in totals),
+        waited=_peak(days, lambda hour: hour.waited_seconds),
+        # Failures count only for as long as a task that has completed could have had them.
+        failing=min(_peak(days, lambda hour: hour.failing_seconds), total.life_seconds),
         life=total.life_seconds,
         least_life=min(each.life_seconds for hours in days for each in hours if each.completed),
         ran=_slowest([[each.ran for each in hours] for hours in days]),
@@ -141,27 +123,25 @@ def usual_of(periods: Sequence[Period], edge: float, incidents: Sequence[Inciden
     )
 
 
-def _without(incidents: Sequence[Incident], days: Sequence[Sequence[Period]]) -> list[list[Period]]:
-    """The days without the hours of incidents. Short incidents that keep coming back are a habit, and stay."""
-    short = [each for each in incidents if each.ended - each.began < LEARNT_AFTER]
-    if len(days_among([each.began for each in short])) >= RECURRING:
-        incidents = [each for each in incidents if each not in short]
-    calm = (
-        [hour for hour in hours if not any(hour.began < to and since < hour.ended for since, to in incidents)]
-        for hours in days
-    )
-    return [*filter(None, calm)]
+def fails_too_often(failed: int, completed: int, share: float) -> bool:
+    """Whether three times a usual share of tasks has failed, or halfway to all, beyond what chance explains."""
+    tasks = failed + completed
+    beyond_chance = share * tasks + TIMES * math.sqrt(share * tasks) + TIMES
+    return failed >= max(min(TIMES * share, (1 + share) / 2) * tasks, beyond_chance)
 
 
-def _usual_wait(days: Sequence[Sequence[Period]], of_hour: Callable[[Period], float]) -> float:
-    """The 90th percentile of the hours' longest waits, or the peak that most of several days have reached."""
-    if not days:
-        return 0.0
-    # A wait that never ended is not usual.
-    longest = max(hour.life_seconds for hours in days for hour in hours)
-    waits = sorted(of_hour(hour) for hours in days for hour in hours)
-    daily = median_low(max(map(of_hour, hours)) for hours in days) if len(days) > 1 else 0.0
-    return min(max(waits[int(0.9 * len(waits))], daily), longest)
+def _failed_share(hours: Sequence[Period]) -> float:
+    """The share of the tasks that failed for good, without the hours that stand out."""
+    share = sum(each.failed for each in hours) / sum(each.failed + each.completed for each in hours)
+    calm = [each for each in hours if not fails_too_often(each.failed, each.completed, share)]
+    return sum(each.failed for each in calm) / sum(each.failed + each.completed for each in calm)
+
+
+def _peak(days: Sequence[Sequence[Period]], of_hour: Callable[[Period], float]) -> float:
+    """The peak that most days have reached. A single day may have had an incident, so its worst hours are left out."""
+    if len(days) > 1:
+        return median_low(max(map(of_hour, hours)) for hours in days)
+    return sorted(map(of_hour, days[0]))[int(0.9 * len(days[0]))]
 
 
 def _ordinary(by_day: Sequence[float]) -> float:
