@@ -1,4 +1,4 @@
-"""An operator who does what each alarm advises, without second thoughts."""
+"""An operator who does what each alarm advises, and checks only what the advice says to check."""
 
 import re
 
@@ -27,10 +27,21 @@ def _remedies(alarm):
         remedies.append(lambda simulation, _: simulation.add_workers())
     elif _RESTARTS.search(alarm.advice) or "release" in alarm.actions:
         remedies.append(lambda simulation, alarm: simulation.restart_worker_of(alarm.task_id))
-    elif "cancel" in alarm.actions and alarm.task_id:
+    elif "dura stack" in alarm.advice and alarm.task_id:
+        remedies.append(_restart_if_it_hangs)
+    # No simulated task is what kills its process, and an operator who reads the log sees that.
+    elif "cancel" in alarm.actions and alarm.task_id and "if it is the cause" not in alarm.advice:
         remedies.append(lambda simulation, alarm: simulation.cancel(alarm.task_id))
     elif "requeue" in alarm.actions:
         remedies.append(lambda simulation, _: simulation.requeue_failed())
     elif "wake" in alarm.actions:
         remedies.append(lambda simulation, alarm: simulation.wake(alarm.subject))
     return remedies
+
+
+def _restart_if_it_hangs(simulation, alarm):
+    """The stack shows whether a step is at work."""
+    world = simulation.world
+    if any(world.task_ids[label] == alarm.task_id for label in world.doomed):
+        simulation.restart_worker_of(alarm.task_id)
+        simulation.repair()
