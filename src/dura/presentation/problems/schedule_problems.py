@@ -147,12 +147,14 @@ def _problem(kind: Kind, name: str, what: str, count: str = "", **fields: Any) -
     It is a warning that opens the list of schedules, unless `fields` say otherwise.
     """
     label = f"{count} {'schedule' if count in ('1', 'a') else 'schedules'}" if count else f"schedule {name}"
-    usual = {"severity": Severity.WARNING, "weight": 500, "view": "schedules", "filter": text_filter(name)}
-    fields = usual | fields
-    return Problem(
+    problem = Problem(
         kind=kind,
+        severity=Severity.WARNING,
+        weight=500,
         key=f"{kind} {'schedules of' if count else 'schedule'} {name}",
         label=printable(label),
         sentence=printable(f"of {name} {what}" if count else what),
-        **fields,
+        view="schedules",
+        filter=text_filter(name),
     )
+    return replace(problem, **fields)
