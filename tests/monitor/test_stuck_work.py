@@ -119,14 +119,16 @@ def test_timeouts_do_not_become_usual(shop):
         shop.wait(DAY)
 
 
-def test_a_task_that_completes_does_not_erase_the_timeouts_of_others(shop):
+def test_timeouts_that_come_every_day_for_a_week_are_timers(shop):
     shop.learn()
-    for _ in range(3):
-        shop.order(2, "timeout")
-        shop.wait(6 * HOUR)
-    shop.order(1, "timeout")
-    shop.wait(paid=1)
-    assert shop.wait(paid=1).startswith("order is stuck: 1 task has waited for 2h")
+    said = []
+    for _ in range(8):
+        shop.order(10, "timeout")
+        shop.wait(paid=1)
+        said.append("stuck" in shop.wait(paid=1))
+        shop.wait(5 * HOUR)
+        shop.wait(17 * HOUR, paid=1)
+    assert said == [True] * 7 + [False]
 
 
 def test_timeouts_that_a_name_has_had_from_the_beginning_are_timers(shop):

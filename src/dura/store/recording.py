@@ -55,12 +55,8 @@ _MOST_LEARNT: Final = 10
 """Names whose usual is learnt anew in one minute."""
 
 
-class _Measured(NamedTuple):
-    present: Present
-    period: Period | None
-    """None if it is empty."""
-    live: int
-    """See `Judgement.live`."""
+_Measured = tuple[Present, Period | None, int]
+"""The live tasks of a name, its new period unless that is empty, and the new value of `Judgement.live`."""
 
 
 class _Change(NamedTuple):
@@ -174,10 +170,8 @@ def _changes(tx: ReadTransaction, seconds: float) -> dict[str, _Change]:
             changes[name] = _Change(after, latest[-1:], _with(latest[-1:], period))
     # An idle store waits with learning and forgetting until something has to be written.
     for _, name in due[:_MOST_LEARNT] if changes else ():
-        judgement = changes[name].judgement if name in changes else None
-        changes[name] = _learnt(
-            tx, name, judgement or judged[name], measured[name].period if name in measured else None
-        )
+        judgement = (changes[name].judgement if name in changes else None) or judged[name]
+        changes[name] = _learnt(tx, name, judgement, measured[name][1] if name in measured else None)
     return changes
 
 
@@ -187,31 +181,29 @@ def _measured(tx: ReadTransaction, seconds: float, judged: Mapping[str, Judgemen
     since = text_at(now - seconds)
     presents = measuring.presents(tx, known, measuring.failing_tasks(tx, known, _MOST_SAMPLED), _MOST_OWED)
     ends = measuring.ends(tx, since, tx.now, _MOST_ENDS)
-    times = measuring.times(tx, since, tx.now, _MOST_SAMPLED) if ends["completed"] else {}
+    if ends["completed"]:
+        measuring.add_times(tx, presents, since, _MOST_SAMPLED)
     for name, count in measuring.absorbed(tx, text_at(now - WINDOW), _MOST_SAMPLED).items():
         presents[name].absorbed = count
     for ended in (State.COMPLETED, State.CANCELLED):
         if ends[ended]:
-            for name, lives in measuring.ended_lives(tx, ended, since, tx.now, _MOST_SAMPLED).items():
-                presents[name].ends = [*presents[name].ends, *lives]
+            measuring.add_ends(tx, presents, ended, since, _MOST_SAMPLED)
     found = {}
     for name in {*presents, *judged}:
         if type(name) is not str:
             continue  # It is not UTF-8.
         present, before = presents[name], judged.get(name, Judgement())
         counted = {field: each[name] for field, each in ends.items()}
-        period, live = _period(
-            now, seconds, present, before.live, counted, times.get(name) or measuring.Times()
-        )
+        period, live = _period(now, seconds, present, before.live, counted)
         if present.states[State.SLEEPING] and (age := before.lives.late_after()) < math.inf:
             measuring.add_waiters(tx, name, present, age)
         if period or present.waiters or before.symptoms:
-            found[name] = _Measured(present, period, live)
+            found[name] = present, period, live
     return found
 
 
 def _period(
-    now: float, seconds: float, present: Present, live: int, counted: dict[str, Any], times: measuring.Times
+    now: float, seconds: float, present: Present, live: int, counted: dict[str, Any]
 ) -> tuple[Period | None, int]:
     """The period that ends now, unless it is empty, and the number of live tasks that follows from it."""
     ended = counted["completed"] + counted["failed"] + counted["cancelled"]
@@ -226,9 +218,9 @@ def _period(
         running=present.states[State.RUNNING],
         waited_seconds=round(present.waited),
         failing_seconds=round(present.failing.seconds) if present.failing else 0,
-        life_seconds=math.ceil(times.life),
-        ran=times.ran,
-        took=times.took,
+        life_seconds=math.ceil(present.life),
+        ran=present.ran,
+        took=present.took,
         **counted,
     )
     return period if any(period[2:]) else None, live + arrived - ended

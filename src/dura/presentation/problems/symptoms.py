@@ -148,16 +148,14 @@ def _slower(symptom: Symptom, *_: object) -> Problem:
         weight=330,
         key=f"slower {symptom.name}",
         view="tasks",
-        advice=_SLOWER_ADVICE,
+        advice="start more workers if all are busy, or else " * bool(symptom.behind) + _SLOWER_ADVICE,
     )
 
 
 def _times(slower: Symptom) -> str:
     seconds, usual = duration(slower.seconds or 0), duration(slower.usual_seconds or 0)
-    times = (
-        f"take about {seconds} with their waits and retries" if slower.behind else f"run for about {seconds}"
-    )
-    return f"{'the slowest tenth of its ' * bool(slower.completed)}tasks {times}, usually {usual}"
+    times = "take about {} with their waits and retries" if slower.behind else "run for about {}"
+    return f"{'the slowest tenth of its ' * bool(slower.completed)}tasks {times.format(seconds)}, usually {usual}"
 
 
 def _overdue(symptom: Symptom, *_: object) -> Problem:

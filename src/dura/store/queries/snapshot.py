@@ -24,9 +24,10 @@ from dura.store.queries.events import (
 from dura.store.queries.expectations import expectations
 from dura.store.queries.failure_groups import failure_groups
 from dura.store.queries.failures import asking_tasks, failed_tasks, failures
-from dura.store.queries.headline import unfinished_since, usual_throughput
+from dura.store.queries.headline import unfinished_since
 from dura.store.queries.health.measuring import failing_tasks
 from dura.store.queries.health.symptoms import SAMPLE, recording_lags, symptoms
+from dura.store.queries.health.usual import usual_throughput
 from dura.store.queries.open_failures import open_failures
 from dura.store.queries.pools import pools, registered_tasks
 from dura.store.queries.process_faults import failing_jobs, failing_processes

@@ -46,9 +46,10 @@ class Judgement(NamedTuple):
     def stored(self) -> str:
         """As JSON."""
         held = [asdict(each.symptom) | {"better_since": each.better_since} for each in self.symptoms.values()]
-        # A pool of version 2.2 needs `lingering`, and refuses other new keys in `usual`.
+        # Pools of earlier versions need these further keys, and those of 2.2 refuse new ones in `usual`.
         usual = self.usual._asdict() | {"lingering": 0.0}
-        parts = {"usual": usual, "symptoms": held, "lives": self.lives._asdict()}
+        lives = {"set_aside": {}, "timed_out_on": [], "timed_out": 0, "completed_at": self.usual.until}
+        parts = {"usual": usual, "symptoms": held, "lives": lives | self.lives._asdict()}
         return json.dumps(self._asdict() | parts, default=to_text)
 
 
@@ -84,35 +85,18 @@ def _judgement(name: str, text: str) -> Judgement:
         for field, default in Usual._field_defaults.items()
         for value in [stored["usual"][field]]
     }
-    held = [_held(name, each) for each in stored["symptoms"]]
-    return Judgement(
-        int(stored["live"]),
-        Usual(**usual),
-        float(stored["learn_at"]),
-        {each.symptom.kind: each for each in held},
-        _lives(stored["lives"]) if "lives" in stored else _lives_like(Usual(**usual)),
-    )
+    held = {each.symptom.kind: each for each in (_held(name, each) for each in stored["symptoms"])}
+    lives = _lives(stored.get("lives"), Usual(**usual))
+    return Judgement(int(stored["live"]), Usual(**usual), float(stored["learn_at"]), held, lives)
 
 
-def _lives(stored: Any) -> Lives:
-    return Lives(
-        durations_of(stored["usual"]),
-        durations_of(stored["set_aside"]),
-        [*map(float, stored["late_on"])],
-        [*map(float, stored["timed_out_on"])],
-        float(stored["completed_at"]),
-        float(stored["timed_out"]),
-        float(stored["known_at"]),
-        bool(stored["plans_timeouts"]),
-    )
-
-
-def _lives_like(usual: Usual) -> Lives:
-    """An older pool keeps only the longest life."""
-    lives = Durations()
-    if usual.completed:
+def _lives(stored: Any, usual: Usual) -> Lives:
+    if stored is None:  # A pool of version 2.2 keeps only the longest life.
+        lives = Durations()
         lives.add(usual.life, min(usual.completed, ENOUGH))
-    return Lives(lives, completed_at=usual.until)
+        return Lives(lives)
+    late_on, known_at = [*map(float, stored["late_on"])], float(stored["known_at"])
+    return Lives(durations_of(stored["usual"]), late_on, known_at, bool(stored["plans_timeouts"]))
 
 
 def _held(name: str, stored: Any) -> Held:

@@ -22,7 +22,6 @@ from dura.store.core.counts import ERROR, MESSAGE
 from dura.store.core.statement import with_fragments
 from dura.store.lifecycle.outcome_sql import IS_NO_WRITE
 from dura.store.lifecycle.waking import IS_STEP_WAIT
-from dura.store.queries.health.lives import End
 from dura.store.queries.health.usual import LINE
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 from dura.store.queries.recent import latest_failures, latest_tasks, timed_tasks
@@ -75,8 +74,12 @@ class Present:
     has_more_waiters: bool = False
     arrivals: Sequence[tuple[float, int]] = ()
     """How many seconds ago how many tasks arrived. It is only read if there are waiters."""
-    ends: Sequence[End] = ()
-    """The tasks that have ended since the previous recording."""
+    ends: list[tuple[float, bool]] = field(default_factory=list)
+    """The lives that have ended since the previous recording, each with whether it had a timeout."""
+    ran: Durations = field(default_factory=Durations)
+    took: Durations = field(default_factory=Durations)
+    life: float = 0.0
+    """How long the completed ones among those took; see `Period`."""
 
     @property
     def live(self) -> int:
@@ -194,6 +197,7 @@ def failing_tasks(tx: ReadTransaction, counts: Sequence[CountRow], most: int) ->
     if not any(row.state in LIVE for row in counts):
         return ()
     latest = latest_failures(tx, "r.run_id, r.task_id, r.attempt, r.failed_at")
+    values = {"since": text_at(tx.moment.timestamp() - DAY), "limit": most}
     rows = tx.rows(
         f"""
         SELECT f.task_name, f.run_id, f.failed_at,
@@ -205,7 +209,7 @@ def failing_tasks(tx: ReadTransaction, counts: Sequence[CountRow], most: int) ->
               FROM ({latest}) r CROSS JOIN tasks t ON t.task_id = r.task_id CROSS JOIN runs n ON n.run_id = t.last_attempt_run
               WHERE t.terminal_at IS NULL AND t.attempts = r.attempt + 1 AND COALESCE(n.sleep_cause, 'backoff') = 'backoff') f
         """,  # noqa: S608 - constants
-        {"since": text_at(tx.moment.timestamp() - DAY), "limit": most},
+        values,
     )
     by_name: defaultdict[str, list[tuple[float, float, Any, Any]]] = defaultdict(list)
     for name, run_id, last, first in rows:
@@ -213,8 +217,7 @@ def failing_tasks(tx: ReadTransaction, counts: Sequence[CountRow], most: int) ->
             by_name[str(name)].append((_age(tx, last), _age(tx, first), run_id, first))
     if not by_name:
         return ()
-    read = f"SELECT count(*) FROM ({latest}) r"  # noqa: S608 - constants
-    capped = tx.count(read, {"since": text_at(tx.moment.timestamp() - DAY), "limit": most}) == most
+    capped = tx.count(f"SELECT count(*) FROM ({latest}) r", values) == most  # noqa: S608 - constants
     error_of = f"SELECT {ERROR}, {MESSAGE} FROM runs r WHERE r.run_id = ?"  # noqa: S608 - constants
     live = Counter[str]()
     for row in counts:
@@ -260,44 +263,31 @@ def absorbed(tx: ReadTransaction, since: str, most: int) -> Counter[str]:
     return _by_name(tx.rows(sql, {"state": State.FAILED.value, "since": since, "limit": most}))
 
 
-@dataclass(slots=True)
-class Times:
-    """How long the completed tasks of a name took; see `Period`."""
-
-    ran: Durations = field(default_factory=Durations)
-    took: Durations = field(default_factory=Durations)
-    life: float = 0.0
-
-
-def times(tx: ReadTransaction, since: str, until: str, most: int) -> defaultdict[str, Times]:
-    """Return by name the durations of the latest `most` tasks that completed from `since` to just before `until`."""
-    found: defaultdict[str, Times] = defaultdict(Times)
+def add_times(tx: ReadTransaction, found: defaultdict[str, Present], since: str, most: int) -> None:
+    """Find the durations of the latest `most` tasks that completed from `since` to just before the present."""
     for task in timed_tasks(tx, since, most):
-        if task.ended_at < until:
+        if task.ended_at < tx.now:
             each = found[task.name]
             if task.is_measured:
                 each.ran.add(task.ran)
             each.took.add(task.took)
             each.life = max(each.life, task.life)
-    return found
 
 
-def ended_lives(
-    tx: ReadTransaction, state: State, since: str, until: str, most: int
-) -> defaultdict[str, list[End]]:
-    """Return by name the latest `most` tasks that ended in a state, from `since` to just before `until`."""
+def add_ends(
+    tx: ReadTransaction, found: defaultdict[str, Present], state: State, since: str, most: int
+) -> None:
+    """Find the lives of the latest `most` tasks that ended in a state, from `since` to just before the present."""
     latest = latest_tasks(tx, "t.task_id, t.task_name, t.first_started_at, t.terminal_at, t.restarts")
     sql = f"""
         SELECT t.task_name, t.terminal_at, t.task_id, t.first_started_at, {_FIRST_RUN},
                (SELECT 1 FROM checkpoints c WHERE c.task_id = t.task_id AND c.kind = '{OutcomeKind.TIMEOUT}' LIMIT 1)
         FROM ({latest}) t WHERE t.terminal_at < :until AND t.first_started_at IS NOT NULL
     """  # noqa: S608 - constants
-    found = defaultdict(list)
-    values = {"state": state.value, "since": since, "until": until, "limit": most}
+    values = {"state": state.value, "since": since, "until": tx.now, "limit": most}
     for name, ended, task_id, started, first, attempt, has_timed_out in tx.rows(sql, values):
         life = _age_across_restarts(tx, task_id, first or started, attempt) - _age(tx, ended)
-        found[str(name)].append(End(life, bool(has_timed_out), state is State.COMPLETED))
-    return found
+        found[str(name)].ends.append((life, bool(has_timed_out)))
 
 
 def add_waiters(tx: ReadTransaction, name: str, present: Present, late_after: float) -> None:

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
-from itertools import accumulate, combinations, pairwise, takewhile
+from itertools import combinations, pairwise, takewhile
 from typing import Any, Final, NamedTuple
 
 from dura.records import Symptom
@@ -147,7 +147,8 @@ def _retried(evidence: Evidence) -> list[_Scored]:
     # The fewer tasks the usual rests on, the more retries it may have missed.
     odds = TIMES * usual.retries + max(1 / ENOUGH, TIMES / usual.completed)
     failed = retried = completed = went_well = 0
-    found, facts = [], {}
+    found: list[_Scored] = []
+    facts: dict[str, Any] = {}
     for count, each in enumerate(evidence.since(min(evidence.now - usual.until, DAY)), 1):
         failed, completed = failed + each.failed_attempts, completed + each.completed
         retried += max(each.failed_attempts - each.failed, 0)
@@ -191,13 +192,10 @@ def _growing(evidence: Evidence) -> Iterator[_Scored]:
     completed = sum(each.completed for each in evidence.since(evidence.window))
     peak = max(TIMES / 2 * usual.owed, usual.owed + usual.most_arrived)
     score = owed / max(peak + LINE, completed * FELT_WAIT / evidence.window)
-    if (
-        score < _CLEARED
-        or _shrinks(evidence)
-        or (present.line()["behind"] == "worker" and present.waited < FELT_WAIT)
-    ):
+    if score < _CLEARED or _shrinks(evidence):
         return
-    facts = present.line()
+    if (facts := present.line())["behind"] == "worker" and present.waited < FELT_WAIT:
+        return
     for width in (evidence.line_window, evidence.line_window * HOUR / WINDOW):
         first, second, third = (min(lengths) for lengths in _lengths(evidence, width, 3))
         is_fed = any(each.arrived for each in evidence.since(width)) or facts["behind"] == "message"
@@ -235,18 +233,14 @@ def _slower(evidence: Evidence) -> Iterator[_Scored]:
         durations, used = _latest_durations(periods, field, tasks, lately)
         if not limits or usual.completed < least or durations.total() < tasks:
             continue
-        is_over = (
-            _latest_durations(periods, field, 5, lately)[0].percentile(part) or 0
-        ) <= TIMES / 2 * limits[part]
+        latest, _ = _latest_durations(periods, field, 5, lately)
+        is_over = (latest.percentile(part) or 0) <= TIMES / 2 * limits[part]
         peak = max(each.owed for each in periods[: used + 1])
         if is_over or (field == "took" and peak >= LINE and evidence.present.owed.total() < peak):
             continue  # Long waits are expected while a line is being worked off.
-        limit = (
-            max(_SLOWER_TIMES * limits[part], factor * limits[higher]) * (1 + TIMES / usual.completed)
-            + _FELT_SECONDS[field]
-        )
+        limit = max(_SLOWER_TIMES * limits[part], factor * limits[higher]) * (1 + TIMES / usual.completed)
         # Nobody feels some more seconds in a task that waits for minutes anyway.
-        limit = max(limit, min(usual.least_life, WINDOW) / 2)
+        limit = max(limit + _FELT_SECONDS[field], min(usual.least_life, WINDOW) / 2)
         seconds = durations.percentile(part) or 0.0
         facts = {"seconds": seconds, "usual_seconds": limits[part], "behind": "worker" * (field == "took")}
         # Half of the limit is hardly slower than usual, so the symptom has to end before that. Waits are only
@@ -269,41 +263,31 @@ def _latest_durations(periods: Sequence[Period], field: str, tasks: int, least: 
 
 def _overdue(evidence: Evidence) -> Iterator[_Scored]:
     """More tasks have reached some age than would if each usual life were twice as long."""
-    present, lives = evidence.present, evidence.lives
+    lives, capped = evidence.lives.usual, evidence.present.has_more_waiters
     if not (ages := _counted_ages(evidence)):
         return
+    median = lives.percentile(0.5)
+    facts = {"tasks": len(ages), "capped": capped, "seconds": ages[-1], "usual_seconds": median}
     # Each band of ages is twice as wide as the one before. Any run of bands may hold the tasks of an incident.
-    first = lives.late_after()
+    first = evidence.lives.late_after()
     edges = [first * 2**number for number in range(int(math.log2(max(ages[-1] / first, 1))) + 2)]
-    younger = [bisect_left(ages, edge) for edge in edges]
-    expected = [0.0, *accumulate(_still_alive(evidence, *band) for band in pairwise(edges))]
-    facts = {
-        "seconds": ages[-1],
-        "usual_seconds": lives.usual.percentile(0.5),
-        "capped": present.has_more_waiters,
-    }
-    least = math.ceil(SAMPLE / lives.usual.total())
-    timed_out = 0 if lives.plans_timeouts else lives.timed_out
+    expected = [_still_alive(evidence, *band) for band in pairwise(edges)]
     for low, high in combinations(range(len(edges)), 2):
-        usual = expected[high] - expected[low]
-        allowed = usual + TIMES * math.sqrt(usual) + least
-        yield (younger[high] - younger[low] + timed_out) / allowed, facts | {"tasks": len(ages)}
+        late, usual = bisect_left(ages, edges[high]) - bisect_left(ages, edges[low]), sum(expected[low:high])
+        yield late / (usual + TIMES * math.sqrt(usual) + math.ceil(SAMPLE / lives.total())), facts
 
 
 def _counted_ages(evidence: Evidence) -> list[float]:
     """The ages of the late tasks, in ascending order. Timers count only if many have begun since the name last completed a task."""
-    lives, waiters = evidence.lives, evidence.present.waiters
+    lives, waiters, now = evidence.lives, evidence.present.waiters, evidence.now
     timed = [each.age for each in waiters if each.has_timeout and not each.is_timer]
     timers = [each.age for each in waiters if each.is_timer]
-    if (
-        lives.plans_timeouts
-        or len(timed) + lives.timed_out < TIMES
-        or lives.is_early(evidence.now - max(timed, default=0))
-    ):
+    if lives.plans_timeouts or len(timed) < TIMES or lives.is_early(now - max(timed)):
         timed, timers = [], timers + timed
-    timers = [age for age in timers if age < evidence.now - lives.completed_at]
+    completed_at = max([evidence.usual.until, *(each.ended for each in evidence.periods if each.completed)])
+    timers = [age for age in timers if age < now - completed_at]
     endless = [each.age for each in waiters if not (each.has_timeout or each.is_timer)]
-    return sorted(endless + timed + (timers if len(timers) + lives.timed_out >= ENOUGH else []))
+    return sorted(endless + timed + (timers if len(timers) >= ENOUGH else []))
 
 
 def _still_alive(evidence: Evidence, youngest: float, oldest: float) -> float:
@@ -320,10 +304,6 @@ def _still_alive(evidence: Evidence, youngest: float, oldest: float) -> float:
     )
 
 
-_RULES: Final[dict[SymptomKind, Any]] = {
-    "failing": _failing,
-    "stuck": _stuck,
-    "growing": _growing,
-    "slower": _slower,
-    "overdue": _overdue,
-}
+_RULES: Final[dict[SymptomKind, Callable[[Evidence], Iterator[_Scored]]]] = {
+    "failing": _failing, "stuck": _stuck, "growing": _growing, "slower": _slower, "overdue": _overdue,
+}  # fmt: skip

@@ -10,19 +10,14 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from itertools import groupby
-from statistics import median_low
+from statistics import median, median_low
 from typing import Final, NamedTuple
 
-from dura.store.queries.read_transaction import ReadTransaction
-from dura.store.upkeep.series import (
-    DAY,
-    LATEST,
-    Durations,
-    Period,
-    by_hour,
-    merged,
-    periods_of,
-)
+from dura.records import Throughput
+from dura.reserved import StateNamespace
+from dura.store.queries.read_transaction import ReadTransaction, moment_of
+from dura.store.upkeep import series
+from dura.store.upkeep.series import DAY, HOUR, Durations, Period, by_hour, merged, text_at
 
 WINDOW: Final = 600.0
 """How long "lately" is, and how long any work may wait."""
@@ -46,6 +41,19 @@ SAMPLE: Final = 30
 """How many durations give a percentile that can be compared."""
 
 _ALL_PERIODS: Final = 10_000
+
+_COMPARED: Final = 7
+"""How many earlier days, or hours, give the usual throughput."""
+
+_FIRST_RECORDED: Final = f"""
+    SELECT min((SELECT s.began_at FROM dura_series s WHERE s.task_name = h.key ORDER BY s.ended_at LIMIT 1))
+    FROM state h WHERE h.namespace = '{StateNamespace.HEALTH}'
+"""  # noqa: S608 - a constant
+
+_RECORDED_BETWEEN: Final = f"""
+    SELECT COALESCE(sum(s.completed), 0), COALESCE(sum(s.failed_attempts), 0) FROM state h CROSS JOIN dura_series s
+    WHERE h.namespace = '{StateNamespace.HEALTH}' AND s.task_name = h.key AND s.ended_at > ? AND s.ended_at <= ?
+"""  # noqa: S608 - a constant
 
 
 class Usual(NamedTuple):
@@ -81,15 +89,12 @@ def name_usual(tx: ReadTransaction, name: str) -> Usual:
 
 def series_of(tx: ReadTransaction, name: str) -> list[Period]:
     """Return all periods of a name, the oldest first."""
-    return periods_of(tx.rows(LATEST, (name, "", _ALL_PERIODS))) if tx.records_series else []
+    return series.periods_of(tx.rows(series.LATEST, (name, "", _ALL_PERIODS))) if tx.records_series else []
 
 
 def learning_edge(periods: Sequence[Period], now: float) -> float:
     """Return the time up to which a series shows what is usual, when the time after it is to be judged."""
-    # A line that has not ended is not usual, however long it has stood.
-    calm = (each for each in periods if each.waited_seconds < FELT_WAIT and each.owed < LINE + each.completed)
-    edge = max((periods[0].began + now) / 2, now - LEARNT_AFTER)
-    return min(edge, max((each.ended for each in calm), default=0.0))
+    return max((periods[0].began + now) / 2, now - LEARNT_AFTER)
 
 
 def usual_of(periods: Sequence[Period], edge: float) -> Usual:
@@ -106,21 +111,46 @@ def usual_of(periods: Sequence[Period], edge: float) -> Usual:
     days = [hours for hours in grouped if any(each.completed for each in hours)]
     totals = [merged(hours) for hours in days]
     total = merged(totals)
+    # A line that has not ended is not usual, however long it has stood.
+    calm = (each for each in periods if each.waited_seconds < FELT_WAIT and each.owed < LINE + each.completed)
+    calm_at = max((each.ended for each in calm), default=0.0)
+    settled = [[each if each.ended <= calm_at else Period(0, 0) for each in hours] for hours in days]
     return Usual(
         completed=total.completed,
         until=max(each.ended for each in old if each.completed),
         retries=_ordinary([max(day.failed_attempts - day.failed, 0) / day.completed for day in totals]),
         failed=median_low(map(_failed_share, days)),
         most_arrived=int(_ordinary([day.most_arrived for day in totals])),
-        owed=median_low(day.owed for day in totals),
-        waited=_peak(days, lambda hour: hour.waited_seconds),
+        owed=median_low(max(each.owed for each in hours) for hours in settled),
+        waited=_peak(settled, lambda hour: hour.waited_seconds),
         # Failures count only for as long as a task that has completed could have had them.
         failing=min(_peak(days, lambda hour: hour.failing_seconds), total.life_seconds),
         life=total.life_seconds,
         least_life=min(each.life_seconds for hours in days for each in hours if each.completed),
         ran=_slowest([[each.ran for each in hours] for hours in days]),
-        took=_slowest([[each.took for each in hours] for hours in days]),
+        took=_slowest([[each.took for each in hours] for hours in settled]),
     )
+
+
+def usual_throughput(tx: ReadTransaction, throughput: Throughput) -> tuple[float, float] | None:
+    """Return the completed tasks and failed attempts that are usual in a period like that of `throughput`; None without a history.
+
+    They are the medians of the same hour on earlier days, scaled to the period, since older history is kept by the hour. On its
+    first day, a store is compared with the hours before.
+    """
+    row = tx.first(_FIRST_RECORDED) if tx.records_series else None
+    if row is None or (first := moment_of(row[0])) is None:
+        return None
+    span = throughput.bucket_seconds * len(throughput.completed)
+    width = max(span, HOUR)
+    end = math.ceil((tx.moment.timestamp() - min(span, HOUR) / 2) / HOUR) * HOUR
+    for step in (DAY, width):
+        starts = [end - width - step * back for back in range(1, _COMPARED + 1)]
+        edges = [text_at(at) for each in starts if each >= first.timestamp() for at in (each, each + width)]
+        if edges and (rows := tx.rows(" UNION ALL ".join([_RECORDED_BETWEEN] * (len(edges) // 2)), edges)):
+            completed, failed = (median(float(row[place]) for row in rows) * span / width for place in (0, 1))
+            return completed, failed
+    return None
 
 
 def fails_too_often(failed: int, completed: int, share: float) -> bool:
@@ -153,11 +183,8 @@ def _slowest(days: Sequence[Sequence[Durations]]) -> list[float]:
     if sum(each.total() for hours in days for each in hours) < SAMPLE * len(days):
         days = [[each for hours in days for each in hours]]
     samples = [found for hours in days if (found := _samples(hours))]
-    if not samples:
-        return []
-    return [
-        _ordinary([max(each.percentile(part) or 0.0 for each in day) for day in samples]) for part in PARTS
-    ]
+    slowest = ([max(each.percentile(part) or 0.0 for each in day) for day in samples] for part in PARTS)
+    return [*map(_ordinary, slowest)] if samples else []
 
 
 def _samples(hours: Sequence[Durations]) -> list[Durations]:
