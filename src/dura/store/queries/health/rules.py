@@ -146,23 +146,27 @@ def _retried(evidence: Evidence) -> list[_Scored]:
         return []
     # The fewer tasks the usual rests on, the more retries it may have missed.
     odds = TIMES * usual.retries + max(1 / ENOUGH, TIMES / usual.completed)
-    failed = retried = completed = went_well = 0
+    failed = retried = completed = went_well = in_a_row = 0
     found: list[_Scored] = []
     facts: dict[str, Any] = {}
     for count, each in enumerate(evidence.since(min(evidence.now - usual.until, DAY)), 1):
         failed, completed = failed + each.failed_attempts, completed + each.completed
         retried += max(each.failed_attempts - each.failed, 0)
-        went_well = went_well if failed else completed
+        in_a_row = 0 if each.failed_attempts else in_a_row + each.completed
+        went_well = went_well if failed else in_a_row
         if each.failed_attempts:
             facts = {"failed": failed, "completed": completed, "seconds": evidence.now - each.began}
         if went_well * retried >= ENOUGH * (completed - went_well + 1):
             return []  # The tasks that have completed since the last failure would have brought ten retries.
-        if count >= lately and completed >= ENOUGH and retried <= _CLEARED * odds * completed:
+        is_well = completed >= ENOUGH and retried <= _CLEARED * odds * completed
+        if count > lately and (is_well or in_a_row >= ENOUGH):
             break  # What came before so many tasks that went well is over.
         if count == lately or (count > lately and each.failed_attempts):
             least = ENOUGH if completed < ENOUGH else TIMES + 1
             found.append((retried / _beyond_chance(odds * (completed + 1), least), facts))
-    return found
+    # Retries that are too few to begin a symptom keep one only while they go on.
+    goes_on = any(each.failed_attempts for each in evidence.since(evidence.window))
+    return [each for each in found if goes_on or each[0] >= 1]
 
 
 def _beyond_chance(expected: float, least: float) -> float:

@@ -115,6 +115,8 @@ def usual_of(periods: Sequence[Period], edge: float) -> Usual:
     calm = (each for each in periods if each.waited_seconds < FELT_WAIT and each.owed < LINE + each.completed)
     calm_at = max((each.ended for each in calm), default=0.0)
     settled = [[each if each.ended <= calm_at else Period(0, 0) for each in hours] for hours in days]
+    # Of tasks that wait and have no steps, only the odd one that did not have to wait is measured.
+    is_measured = total.ran.total() >= min(total.completed / 2, LINE)
     return Usual(
         completed=total.completed,
         until=max(each.ended for each in old if each.completed),
@@ -127,7 +129,7 @@ def usual_of(periods: Sequence[Period], edge: float) -> Usual:
         failing=min(_peak(days, lambda hour: hour.failing_seconds), total.life_seconds),
         life=total.life_seconds,
         least_life=min(each.life_seconds for hours in days for each in hours if each.completed),
-        ran=_slowest([[each.ran for each in hours] for hours in days]),
+        ran=_slowest([[each.ran for each in hours] for hours in days]) if is_measured else (),
         took=_slowest([[each.took for each in hours] for hours in settled]),
     )
 
