@@ -243,8 +243,9 @@ def _slower(evidence: Evidence) -> Iterator[_Scored]:
         if is_over or (field == "took" and peak >= LINE and evidence.present.owed.total() < peak):
             continue  # Long waits are expected while a line is being worked off.
         limit = max(_SLOWER_TIMES * limits[part], factor * limits[higher]) * (1 + TIMES / usual.completed)
-        # Nobody feels some more seconds in a task that waits for minutes anyway.
-        limit = max(limit + _FELT_SECONDS[field], min(usual.least_life, WINDOW) / 2)
+        # Nobody feels some more seconds in a task that waits for five minutes anyway.
+        unfelt = min(usual.least_life, WINDOW) / 2 if usual.least_life > WINDOW / 2 else 0.0
+        limit = max(limit + _FELT_SECONDS[field], unfelt)
         seconds = durations.percentile(part) or 0.0
         facts = {"seconds": seconds, "usual_seconds": limits[part], "behind": "worker" * (field == "took")}
         # Half of the limit is hardly slower than usual, so the symptom has to end before that. Waits are only
