@@ -129,6 +129,8 @@ WAYS: Final[dict[type, Any]] = {
 }
 """Records that are questions."""
 
+NEVER_EMPTY: Final = ("chain", "names", "task_names", "earlier", "later")
+
 
 def told_apart(records: list[Any]) -> tuple[Any, ...]:
     found = []
@@ -187,7 +189,7 @@ def of_hint(name: str, hint: Any) -> st.SearchStrategy[Any]:
         if name == "where":
             return st.just(())
         items = MOMENTS.filter(bool) if item is datetime else of_hint("", item)
-        held = st.lists(items, min_size=int(name in ("chain", "names")), max_size=3)
+        held = st.lists(items, min_size=int(name in NEVER_EMPTY), max_size=3)
         return held.map(told_apart) if is_dataclass(item) else held.map(tuple)
     if isinstance(hint, type) and issubclass(hint, Enum):
         return st.sampled_from(hint)

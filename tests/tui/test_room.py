@@ -83,6 +83,8 @@ async def test_an_approver_sees_the_details_of_the_selected_question(
 async def test_leases_say_what_follows_only_if_a_run_would_fail_and_mark_only_what_hangs(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
+    engine.spawn_task(name="label", params=None)
+    engine.complete_run(run_id=claim(engine).run_id, result=None)
     for pause in (1, 3 * 3600, 0):
         engine.spawn_task(name="label", params=None)
         claim(engine, timeout_secs=86_400)

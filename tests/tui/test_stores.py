@@ -131,7 +131,7 @@ async def test_a_store_in_the_background_is_marked_when_it_needs_somebody(
     engine: DurableEngine, path: Address, mail: DurableEngine, clock: ManualClock
 ) -> None:
     mail.spawn_task(name="send_letter", params=None)
-    clock.advance(60)
+    clock.advance(120)
     async with running(path, clock, others=[Path(mail.db_path)]) as pilot:
         # Its one task waits, and there is no worker.
         await until(pilot, lambda: "mail.db ▲1" in stores(pilot))
