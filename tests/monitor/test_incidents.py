@@ -55,7 +55,9 @@ def test_the_first_line_names_the_cause_that_was_planted(shop, plant, seed):
     dice = Random(f"{plant.__name__} {seed}")
     do_healthy_work(shop, dice, 0.5)
     kind, words, task_id, cause = plant(shop, dice)
-    shop.let_time_pass()
+    # A line is only stuck if two recordings have seen it stand.
+    shop.let_time_pass(600)
+    shop.let_time_pass(600)
     assert shop.problems()[0].kind == kind, first_line(shop)
     assert first_line(shop).startswith("! ")
     assert words in first_line(shop)

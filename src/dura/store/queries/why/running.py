@@ -123,12 +123,12 @@ class RunningTasks:
         name, history = step.step_name if step else "", self._times_of(lease.name)
         if times := sorted(history.get(name, ())):
             reason = replace(reason, usual_seconds=times[len(times) // 2])
-            notice = longest = max(_patience(times), SLOW_SECONDS)
+            notice = longest = max(_patience(times, len(times)), SLOW_SECONDS)
         else:
             # The name's usual also knows rare tasks, which are not among the latest that have completed.
             usual = self._usual.get(lease.name) or name_usual(self._tx, lease.name)
             self._usual[lease.name] = usual
-            whole = _patience(usual.ran) if usual.ran else 0.0
+            whole = _patience(usual.ran, usual.completed) if usual.ran else 0.0
             notice = max(whole, _NOTICE_SECONDS)
             # What whole tasks took says nothing of a step that the latest tasks did not have.
             longest = notice if whole and not (name and history) else max(whole, _HOUR)
@@ -182,10 +182,10 @@ class RunningTasks:
         return self._completed
 
 
-def _patience(times: Sequence[float]) -> float:
-    """How long a step may take, by sorted durations or percentiles. It gets more if they are few, or vary."""
+def _patience(times: Sequence[float], count: int) -> float:
+    """How long a step may take, by sorted times that stand for `count` durations. Varying times get more."""
     median, slow = times[(len(times) - 1) // 2], times[len(times) * 9 // 10]
     most = max(_MOST_TIMES * slow, min(_MOST_TIMES_IF_SHORT * slow, _HOUR))
-    if len(times) < _ENOUGH or not median:
+    if count < _ENOUGH or not median:
         return most
     return min(_TIMES_THE_USUAL * slow * (times[-1] / median) ** 2, most)
