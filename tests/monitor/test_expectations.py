@@ -375,3 +375,11 @@ def test_a_limit_for_the_end_replaces_hangs_and_stuck_schedules(
         snapshot.taken_at,
     )
     assert {each.kind for each in found} & {Kind.HUNG, Kind.SCHEDULE_STUCK} == kinds
+
+
+def test_a_delay_goes_on_counting_between_two_reads(shop: Shop) -> None:
+    shop.deploy(Expect(start_within="1m")).spawn()
+    shop.clock.advance(2 * MINUTE)
+    found = problems(shop.look(), shop.clock() + timedelta(minutes=3))
+    [late] = (each for each in found if each.kind is Kind.UNMET_EXPECTATION)
+    assert plain(late.text).endswith("it has been due for 5m")

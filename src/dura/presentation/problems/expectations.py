@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
+from datetime import datetime
 
-from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter
+from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter, seconds_since
 from dura.records import Cause, Expectation, Holdup, Snapshot
 from dura.text.display import printable
 from dura.text.durations import duration, exact_duration
@@ -35,12 +36,13 @@ def without_replaced(snapshot: Snapshot) -> Snapshot:
     )
 
 
-def expectation_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def expectation_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     """A warning for each expectation that is not met."""
     for each in snapshot.expectations:
         if each.late_seconds is not None:
             is_paused = not each.past and any(each.queue == paused.queue for paused in snapshot.paused)
-            sentence, line, advice = _words(each, duration(each.late_seconds), exact_duration(each.seconds))
+            took = each.late_seconds + (0 if each.past else seconds_since(snapshot.taken_at, now))
+            sentence, line, advice = _words(each, duration(took), exact_duration(each.seconds))
             yield Problem(
                 kind=Kind.UNMET_EXPECTATION, severity=Severity.WARNING, weight=570, tasks=each.tasks, view="tasks",
                 key=f"{each.part} {each.names[0]}", label=printable(each.names[0]), sentence=sentence,

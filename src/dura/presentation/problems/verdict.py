@@ -108,7 +108,7 @@ def problems(
     snapshot = without_replaced(snapshot)
     found = [
         *holdup_problems(snapshot, now),
-        *expectation_problems(snapshot),
+        *expectation_problems(snapshot, now),
         *expiring_leases(snapshot, now, Severity.WARNING if watched else Severity.NOTICE),
         *crash_loop(snapshot, now),
         *write_problems(snapshot),
