@@ -382,4 +382,4 @@ def test_a_delay_goes_on_counting_between_two_reads(shop: Shop) -> None:
     shop.clock.advance(2 * MINUTE)
     found = problems(shop.look(), shop.clock() + timedelta(minutes=3))
     [late] = (each for each in found if each.kind is Kind.UNMET_EXPECTATION)
-    assert plain(late.text).endswith("it has been due for 5m")
+    assert plain(late.text).endswith("it has been due for 5m 00s")
