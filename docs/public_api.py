@@ -15,8 +15,8 @@ PAGES = ("app.md", "engine.md", "monitor-api.md", "extras.md")
 NAME_LIST = re.compile(r"(?<=\n\n)(?:`dura\.[\w.*]+`,\s)*`dura\.[\w.*]+`$(?!\n.)", re.MULTILINE)
 """A paragraph that has nothing but names. `MODULE.*` stands for the module's exports that no page lists."""
 
-NOT_EXPORTED = {"dura.Task": "dura.app.task.Task", "dura.Writer": "dura.app.transactions.Writer"}
-"""Programs get these from `@app.task` and `app.using`, and need not import them."""
+NOT_EXPORTED = {"dura.Writer": "dura.app.transactions.Writer"}
+"""Programs get a `Writer` from `app.using`, and need not import it."""
 
 INTERNAL = {
     "dura.Dura": {"endings", "hooks", "importer", "module", "queue_limits", "task_modules"},

@@ -63,6 +63,7 @@ _LAZY: Final = {
     "app.scheduling": ("ScheduleInfo",),
     "app.declaring.steps": ("Step",),
     "app.streams": ("Item",),
+    "app.task": ("Task",),
     "app.transactions": ("Transaction",),
     "engine": ("DurableEngine",),
     "health": ("Heartbeat",),
@@ -101,6 +102,7 @@ if TYPE_CHECKING:
     from dura.app.questions import Question
     from dura.app.scheduling import ScheduleInfo
     from dura.app.streams import Item
+    from dura.app.task import Task
     from dura.app.transactions import Transaction
     from dura.engine import DurableEngine
     from dura.health import Heartbeat
@@ -182,6 +184,7 @@ __all__ = [
     "StoreNeedsUpgrade",
     "StoreNotFound",
     "StoreTooNew",
+    "Task",
     "TaskCancelledError",
     "TaskFailed",
     "TaskInfo",

@@ -8,9 +8,12 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from dura.clock import system_clock
+from dura.lazy import for_hints
 
 if TYPE_CHECKING:
     from dura.text.durations import Duration
+else:
+    Duration = for_hints("dura.text.durations", "Duration")
 
 E = TypeVar("E", bound=BaseException)
 

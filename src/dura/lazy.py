@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
 from types import ModuleType
+from typing import ForwardRef
 
 
 def lazy_exports(package: str, modules: Mapping[str, Sequence[str]]) -> Callable[[str], object]:
@@ -36,3 +37,12 @@ def load_exports(package: ModuleType) -> None:
     """Load the modules of all names in the package's `__all__` now."""
     for name in package.__all__:
         getattr(package, name)
+
+
+def for_hints(module: str, name: str) -> ForwardRef:
+    """Return a stand-in for a name that is only imported for type checkers.
+
+    `typing.get_type_hints` imports the module when it meets the stand-in, so public annotations resolve
+    although a spawn does not load what they name.
+    """
+    return ForwardRef(f"__import__({module!r}, fromlist=[{name!r}]).{name}")

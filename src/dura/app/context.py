@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, TypeVar
 from dura.app.base_context import BaseContext, end_of_sleep, new_params
 from dura.app.children import Children, Outcomes
 from dura.app.declaring.steps import Step, StepCall, Undo
+from dura.app.handle import Handle
 from dura.app.messages import Misfit
 from dura.app.questions import NO_DEFAULT, Question, read_event
 from dura.app.receiving import set_aside
@@ -31,8 +32,6 @@ from dura.values import codec_of, payload_form
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
-
-    from dura.app.handle import Handle
 P = ParamSpec("P")
 F = ParamSpec("F")
 R = TypeVar("R")

@@ -19,6 +19,7 @@ from dura.app.writes import write_once, writing_run
 from dura.checks import timeout_of
 from dura.engine.base import actor_of
 from dura.errors import EventTimeout, InvalidRunState, TaskNotFound, TransactionError
+from dura.lazy import for_hints
 from dura.log import logger_of
 from dura.records import FullTaskInfo
 from dura.records.outcomes import Stored, task_in
@@ -37,6 +38,9 @@ if TYPE_CHECKING:
     from dura.app.replay.spawns import Spawn
     from dura.app.replay.withheld import Missing
     from dura.app.running.run import TaskRun
+else:
+    Spawn = for_hints("dura.app.replay.spawns", "Spawn")
+    TaskRun = for_hints("dura.app.running.run", "TaskRun")
 
 R = TypeVar("R")
 T = TypeVar("T")

@@ -17,6 +17,7 @@ from dura.app.task import Task, as_task
 from dura.checks import check_name, check_text
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue, shown
+from dura.lazy import for_hints
 from dura.stored_json.codec import decode
 from dura.text.durations import Duration
 
@@ -27,6 +28,10 @@ if TYPE_CHECKING:
     from dura.store.core.transaction import Transaction
     from dura.store.operations.schedules import Definition, Schedule
     from dura.timing import Cron, Every
+else:
+    Cron = for_hints("dura.timing", "Cron")
+    Every = for_hints("dura.timing", "Every")
+    Definition = for_hints("dura.store.operations.schedules", "Definition")
 
 P = ParamSpec("P")
 

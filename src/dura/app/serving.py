@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dura.address import without_password
 from dura.checks import seconds_of
 from dura.errors import InvalidValue, shown
+from dura.lazy import for_hints
 from dura.log import logger_of
 from dura.store.operations.claim import DEFAULT_LEASE_SECONDS
 from dura.system.signals import join_interruptibly
@@ -19,6 +20,8 @@ from dura.text.durations import Duration
 if TYPE_CHECKING:
     from dura.health import Heartbeat
     from dura.workers.worker import WorkerOptions
+else:
+    Heartbeat = for_hints("dura.health", "Heartbeat")
 
 logger = logger_of("dura.app")
 

@@ -25,6 +25,7 @@ from dura.checks import check_name, check_optional_name, check_text, check_unres
 from dura.current import once
 from dura.engine.base import actor_of
 from dura.errors import InvalidValue, TransactionError, shown
+from dura.lazy import for_hints
 from dura.records import FullTaskInfo, OpenQuestion
 from dura.records.outcomes import Stored
 from dura.store.core.backend import ReadOnly
@@ -40,6 +41,10 @@ from dura.values import as_payload
 if TYPE_CHECKING:
     from dura.app.running.run import TaskRun
     from dura.timing import Cron, Every
+else:
+    Cron = for_hints("dura.timing", "Cron")
+    Every = for_hints("dura.timing", "Every")
+    TaskRun = for_hints("dura.app.running.run", "TaskRun")
 
 F = ParamSpec("F")
 P = ParamSpec("P")

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from dura.checks import check_seconds, seconds_of
 from dura.clock import Clock
 from dura.errors import StoreBusy, StoreError
+from dura.lazy import for_hints
 from dura.locks import Lock
 from dura.log import logger_of
 from dura.metrics.gauges import GAUGES, UNREADABLE, WANT, Measured, measure
@@ -20,6 +21,8 @@ from dura.text.durations import Duration
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
+else:
+    Metric = for_hints("prometheus_client", "Metric")
 
 _log: Final = logger_of("dura.metrics")
 

@@ -1,0 +1,29 @@
+"""The annotations of public names can be evaluated, as documentation tools and runtime checkers do."""
+
+from __future__ import annotations
+
+import inspect
+from typing import get_type_hints
+
+import pytest
+
+import dura
+
+
+@pytest.mark.parametrize("name", dura.__all__)
+def test_the_hints_of_a_public_name_and_its_methods_resolve(name: str) -> None:
+    found = getattr(dura, name)
+    parts = [found]
+    if inspect.isclass(found):
+        for member, value in inspect.getmembers_static(found):
+            function = getattr(value, "fget", None) or getattr(value, "__func__", value)
+            if inspect.isfunction(function) and (member == "__init__" or not member.startswith("_")):
+                parts.append(function)
+    for part in parts:
+        assert "__import__" not in repr(get_type_hints(part)), part
+
+
+def test_hints_name_the_real_classes() -> None:
+    assert get_type_hints(dura.Dura.task)["limit"] == dura.Limit | None
+    assert get_type_hints(dura.ScheduleInfo)["when"] == dura.Cron | dura.Every
+    assert get_type_hints(dura.Context.spawn)["task"].__origin__ is dura.Task
