@@ -44,6 +44,14 @@ def prepare_streams() -> None:
             stream.reconfigure(errors=errors)  # type: ignore[union-attr]
 
 
+def flush_each_line() -> None:
+    """Make standard output write each line at once, also to a file or a pipe. Standard error does that already."""
+    # A stream that the application has put in place of the original one often passes its text on to that.
+    for stream in (sys.stdout, sys.__stdout__):
+        with suppress(AttributeError, OSError, ValueError):
+            stream.reconfigure(line_buffering=True)  # type: ignore[union-attr]
+
+
 def is_terminal(stream: TextIO | None) -> bool:
     """Return whether the stream is a terminal. A stream that was closed before the start is None."""
     try:

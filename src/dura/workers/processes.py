@@ -49,6 +49,7 @@ from dura.system import resident_memory
 from dura.system.children import Connection, describe_end, may_be_child_of, starting_child, wait_for_messages
 from dura.system.programs import Programs, mark_programs
 from dura.system.signals import STOP_SIGNALS, unblock_signals
+from dura.system.streams import flush_each_line
 from dura.text.sizes import memory_size
 from dura.workers.executor import Handler
 from dura.workers.exiting import begin_exit
@@ -592,6 +593,7 @@ class ProcessSlot:
 def run_child(connection: Connection, parent: int, share: bytes, max_memory: int | None = None) -> None:
     """Run some of the pool's workers in this process, until the parent says to stop or is gone."""
     mark_programs()
+    flush_each_line()
     if os.isatty(0):
         sys.stdin = open(0, closefd=False)  # noqa: SIM115 - multiprocessing has closed it, but `breakpoint()` needs it
     # The signals are handled, not ignored: programs that handlers start would inherit that.
