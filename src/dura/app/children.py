@@ -138,7 +138,7 @@ class Children(Generic[R]):
             raise InvalidValue(
                 f"{step!r} needs a task for each item, but {self._task.name} is debounced. Spawn it in a loop instead."
             )
-        meta = self._hooks.begin(new[0], len(new)).meta
+        meta = self._hooks.begin(new[0], new).meta
         return new if meta == new[0].meta else [each._replace(meta=meta) for each in new]
 
     def outcomes(self, end: Stored) -> Outcomes[R]:

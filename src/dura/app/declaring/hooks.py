@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction, unwrap
-from typing import Any, Final, Self
+from typing import Any, Final, Self, cast
 
 from dura.app.declaring.metadata import meta_in, stored_meta
 from dura.app.declaring.origin import Origin, origin_of
@@ -15,13 +15,14 @@ from dura.errors import InvalidValue, shown
 from dura.log import logger_of
 from dura.records import FullTaskInfo
 from dura.store.lifecycle.new_task import NewTask
+from dura.stored_json.codec import decode
 
 logger = logger_of("dura.app")
 
 _METHODS: Final = ("spawning", "running", "stepping", "ended", "serving")
 
 
-@dataclass(kw_only=True, slots=True)
+@dataclass(kw_only=True)
 class Spawning:
     """The description of a spawn that the hook `spawning` gets.
 
@@ -39,6 +40,17 @@ class Spawning:
     count: int
     meta: dict[str, str]
     task_id: str | None = None
+    # This is no field, so that a hook which logs the object, or its `asdict`, shows no arguments.
+    _tasks = cast("Sequence[NewTask]", ())
+
+    @property
+    def arguments(self) -> list[dict[str, Any]]:
+        """The arguments of each of the `count` tasks, by their parameters' names, as the JSON that is stored.
+
+        Defaults are left out, and secrets are not hidden. Each access makes a copy, so a hook cannot change the
+        arguments.
+        """
+        return [decode(each.params) for each in self._tasks]
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -50,11 +62,15 @@ class StepInfo:
         attempt: The number of the step's attempt, from 1. It stays the same when the step is called again
             after a crash or a `RetryAfter`, because neither uses up an attempt.
         attempts: How many attempts the step has in all.
+        function_name: The name of the step's function, such as `send_mail` or `Mailer.send`. Unlike `name`,
+            it holds no data, so it can name a span or a metric. A `partial` has the name of its function,
+            another callable object has that of its class, and a lambda in `order` is `order.<lambda>`.
     """
 
     name: str
     attempt: int
     attempts: int
+    function_name: str = field(default="", compare=False)
 
     @property
     def is_last(self) -> bool:
@@ -266,13 +282,14 @@ class AroundSpawn(Around):
         self._hooks, self._inherited = hooks.spawning, inherited
         self._spawn: Spawning | None = None
 
-    def begin(self, new: NewTask, count: int = 1) -> NewTask:
-        """Enter the hooks. Returns the task with all of its metadata."""
+    def begin(self, new: NewTask, group: Sequence[NewTask] = ()) -> NewTask:
+        """Enter the hooks. Returns the task with all of its metadata. `group` has all new tasks of a map."""
         if not self._hooks and not self._inherited:
             return new
         inherited = meta_in(self._inherited)
         meta = inherited | meta_in(new.meta)
-        self._spawn = Spawning(name=new.task_name, queue=new.queue, count=count, meta=meta)
+        self._spawn = Spawning(name=new.task_name, queue=new.queue, count=len(group) or 1, meta=meta)
+        self._spawn._tasks = group or (new,)  # noqa: SLF001
         self.open(self._hooks, self._spawn)
         return new._replace(meta=stored_meta(self._spawn.meta, inherited))
 

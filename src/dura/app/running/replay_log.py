@@ -1,0 +1,135 @@
+"""Keeps a replay from logging again what earlier runs have logged between the steps.
+
+A line is held back while the history has a call that the function has yet to come to. If the function comes to such a
+call, an earlier run has passed the line too, and the line is dropped. If it ends or does something new instead, the
+line is logged then. So a replay that fails, or goes another way after a deploy, does not lose its last lines.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import copy_context
+from functools import cache, partial, wraps
+from threading import get_ident
+from typing import Final
+
+from dura.app.replay.failures import decisive
+from dura.app.running.calling_code import in_function
+from dura.app.running.run import TaskRun
+from dura.app.running.store import BETWEEN_STEPS
+from dura.errors import EngineError, StepFailed
+from dura.records.outcomes import Owed
+from dura.reserved import RATE_STEP
+from dura.workers.exception_chain import chain_of
+
+_MOST_HELD: Final = 10_000
+"""Further lines are logged at once, so that the memory of a replay has a bound."""
+
+
+class ReplayLog:
+    """The log lines of one call of a task's function. Make it on the function's thread; it joins the run's `parts`.
+
+    A place is the index of an outcome in the history. The calls that earlier runs have left open come after all of
+    those. The place of a line is that of the last outcome that the function had got.
+    """
+
+    def __init__(self, run: TaskRun) -> None:
+        history, self._replay, self._parts = run.replay.history, run.replay, run.parts
+        self._places = {step: place for place, step in enumerate(history.outcomes)}
+        waits = [step for step, is_unreached in history.waits.items() if not is_unreached]
+        owed = history.owed or Owed()
+        if run.replay.ending is not None:
+            waits += owed.open  # The end of the task has removed its waits.
+        left_open = {*waits, *history.attempts, *history.last_writes} - {BETWEEN_STEPS, RATE_STEP}
+        self._ahead = self._places | dict.fromkeys(left_open.difference(self._places), len(self._places))
+        """The recorded calls that the function has not made yet, in the order of their places."""
+        for step in (*history.unreached, *history.failure_path):
+            self._ahead.pop(step, None)
+        self._parked_at: int | None = None
+        """Where the branches of an async function were when this attempt was last parked. All had come to a stop."""
+        if run.loop is not None and owed.after in history.of_this_attempt:
+            is_parked = bool(owed.open) and all(step in self._ahead for step in owed.open)
+            self._parked_at = self._places.get(owed.after) if is_parked else None
+        self._held: list[tuple[int, Callable[[], object]]] = []
+        self._calls_seen, self._thread = len(run.replay.calls), get_ident()
+        _intercept_logging()
+        run.parts[ReplayLog] = self
+
+    def withholds(self, record: logging.LogRecord, handle: Callable[[], object]) -> bool:
+        """Return whether a record must not be logged now. `handle` logs it, and may be called later."""
+        # Other threads do not keep pace with the function's calls.
+        if get_ident() != self._thread or record.name.partition(".")[0] == "dura":
+            return False
+        if self._replay.finished:
+            self.close()
+            return False
+        self._drop_repeated()
+        if len(self._held) >= _MOST_HELD or _reports_own_error(record):
+            return False
+        place = self._place()
+        if self._replay.ending is not None or next(reversed(self._ahead.values()), -1) > place:
+            self._held.append((place, partial(copy_context().run, handle)))
+            return True
+        self._release()
+        return self._parked_at is not None and place <= self._parked_at
+
+    def close(self, error: BaseException | None = None) -> None:
+        """Log the lines that may be new, and hold back no more. `error` is what the function has raised."""
+        if self._parts.get(ReplayLog) is not self or self._parts.pop(ReplayLog, None) is None:
+            return
+        if (ending := self._replay.ending) is not None and error is not None:
+            error = decisive(error)
+            kind = error.kind if isinstance(error, StepFailed) else type(error).__name__
+            if kind == ending.reason.get("type"):
+                return  # The run that failed the task has come the whole way.
+        self._drop_repeated()
+        self._release()
+
+    def _drop_repeated(self) -> None:
+        calls = self._replay.calls[self._calls_seen :]
+        self._calls_seen += len(calls)
+        # An outcome that is older than a line's place proves nothing. A requeue leaves such outcomes in handlers.
+        if (reached := max((self._ahead.pop(step, -1) for step in calls), default=-1)) >= 0:
+            self._held = [line for line in self._held if line[0] >= reached]
+
+    def _place(self) -> int:
+        try:
+            return next(
+                (self._places[step] for step in reversed(self._replay.delivered) if step in self._places), -1
+            )
+        except RuntimeError:  # Another thread of the function has just got an outcome.
+            return len(self._places)
+
+    def _release(self) -> None:
+        held, self._held = self._held, []
+        for _, handle in held:
+            with suppress(Exception):  # The application's filter must not fail a step that has not logged.
+                handle()
+
+
+def _reports_own_error(record: logging.LogRecord) -> bool:
+    """Return whether a record is about an exception that no stored outcome has caused, and that may be new."""
+    error = record.exc_info[1] if isinstance(record.exc_info, tuple) else None
+    if error is None and record.levelno >= logging.ERROR:
+        error = sys.exception()
+    if error is None or error.__traceback__ is None:  # The cause of a stored failure was never raised.
+        return False
+    # A timeout of asyncio comes from a cancellation, which is no `Exception`.
+    return all(isinstance(each, Exception) and not isinstance(each, EngineError) for each in chain_of(error))
+
+
+@cache
+def _intercept_logging() -> None:
+    """Wrap `Logger.handle`. A filter would miss the loggers and handlers that are made later, and Sentry."""
+    handle = logging.Logger.handle
+
+    @wraps(handle)
+    def unless_repeated(self: logging.Logger, record: logging.LogRecord) -> None:
+        log = None if (run := in_function.get()) is None else run.parts.get(ReplayLog)
+        if log is None or not log.withholds(record, partial(handle, self, record)):
+            handle(self, record)
+
+    logging.Logger.handle = unless_repeated  # type: ignore[method-assign]
