@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -141,6 +142,42 @@ def test_one_trace_holds_all_runs_and_children_and_nothing_that_is_replayed(
     assert counts == [None, None, None, 2]
 
 
+@both_kinds
+def test_names_of_spans_hold_no_data(app: Dura, sandbox: Sandbox, traces: Traces, kind: str) -> None:
+    class Mailer:
+        def __call__(self, *_: object) -> None: ...
+
+        def send(self, *_: object) -> None: ...
+
+    def book(tx: Transaction) -> bool:
+        return True
+
+    @app.task
+    def pack(who: str) -> None: ...
+
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext, who: str) -> None:
+        ctx.on_failure(f"undo {who}", Mailer().send, who)
+        await ctx.step(f"object {who}", Mailer())
+        await ctx.step(f"partial {who}", partial(Mailer().send, who))
+        await ctx.step(f"lambda {who}", lambda: who)
+        await ctx.transaction(f"transaction {who}", book)
+        await ctx.sleep(f"sleep {who}", "1h")
+        await ctx.map(f"map {who}", pack, [who])
+        raise GiveUp("no")
+
+    job.spawn("ada")
+    sandbox.advance(hours=1)
+    assert {span.attributes["dura.step.name"]: span.name for span in traces.named("step")} == {
+        "object ada": "step Mailer",
+        "partial ada": "step Mailer.send",
+        "lambda ada": "step job.<lambda>",
+        "transaction ada": "step book",
+        "undo ada": "step Mailer.send",
+    }
+    assert not any("ada" in span.name for span in traces.named())
+
+
 def test_spans_and_metrics_follow_the_conventions_and_hold_no_values(app: Dura, traces: Traces) -> None:
     @app.task(queue="mail")
     def greet(ctx: Context, who: str) -> str:
@@ -151,7 +188,7 @@ def test_spans_and_metrics_follow_the_conventions_and_hold_no_values(app: Dura, 
     send, step, process = traces.named()
     assert [(span.name, span.kind) for span in (send, step, process)] == [
         ("send mail", SpanKind.PRODUCER),
-        ("step write", SpanKind.INTERNAL),
+        ("step str.upper", SpanKind.INTERNAL),
         ("process mail", SpanKind.CONSUMER),
     ]
     for span, operation in ((send, "send"), (process, "process")):
@@ -205,8 +242,8 @@ async def test_parallel_steps_of_an_async_task_are_siblings(
     sandbox.drain()
     both = "request > send job > process job > both"
     assert sorted(path for path in traces.paths() if "GET" in path) == [
-        f"{both} > step a > GET a",
-        f"{both} > step b > GET b",
+        f"{both} > step fetch > GET a",
+        f"{both} > step job.<lambda> > GET b",
     ]
 
 
@@ -220,7 +257,7 @@ def test_steps_and_spawns_on_threads_of_the_function_belong_to_the_run(app: Dura
             pool.submit(ctx.spawn, mail).result()
 
     job.spawn().result()
-    assert "send job > process job > step call" in traces.paths()
+    assert "send job > process job > step str" in traces.paths()
     assert any(path.endswith("process mail") for path in traces.paths())
     assert len(traces.ids()) == 1
 
@@ -282,7 +319,7 @@ def test_undo_steps_are_in_the_trace_and_the_failure_is_not_repeated(
 
     job.spawn()
     sandbox.drain()
-    assert "send job > process job > step refund" in traces.paths()
+    assert "send job > process job > step str" in traces.paths()
     assert traces.errors() == [("process default", "KeyError", 1), ("fail default", "KeyError", 0)]
 
 
@@ -315,7 +352,7 @@ def test_timeout_of_an_async_step_is_shown_and_a_lost_race_is_not(
             await ctx.step(Step("slow", attempts=1, timeout=0.01), hang)
 
     job.spawn().result()
-    assert traces.errors() == [("step slow", "dura.errors.StepTimeout", 1)]
+    assert traces.errors() == [("step hang", "dura.errors.StepTimeout", 1)]
 
 
 def test_baggage_reaches_steps_and_children_unless_it_is_cleared(app: Dura, traces: Traces) -> None:
@@ -439,6 +476,6 @@ def test_trace_goes_on_after_a_kill(tmp_path: Path, path: Address) -> None:
     first = [span for span in spans if span["context"]["trace_id"] == spans[0]["context"]["trace_id"]]
     # The second request has found the task by its key.
     assert [span["name"] for span in spans if span not in first] == ["send default", "request"]
-    steps = sorted(span["name"] for span in first if span["name"].startswith("step"))
-    assert steps == ["step charge", "step label", "step pack"]
+    steps = sorted(span["attributes"]["dura.step.name"] for span in first if span["name"].startswith("step"))
+    assert steps == ["charge", "label", "pack"]
     assert {span["status"]["status_code"] for span in spans} == {"UNSET"}

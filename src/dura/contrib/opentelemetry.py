@@ -53,7 +53,7 @@ class Tracing:
     | --- | --- |
     | `send QUEUE` | For each spawn or `map`, but not when a replay passes the same call again. |
     | `process QUEUE` | Each time the task's function starts. Its parent is the span of the spawn. |
-    | `step NAME` | For each call of a step's function. A step that returns a stored result has no span. |
+    | `step FUNCTION` | For each call of a step's function, with its `StepInfo.function_name`. Waits and stored results have no span. |
     | `fail QUEUE` | When a worker has failed a task for good. |
 
     An exception marks the span in which it was raised as an error. A wait and `RetryAfter` are not errors.
@@ -137,7 +137,7 @@ class Tracing:
 
     @contextmanager
     def stepping(self, ctx: Context | AsyncContext, step: StepInfo) -> Iterator[None]:
-        """Record `step NAME`, below the run."""
+        """Record `step FUNCTION`, below the run. The step's name may hold data, so it is only an attribute."""
         parent = _within_run(ctx)
         attributes: dict[str, str | int] = {
             "dura.task.name": ctx.name,
@@ -146,7 +146,7 @@ class Tracing:
             "dura.step.attempt": step.attempt,
         }
         with self._current(
-            self._tracer.start_span(f"step {step.name}", parent, attributes=attributes), parent
+            self._tracer.start_span(f"step {step.function_name}", parent, attributes=attributes), parent
         ):
             yield
 

@@ -536,6 +536,8 @@ class _Operation:
         def gives_up(error: BaseException) -> bool:
             return error is final or _matches(step.give_up_on, error)
 
+        # Spans are named after the function, and should tell a request to a model from the call of a tool.
+        call.__qualname__ = type(self.operation.operation_id).__name__.removesuffix("Id")
         try:
             stored = await _task().step(replace(step, give_up_on=gives_up), call)
         except StepFailed as failed:
