@@ -27,8 +27,8 @@ _ROLE: Final = """
 
 
 @contextmanager
-def pgbouncer(server: LocalServer, *, user: str, sessions: int) -> Iterator[None]:
-    """Inside the block, PgBouncer gives each transaction the next of its sessions."""
+def pgbouncer(server: LocalServer, *, user: str, sessions: int, more: str = "") -> Iterator[None]:
+    """Inside the block, PgBouncer gives each transaction the next of its sessions. `more` has further settings."""
     program = shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
     if program is None:
         pytest.fail(
@@ -38,7 +38,7 @@ def pgbouncer(server: LocalServer, *, user: str, sessions: int) -> Iterator[None
     settings.write_text(
         f"[databases]\n* = host={server.folder} user={user}\n"
         f"[pgbouncer]\nunix_socket_dir = {server.folder}\nlisten_port = 6432\nauth_type = any\npool_mode = transaction\n"
-        f"default_pool_size = {sessions}\nserver_round_robin = 1\nserver_idle_timeout = 30\nmax_client_conn = 500\n"
+        f"default_pool_size = {sessions}\nserver_round_robin = 1\nserver_idle_timeout = 30\nmax_client_conn = 500\n{more}\n"
     )
     with subprocess.Popen([program, "-q", settings], **AS_NOBODY) as process:
         try:

@@ -48,6 +48,10 @@ class RefusedError(StoreError):
     """The server works, and has refused a statement. It may do that again."""
 
 
+class TooSlow:
+    """Marks an error that is the caller's fault and no outage: its transaction was idle or open for too long."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class ReadOnly(Generic[R]):
     """An operation that only runs a query, so that `Backend.write_on` takes no lock for it."""

@@ -12,7 +12,7 @@ from time import sleep
 from typing import Final, TypeVar
 
 from dura.errors import NotStorable, StoreBusy, StoreError, StoreMoved, StoreTooNew
-from dura.store.core.backend import Backend, RefusedError
+from dura.store.core.backend import Backend, RefusedError, TooSlow
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.transitions import NO_LONGER_HELD, renew_lease, require_held
 from dura.store.operations.claim import claim_notes
@@ -28,9 +28,6 @@ _FREE_INTERRUPTIONS: Final = 5
 """A run may lose its connection this many times in a row. The next time costs an attempt."""
 
 _MOST_RUNS: Final = 1_000
-
-_TRANSACTION_TIMEOUT: Final = "transaction timeout"
-"""In the words with which PostgreSQL and PgBouncer end a transaction that has been idle or open for too long."""
 
 _interruptions: Final[dict[str, tuple[object, int]]] = {}
 """By run: how far it had got, and how often this process has seen it lose its connection there."""
@@ -63,7 +60,7 @@ def is_outage(database: Backend, error: BaseException, run_id: str, progress: ob
         return False
     if type(error) is StoreBusy or isinstance(error, StoreMoved):
         return True  # The call has waited for the store in vain.
-    if _TRANSACTION_TIMEOUT in str(error):
+    if isinstance(error, TooSlow):
         return False
     reached, count = _interruptions.pop(run_id, (progress, 0))
     count = count + 1 if reached == progress else 1

@@ -223,6 +223,11 @@ class ServerConnection:
         if not self.borrowed:
             self.driver.close()
 
+    def why_closed(self, error: Exception) -> tuple[str, str]:
+        """The message and the SQLSTATE, if any, with which the session has ended during a call of psycopg."""
+        code, message = self._fatal[0] if self._fatal else (getattr(error, "sqlstate", None), str(error))
+        return message, code or ""
+
     def _exchange(self, request: list[Bound] | bytes, *, commits: bool) -> list[PGresult]:
         """Execute statements, or a script. After an error, the server skips the rest."""
         preparing: _Preparing = {}
@@ -258,7 +263,7 @@ class ServerConnection:
             code, message = self._fatal[0]
         # A session that was ended for being idle has not read the COMMIT.
         error = commit_unknown if commits and code != "25P03" else unreachable
-        return error(self.path, message or "the server has closed the connection")
+        return error(self.path, message or "the server has closed the connection", code)
 
     def _results(self, request: list[Bound] | bytes, preparing: _Preparing) -> list[PGresult]:
         """Ask libpq itself: psycopg's cursors would wait for ever for a server that hangs, and its pipeline is several times slower."""

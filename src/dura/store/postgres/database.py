@@ -332,7 +332,7 @@ class ServerDatabase(Backend):
                 self.require_open(tx)
             except (psycopg.Error, TransactionError) as error:
                 if connection.driver.closed:
-                    raise unreachable(self.path, str(error)) from None
+                    raise unreachable(self.path, *connection.why_closed(error)) from None
                 raise
             finally:
                 self._calling_thread.transaction = None
@@ -340,7 +340,7 @@ class ServerDatabase(Backend):
                 application.commit(connection)
             except psycopg.Error as error:
                 if connection.driver.closed:
-                    raise commit_unknown(self.path, str(error)) from None
+                    raise commit_unknown(self.path, *connection.why_closed(error)) from None
                 raise
             finally:
                 self._after_commit(tx)

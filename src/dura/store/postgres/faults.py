@@ -16,7 +16,7 @@ from dura.errors import (
     StoreNotFound,
     from_callers_code,
 )
-from dura.store.core.backend import RefusedError
+from dura.store.core.backend import RefusedError, TooSlow
 from dura.store.core.damage import unreadable
 from dura.store.core.marks import Mark
 from dura.store.core.schema_version import too_new
@@ -31,8 +31,12 @@ class Unreachable(StoreBusy):
     """There is no connection to a server that accepts writes. Nothing was written, and the call can be repeated."""
 
 
-class TransactionTimeout(Unreachable):
+class TransactionTimeout(Unreachable, TooSlow):
     """The server has ended the session, since its transaction was idle or open for too long."""
+
+
+class CommitUnknownAfterTimeout(CommitUnknown, TooSlow):
+    """The server has ended such a session during its commit."""
 
 
 class AllInUse(StoreBusy):
@@ -103,18 +107,22 @@ def check_indexable(name: str, what: str) -> None:
         )
 
 
-def unreachable(path: str, why: str) -> Unreachable:
-    """The error for a connection that cannot be made, or that broke before a commit was sent."""
+def unreachable(path: str, why: str, code: str = "") -> Unreachable:
+    """The error for a connection that cannot be made, or that broke before a commit was sent.
+
+    `code` is the SQLSTATE, which libpq does not give for a failed attempt to connect. `why` may be translated,
+    so its words choose only the advice.
+    """
     advice = "the password, in PGPASSWORD or ~/.pgpass" if "password" in why else "that the server runs"
     advice = f"Check the address, and {advice}"
-    if "transaction timeout" in why:
+    if _is_timeout(code, why):
         return TransactionTimeout(
             f"the server has rolled back a transaction that took too long ({' '.join(why.split())}). Do what takes time before the "
             f"transaction or after it, or raise that timeout of {path}.",
             path=path,
             disconnected=True,
         )
-    if "too many" in why or "slots are reserved" in why:
+    if code == "53300" or "too many" in why or "slots are reserved" in why:
         advice = (
             "Raise the server's limit, run fewer processes, or give their address a lower ?max_connections="
         )
@@ -145,11 +153,17 @@ def all_in_use(path: str, permits: Permits, *, disconnected: bool) -> AllInUse:
     )
 
 
-def commit_unknown(path: str, why: str) -> CommitUnknown:
-    """The error for a connection that broke after a commit was sent."""
-    return CommitUnknown(
+def commit_unknown(path: str, why: str, code: str) -> CommitUnknown:
+    """The error for a connection that broke after a commit was sent. `code` is the SQLSTATE, or empty."""
+    return (CommitUnknownAfterTimeout if _is_timeout(code, why) else CommitUnknown)(
         f"{path}: the connection broke during a commit ({' '.join(why.split())}). Whether the change was kept is unknown: "
         "read it back before repeating the call.",
         path=path,
         disconnected=True,
     )
+
+
+def _is_timeout(code: str, message: str) -> bool:
+    """Whether a session was ended because its transaction was idle or open for too long."""
+    # PgBouncer sends the code 08P01 with each of its errors, and never translates them.
+    return code in ("25P03", "25P04") or (code == "08P01" and "transaction timeout" in message)
