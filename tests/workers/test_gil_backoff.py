@@ -86,6 +86,14 @@ def computing() -> Iterator[None]:
     thread.join(60)
 
 
+def test_an_interpreter_without_the_lock_is_never_busy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "_is_gil_enabled", lambda: False, raising=False)
+    assert not interpreter_is_busy(0.0)
+
+
+@pytest.mark.skipif(
+    not getattr(sys, "_is_gil_enabled", lambda: True)(), reason="there is no interpreter lock"
+)
 @pytest.mark.usefixtures("computing")
 def test_an_interpreter_is_busy_beside_a_thread_that_computes() -> None:
     wait_until(lambda: interpreter_is_busy(sys.getswitchinterval()))

@@ -70,6 +70,8 @@ class GilBackoff:
 
 def interpreter_is_busy(interval: float) -> bool:
     """Whether another thread holds the interpreter lock for a whole switch interval, several times in a row."""
+    if not getattr(sys, "_is_gil_enabled", lambda: True)():
+        return False  # Without that lock, a long wait only shows that the machine is busy.
     for _ in range(_SAMPLES):
         began = time.monotonic()
         time.sleep(interval / 25)
