@@ -1,16 +1,20 @@
 """The current claim: the run that the executing handler holds.
 
 `process_task` sets it, so that the handler's calls need no token. It is a context variable: threads that a handler starts do not
-inherit it, and pass `claim_token=` or run under `contextvars.copy_context()`.
+inherit it, and pass `claim_token=` or run under `contextvars.copy_context()`. That also holds on free-threaded
+Python: see `_keep_threads_from_inheriting`.
 """
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
 from collections.abc import Callable, Hashable
-from contextvars import ContextVar
+from contextlib import suppress
+from contextvars import Context, ContextVar
 from enum import StrEnum, auto
-from threading import get_ident
+from functools import wraps
+from threading import Thread, get_ident
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from dura.records import ClaimedTask
@@ -146,6 +150,8 @@ class CurrentClaim:
     )
 
     def __init__(self, engine: object, task: ClaimedTask) -> None:
+        if Thread.start is not _checked_start:
+            _keep_threads_from_inheriting(self)
         self.engine = engine
         self.task = task
         self.notes = claim_notes(task.run_id, task.claim_token)
@@ -191,6 +197,9 @@ class CurrentClaim:
 
 current: Final[ContextVar[CurrentClaim | None]] = ContextVar("dura_current_claim", default=None)
 
+_checked_start: object = None if getattr(sys.flags, "thread_inherit_context", False) else Thread.start
+"""The `Thread.start` that needs no further check. Libraries replace that method."""
+
 
 def is_dry_run() -> bool:
     """Whether the calling code belongs to a run that only pretends."""
@@ -202,3 +211,38 @@ def once(tasks: list[NewTask]) -> list[NewTask]:
     """These tasks, with keys that keep a later run of the executing function from spawning them again."""
     claim = current.get()
     return tasks if claim is None or claim.run is None else list(map(claim.run.keyed, tasks))
+
+
+def _keep_threads_from_inheriting(claim: CurrentClaim) -> None:
+    """If new threads inherit context variables, as on free-threaded Python, exempt those that tasks start.
+
+    A shared executor starts its thread in the task that first uses it. With that task's variables, the thread
+    would make the spawns of all later tasks its children. Once a thread runs, nothing tells an inherited
+    context from one that was passed on purpose, so `Thread.start` has to be wrapped. The wrapper changes
+    nothing outside tasks, or for a thread that was given a `context=`.
+    """
+    global _checked_start
+    start, inherited = Thread.start, []
+
+    @wraps(start)
+    def start_empty(thread: Thread) -> None:
+        # Calling `start` in an empty context would hide the task from libraries that trace threads.
+        if current.get() is not None and getattr(thread, "_context", None) is None:
+            vars(thread)["_context"] = Context()
+        start(thread)
+
+    in_task = Context()
+    in_task.run(current.set, claim)
+    probe = Thread(target=lambda: inherited.append(current.get()), name="dura-probe", daemon=True)
+    with suppress(RuntimeError):  # No thread can be started. The next claim tries again.
+        in_task.run(probe.start)
+        probe.join()
+        if not any(inherited):
+            _checked_start = start
+        elif Thread.start is start:  # Or else another thread has been faster.
+            Thread.start = _checked_start = start_empty  # type: ignore[method-assign,assignment]
+
+
+def new_thread(name: str, function: Callable[..., object], *args: object) -> Thread:
+    """Return a daemon thread for running the application's code. It inherits no context variables."""
+    return Thread(target=Context().run, args=(function, *args), name=name, daemon=True)

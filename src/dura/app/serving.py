@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dura.address import without_password
 from dura.checks import seconds_of
+from dura.current import new_thread
 from dura.errors import InvalidValue, shown
 from dura.lazy import for_hints
 from dura.log import logger_of
@@ -89,7 +90,7 @@ class Serving(ABC):
                 failure.append(error)
                 logger.exception("the workers of %s have stopped", without_password(self.path))
 
-        thread = threading.Thread(target=work, name="dura-workers", daemon=True)
+        thread = new_thread("dura-workers", work)
         thread.start()
         try:
             yield

@@ -10,6 +10,7 @@ from typing import Final
 
 from dura.address import is_server
 from dura.checks import check_integer, check_iterable, check_name, check_seconds
+from dura.current import new_thread
 from dura.engine import DurableEngine
 from dura.errors import InvalidValue, shown
 from dura.health import Heartbeat
@@ -17,6 +18,7 @@ from dura.log import logger_of
 from dura.store.core.interrupts import start_clean_up
 from dura.store.operations.claim import DEFAULT_LEASE_SECONDS
 from dura.system.signals import interruptible
+from dura.system.streams import flush_each_line
 from dura.workers.executor import Handler
 from dura.workers.journal import write_journals
 from dura.workers.maintenance.periodic import Runner
@@ -83,9 +85,7 @@ def run_worker(
     preload(options.handlers.values())
     worker = Worker(options, worker_id=check_name(worker_id, "worker_id"), max_priority=max_priority)
     work_signals, ended = engine.database.work_signals, threading.Event()
-    supervisor = threading.Thread(
-        target=_supervise_one, args=(options, worker_id, ended), name="dura-pool", daemon=True
-    )
+    supervisor = new_thread("dura-pool", _supervise_one, options, worker_id, ended)
 
     def end() -> None:
         ended.set()
@@ -230,6 +230,8 @@ def prepare_pool(
     preload(options.handlers.values())
 
     def run(jobs: Runner | None = None) -> None:
+        if handle_signals:  # The pool is the job of this process, and not a part of a web server.
+            flush_each_line()
         signals, jobs = SignalCounter(), jobs or Runner(options.engine)
         with signals.catching() if handle_signals else nullcontext(), closing(jobs):
             if processes > 1 or supervised or max_memory is not None:

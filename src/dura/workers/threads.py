@@ -22,6 +22,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from dura.current import new_thread
 from dura.errors import StoreBusy, StoreError
 from dura.log import logger_of
 from dura.records import ClaimedTask
@@ -140,7 +141,7 @@ def run_threads(
 
 def _thread(worker: Worker) -> threading.Thread:
     name = worker.worker_id.rpartition(":")[2].partition("~")[0].replace("_", "-")
-    return threading.Thread(target=worker.work, name=f"dura-{name}", daemon=True)
+    return new_thread(f"dura-{name}", worker.work)
 
 
 def add_jobs(

@@ -16,7 +16,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Protocol, cast
 
-from dura.current import CurrentClaim, Listening, Pool, current
+from dura.current import CurrentClaim, Listening, Pool, current, new_thread
 from dura.engine import DurableEngine
 from dura.engine.tasks import claimed_task, with_steps
 from dura.errors import CommitUnknown, StoreError
@@ -117,9 +117,7 @@ class AsyncRuns:
             if self._loop is None:
                 loop = new_loop()
                 loop.hooks.outage = self._options.outage
-                self._thread = threading.Thread(
-                    target=self._run_loop, args=(loop,), name="dura-loop", daemon=True
-                )
+                self._thread = new_thread("dura-loop", self._run_loop, loop)
                 self._thread.start()
                 self._watch = LoopWatch(
                     loop, self._thread.ident or 0, self._engine.database, self._options.packages

@@ -9,6 +9,7 @@ from threading import Thread
 from time import monotonic
 from typing import Final
 
+from dura.current import new_thread
 from dura.engine import DurableEngine
 from dura.log import logger_of
 from dura.workers import django_connections
@@ -44,7 +45,7 @@ class HookThreads:
             return
         self._threads = [thread for thread in self._threads if thread.is_alive()]
         if len(self._threads) < _MOST_THREADS:
-            thread = Thread(target=self._work, name="dura-ended", daemon=True)
+            thread = new_thread("dura-ended", self._work)
             thread.start()
             self._threads.append(thread)
         elif not self._has_warned:

@@ -16,6 +16,7 @@ from traceback import walk_tb
 from typing import Final, Literal, NamedTuple
 
 from dura.clock import monotonic
+from dura.current import new_thread
 from dura.engine import DurableEngine
 from dura.errors import StoreBusy, StoreError
 from dura.log import logger_of
@@ -159,7 +160,7 @@ class Runner:
         if [job.name for job in self._timers] == ["job report"]:
             return  # A supervisor without an application has no jobs to report on.
         for name in sorted({job.thread for job in self._timers} - {"leases"}):
-            thread = threading.Thread(target=self._work, args=(name,), name=f"dura-{name}", daemon=True)
+            thread = new_thread(f"dura-{name}", self._work, name)
             self._threads.append(thread)
             thread.start()
 
