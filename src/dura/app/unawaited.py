@@ -17,8 +17,11 @@ from weakref import ref
 
 M = TypeVar("M", bound=Callable[..., Any])
 
-_TESTS: Final = ("_IF_FALSE", "_IF_TRUE", "_OR_POP", "TO_BOOL", "UNARY_NOT", "COMPARE_OP", "CONTAINS_OP")
-"""How the names of the instructions end that test a value, in Python 3.11 to 3.14. Awaiting may follow `is None`."""
+_TESTS: Final = ("_IF_FALSE", "_IF_TRUE", "_IF_FALSE_OR_POP", "TO_BOOL", "UNARY_NOT")
+"""How the names of the instructions end that use up a true value, in Python 3.11 to 3.14. Awaiting may follow `is None`."""
+
+_READ_VARIABLES: Final = frozenset({"locals", "vars", "eval", "exec", "f_locals"})
+"""Code that has one of these names may read a variable without an instruction that names it."""
 
 _wasted: dict[int, tuple[dict[int, set[Any]], ref[CodeType]]] = {}
 """The result of `_wasted_calls`, by the id of code that still exists. Hashing the code would be slow."""
@@ -70,22 +73,31 @@ def _wasted_calls(code: CodeType) -> dict[int, set[Any]]:
         if each.name in ("LOAD_ATTR", "LOAD_METHOD") and each.start is not None:
             names.setdefault(each.start, set()).add(each.argument)
         elif each.name.startswith("LOAD_FAST"):
-            is_tested = _is_test(instructions[index + 1 : index + 3])
+            is_tested = _is_test(instructions[index + 1 : index + 4])
             only_tested[each.argument] = is_tested and only_tested.get(each.argument, True)
+    if not _READ_VARIABLES.isdisjoint(code.co_names):
+        only_tested.clear()
     wasted: dict[int, set[Any]] = {}
     for index, each in enumerate(instructions):
         if each.name in ("CALL", "CALL_KW", "CALL_FUNCTION_EX") and each.start in names:
             after = instructions[index + 1]
             is_kept_for_test = after.name == "STORE_FAST" and only_tested.get(after.argument)
-            if after.name == "POP_TOP" or is_kept_for_test or _is_test(instructions[index + 1 : index + 3]):
+            if after.name == "POP_TOP" or is_kept_for_test or _is_test(instructions[index + 1 : index + 4]):
                 wasted |= dict.fromkeys(range(each.offset, after.offset), names[each.start])
     return wasted
 
 
 def _is_test(following: list[_Instruction]) -> bool:
-    """Whether the next two instructions test a value for its truth, or compare it with a constant."""
-    first, second = following[0].name, following[-1].name
-    return (second if first in ("COPY", "LOAD_CONST", "LOAD_SMALL_INT") else first).endswith(_TESTS)
+    """Whether the next three instructions use up a coroutine, by testing its truth or comparing it with a constant.
+
+    A coroutine is always true. So `coroutine and x` drops it, while `coroutine or x` keeps it.
+    """
+    match [each.name for each in following]:
+        case ["COPY", "TO_BOOL", jump] | ["COPY", jump, *_]:
+            return jump.endswith("_IF_FALSE")
+        case ["LOAD_CONST" | "LOAD_SMALL_INT", operation, *_]:
+            return operation in ("COMPARE_OP", "CONTAINS_OP")
+    return following[0].name.endswith(_TESTS)
 
 
 def _instructions(code: CodeType) -> Iterator[_Instruction]:
