@@ -186,7 +186,7 @@ class ReplayCheck(Policy):
         self._longest = max(self._longest, self._events, key=len)
 
     def _is_own(self, file: str) -> bool:
-        return file == self._own_file or not is_library(file)
+        return file == self._own_file or not is_library(file, self._own_file)
 
     def _is_between_steps(self, frame: FrameType) -> bool:
         if not self._is_own(frame.f_code.co_filename):

@@ -34,7 +34,7 @@ _EXIT_SECONDS: Final = 15.0
 _FAILED_WATCHES: Final = 20
 """How many times in a row watching may fail, before the reloader does."""
 
-_IGNORED: Final = {"__pycache__", "site-packages", "node_modules"}
+_IGNORED: Final = {"__pycache__", "site-packages", "dist-packages", "node_modules"}
 
 
 def run_reloading(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sysconfig
 from collections.abc import Callable
 from inspect import unwrap
@@ -16,10 +17,22 @@ _LIBRARIES: Final = (
     *(os.path.normcase(sysconfig.get_path(each)) for each in ("stdlib", "purelib", "platlib")),
 )
 
+_INSTALLED: Final = re.compile(r".*[\\/](?:site|dist)-packages[\\/][^\\/]+")
+"""Matches the path of an installed package. Python also finds packages outside its own folders, as under `uv run --with`."""
 
-def is_library(file: str) -> bool:
-    """Whether a source file belongs to dura, to Python or to an installed package."""
-    return os.path.normcase(file).startswith(_LIBRARIES)
+
+def is_library(file: str, own_file: str = "") -> bool:
+    """Whether a source file belongs to dura, to Python or to an installed package.
+
+    Outside Python's own folders, the installed package that has `own_file` counts as the application.
+    """
+    file = os.path.normcase(file)
+    if file.startswith(_LIBRARIES):
+        return True
+    if "-packages" not in file or (package := _INSTALLED.match(file)) is None:
+        return False
+    own = _INSTALLED.match(os.path.normcase(own_file))
+    return own is None or own[0] != package[0]
 
 
 class OwnCode:
