@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pdb
 import sys
+from asyncio import CancelledError
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import replace
@@ -22,7 +23,8 @@ from dura.app.dry_run.runner import DryPolicy, Runner
 from dura.app.dry_run.store import DryStore
 from dura.app.dry_run.survey import Survey
 from dura.app.dry_run.trace import Trace
-from dura.app.replay.state import RUN
+from dura.app.replay.state import RUN, Stop
+from dura.app.running.calling_code import run_in_context
 from dura.app.running.reasons import in_one_line
 from dura.errors import StepFailed
 from dura.records.dry_run import DeployReport, FindingKind
@@ -113,6 +115,13 @@ class _Debugger(pdb.Pdb):
     def stop_here(self, frame: FrameType) -> bool:
         is_own = self.own is not None and self.own.has(frame) and self._thread in (None, get_ident())
         return is_own and super().stop_here(frame)
+
+    def user_exception(self, frame: FrameType, exc_info: Any) -> None:
+        """Stop at an exception, unless dura raises it to end the function."""
+        run = run_in_context()
+        has_ended = run is not None and run.stopped
+        if not isinstance(exc_info[1], (Stop, CancelledError) if has_ended else Stop):
+            super().user_exception(frame, exc_info)
 
     def get_stack(
         self, f: FrameType | None, t: TracebackType | None

@@ -43,9 +43,10 @@ class Stop(BaseException):
     """Ends the function of a task whose run has ended. Do not catch it."""
 
     def __str__(self) -> str:
-        """People only see this text if the exception has reached another run, in which it is a failure."""
+        """People see this text in a debugger, and if the exception has reached another run, in which it is a failure."""
         return (
-            "a thread or an asyncio task has called dura for a run that has ended. It belongs to the task that started it. "
+            "dura ends a function in this way, for example to let its task wait. That is no mistake, unless it fails a task or "
+            "a thread. In that case, shared code has called dura for a run that has ended, the one that started the code. "
             "Start what several tasks share outside of tasks, or with contextvars.Context().run(...)."
         )
 
