@@ -54,6 +54,7 @@ from dura.store.sqlite.markers import FileMarkers
 from dura.testing.asking import explained, undo_question_in
 from dura.testing.immediate import Immediate, postponing
 from dura.testing.live_failures import LiveFailures
+from dura.testing.mocks import MockResults
 from dura.testing.replay_check import ReplayCheck
 from dura.testing.replay_check import ReplayDiverged as ReplayDiverged
 from dura.text.durations import Duration, in_seconds
@@ -124,6 +125,11 @@ class Sandbox:
     it uses a temporary table and one more connection. The sandbox accepts a connection to any database, so a
     test cannot tell you that your real store is in another database than the connection.
 
+    **Mocks.** A mock of `unittest.mock` may stand for a step's function. It has no annotation, so the step
+    returns what the mock returns, also in replays, if that is another mock or a value of any type that dura can
+    store. With `Step(returns=...)`, the value must have that type. If a real function of a step or a task
+    returns a mock, its result is None, provided that its annotation allows None.
+
     **freezegun.** It changes the time that your own code reads, and not the sandbox's clock. Set `now` if
     the two must agree. Timeouts of steps and asyncio's timers keep running in real time.
 
@@ -179,7 +185,7 @@ class Sandbox:
         _entered.append(self)
         self._stack.callback(_entered.remove, self)
         immediate = Immediate(lambda: self.immediate and _entered[-1:] == [self], self._drain_unasked)
-        for owner, name, wrapper in immediate.replacements():
+        for owner, name, wrapper in (*immediate.replacements(), *MockResults().replacements()):
             self._replace(owner, name, wrapper)
         self._stack.enter_context(django_connections.exempting_this_thread())
         # An open connection would keep Django from dropping its test database.

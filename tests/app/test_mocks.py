@@ -1,0 +1,118 @@
+"""In the sandbox, a mock can stand for a step's function."""
+
+import sys
+from dataclasses import dataclass
+from functools import partial
+from unittest import mock
+
+import pytest
+
+from dura import AsyncContext, Context, GiveUp, Step, TaskFailed
+
+HERE = sys.modules[__name__]
+
+
+@dataclass
+class Receipt:
+    number: str
+    items: list[str]
+
+
+def charge(number: str) -> Receipt:
+    raise NotImplementedError
+
+
+async def acharge(number: str) -> Receipt:
+    raise NotImplementedError
+
+
+@pytest.fixture
+def order(app, done):
+    @app.task
+    def order(ctx: Context) -> None:
+        receipt = ctx.step("charge", charge, "o1")
+        receipt.items.append("changed by the function")
+        ctx.sleep("rest", 60)
+        ctx.step("note", done.append, receipt)
+
+    return order
+
+
+@pytest.mark.parametrize("options", [{}, {"autospec": True}, {"new_callable": mock.Mock}], ids=str)
+def test_a_step_returns_the_mock_s_result_also_in_a_replay(sandbox, order, done, options):
+    with mock.patch.object(HERE, "charge", **options) as fake:
+        handle = order.spawn()
+        sandbox.advance(60)
+        handle.result()
+    fake.assert_called_once_with("o1")
+    assert done == [fake.return_value]
+
+
+@pytest.mark.parametrize("autospec", [None, True])
+@pytest.mark.parametrize(
+    "options", [{"return_value": Receipt("r1", [])}, {"side_effect": [OSError, Receipt("r1", [])]}]
+)
+def test_a_given_result_keeps_its_type_in_check_replay(sandbox, order, done, options, autospec):
+    with mock.patch.object(HERE, "charge", autospec=autospec, **options):
+        sandbox.check_replay(order).result()
+    assert done == [Receipt("r1", ["changed by the function"])]
+
+
+@pytest.mark.parametrize("autospec", [None, True])
+@pytest.mark.parametrize("options", [{}, {"return_value": Receipt("r1", [])}])
+def test_an_async_mock_is_awaited_once(sandbox, app, done, options, autospec):
+    @app.task
+    async def order(ctx: AsyncContext) -> None:
+        await ctx.step("note", done.append, await ctx.step("charge", acharge, "o1"))
+
+    with mock.patch.object(HERE, "acharge", autospec=autospec, **options) as fake:
+        sandbox.check_replay(order).result()
+    fake.assert_awaited_once_with("o1")
+    assert done == [fake.return_value]
+
+
+def test_mocks_stand_for_other_kinds_of_steps(sandbox, app):
+    fake = mock.MagicMock()
+
+    @app.task
+    def order(ctx: Context) -> None:
+        ctx.on_failure("refund", fake.refund, "o1")
+        ctx.transaction("book", fake.book)
+        ctx.poll("ready", fake.ready, every=1)
+        ctx.step("partial", partial(fake.pack, "o1"))
+        ctx.step("lambda", lambda: fake.ship("o1"))
+        ctx.step(Step("once", once=True, timeout=600), fake.mail)
+        raise GiveUp("no")
+
+    with pytest.raises(TaskFailed, match="GiveUp"):
+        order.spawn().result()
+    assert [name for name, *_ in fake.method_calls] == ["book", "ready", "pack", "ship", "mail", "refund"]
+
+
+def test_a_task_s_function_may_be_a_mock_or_return_one(app):
+    fake = mock.MagicMock()
+
+    @app.task
+    def welcome() -> None:
+        return fake.send()
+
+    assert welcome.spawn().result() is None
+    assert app.task(name="fake")(fake.task).spawn("o1").result() is None
+    fake.task.assert_called_once_with("o1")
+
+
+@pytest.mark.parametrize(
+    ("step", "options", "advice"),
+    [
+        (Step("charge", returns=Receipt), {}, "must be Receipt, not a mock. Give .* a return_value"),
+        (Step("charge", returns=Receipt), {"return_value": 7}, "must be Receipt, not int"),
+        ("charge", {"return_value": object()}, "NotStorable"),
+    ],
+)
+def test_a_result_that_the_real_function_could_not_have_is_refused(app, step, options, advice):
+    @app.task
+    def order(ctx: Context) -> None:
+        ctx.step(step, mock.MagicMock(**options))
+
+    with pytest.raises(TaskFailed, match=advice):
+        order.spawn().result()
