@@ -174,8 +174,10 @@ class Task(Generic[F, P, R]):
             return writer.spawn(self, *args, **kwargs)  # type: ignore[no-any-return]
         with AroundSpawn(self.definition.app.hooks, meta_of(run)) as hooks:
             new = hooks.begin(self.new(args, kwargs))
-            database = self.definition.app.engine.database
-            [ref] = database.write_together(spawn, [new if run is None else run.keyed(new)])
+            engine = self.definition.app.engine
+            if warn := engine._at_spawn:  # noqa: SLF001
+                warn()
+            [ref] = engine.database.write_together(spawn, [new if run is None else run.keyed(new)])
             hooks.spawned(ref.task_id)
         return Handle(self.definition, ref.task_id, created=ref.created)
 

@@ -97,6 +97,8 @@ class Writer:
             new = hooks.begin(task.new(args, kwargs))
             if parent is None:
                 [new] = once([new])
+                if warn := self._app.engine._at_spawn:  # noqa: SLF001
+                    warn()
             else:
                 new = new._replace(parent_id=parent[0].task_id, parent_step=parent[1])
             [[ref]] = self._write(lambda tx: spawn(tx, [[new]]))
