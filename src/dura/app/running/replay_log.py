@@ -9,17 +9,17 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Reversible
 from contextlib import suppress
 from contextvars import copy_context
 from functools import cache, partial, wraps
 from threading import get_ident
-from typing import Final
+from typing import Final, cast
 
 from dura.app.replay.failures import decisive
-from dura.app.running.calling_code import in_function
 from dura.app.running.run import TaskRun
 from dura.app.running.store import BETWEEN_STEPS
+from dura.app.running.variables import context_of_run
 from dura.errors import EngineError, StepFailed
 from dura.records.outcomes import Owed
 from dura.reserved import RATE_STEP
@@ -96,10 +96,9 @@ class ReplayLog:
             self._held = [line for line in self._held if line[0] >= reached]
 
     def _place(self) -> int:
+        delivered = cast("Reversible[str]", self._replay.delivered)
         try:
-            return next(
-                (self._places[step] for step in reversed(self._replay.delivered) if step in self._places), -1
-            )
+            return next((self._places[step] for step in reversed(delivered) if step in self._places), -1)
         except RuntimeError:  # Another thread of the function has just got an outcome.
             return len(self._places)
 
@@ -128,7 +127,8 @@ def _intercept_logging() -> None:
 
     @wraps(handle)
     def unless_repeated(self: logging.Logger, record: logging.LogRecord) -> None:
-        log = None if (run := in_function.get()) is None else run.parts.get(ReplayLog)
+        context = context_of_run.get()
+        log = None if context is None else context._run.parts.get(ReplayLog)  # noqa: SLF001 - as in `calling_code`
         if log is None or not log.withholds(record, partial(handle, self, record)):
             handle(self, record)
 
