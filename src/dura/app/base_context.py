@@ -319,6 +319,12 @@ class BaseContext:
                 return value
             # By the step's name, the error knows whether it may quote the value.
             return step.codec.load(value, f"step {step.name!r}")
+        except Unfit:
+            pass
+        try:
+            # A result that no run has gone on with may come from an operator.
+            was_used = run.replay.has_used(step.name)
+            return run.reread(step.codec.load, decode(stored.value), f"step {step.name!r}", was_used=was_used)
         except Unfit as error:
             if run.unfit_values is not None and run.collects_undos:
                 return run.unfit_values.placeholder(error)
@@ -327,12 +333,21 @@ class BaseContext:
     def _payload(self, name: str, stored: Stored, default: Any, load: Callable[[Any], Any]) -> Any:
         """The payload of an event that was waited for, or the default."""
         if stored.value is not None:
-            return read_value(self._run.unfit_values, load, decode(stored.value))
+            return read_value(self._run.unfit_values, self._load_payload, name, load, decode(stored.value))
         if stored is SKIPPED:
             return self._run.placeholder(name)
         if default is NO_DEFAULT:
             raise EventTimeout(f"{name!r} did not come in time. Pass default=..., or catch EventTimeout.")
         return default
+
+    def _load_payload(self, name: str, load: Callable[[Any], Any], payload: Any) -> Any:
+        """Load a payload. The code of its classes checks it until a run has gone on with it."""
+        try:
+            return load(payload)
+        except Unfit:
+            if not self._run.replay.has_used(name):
+                raise
+        return self._run.reread(load, payload)
 
     def _receiving(self, name: str, kind: Any, topic: str, timeout: Duration | None) -> Wait:
         """The wait for the next message of a topic."""

@@ -31,6 +31,7 @@ from dura.store.operations import cancelling
 from dura.store.operations.messages import NewMessage, send
 from dura.store.operations.task_info import full_info
 from dura.text.durations import Duration
+from dura.values import reread
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -378,6 +379,7 @@ class Handle(Generic[R]):
             run.replay.note_timeout(name)
         return read_value(
             run.unfit_values,
+            run.reread,
             self._read,
             stored,
             seconds,
@@ -412,9 +414,8 @@ class Handle(Generic[R]):
         return EventTimeout(f"task {self.task_id} ({self._definition.name}) has not ended {within}")
 
     def _outcome(self) -> R:
-        return self._read(
-            self._definition.app.engine.database.read(partial(task_end, task_id=self.task_id))[0], None
-        )
+        end = self._definition.app.engine.database.read(partial(task_end, task_id=self.task_id))[0]
+        return reread(self._read, end, None)
 
     def _read(
         self, end: Stored | None, seconds: float | None, missing: Callable[[], Missing] | None = None

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dura.values.builder import as_json, as_payload, codec_of, payload_form
 from dura.values.codecs import Codec
 from dura.values.functions import Parameters, parameters, returns
+from dura.values.rereading import reread
 
 __all__ = [
     "Codec",
@@ -18,5 +19,6 @@ __all__ = [
     "codec_of",
     "parameters",
     "payload_form",
+    "reread",
     "returns",
 ]

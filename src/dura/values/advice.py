@@ -3,18 +3,30 @@
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Collection
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from math import isfinite
-from pathlib import PurePath
+from pathlib import Path, PurePath
+from types import NoneType
 from typing import Any, Final
 from uuid import UUID
 
+from dura.errors import raised_by_dura
 from dura.stored_json.natives import native, native_type
 from dura.values.registry import registered
 
 _BUILT_IN: Final = frozenset({tuple, set, frozenset, bytes, date, datetime, time, timedelta, Decimal, UUID})
+
+_JSON: Final = frozenset({str, int, float, bool, NoneType, list, dict})
+
+_LONGEST_RECORD: Final = 8
+"""A longer tuple is declared as a sequence, and not item by item."""
+
+
+class _NoAnnotationError(Exception):
+    """No annotation fits a value. The argument is the advice, if there is any."""
 
 
 def type_name(cls: type) -> str:
@@ -42,6 +54,52 @@ def for_undeclared(value: Any, declare: str) -> str:
     if _can_be_declared(type(native(value))):
         return declare
     return f"Convert it, or {_register(type(value))}."
+
+
+def for_place(place: str, values: Collection[Any]) -> str:
+    """Return the advice that shows the annotation with which a parameter, a result or a field takes the values."""
+    try:
+        return f"Declare {place} as `{_annotation(values)}`."
+    except _NoAnnotationError as error:
+        return str(error)
+    except raised_by_dura(RecursionError):
+        return ""
+
+
+def _annotation(values: Collection[Any]) -> str:
+    """Return an annotation that fits all the values."""
+    by_type: dict[type, list[Any]] = {}
+    for value in values:
+        if _for_scalar(value):
+            raise _NoAnnotationError
+        by_type.setdefault(type(value if type(value) in registered else native(value)), []).append(value)
+    members = [_member(kind, alike) for kind, alike in by_type.items()]
+    return " | ".join(sorted(members, key="None".__eq__)) or "Any"
+
+
+def _member(kind: type, values: list[Any]) -> str:
+    """Return the annotation for values of one class."""
+    if kind is dict:
+        by_key: dict[type, list[Any]] = {}
+        for value in filter(None, values):
+            key, *others = {type(native(each)) for each in value}
+            if others:
+                raise _NoAnnotationError("All keys of a dict must be of one type: convert them first.")
+            by_key.setdefault(key, []).append(value)
+        pairs = [[pair for value in alike for pair in value.items()] for alike in by_key.values()]
+        members = [f"dict[{', '.join(map(_annotation, zip(*each, strict=True)))}]" for each in pairs]
+        return " | ".join(members) or "dict[str, Any]"
+    if kind is tuple and len(set(map(len, values))) == 1 and len(values[0]) <= _LONGEST_RECORD:
+        columns = list(map(_annotation, zip(*values, strict=True)))
+        if len(set(columns)) > 1:
+            return f"tuple[{', '.join(columns)}]"
+        return f"tuple[{columns[0] if columns else 'Any'}, ...]"
+    if kind in (list, tuple, set, frozenset):
+        items = _annotation([item for value in values for item in value])
+        return f"{kind.__name__}[{items}{', ...' if kind is tuple else ''}]"
+    if kind not in _JSON and not _can_be_declared(kind):
+        raise _NoAnnotationError
+    return "None" if kind is NoneType else "Path" if kind is type(Path()) else kind.__name__
 
 
 def _for_scalar(value: Any) -> str:

@@ -48,7 +48,7 @@ from dura.values.plain import AS_IS, JSON, plain_codec
 from dura.values.registry import registered
 from dura.values.scalars import SCALARS, enum_codec, literal_codec, path_codec
 
-ANY: Final = plain_codec("Name its type in the annotation, or in Step(..., returns=...).")
+ANY: Final = plain_codec("Name its type in the annotation, or in Step(..., returns=...).", shows_type=True)
 
 _CONTAINERS: Final[dict[Any, type]] = {
     list: list, abc.Sequence: list, abc.MutableSequence: list, abc.Iterable: list, abc.Collection: list,

@@ -14,6 +14,7 @@ from dura.stored_json.notes import without_notes
 from dura.values.annotations import signature_of
 from dura.values.codecs import Codec, Convert, Schema, WrongTypeError
 from dura.values.containers import DICT
+from dura.values.rereading import Skipped, is_generated, reread_classes, skipped, skipping
 
 _is_checking: Final = ContextVar("dura_is_checking", default=False)
 """Whether a value is converted a second time. Checking its parts again would double the work at each level."""
@@ -61,13 +62,18 @@ def fields_codec(cls: type, wanted: str, fields: list[Field]) -> Codec:
 
     def once_more(stored: dict[str, Any]) -> dict[str, Any]:
         _is_checking.set(True)
-        return dump_fields(restore(json.loads(json.dumps(stored))))
+        found: list[Skipped] = []
+        again = skipping(found, restore, json.loads(json.dumps(stored)))
+        for each in found:
+            if not isinstance(each.problem.__cause__, OSError) and each.cls not in reread_classes:
+                raise each.problem
+        return dump_fields(again)
 
     def dump_fields(value: Any) -> dict[str, Any]:
         done = {}
         for name, codec, *_ in fields:
             item = getattr(value, name)
-            done[name] = item if type(item) in codec.as_is else _in_field(name, codec.convert, item)
+            done[name] = item if type(item) in codec.as_is else _in_field(cls, name, codec.convert, item)
         return done
 
     def restore(stored: Any) -> Any:
@@ -77,7 +83,9 @@ def fields_codec(cls: type, wanted: str, fields: list[Field]) -> Codec:
         for name, codec, required, *_ in fields:
             if name in stored:
                 item = stored[name]
-                values[name] = item if type(item) in codec.as_is else _in_field(name, codec.restore, item)
+                values[name] = (
+                    item if type(item) in codec.as_is else _in_field(cls, name, codec.restore, item)
+                )
             elif required:
                 raise WrongTypeError(stored, f"{wanted}, which needs {name!r}")
         if len(values) < len(stored) and len(values) < len(fields):
@@ -98,10 +106,25 @@ def fields_codec(cls: type, wanted: str, fields: list[Field]) -> Codec:
             except RecursionError:
                 raise
             except Exception as error:
-                raise WrongTypeError(values, f"{wanted}, whose {code} raised {shown(error)}") from error
+                problem = WrongTypeError(values, f"{wanted}, whose {code} raised {shown(error)}")
+                problem.__cause__, problem.is_from_code = error, True
+                if is_tuple or (found := skipped.get()) is None:
+                    raise problem from error
+                made = without_code(problem)
+                found.append(Skipped(cls, str(code), problem, len(values) == len(fields)))
         if (runs_code or set_later) and not is_tuple:
             for name, item in values.items():
                 object.__setattr__(made, name, item)  # It may be frozen.
+        return made
+
+    def without_code(problem: WrongTypeError) -> Any:
+        try:
+            made: Any = object.__new__(cls)
+        except TypeError:  # It derives from a built-in class.
+            raise problem from problem.__cause__
+        for field in fields:
+            if field.default is not dataclasses.MISSING:
+                object.__setattr__(made, field.name, field.default)
         return made
 
     def schema() -> Schema:
@@ -118,9 +141,8 @@ def _own_code(cls: Any) -> str | None:
     if issubclass(cls, tuple):
         maker = next(base for base in cls.__mro__ if "__new__" in vars(base))
         return None if "_fields" in vars(maker) else "__new__"
-    # `dataclass` compiles its method from text, inside a function of this name.
     code = getattr(cls.__init__, "__code__", None)
-    return None if code is None or code.co_qualname.startswith("__create_fn__") else "__init__"
+    return None if code is None or is_generated(code) else "__init__"
 
 
 def _object_schema(cls: type, fields: list[Field]) -> Schema:
@@ -152,11 +174,12 @@ def _schema_of_fields(cls: type, fields: list[Field]) -> Schema:
     return found
 
 
-def _in_field(name: str, step: Convert, value: Any) -> Any:
+def _in_field(cls: type, name: str, step: Convert, value: Any) -> Any:
     try:
         return step(value)
     except WrongTypeError as problem:
         problem.path.append(f".{name}")
+        problem.note_place(f"{cls.__name__}.{name}", [value])
         raise
 
 

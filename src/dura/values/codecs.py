@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from inspect import iscoroutine
 from typing import Any, Final
 
 from dura.errors import NotStorable, Unfit, shown
 from dura.stored_json.bounds import OutOfBoundsError, check_bounds, with_deep_stack
 from dura.stored_json.notes import without_notes
-from dura.values.advice import for_subclass, type_name
+from dura.values.advice import for_place, for_subclass, type_name
 from dura.values.parts import parts_of, parts_of_models
 
 Convert = Callable[[Any], Any]
@@ -30,6 +30,16 @@ class WrongTypeError(Exception):
         self.advice = ""
         self.path = [part]
         """Innermost first: `[3]`, `["items"]`."""
+        self.is_from_code = False
+        """Whether a method of the class, such as `__post_init__`, has refused the value."""
+        self.lacks_type = False
+        """Whether the value may be stored if its place gets another annotation."""
+
+    def note_place(self, place: str, values: Collection[Any]) -> None:
+        """Note a place that has an annotation, with all that it holds. The advice is about the innermost one."""
+        if self.lacks_type:
+            self.lacks_type = False
+            self.advice = f"{self.advice} {for_place(place, values)}".strip()
 
     def message(self, where: str, what: str) -> str:
         """Say which value is wrong, where it is, and what is wanted instead."""
@@ -111,6 +121,7 @@ class Codec:
             if iscoroutine(problem.value):
                 problem.value.close()
                 problem.advice = "An async function was called and not awaited."
+            problem.note_place(what, [value])
             raise NotStorable(problem.message(where, what)) from None
         except OutOfBoundsError as error:
             raise error.of(f"{where and where + ': '}{what}") from None

@@ -10,6 +10,7 @@ from dura.errors import InvalidValue, raised_by_dura
 from dura.stored_json.notes import without_notes
 from dura.values.codecs import NOTHING, Codec, Convert, Schema, WrongTypeError
 from dura.values.plain import TEXT, unchanged
+from dura.values.rereading import skipping
 
 LIST = frozenset({list})
 DICT = frozenset({dict})
@@ -137,6 +138,7 @@ def dict_codec(key: Codec, item: Codec) -> Codec:
                 converted = convert_key(name)
             except WrongTypeError as problem:
                 problem.path.append(" (a key)")
+                problem.lacks_type |= str_keys
                 raise
             try:
                 done[converted] = value if type(value) in as_is else convert_item(value)
@@ -201,7 +203,8 @@ def union_codec(members: Sequence[Codec]) -> Codec:
         # A Decimal may be written as a number, but a number is a float if that is a member too.
         for member in sorted(in_order, key=lambda member: type(stored) not in member.kinds):
             try:
-                value = member.restore(stored)
+                # Without a name, the checks of the classes decide which of them is meant.
+                value = skipping(None, member.restore, stored) if tagged else member.restore(stored)
                 if not tagged or member.convert(value) == stored:
                     return value
                 found.append(value)
@@ -236,5 +239,5 @@ def _alike(members: Sequence[Codec]) -> list[Codec]:
 
 def _nearest(problems: list[WrongTypeError], otherwise: WrongTypeError) -> WrongTypeError:
     """Return the error from deepest inside the value: its member is the one that was meant."""
-    deepest = max(problems, key=lambda problem: len(problem.path))
-    return deepest if len(deepest.path) > 1 else otherwise
+    deepest = max(problems, key=lambda problem: (len(problem.path), problem.is_from_code))
+    return deepest if len(deepest.path) > 1 or deepest.is_from_code else otherwise

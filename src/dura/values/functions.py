@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from contextlib import suppress
+from copy import copy
 from datetime import date
 from functools import partial
 from inspect import Parameter
@@ -15,7 +16,7 @@ from weakref import ref
 from dura.errors import InvalidValue, Unfit, shown
 from dura.values.annotations import annotations_of, names_of_function, read, signature_of
 from dura.values.builder import ANY, codec_of
-from dura.values.codecs import Codec
+from dura.values.codecs import Codec, WrongTypeError
 
 _AWAITABLES: Final = frozenset({"Awaitable", "Coroutine", "Future", "Task"})
 
@@ -176,12 +177,29 @@ def parameters(function: Callable[..., Any], *, skip_first: bool = False) -> Par
         elif each.kind is Parameter.VAR_KEYWORD:
             annotation = dict[str, annotation]  # type: ignore[valid-type]
         try:
-            codecs[each.name] = codec_of(annotation)
+            is_variadic = each.kind in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+            codecs[each.name] = _variadic(each.name, annotation) if is_variadic else codec_of(annotation)
         except InvalidValue as error:
             raise InvalidValue(
                 f"{_name(function)} takes {each.name}, which cannot be stored. {error}"
             ) from None
     return Parameters(_name(function), signature.replace(parameters=found), codecs)
+
+
+def _variadic(name: str, annotation: Any) -> Codec:
+    """Return the codec for `*args` or `**kwargs`, whose annotation is that of one item."""
+    whole, codec = codec_of(annotation), copy(codec_of(annotation))
+
+    def convert(value: Any) -> Any:
+        try:
+            return whole.convert(value)
+        except WrongTypeError as problem:
+            stars, items = ("**", value.values()) if type(value) is dict else ("*", value)
+            problem.note_place(stars + name, items)
+            raise
+
+    codec.convert = convert
+    return codec
 
 
 def _name(function: Any) -> str:

@@ -17,8 +17,11 @@ TEXT: Final[frozenset[type]] = frozenset({str})
 _WANTED: Final = "a JSON value (dict with str keys, list, str, finite number, bool, None)"
 
 
-def plain_codec(advice: str | None) -> Codec:
-    """Return the codec for values of any JSON type. `advice` says how to declare another type; None if that is not possible."""
+def plain_codec(advice: str | None, *, shows_type: bool = False) -> Codec:
+    """Return the codec for values of any JSON type. `advice` says how to declare another type; None if that is not possible.
+
+    With `shows_type`, a refusal also shows the annotation that fits the value.
+    """
 
     def convert(value: Any) -> Any:
         try:
@@ -28,6 +31,7 @@ def plain_codec(advice: str | None) -> Codec:
                 return convert(natives(value))
             if advice is not None:
                 problem.advice = advice if problem.path[0] else for_undeclared(problem.value, advice)
+                problem.lacks_type = shows_type
             raise
         return value
 

@@ -53,6 +53,7 @@ from dura.store.operations.rewinding import Rewind
 from dura.stored_json.codec import decode
 from dura.text.display import plural
 from dura.text.durations import Duration
+from dura.values import reread
 from dura.workers import django_connections
 
 _LOOK_SECONDS: Final = 0.05
@@ -305,7 +306,7 @@ class Survey:
             )
             if spawn is not None and task is not None:
                 try:
-                    task.definition.returns.load(decode(child.result))
+                    reread(task.definition.returns.load, decode(child.result))
                 except Unfit as error:
                     line, detail = _first_line(task.definition), f"its child `{spawn}`: {error}"
                     return [Observation(FindingKind.UNFIT, Judgement.UNSAFE, spawn, line=line, detail=detail)]
@@ -417,7 +418,7 @@ def _unfit_parameters(definition: Definition, position: Position) -> Observation
     if position.ending and definition.takes_context:
         return None  # Its undo steps may not need them.
     try:
-        args, kwargs = definition.parameters.load(decode(position.params))
+        args, kwargs = reread(definition.parameters.load, decode(position.params))
         if definition.rate is not None:
             definition.key_of(definition.rate, args, kwargs)
     except (Unfit, InvalidValue) as error:

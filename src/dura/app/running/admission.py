@@ -92,7 +92,13 @@ class Admission:
         run = self._run
         task, params = run.definition, run.claim.task.params
         try:
-            self._args, self._kwargs = args, kwargs = task.parameters.load(params)
+            try:
+                args, kwargs = task.parameters.load(params)
+            except Unfit:
+                if not (has_begun := run.replay.has_begun()) and run.claim.notes.by_name:
+                    raise  # The arguments have never been checked.
+                args, kwargs = run.reread(task.parameters.load, params, was_used=has_begun)
+            self._args, self._kwargs = args, kwargs
             self._rules = task.rules(args, kwargs) if run.claim.notes.by_name else _ONLY_UNDOES
             self._demand = (
                 None if task.rate is None else task.rate.demand(task.key_of(task.rate, args, kwargs))

@@ -112,6 +112,8 @@ def advice(reason: Reason) -> str:
         return "start a worker with code that fits"  # Cancelling changes nothing while it is undone.
     if _has_unfit_payload(reason):
         return "replace the payload with the command that `dura why` prints for that task, or start a worker with code that fits"
+    if reason.cause is Cause.CANNOT_RUN and "whose __post_init__ raised" in reason.note:
+        return "start a worker whose `__post_init__` accepts the stored value, or cancel only the tasks that do not fit"
     if reason.cause is Cause.CANNOT_RUN and reason.note:
         return "start a worker with code that fits, or cancel only the tasks that do not fit"
     if asks_before_undo(reason):

@@ -1,0 +1,111 @@
+"""Reads a stored dataclass whose `__post_init__` now raises, for example since a file that it reads is gone.
+
+The method always runs first, because programs rely on it for checks and for derived attributes. If it raises
+for a value that has passed it before, the instance is made from its stored fields alone, as `pickle` does.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import dis
+from collections.abc import Callable
+from contextvars import ContextVar, copy_context
+from itertools import pairwise
+from types import CodeType
+from typing import Any, Final, NamedTuple, TypeVar
+
+from dura.errors import Unfit
+
+R = TypeVar("R")
+
+_MAKERS: Final = ("__init__", "__post_init__")
+
+
+class Skipped(NamedTuple):
+    """An instance that was made without the code of its class."""
+
+    cls: type
+    method: str
+    problem: Exception
+    """The refusal. Its cause is what the method has raised."""
+    has_all_fields: bool
+
+    def is_complete(self) -> bool:
+        """Whether the instance lacks nothing, and no check has rejected it: only the system has failed."""
+        return (
+            isinstance(self.problem.__cause__, OSError)
+            and self.has_all_fields
+            and _only_uses_fields(self.cls)
+        )
+
+
+skipped: Final[ContextVar[list[Skipped] | None]] = ContextVar("dura_skipped", default=None)
+"""The instances that were made without their code. While it is None, such values are refused."""
+
+reread_classes: Final[set[type]] = set()
+"""The classes of which a replay has got incomplete instances. It must be able to repeat its spawns with them."""
+
+
+def reread(load: Callable[..., R], /, *args: Any, accept: Callable[[Unfit], None] | None = None) -> R:
+    """Load a value that has passed the code of its classes before.
+
+    Args:
+        load: Loads the value.
+        args: The arguments of `load`.
+        accept: Allows instances that are not complete, and is called with the error if there are any.
+
+    Raises:
+        Unfit: The value does not fit its type, or it is not complete and `accept` is None.
+    """
+    try:
+        return load(*args)
+    except Unfit as error:
+        found: list[Skipped] = []
+        value = skipping(found, load, *args)
+        if lacking := [each for each in found if not each.is_complete()]:
+            error.args = (
+                f"{error} {lacking[0].cls.__name__}.{lacking[0].method} runs whenever the value is read. Move "
+                "what depends on files, the time or other systems to the code that makes the value.",
+            )
+            if accept is None:
+                raise
+            reread_classes.update(each.cls for each in lacking)
+            accept(error)
+        return value
+
+
+def skipping(found: list[Skipped] | None, load: Callable[..., R], /, *args: Any) -> R:
+    """Call `load`, and add to `found` the instances that it makes without their code. None forbids them."""
+    context = copy_context()
+    context.run(skipped.set, found)
+    return context.run(load, *args)
+
+
+def _only_uses_fields(cls: type) -> bool:
+    """Whether the code that makes an instance certainly sets no attribute that is not stored."""
+    names = {*_MAKERS, *(field.name for field in dataclasses.fields(cls))}
+    methods = [vars(base)[name] for base in cls.__mro__[:-1] for name in _MAKERS if name in vars(base)]
+    return all(
+        (code := getattr(method, "__code__", None)) is not None
+        and (is_generated(code) or _only_uses(code, names))
+        for method in methods
+    )
+
+
+def is_generated(code: CodeType) -> bool:
+    """Whether `dataclass` has written a method. It compiles them from text, inside a function of this name."""
+    return code.co_qualname.startswith("__create_fn__")
+
+
+def _only_uses(code: CodeType, names: set[str]) -> bool:
+    """Whether one of the names follows each use of `self`, as in `self.size` or `setattr(self, "size", 0)`."""
+    if not code.co_argcount or (own := code.co_varnames[0]) in code.co_cellvars:
+        return False
+    for this, after in pairwise(dis.get_instructions(code)):
+        # Since Python 3.13, one instruction may load two variables.
+        loaded = this.argval if type(this.argval) is tuple else (this.argval,)
+        if "LOAD_FAST" in this.opname and own in loaded:
+            is_name = after.opname.endswith(("_ATTR", "_METHOD", "_CONST")) and after.argval in names
+            if own in loaded[:-1] or not is_name:
+                return False
+    return True
