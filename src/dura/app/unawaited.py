@@ -97,7 +97,8 @@ def _is_test(following: list[_Instruction]) -> bool:
             return jump.endswith("_IF_FALSE")
         case ["LOAD_CONST" | "LOAD_SMALL_INT", operation, *_]:
             return operation in ("COMPARE_OP", "CONTAINS_OP")
-    return following[0].name.endswith(_TESTS)
+        case _:
+            return following[0].name.endswith(_TESTS)
 
 
 def _instructions(code: CodeType) -> Iterator[_Instruction]:
