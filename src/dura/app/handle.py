@@ -377,14 +377,9 @@ class Handle(Generic[R]):
             return run.placeholder(name)  # type: ignore[no-any-return]
         if stored.value is None:
             run.replay.note_timeout(name)
-        return read_value(
-            run.unfit_values,
-            run.reread,
-            self._read,
-            stored,
-            seconds,
-            partial(run.missing, f"task {self._definition.name}"),
-        )
+        missing = partial(run.missing, f"task {self._definition.name}")
+        result: R = read_value(run.unfit_values, run.reread, self._read, stored, seconds, missing)
+        return result
 
     def _wait(self, seconds: float | None) -> None:
         ended = self._definition.app.endings.future(self.task_id)
