@@ -1,4 +1,4 @@
-"""Django's tasks: their arguments, their options in the settings, Sentry, and a sandbox in immediate mode."""
+"""Django's tasks: their arguments, their two packages, their options in the settings, Sentry, and a sandbox in immediate mode."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+
+import pytest
 
 SETTINGS = """
 SECRET_KEY = "test"
@@ -19,9 +21,10 @@ TASKS = {
 """
 
 
-def test_a_projects_tests_pass(tmp_path: Path) -> None:
+@pytest.mark.parametrize("cases", ["django_task_cases.py", "django_package_cases.py"])
+def test_a_projects_tests_pass(tmp_path: Path, cases: str) -> None:
     (tmp_path / "site_settings.py").write_text(SETTINGS)
-    shutil.copy(Path(__file__).with_name("django_task_cases.py"), tmp_path / "site_tests.py")
+    shutil.copy(Path(__file__).with_name(cases), tmp_path / "site_tests.py")
     plugins = ["-p", "pytest_django.plugin", "-p", "dura.testing"]
     # Django ignores `close` for a database in memory, and Python 3.13 warns of such connections.
     warnings = ["-Werror", "-Wignore:unclosed database:ResourceWarning"]

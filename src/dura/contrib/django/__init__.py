@@ -109,6 +109,11 @@ dura adds no page to Django's admin. For a page of your own, list the tasks with
 | `task_started` | Each time the task's function starts, so also when the task resumes. An exception in a receiver uses up an attempt of the task. `dura replay` sends neither this signal nor `task_finished`. |
 | `task_finished` | After a worker has committed the end of the task. A crash can lose this signal, and it is not sent for a task that ends without a worker, except at a deadline. |
 
+**`django_tasks` on Django 6**
+
+A task that is defined with `django_tasks`, as those of Wagtail are, gets that package's results, statuses and `TaskContext`. It sends
+the signals of both packages, so both log it. You can catch its exceptions with the classes of either package.
+
 **Your own decorators**
 
 A decorator below `@task` gets the arguments of `enqueue` unchanged. If the decorator adds a positional argument, pass keywords to

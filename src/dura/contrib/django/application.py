@@ -18,7 +18,7 @@ from django.utils.module_loading import import_string
 
 from dura import FullTaskInfo, InvalidValue, TaskCancelledError, current_context
 from dura.contrib.django.arguments import Arguments
-from dura.contrib.django.framework import InvalidTask, base, exceptions, signals, task_backends
+from dura.contrib.django.framework import InvalidTask, backport_of, base, exceptions, signals, task_backends
 from dura.contrib.django.options import options_in_settings, own_options
 from dura.contrib.django.results import as_json, call_of, result_of
 from dura.contrib.django.store import AppWithProjectStore
@@ -98,7 +98,17 @@ class ProjectApp(AppWithProjectStore):
     def result(self, info: FullTaskInfo) -> Any:
         """The `TaskResult`; None for a task that Django's `@task` has not defined, or no longer does."""
         found = self.defined(info.name)
-        return found and result_of(info, found.task, found.arguments, self.alias)
+        return found and result_of(info, found.task, found.arguments, self.alias, _classes_of(found.task))
+
+    def send(self, name: str, info: FullTaskInfo, result: Any, *, robust: bool = False) -> None:
+        """Send the signal with this name. For a task of `django_tasks` on Django 6, both packages send theirs."""
+        sends = [(signals, result)]
+        if (backport := backport_of(result.task)) and (found := self.defined(info.name)):
+            of_django = result_of(info, found.task, found.arguments, self.alias, base)
+            sends = [(signals, of_django), (backport.signals, result)]
+        for module, each in sends:
+            signal = getattr(module, name)
+            (signal.send_robust if robust else signal.send)(type(task_backends[self.alias]), task_result=each)
 
     def _wrap(self, task: Any, arguments: Arguments) -> Callable[..., Any]:
         contexts = [arguments.context] if arguments.context else []
@@ -109,7 +119,7 @@ class ProjectApp(AppWithProjectStore):
                 return list(args), kwargs
             result = self.result(info := self.info(ctx.task_id))
             if not is_dry_run():
-                signals.task_started.send(type(task_backends[self.alias]), task_result=result)
+                self.send("task_started", info, result)
             first, rest = list(args[: len(contexts)]), list(args[len(contexts) :])
             if arguments.is_decorated:
                 # Unlike the function, a decorator can tell a keyword from a positional argument, and both from a default.
@@ -117,7 +127,7 @@ class ProjectApp(AppWithProjectStore):
                 call = call_of(info)
                 rest, kwargs = arguments.as_passed(passed, len(passed) if call is None else call.positional)
             if task.takes_context:
-                first = [base.TaskContext(task_result=result)]
+                first = [_classes_of(task).TaskContext(task_result=result)]
             return first + rest, kwargs
 
         def run(*args: Any, **kwargs: Any) -> Any:
@@ -150,19 +160,23 @@ class _Finishing:
                 error = TaskCancelledError(f"task {info.task_id} ({info.name}) was cancelled")
             # Outside of its scopes, Sentry would get what the receivers log without tags, and with secrets.
             with nullcontext() if self.sentry is None else self.sentry.running(ctx):
-                self._send(result, error)
+                self._send(info, result, error)
 
-    def _send(self, result: Any, error: BaseException | None) -> None:
-        send, sender = signals.task_finished.send_robust, type(task_backends[self._app.alias])
+    def _send(self, info: FullTaskInfo, result: Any, error: BaseException | None) -> None:
         if error is None:
-            send(sender, task_result=result)
+            self._app.send("task_finished", info, result, robust=True)
             return
         traceback = error.__traceback__
         try:
             raise error  # Django's receiver logs the exception that is being handled.
         except BaseException:  # noqa: BLE001 - it is the task's
             error.__traceback__ = traceback
-            send(sender, task_result=result)
+            self._app.send("task_finished", info, result, robust=True)
+
+
+def _classes_of(task: Any) -> Any:
+    """The module `base` of the package that has defined the task."""
+    return backport.base if (backport := backport_of(task)) else base
 
 
 def _import_handler(alias: str, module: str, name: str) -> Any:

@@ -15,7 +15,7 @@ from django.utils.module_loading import autodiscover_modules
 
 from dura import InvalidValue
 from dura.contrib.django.backend import DuraBackend
-from dura.contrib.django.framework import InvalidTask, base, task_backends
+from dura.contrib.django.framework import InvalidTask, backport_of, base, task_backends
 from dura.contrib.django.store import database_of, uses_scratch
 
 
@@ -47,7 +47,7 @@ class DuraConfig(AppConfig):  # type: ignore[misc]
                 each
                 for module in modules
                 for each in vars(module).values()
-                if issubclass(type(each), base.Task)
+                if issubclass(type(each), base.Task) or backport_of(each)
             ):
                 _offer_to_other_backends(task)
 

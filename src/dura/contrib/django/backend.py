@@ -13,7 +13,15 @@ from django.utils import timezone
 
 from dura import Debounce, Dura, Expect, InvalidValue, Limit, Rate, RetryStrategy, TaskNotFound
 from dura.contrib.django.application import ProjectApp
-from dura.contrib.django.framework import InvalidTask, backends, base, exceptions, signals, task_backends
+from dura.contrib.django.framework import (
+    InvalidTask,
+    backends,
+    backport_of,
+    base,
+    exceptions,
+    loaded_backport,
+    task_backends,
+)
 from dura.contrib.django.options import check_options
 from dura.contrib.django.results import CALL, as_json, describe_call
 from dura.contrib.django.store_checks import check_store
@@ -60,10 +68,40 @@ class DuraTask(base.Task):  # type: ignore[misc, name-defined]
         return get_app(self.backend).tasks[self.module_path]
 
 
+class _BackportTask(DuraTask):
+    """What `@task` of `django_tasks` returns on Django 6. It uses the backends and exceptions of that package."""
+
+    is_of_backport = True
+
+    def get_backend(self) -> Any:
+        return loaded_backport().task_backends[self.backend]
+
+    def get_result(self, result_id: str) -> Any:
+        try:
+            return super().get_result(result_id)
+        except exceptions.TaskResultMismatch as error:
+            raise loaded_backport().TaskResultMismatch(*error.args) from None
+
+    async def aget_result(self, result_id: str) -> Any:
+        try:
+            return await super().aget_result(result_id)
+        except exceptions.TaskResultMismatch as error:
+            raise loaded_backport().TaskResultMismatch(*error.args) from None
+
+
+class _TaskClass:
+    """Chooses the class of a new task. On Django 6, each of the two packages has its own backend objects."""
+
+    def __get__(self, backend: object, _: type) -> type[DuraTask]:
+        backport = loaded_backport()
+        is_of_backport = backport and backend in backport.task_backends.all(initialized_only=True)
+        return _BackportTask if is_of_backport else DuraTask
+
+
 class DuraBackend(backends.BaseTaskBackend):  # type: ignore[misc, name-defined]
     """Keeps tasks in the project's database, or in the store that the option `path` names."""
 
-    task_class = DuraTask
+    task_class = _TaskClass()
     supports_defer = supports_async_task = supports_get_result = supports_priority = True
 
     @property
@@ -73,16 +111,30 @@ class DuraBackend(backends.BaseTaskBackend):  # type: ignore[misc, name-defined]
 
     def validate_task(self, task: Any) -> None:
         """Check a task, and register it. Django has no list of tasks, but calls this for each one that is defined."""
-        super().validate_task(task)
+        backport = backport_of(task)
         try:
+            super().validate_task(task)
             self.app.register(task)
         except InvalidValue as error:
-            raise InvalidTask(f"{task.module_path}: {error}") from None
+            raise (backport.InvalidTask if backport else InvalidTask)(
+                f"{task.module_path}: {error}"
+            ) from None
+        except InvalidTask as error:
+            if backport:
+                raise backport.InvalidTask(*error.args) from None
+            raise
 
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
         """Spawn the task, in the current transaction if the store is in the project's database."""
         self.validate_task(task)
-        args, kwargs = as_json([args, kwargs])
+        try:
+            args, kwargs = as_json([args, kwargs])
+        except TypeError as error:
+            error.add_note(
+                "Django's tasks take only JSON values. To pass other types, define the task with @get_app().task from "
+                "dura.contrib.django, annotate its parameters, and start it with spawn."
+            )
+            raise
         # A duration, so that it also holds for the clock of a server or a sandbox.
         delay = task.run_after and max(task.run_after.timestamp() - timezone.now().timestamp(), 0)
         ours = self.app.tasks[task.module_path].options(
@@ -95,9 +147,9 @@ class DuraBackend(backends.BaseTaskBackend):  # type: ignore[misc, name-defined]
             kwargs = defined.arguments.keywords_to_spawn(args, kwargs)
         with self._writer() as writer:
             handle = writer.spawn(ours, *args, **kwargs)
-            result = self.app.result(writer.info(handle.task_id))
+            result = self.app.result(info := writer.info(handle.task_id))
         if handle.created:
-            signals.task_enqueued.send(type(self), task_result=result)
+            self.app.send("task_enqueued", info, result)
         return result
 
     def get_result(self, result_id: str) -> Any:
@@ -109,7 +161,7 @@ class DuraBackend(backends.BaseTaskBackend):  # type: ignore[misc, name-defined]
         except (TaskNotFound, InvalidValue):
             result = None
         if result is None:
-            raise exceptions.TaskResultDoesNotExist(result_id)
+            raise (loaded_backport() or exceptions).TaskResultDoesNotExist(result_id)
         return result
 
     def check(self, **_: Any) -> Iterator[Any]:

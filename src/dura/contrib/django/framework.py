@@ -1,9 +1,11 @@
 # mypy: disable-error-code="import-untyped"
-"""The modules of `django.tasks`, or before Django 6 those of its backport."""
+"""The modules of `django.tasks`, or before Django 6 those of its backport. Django 6 may have both."""
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
+from typing import Any
 
 import django
 
@@ -14,3 +16,19 @@ base, backends, signals, exceptions = (
     import_module(f"{_PACKAGE}.{name}") for name in ("base", "backends.base", "signals", "exceptions")
 )
 InvalidTask = getattr(exceptions, "InvalidTask", None) or exceptions.InvalidTaskError
+
+
+def loaded_backport() -> Any:
+    """The module `backport` if the project has imported `django_tasks` beside `django.tasks`, and otherwise None."""
+    if _PACKAGE == "django_tasks" or not sys.modules.get("django_tasks"):
+        return None
+    return import_module("dura.contrib.django.backport")
+
+
+def backport_of(task: Any) -> Any:
+    """The module `backport` if `django_tasks` has defined this task beside `django.tasks`, and otherwise None."""
+    if (backport := loaded_backport()) is None:
+        return None
+    # The class is asked, since `isinstance` would evaluate a lazy object.
+    kind = type(task)
+    return backport if issubclass(kind, backport.base.Task) or hasattr(kind, "is_of_backport") else None

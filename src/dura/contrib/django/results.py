@@ -48,8 +48,8 @@ def call_of(info: FullTaskInfo) -> Call | None:
     return Call(count, run_after and datetime.fromisoformat(run_after))
 
 
-def result_of(info: FullTaskInfo, task: Any, arguments: Arguments, alias: str) -> Any:
-    """The `TaskResult`."""
+def result_of(info: FullTaskInfo, task: Any, arguments: Arguments, alias: str, classes: Any) -> Any:
+    """The `TaskResult`. `classes` is the module `base` of `django.tasks` or of `django_tasks`."""
     count, run_after = call_of(info) or Call()
     with suppress(InvalidTask):  # An operator may have set a priority or a queue that Django refuses.
         task = task.using(priority=info.priority, queue_name=info.queue, run_after=run_after, backend=alias)
@@ -58,14 +58,14 @@ def result_of(info: FullTaskInfo, task: Any, arguments: Arguments, alias: str) -
     # A task that sleeps or asks has begun its attempt, so it counts as running.
     status = _ENDED.get(info.state, "RUNNING" if info.runs[-1].started_at else "READY")
     errors = [
-        base.TaskError(exception_class_path=run.error_class, traceback=run.traceback or run.error_message)
+        classes.TaskError(exception_class_path=run.error_class, traceback=run.traceback or run.error_message)
         for run in info.runs
         if run.error_class
     ]
     if info.state == "cancelled":
-        errors.append(base.TaskError(exception_class_path="dura.TaskCancelledError", traceback=""))
-    result = base.TaskResult(
-        task=task, id=info.task_id, status=base.TaskResultStatus[status], backend=alias, args=args, kwargs=kwargs,
+        errors.append(classes.TaskError(exception_class_path="dura.TaskCancelledError", traceback=""))
+    result = classes.TaskResult(
+        task=task, id=info.task_id, status=classes.TaskResultStatus[status], backend=alias, args=args, kwargs=kwargs,
         enqueued_at=_time(info.enqueued_at), started_at=_time(info.started_at), finished_at=_time(info.ended_at),
         last_attempted_at=_time(begun[-1].started_at) if begun else None,
         errors=errors, worker_ids=[run.worker_id or "" for run in begun],
