@@ -166,7 +166,7 @@ def add_jobs(
     jobs.add("journals", partial(write_journals, engine))
     jobs.add("registration", register)
     jobs.add("offering", Offering(engine, frozenset(options.runnable_names)).turn)
-    jobs.add("deadline watch", DeadlineWatch(engine, options.handlers).turn)
+    jobs.add("deadline watch", DeadlineWatch(engine, options.handlers, options.reclaiming).turn)
     jobs.add("slot keeper", SlotKeeper(options).turn)
     jobs.add("takeover", take_over)
     jobs.add("recorder", Recorder(engine).turn)

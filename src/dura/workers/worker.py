@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from dura.address import is_server
 from dura.checks import check_function, check_handlers, check_integer, check_one_or_more_names, check_seconds
 from dura.current import CurrentClaim, Pool, Supervised
 from dura.engine import DurableEngine
@@ -46,6 +47,7 @@ from dura.workers.executor import (
 )
 from dura.workers.gil_backoff import GilBackoff
 from dura.workers.hook_outage import HookOutage
+from dura.workers.reclaiming import Reclaiming
 from dura.workers.slots import Slots
 from dura.workers.stacks import packages_of
 from dura.workers.supervision import Supervision
@@ -126,6 +128,8 @@ class WorkerOptions:
     """Why the pool has stopped, if its store has moved."""
     outage: HookOutage = field(init=False)
     """Whether a `serving` hook cannot open."""
+    reclaiming: Reclaiming = field(init=False)
+    """Decides which expired leases the pool leaves alone."""
 
     def __post_init__(self) -> None:
         check_handlers(self.handlers, "handlers")
@@ -144,6 +148,9 @@ class WorkerOptions:
             self.engine.database, self.runnable_names, self.async_names, self.signal, self.stop_event.is_set
         )
         object.__setattr__(self, "outage", outage)
+        held = None if self.concurrency is None else partial(_held_by, self.workers)
+        reclaiming = Reclaiming(self.claim_timeout_secs, held, on_server=is_server(self.engine.db_path))
+        object.__setattr__(self, "reclaiming", reclaiming)
 
     @cached_property
     def runnable_names(self) -> list[str]:
@@ -202,6 +209,7 @@ class Worker:
             undoing=frozenset(
                 name for name, each in options.handlers.items() if getattr(each, "only_undoes", None) is True
             ),
+            spare=options.reclaiming.spare,
         )
         self.max_priority = max_priority
         self.abandoned = False
@@ -497,6 +505,14 @@ def default_worker_id(thread_name: str) -> str:
 def process_prefix(pid: int) -> str:
     """Return what the ids of all workers in a process of this host begin with."""
     return f"{socket.gethostname()}:{pid}:"
+
+
+def _held_by(working: set[Worker]) -> list[ClaimedTask]:
+    workers = working.copy()
+    # The workers come first, since they hand their runs over to the event loop.
+    tasks = [task for worker in workers if (task := worker.task) is not None]
+    loops = {worker.async_runs for worker in workers}
+    return tasks + [task for loop in loops if loop is not None for task in loop.tasks()]
 
 
 def _is_async(handler: object) -> bool:

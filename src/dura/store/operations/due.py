@@ -8,6 +8,7 @@ While there is pending work, this is done every 50 ms only. A sleeping run of a 
 from __future__ import annotations
 
 import json
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import Final
 
@@ -43,10 +44,14 @@ _TAKE_BACK: Final = """
 """A run that is taken back is claimed before the pending runs of its queue and priority, since it has begun."""
 
 
-def make_due(tx: Transaction) -> bool:
+Spare = Callable[[Transaction, Sequence[ExpiredLease]], Collection[str]]
+"""Is given expired leases before they are reclaimed, and returns the ids of the runs to leave alone (see `workers/reclaiming.py`)."""
+
+
+def make_due(tx: Transaction, spares: Iterable[Spare] = ()) -> bool:
     """Take back expired leases, wake sleeping runs, and continue unfinished emits. Returns whether there may be more to do."""
     check_due_times(tx.connection)
-    reclaimed, promoted = reclaim_expired(tx), promote_due(tx)
+    reclaimed, promoted = reclaim_expired(tx, spares), promote_due(tx)
     continued = _continue(tx)
     tx.checked_due = True
     return reclaimed == _BATCH or promoted == _BATCH or continued
@@ -80,7 +85,7 @@ def check_due_times(connection: Connection) -> None:
         raise ValueError("the end of a lease, or a due time, is not a time")
 
 
-def reclaim_expired(tx: Transaction) -> int:
+def reclaim_expired(tx: Transaction, spares: Iterable[Spare] = ()) -> int:
     """Take back runs whose leases have expired, the earliest first, or fail them. Returns how many."""
     expired = tx.locked_rows(
         with_fragments(
@@ -94,8 +99,11 @@ def reclaim_expired(tx: Transaction) -> int:
         task=1,
         skip=True,
     )
-    tx.invalidates_claims |= bool(expired)
     leases = [ExpiredLease(run_id, worker, end, reclaims) for run_id, *_, worker, end, reclaims, _ in expired]
+    if leases and (spared := {run_id for spare in set(spares) for run_id in spare(tx, leases)}):
+        expired = [row for row in expired if row[0] not in spared]
+        leases = [lease for lease in leases if lease.run_id not in spared]
+    tx.invalidates_claims |= bool(expired)
     crashes = note_deaths(tx, leases) if leases else {}
     left = 0
     for *facts, worker, _, _, max_reclaims in expired:

@@ -1,7 +1,8 @@
 """The table `dura_pools`: what each pool says about itself, and when the rows of ended pools go.
 
-Only the monitor, a warning of the cleaner, rolling deploys with patches and the excuse for a kill during a stop depend on these rows. A pool
-that lives writes its row again if it is missing, so a copy leaves them out, and a check does not read them.
+Only the monitor, a warning of the cleaner, rolling deploys with patches, the excuse for a kill during a stop and
+the time to renew leases after a sleep depend on these rows. A pool that lives writes its row again if it is
+missing, so a copy leaves them out, and a check does not read them.
 """
 
 from __future__ import annotations
@@ -162,6 +163,22 @@ def traces(connection: Connection) -> list[Trace]:
         "COALESCE(stopped_at, stop_asked_at) IS NOT NULL FROM dura_pools ORDER BY rowid DESC",
     )
     return [Trace(row[0], row[1], row[2], row[3], tuple(row[4:7]), bool(row[7])) for row in rows]
+
+
+def workers_of_applications(connection: Connection) -> set[str]:
+    """Return the workers of the pools that renew their leases, unless those pools are known to have ended.
+
+    The pools of applications renew their leases, and only they register the forms of their tasks' parameters.
+    """
+    found = set[str]()
+    sql = "SELECT workers, definitions FROM dura_pools WHERE stopped_at IS NULL AND missed_at IS NULL"
+    for workers, definitions in fetch(connection, sql):
+        try:
+            if any(each.get("form") is not None for each in decode(definitions).values()):
+                found.update(decode(workers))
+        except raised_by_dura(*UNREADABLE, TypeError, AttributeError):
+            continue  # The row is damaged.
+    return found
 
 
 def owners(connection: Connection) -> dict[str, Owner]:

@@ -22,6 +22,7 @@ from dura.store.core.backend import PATIENCE
 from dura.store.operations import deadlines
 from dura.store.operations.task_info import full_info
 from dura.workers.maintenance.hook_threads import HookThreads
+from dura.workers.reclaiming import Reclaiming
 
 logger = logger_of("dura.workers")
 
@@ -36,10 +37,18 @@ _LONGEST_TURN_SECONDS: Final = 0.25
 
 
 class DeadlineWatch:
-    """Ends the tasks that were already late at its previous turn. It only writes if there are any."""
+    """Ends the tasks that were already late at its previous turn. It only writes if there are any.
 
-    def __init__(self, engine: DurableEngine, handlers: Mapping[str, Any] | None = None) -> None:
-        self._engine, self._handlers = engine, handlers or {}
+    It also shows the store's time to the pool's `reclaiming`.
+    """
+
+    def __init__(
+        self,
+        engine: DurableEngine,
+        handlers: Mapping[str, Any] | None = None,
+        reclaiming: Reclaiming | None = None,
+    ) -> None:
+        self._engine, self._handlers, self._reclaiming = engine, handlers or {}, reclaiming
         self._times = deque([""] * (_TURNS_FOR_OTHERS + 1), maxlen=_TURNS_FOR_OTHERS + 1)
         """The store's times at the latest turns."""
         self._turned_at = -math.inf
@@ -51,6 +60,8 @@ class DeadlineWatch:
             return
         self._turned_at = began
         self._times.append(self._engine.database.now())
+        if self._reclaiming is not None:
+            self._reclaiming.look(self._times[-1])
         try:
             while (until := min(self._times[-2], self._times[-1])) and self._end(until) == deadlines.BATCH:
                 if monotonic() - began >= _LONGEST_TURN_SECONDS:
@@ -65,7 +76,7 @@ class DeadlineWatch:
             left := deadlines.names_of_living_pools(database).difference(self._handlers)
         ):
             late = database.read(partial(deadlines.missed, until=until, left=left, overdue=self._times[0]))
-        return _end(self._engine, late, self._handlers, self._hooks.add)
+        return _end(self._engine, late, self._handlers, self._hooks.add, self._reclaiming)
 
 
 def end_late_tasks(engine: DurableEngine, until: str, handlers: Mapping[str, Any] | None = None) -> int:
@@ -89,10 +100,14 @@ def _end(
     late: list[deadlines.Late],
     handlers: Mapping[str, Any],
     submit: Callable[[Callable[[], None]], None],
+    reclaiming: Reclaiming | None = None,
 ) -> int:
     """End tasks, and pass the calls of their hooks to `submit`. Returns how many tasks."""
     database = engine.database
-    ended = database.write(partial(deadlines.end_missed, late=late), patience=PATIENCE) if late else []
+    end = partial(deadlines.end_missed, late=late)
+    if reclaiming is not None:
+        end = partial(end, spares=[reclaiming.spare])
+    ended = database.write(end, patience=PATIENCE) if late else []
     for task in ended:
         handler: Any = handlers.get(task.name)
         if getattr(handler, "has_ended_hooks", None) is not True:

@@ -10,6 +10,7 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from dura.clock import add_seconds
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine
 from dura.records import ClaimedTask
@@ -45,6 +46,8 @@ class LeaseKeeper:
         self._executing = executing
         self._lease_seconds = lease_seconds
         self._next = time.monotonic() + lease_seconds / _RENEWALS_PER_LEASE
+        self._next_in_store = ""
+        """When the next renewal is due by the store's clock, which also counts a sleep of the machine."""
         self._seen: set[str] = set()
         """The async runs whose handlers were executing at the last look."""
 
@@ -67,7 +70,8 @@ class LeaseKeeper:
         Raises:
             StoreError: The store cannot be used. The next call tries again.
         """
-        if time.monotonic() >= self._next:
+        now = self._engine.database.now()
+        if time.monotonic() >= self._next or now >= self._next_in_store:
             # The workers come first, since they hand their runs over to the event loop.
             tasks = [task for worker in self._workers if (task := worker.task) is not None]
             tasks += self._async_runs.tasks()
@@ -77,7 +81,7 @@ class LeaseKeeper:
                 lambda tx: self._renew(tx, claims), patience=PATIENCE
             ):
                 pause = min(pause, PATIENCE)
-            self._next = time.monotonic() + pause
+            self._next, self._next_in_store = time.monotonic() + pause, add_seconds(now, pause)
 
     def _tell_async_runs(self) -> None:
         """Read the store, unless all handlers have begun since the last look and none listens. Their claims are that recent too."""
