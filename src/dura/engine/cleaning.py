@@ -2,23 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from time import sleep
-from typing import Final
+from typing import Final, TypeVar
 
-from dura.errors import DamagedValue
+from dura.errors import DamagedValue, StoreError
 from dura.ids import new_id
 from dura.states import TERMINAL
 from dura.store.core import audit
 from dura.store.core.backend import Backend
 from dura.store.core.counts import remove_zeros
 from dura.store.core.transaction import Transaction
+from dura.store.sqlite.database import Database
 from dura.store.upkeep import erasure, retention
 from dura.store.upkeep.retention_rules import Cutoffs
+
+R = TypeVar("R")
 
 
 @dataclass(kw_only=True, slots=True)
@@ -66,8 +69,10 @@ def clean_up(
         target = f"tasks that ended before {cutoffs.usual}"
         audit.record(tx, by, "cleanup", target, after=after, entry_id=entry_id)
 
-    def remove_tasks(tx: Transaction, after: retention.Place) -> tuple[int, retention.Place | None]:
-        count, place = retention.remove_tasks(tx, retention.BATCH, plan, after)
+    def remove_tasks(
+        tx: Transaction, most: int, after: retention.Place
+    ) -> tuple[int, retention.Place | None]:
+        count, place = retention.remove_tasks(tx, most, plan, after)
         if count:
             note(tx, f"removed {removed + count}, not finished")
         return count, place
@@ -77,22 +82,23 @@ def clean_up(
         halted = halted or (stopped is not None and stopped())
         return halted
 
-    if by.actor is not None:
-        database.write(lambda tx: note(tx, "removed 0, not finished"))
-    _record_series(database, max(map(cutoffs.latest, TERMINAL)))
-    plan = database.read(partial(retention.plan, cutoffs=cutoffs, now=database.now()))
-    place: retention.Place | None = retention.START
-    while place is not None and not is_halted():
-        count, place = database.write(partial(remove_tasks, after=place))
-        removed += count
-        if count and progress is not None:
-            progress(removed)
-        sleep(retention.PAUSE)
-    unneeded = database.read(partial(retention.events_unneeded_before, cutoff=cutoffs.usual))
-    remove_events = partial(retention.remove_events, before=unneeded)
-    _finish(database, is_halted, remove_events, retention.remove_rate_slots)
-    if by.actor is not None:
-        database.write(lambda tx: note(tx, f"removed {removed}{', stopped' if halted else ''}"))
+    with _room(database):
+        if by.actor is not None:
+            database.write(lambda tx: note(tx, "removed 0, not finished"))
+        _record_series(database, max(map(cutoffs.latest, TERMINAL)))
+        plan = database.read(partial(retention.plan, cutoffs=cutoffs, now=database.now()))
+        place: retention.Place | None = retention.START
+        while place is not None and not is_halted():
+            count, place = _write_batch(database, partial(remove_tasks, after=place))
+            removed += count
+            if count and progress is not None:
+                progress(removed)
+            sleep(retention.PAUSE)
+        unneeded = database.read(partial(retention.events_unneeded_before, cutoff=cutoffs.usual))
+        remove_events = partial(retention.remove_events, before=unneeded)
+        _finish(database, is_halted, remove_events, retention.remove_rate_slots)
+        if by.actor is not None:
+            database.write(lambda tx: note(tx, f"removed {removed}{', stopped' if halted else ''}"))
     return removed
 
 
@@ -117,30 +123,64 @@ def erase(
     def note(tx: Transaction, after: str) -> None:
         audit.record(tx, by, "cleanup", f"tasks chosen by {chosen_by}", after=after, entry_id=entry_id)
 
-    def remove(tx: Transaction, batch: Sequence[erasure.Member]) -> set[str]:
+    def remove(tx: Transaction, most: int, start: int) -> tuple[set[str], int]:
+        batch = rest[start : start + most]
         runs = {each.task_id: each.run_id for each in batch}
         gone = erasure.remove_members(tx, runs, with_descendants=not selection.spared)
         note(tx, f"removed {len(removed) + len(gone)}, not finished")
-        return gone
+        return gone, start + most
 
-    if members:
-        _record_series(database, database.now())
-        erasure.clear_audit(database, {each.task_id for each in members})
-    rest: Sequence[erasure.Member] = members
-    while rest:
-        for start in range(0, len(rest), retention.BATCH):
-            removed |= database.write(partial(remove, batch=rest[start : start + retention.BATCH]))
-            progress(len(removed))
-            sleep(retention.PAUSE)
-        # A task may have been needed by one that went after it.
-        left = [each for each in rest if each.task_id not in removed]
-        rest = left if len(left) < len(rest) else []
-    _finish(database, bool, retention.remove_rate_slots)
-    database.write(erasure.forget_messages)
-    left = erasure.remaining(database, (each for each in members if each.task_id not in removed))
-    if members:
-        database.write(lambda tx: note(tx, f"removed {len(members) - len(left)}"))
+    with _room(database):
+        if members:
+            _record_series(database, database.now())
+            erasure.clear_audit(database, {each.task_id for each in members})
+        rest: Sequence[erasure.Member] = members
+        while rest:
+            start = 0
+            while start < len(rest):
+                gone, start = _write_batch(database, partial(remove, start=start))
+                removed |= gone
+                progress(len(removed))
+                sleep(retention.PAUSE)
+            # A task may have been needed by one that went after it.
+            left = [each for each in rest if each.task_id not in removed]
+            rest = left if len(left) < len(rest) else []
+        _finish(database, bool, retention.remove_rate_slots)
+        database.write(erasure.forget_messages)
+        left = erasure.remaining(database, (each for each in members if each.task_id not in removed))
+        if members:
+            database.write(lambda tx: note(tx, f"removed {len(members) - len(left)}"))
     return left
+
+
+@contextmanager
+def _room(database: Backend) -> Iterator[None]:
+    """Let the block use the disk space that a file has set aside, and set it aside again before other writers use it up."""
+    if not isinstance(database, Database):
+        yield
+        return
+    database.make_room()
+    try:
+        yield
+    finally:
+        database.make_room()
+        database.reserve.keep(at_any_cost=True)
+
+
+def _write_batch(database: Backend, work: Callable[..., R]) -> R:
+    """Run an operation for the `most` rows of a batch. If the disk has no room for that transaction, try smaller ones."""
+    most = retention.BATCH
+    while True:
+        before = database.failed_write
+        try:
+            return database.write(partial(work, most=most))
+        except StoreError:
+            failed = database.failed_write
+            if most == 1 or failed is before or failed is None or failed[0] != "full":
+                raise
+            if isinstance(database, Database):
+                database.make_room()
+            most = max(most // 4, 1)
 
 
 def _record_series(database: Backend, cutoff: str) -> None:
@@ -160,5 +200,5 @@ def _finish(database: Backend, is_halted: Callable[[], bool], *others: Callable[
         remove_zeros,
         retention.free_pages,
     ):
-        while not is_halted() and database.write(partial(work, most=retention.BATCH)):
+        while not is_halted() and _write_batch(database, work):
             sleep(retention.PAUSE)

@@ -1,4 +1,4 @@
-"""Opening files, and their modes."""
+"""Opening files, their modes, and the file systems that hold them."""
 
 from __future__ import annotations
 
@@ -15,6 +15,20 @@ HAS_MODES: Final = sys.platform != "win32"
 
 HAS_LAZY_TIMES: Final = sys.platform == "win32"
 """Whether a file may keep its old time of modification until the writer closes it."""
+
+_SHARED: Final = frozenset({
+    # Docker Desktop, OrbStack, Podman, Colima and WSL.
+    "virtiofs", "9p", "fakeowner", "grpcfuse", "osxfs", "drvfs",
+    # The shared folders of VirtualBox, VMware and Parallels.
+    "vboxsf", "vmhgfs", "vmhgfs-fuse", "prl_fs",
+    # Network file systems.
+    "nfs", "nfs4", "cifs", "smb3", "smbfs", "afs", "ceph", "glusterfs", "lustre", "gpfs", "sshfs", "davfs", "rclone", "s3fs", "gcsfuse",
+})  # fmt: skip
+"""Types of file systems on Linux, without the prefix `fuse.`."""
+
+_MNT_LOCAL: Final = 0x1000
+_STATFS_BYTES: Final = 2168
+"""The size of `struct statfs` on macOS. `f_flags` is at byte 64, and `f_fstypename` at byte 72."""
 
 
 def read_at(descriptor: int, size: int, offset: int) -> bytes:
@@ -60,3 +74,56 @@ def is_mounted_read_only(path: str) -> bool:
     if sys.platform == "win32":
         return False
     return bool(os.statvfs(path).f_flag & os.ST_RDONLY)
+
+
+def room(folder: str) -> tuple[int, int]:
+    """Return the free bytes of a folder's disk, and its size."""
+    if sys.platform == "win32":
+        import shutil
+
+        size, _, free = shutil.disk_usage(folder)
+        return free, size
+    else:
+        found = os.statvfs(folder)
+        return found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
+
+
+def shared_file_system(folder: str) -> str | None:
+    """Return the type of a folder's file system, if it is known to be on a network or to belong to the host of a virtual machine.
+
+    The folder's path must be free of links. On Windows, resolving it also replaces a mapped drive with its share.
+    """
+    if sys.platform == "win32":
+        drive = os.path.splitdrive(folder)[0]
+        is_share = drive.upper().startswith("\\\\?\\UNC") or (drive[:2] == "\\\\" and drive[2:3] not in "?.")
+        return "network share" if is_share else None
+    elif sys.platform == "darwin":
+        return _shared_on_macos(folder)
+    else:
+        device = os.stat(folder).st_dev
+        if os.major(device):
+            return None  # The file system is on a block device.
+        with open("/proc/self/mountinfo", encoding="utf-8", errors="replace") as mounts:
+            return shared_mount(mounts.read(), f"0:{os.minor(device)}")
+
+
+def shared_mount(mounts: str, device: str) -> str | None:
+    """Find a device such as `0:42` in the text of Linux's `mountinfo`, and return the type of its file system if that is shared."""
+    for line in mounts.split("\n"):
+        if line.split(" ", 3)[2:3] == [device]:
+            kind = line.partition(" - ")[2].partition(" ")[0]
+            return kind if kind.removeprefix("fuse.") in _SHARED else None
+    return None
+
+
+def _shared_on_macos(folder: str) -> str | None:
+    if os.stat(folder).st_dev == os.stat("/Users").st_dev:
+        return None  # The startup disk is the usual case, and is not worth loading ctypes.
+    import ctypes
+
+    library, found = ctypes.CDLL(None), ctypes.create_string_buffer(_STATFS_BYTES)
+    # On Intel processors, the plain name belongs to an older layout.
+    statfs = getattr(library, "statfs$INODE64", None) or library.statfs
+    if statfs(os.fsencode(folder), found) or int.from_bytes(found.raw[64:68], "little") & _MNT_LOCAL:
+        return None
+    return found.raw[72:88].partition(b"\0")[0].decode(errors="replace")

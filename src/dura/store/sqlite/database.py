@@ -44,13 +44,16 @@ from dura.store.sqlite.faults import as_both, translate_error, translating_error
 from dura.store.sqlite.forks import opening_and_closing, owners
 from dura.store.sqlite.store_watcher import StoreWatcher
 from dura.store.sqlite.versions import NEWER_OR_MARKED, has_application_tables, refuse_write
-from dura.store.sqlite.wal import WriteAheadLog
+from dura.store.sqlite.wal import Reserve, WriteAheadLog
 from dura.store.sqlite.write_faults import cause_of
 
 R = TypeVar("R")
 
 _LONGEST_BATCH: Final = 0.02
 """Seconds after which a leader takes no more operations into its transaction."""
+
+_ROOM_SECONDS: Final = 2.0
+"""How long a cleanup waits for other connections before it gives up emptying the log."""
 
 _OPERATION_ERRORS: Final = (EngineError, RetryIndividually, sqlite3.Error, *UNREADABLE)
 """What operations raise. Anything else was raised by the handler of a signal, and must not reach other callers."""
@@ -62,6 +65,7 @@ class Database(Backend):
     def __init__(self, path: str, *, clock: Clock, busy_timeout_ms: int, synchronous: str) -> None:
         super().__init__(path, clock=clock, busy_timeout_ms=busy_timeout_ms, synchronous=synchronous)
         self._left_locks = liveness.LeftLocks(path)
+        self.reserve = Reserve(path)
         self._reset()
         with opening_and_closing.lock:
             owners.add(self)
@@ -70,7 +74,7 @@ class Database(Backend):
         self._connections = Connections(
             self.path, busy_seconds=self.busy_seconds, synchronous=self._synchronous
         )
-        self._log = WriteAheadLog(self._connections)
+        self._log = WriteAheadLog(self._connections, self.reserve)
         self._queue = WriteQueue()
 
     def _serve(self, request: WriteRequest[R]) -> R:
@@ -418,6 +422,12 @@ class Database(Backend):
 
     def compact(self) -> tuple[int, int]:
         return self.read(partial(upkeep.compact, log=self._log, timeout=self.busy_seconds))
+
+    def make_room(self) -> None:
+        """Release the reserve, and return the log's space to the disk if that is almost full."""
+        self.reserve.release()
+        if self.reserve.is_needed():
+            self._log.truncate(min(self.busy_seconds, _ROOM_SECONDS))
 
     @contextmanager
     def temporary_connection(self, *, mode: str) -> Iterator[sqlite3.Connection]:

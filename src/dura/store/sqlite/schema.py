@@ -25,7 +25,7 @@ from dura.store.sqlite.connections import execute_when_free, use_wal
 from dura.store.sqlite.database import Database
 from dura.store.sqlite.faults import folder_of, not_made, translating_errors
 from dura.store.sqlite.store_files import require_file, status
-from dura.system.files import HAS_MODES, set_mode
+from dura.system.files import HAS_MODES, set_mode, shared_file_system
 from dura.text.shell import quoted_path
 
 APPLICATION_ID: Final = 0x64757261
@@ -33,6 +33,9 @@ APPLICATION_ID: Final = 0x64757261
 
 _OLDEST_SQLITE: Final = (3, 37, 0)
 """The first that has STRICT tables."""
+
+_checked_paths: Final[set[str]] = set()
+"""The stores whose file systems this process has looked at."""
 
 
 def prepare(
@@ -49,6 +52,8 @@ def prepare(
     path = database.path
     _check_library(path)
     _check_path(path, create=create)
+    _warn_of_shared_folder(path)
+    database.reserve.make_room_to_open()
     existed = os.path.exists(path)
     if create:
         _make_file(path, mode)
@@ -94,6 +99,23 @@ def prepare(
             if connection.in_transaction:
                 connection.execute("ROLLBACK")
         return report
+
+
+def _warn_of_shared_folder(path: str) -> None:
+    if path in _checked_paths:
+        return
+    _checked_paths.add(path)
+    try:
+        kind = shared_file_system(folder_of(path))
+    except raised_by_dura(OSError):
+        return
+    if kind:
+        logger_of("dura").warning(
+            "%s is on a network file system, or in a folder that a virtual machine shares with its host (%s). SQLite's locks and "
+            "shared memory do not work reliably there, so the store can be damaged. Stop its programs and move it to a local disk, "
+            "or in Docker to a named volume. For several machines, use PostgreSQL.",
+            *(path, kind),
+        )
 
 
 def _usable_version(connection: sqlite3.Connection, path: str, *, adopt: bool) -> int:

@@ -22,7 +22,7 @@ from typing import Final
 
 from dura.errors import StoreError, raised_by_dura
 from dura.store.sqlite.connections import Connections, execute_when_free
-from dura.system.files import READ_BYTES, read_at
+from dura.system.files import READ_BYTES, read_at, room
 
 _FULL_PAGES: Final = 1000
 """Pages in the log at which a checkpoint is due; SQLite's own default."""
@@ -32,6 +32,9 @@ _CONTENDED_SECONDS: Final = 1.0
 """For so long after a wait for another process, the log may have so many pages. Each checkpoint stops all writers, and one for
 every 1,000 pages costs four busy processes up to a fifth of their rate."""
 
+_SCARCE_PAGES: Final = 64
+"""The pages at which a checkpoint is due if the disk is almost full. Then every write checks the log's length (see `Reserve`)."""
+
 _CHECK_SECONDS: Final = 0.02
 """The shortest time between two checks of the log's length. A check for every write would slow small writes down."""
 
@@ -40,6 +43,18 @@ _BACKGROUND_SECONDS: Final = 2.0
 
 _READERS_PAUSE: Final = 0.02
 """Seconds between two attempts to empty a log that readers still need."""
+
+_SCARCE_BYTES: Final = 64 * 1024 * 1024
+"""With less free space than this, a disk is almost full."""
+
+_MOST_BYTES: Final = 16 * 1024 * 1024
+_PARTS_OF_DISK: Final = 8
+"""The reserve takes an eighth of a disk, up to `_MOST_BYTES`. It is as large as the log if that is more."""
+
+_WORKING_BYTES: Final = 512 * 1024
+"""The space that an open store needs for the log's index and a short log."""
+
+_BLOCK_BYTES: Final = 64 * 1024
 
 _HEADER: Final = struct.Struct(">8xI4x8s8x")
 """The log's header, with the page size and the salt (https://sqlite.org/fileformat2.html#walformat)."""
@@ -55,8 +70,8 @@ def has_reset_bug(version: tuple[int, int, int]) -> bool:
 class WriteAheadLog:
     """Keeps the log of one file short. As in SQLite, a checkpoint that fails raises nothing: the commits stay in the log."""
 
-    def __init__(self, connections: Connections) -> None:
-        self._connections = connections
+    def __init__(self, connections: Connections, reserve: Reserve) -> None:
+        self._connections, self._reserve = connections, reserve
         self._background: threading.Thread | None = None
         self.contended_at = -math.inf
         """When a writer last found the lock taken, on the monotonic clock."""
@@ -68,6 +83,8 @@ class WriteAheadLog:
         now = monotonic()
         self.next_check = now + _CHECK_SECONDS
         pages = _CONTENDED_PAGES if now - self.contended_at < _CONTENDED_SECONDS else _FULL_PAGES
+        if self._reserve.keep():
+            pages, self.next_check = _SCARCE_PAGES, now
         opened: list[int] = []
         try:
             # SQLite has no locks on the log that closing it could drop. With `extend`, no interrupt can lose the descriptor.
@@ -120,6 +137,69 @@ class WriteAheadLog:
         """Let a background checkpoint end and close its connections."""
         if self._background is not None:
             self._background.join(2 * _BACKGROUND_SECONDS)
+
+
+class Reserve:
+    """Disk space that is set aside when a store's disk is almost full, so that a cleanup still works once it is full.
+
+    Removing tasks is a write, which needs room in the log. The log can only start again after a checkpoint,
+    which needs room in the store's file. On a full disk, each would wait for the other. So writers fill a file
+    beside the store, which a cleanup removes while it works. They also keep the log short then, so that its
+    checkpoint fits into that space. The store works without the file, so no method raises an error about it.
+    """
+
+    def __init__(self, path: str) -> None:
+        self._store = os.path.realpath(path)
+        self._folder, self._file = os.path.dirname(self._store), f"{self._store}-dura-reserve"
+
+    def keep(self, *, at_any_cost: bool = False) -> bool:
+        """Make the reserve if it is missing and would take more than a quarter of the free space. Returns `is_needed()`.
+
+        Unless `at_any_cost`, at least as much space stays free, because a cleanup may be using it.
+        """
+        free, size = self._room()
+        if not size or free >= _SCARCE_BYTES:
+            return False
+        usual = min(_MOST_BYTES, size // _PARTS_OF_DISK)
+        if (0 if at_any_cost else 2 * usual) <= free < 4 * usual:
+            try:
+                log = f"{self._store}-wal"
+                wanted = max(usual, os.path.getsize(log) if os.path.exists(log) else 0)
+                self._fill(min(wanted, free - (_WORKING_BYTES if at_any_cost else usual)))
+            except raised_by_dura(OSError):
+                pass  # Usually, the reserve exists already.
+        return True
+
+    def release(self) -> bool:
+        """Remove the reserve. Returns whether there was one."""
+        try:
+            os.remove(self._file)
+        except raised_by_dura(OSError):
+            return False
+        return True
+
+    def is_needed(self) -> bool:
+        """Whether the disk is almost full."""
+        free, size = self._room()
+        return size > 0 and free < _SCARCE_BYTES
+
+    def make_room_to_open(self) -> None:
+        """Shrink the reserve if a closed store could not be opened otherwise, since SQLite has to create the log's index."""
+        if self._room()[0] < _BLOCK_BYTES and not os.path.exists(f"{self._store}-shm") and self.release():
+            self.keep(at_any_cost=True)
+
+    def _room(self) -> tuple[int, int]:
+        try:
+            return room(self._folder)
+        except raised_by_dura(OSError):
+            return 0, 0
+
+    def _fill(self, size: int) -> None:
+        if size >= _BLOCK_BYTES:
+            with open(self._file, "xb", buffering=0) as file:
+                file.writelines(
+                    os.urandom(_BLOCK_BYTES) for _ in range(size // _BLOCK_BYTES)
+                )  # A file system that compresses would store no zeros.
 
 
 def _has_pages(log: int, pages: int) -> bool:
