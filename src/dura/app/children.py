@@ -154,7 +154,7 @@ class Children(Generic[R]):
 
         def results(task_ids: Sequence[str]) -> list[R]:
             found = run.store.results(task_ids)
-            return [read_value(run.unfit_values, returns.load, decode(text)) for text in found]
+            return [read_value(run.unfit_values, run.reread, returns.load, decode(text)) for text in found]
 
         def failures(task_ids: Sequence[str]) -> list[TaskFailed]:
             found = run.store.failures(task_ids)
