@@ -211,3 +211,18 @@ def test_a_check_refuses_a_value_that_was_changed_after_it_was_made(app):
     order.amount = -1
     with pytest.raises(NotStorable, match="whose __post_init__ raised ValueError"):
         pay.spawn(order)
+
+
+@pytest.mark.parametrize("cls", [Upload, Derived, Checked])
+def test_a_parent_reads_the_results_of_a_map_after_the_file_is_gone(app, file, cls):
+    @app.task
+    def find(path: Path) -> cls:
+        return cls(path)
+
+    @app.task
+    def batch(ctx: Context) -> int:
+        found = ctx.map("find", find, [file])
+        ctx.step("remove", remove, file)
+        return sum(upload.size for upload in found)
+
+    assert batch.spawn().result() == 5
