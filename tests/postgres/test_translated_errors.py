@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 
 import psycopg
 import pytest
+from psycopg.errors import InvalidParameterValue
 
 from dura import Context, Dura, Step, StoreError, TaskFailed
 from dura.store.operations.insisting import is_outage
@@ -18,18 +19,13 @@ from support.waiting import wait_until
 
 @pytest.fixture(scope="module")
 def german() -> Iterator[LocalServer]:
+    """A server that speaks German, if its build and the system allow that."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("LANGUAGE", "de")
         with LocalServer(fsync="off") as server:
             patch.undo()
-            with psycopg.connect(server.url, autocommit=True) as admin:
-                try:
-                    admin.execute("SET lc_messages = 'C.UTF-8'")  # Only the locale C ignores LANGUAGE.
-                    admin.execute("ALTER ROLE dura SET lc_messages FROM CURRENT")
-                    admin.execute("SELECT 1 / 0")
-                except psycopg.Error as error:
-                    if "durch Null" not in str(error):
-                        pytest.skip("this PostgreSQL does not speak German")
+            with psycopg.connect(server.url, autocommit=True) as admin, suppress(InvalidParameterValue):
+                admin.execute("ALTER ROLE dura SET lc_messages = 'C.UTF-8'")  # The locale C ignores LANGUAGE.
             yield server
 
 
