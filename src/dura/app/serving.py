@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from dura.health import Heartbeat
     from dura.workers.worker import WorkerOptions
 else:
-    Heartbeat = for_hints("dura.health", "Heartbeat")
+    Heartbeat = for_hints("dura", "Heartbeat")
 
 logger = logger_of("dura.app")
 

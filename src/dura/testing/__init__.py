@@ -22,7 +22,6 @@ import asyncio
 import logging
 import sys
 import tempfile
-import threading
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import ExitStack, suppress
@@ -40,7 +39,7 @@ from dura.app.running.calling_code import run_in_context
 from dura.app.running.run_end import watching_failures
 from dura.app.task import Task, as_task
 from dura.checks import check_path
-from dura.current import CurrentClaim, current
+from dura.current import CurrentClaim, current, new_thread
 from dura.engine import DurableEngine
 from dura.errors import EngineError, EventTimeout, InvalidValue, TaskFailed
 from dura.records.dry_run import DeployReport
@@ -559,7 +558,7 @@ def _on_thread(engines: list[DurableEngine], execute: Callable[[], R]) -> R:
             django_connections.close()
 
     def start_and_join(target: Callable[[], None]) -> None:
-        thread = threading.Thread(target=target)
+        thread = new_thread("dura-sandbox", target)
         thread.start()
         thread.join()
 
