@@ -114,7 +114,7 @@ class Backend(ABC):
         self._busy_timeout_ms = busy_timeout_ms
         self._synchronous = synchronous
         # The store may be a copy of one in which this process has made claims.
-        claims_version.change()
+        claims_version.value += 1
 
     @property
     def options(self) -> dict[str, Any]:
@@ -188,7 +188,7 @@ class Backend(ABC):
     def _after_commit(self, transaction: Transaction) -> None:
         self._warnings += transaction.warnings
         if transaction.invalidates_claims:
-            claims_version.change()
+            claims_version.value += 1
         if transaction.checked_due:
             self.due_timer.restart(transaction.now)
         if transaction.workers_to_wake or transaction.ends_waits:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from itertools import count
 from sys import getsizeof
 from typing import Any, Final
 
@@ -40,11 +39,6 @@ class _ClaimsVersion:
     """Changes whenever this process may have ended a claim, or used a step, other than by a call of the claim's holder."""
 
     value = 0
-    _values = count(1)
-
-    def change(self) -> None:
-        """Take a value that was never used. Without the interpreter lock, two threads might add 1 to the same value."""
-        self.value = next(self._values)
 
 
 claims_version: Final = _ClaimsVersion()

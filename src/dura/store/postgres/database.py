@@ -310,7 +310,7 @@ class ServerDatabase(Backend):
             tx.server.commit()
             self._after_commit(tx)
         except BaseException:
-            claims_version.change()
+            claims_version.value += 1
             raise
         if notified is not None and notified.rowcount:
             self._notified_at[""] = self._notified_at[payload] = now

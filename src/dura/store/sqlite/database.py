@@ -93,7 +93,7 @@ class Database(Backend):
         except BaseException:
             # Ctrl-C, which may come again. It never interrupts other threads, and cannot come before this one is started.
             # Until it is done, the operation may have been committed.
-            claims_version.change()
+            claims_version.value += 1
             try:
                 start_clean_up((self._clean_up, (request,)))
             except RuntimeError:
@@ -246,7 +246,7 @@ class Database(Backend):
             batch.committing = False
             if getattr(error, "sqlite_errorcode", 0) & 0xFF != sqlite3.SQLITE_IOERR:
                 raise
-            claims_version.change()
+            claims_version.value += 1
             raise CommitUnknown(
                 f"{self.path}: the disk failed during a commit ({error}). Whether the change was kept is unknown: "
                 "read it back before repeating the call.",
@@ -277,7 +277,7 @@ class Database(Backend):
                         slot.connection.execute("ROLLBACK")
             elif batch.committing:
                 batch.committed = True
-                claims_version.change()
+                claims_version.value += 1
         if slot is not connections.writer and not connections.inherited:
             # Its settings may have been changed for the time of the call.
             with suppress(sqlite3.Error):
