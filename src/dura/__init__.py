@@ -69,22 +69,15 @@ _LAZY: Final = {
     "health": ("Heartbeat",),
     "monitor": ("Monitor",),
     "records": (
-        "AttemptInfo",
-        "ClaimedTask",
-        "Emitted",
-        "FailureInfo",
-        "Finding",
-        "FullTaskInfo",
-        "OpenQuestion",
-        "TaskInfo",
-        "TaskRef",
+        "AttemptInfo", "ClaimedTask", "Emitted", "FailureInfo", "Finding", "FullTaskInfo", "OpenQuestion",
+        "TaskInfo", "TaskRef",
     ),
     "retry": ("RetryStrategy",),
     "store.core.credentials": ("register_credentials",),
     "timing": ("Cron", "Every"),
     "values.registering": ("register_type",),
     "workers": ("keep_alive", "process_task", "run_worker", "run_workers"),
-}
+}  # fmt: skip
 """Names by their modules, which are loaded when they are first used."""
 
 if TYPE_CHECKING:

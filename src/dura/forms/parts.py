@@ -10,6 +10,9 @@ Form = Mapping[str, Any]
 HINTS: Final = "x-hints"
 """In the form of a task's parameters: forms by name that say how to read what people type, but refuse no value."""
 
+CHOICE_NAMES: Final = "x-enum-varnames"
+"""This keyword of a form gives the names of its choices."""
+
 
 def resolved(form: Form | bool, definitions: Form) -> tuple[Form, Form]:
     """Return a form with what its `$ref` names, and the definitions that are known inside it."""

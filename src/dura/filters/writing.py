@@ -1,0 +1,98 @@
+"""Writes conditions as a filter line, and explains a line that is invalid or has found nothing."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+
+from dura.errors import InvalidFilter
+from dura.filters.fields import (
+    FIELDS,
+    TASK_FIELDS,
+    Kind,
+    other_name_for,
+    similar,
+    usage,
+)
+from dura.filters.reading import LATER_FIELDS, LIKE_A_TERM, Parser, in_quotes, parse
+from dura.records import Condition
+from dura.text.durations import exact_duration
+from dura.text.shown_time import in_zone
+
+
+def to_line(conditions: Iterable[Condition], fields: Sequence[str] = TASK_FIELDS) -> str:
+    """Write conditions, at most one of them on free text, as a line that `parse` reads as the same conditions."""
+    found = tuple(conditions)
+    terms = [_to_term(condition) for condition in found if condition.field != "text"]
+    for text in texts(found):
+        try:
+            same = parse(text, fields) == (Condition(field="text", values=(text,)),)
+        except InvalidFilter:
+            same = False
+        terms.append(text if same else in_quotes(text))
+    return " ".join(terms)
+
+
+def from_earlier_release(line: str, fields: Sequence[str] = TASK_FIELDS) -> str:
+    """Return a saved line as it has to be written now.
+
+    Free text that would be refused as a mistaken term is put in quotes.
+    """
+    try:
+        parse(line, fields)
+    except InvalidFilter:
+        earlier = [name for name in fields if name not in LATER_FIELDS]
+        with suppress(InvalidFilter):
+            return to_line(Parser(line, earlier, lenient=True).conditions(), fields)
+    return line
+
+
+def why_nothing(conditions: Iterable[Condition], fields: Sequence[str] = TASK_FIELDS) -> tuple[str, ...]:
+    """Explain why a filter has found nothing, if its free text looks like a term.
+
+    The first line names that text, and the second says what works. Any other filter gets no lines.
+    """
+    word = next(filter(None, map(LIKE_A_TERM.search, texts(conditions))), None)
+    if word is None or not fields:
+        return ()
+    name = word["field"].lower()
+    meant = name if name in fields else other_name_for(name, fields) or similar(name, fields)
+    advice = f"{meant} takes {usage(meant)}" if meant else f"the fields are {', '.join(fields)}"
+    return f"{word[0]} is not a term, so it was searched for as text", advice
+
+
+def marked(line: str, error: InvalidFilter) -> str:
+    """Return the error in three lines: its message, the filter, and a mark below the part that is wrong."""
+    shown = "".join(
+        character if character.isprintable() else "\N{REPLACEMENT CHARACTER}" for character in line
+    )
+    return f"{error}\n  {shown}\n  {' ' * error.start}{'^' * max(error.end - error.start, 1)}"
+
+
+def texts(conditions: Iterable[Condition]) -> list[str]:
+    """Return the free texts among conditions."""
+    return [value for condition in conditions if condition.field == "text" for value in condition.values]
+
+
+def quoted(value: str) -> str:
+    """Write a value for a term. It gets quotes if it has spaces or commas, or begins with a quote."""
+    plain = value and not value.startswith('"') and not re.search(r"[\s,]", value)
+    return value if plain else in_quotes(value)
+
+
+def _to_term(condition: Condition) -> str:
+    start = f"{'-' if condition.negated else ''}{condition.field}{condition.relation}"
+    match FIELDS[condition.field].kind:
+        case Kind.TIME if condition.moment is not None:
+            moment = in_zone(condition.moment)
+            whole_minute = not (moment.second or moment.microsecond)
+            return start + moment.isoformat(timespec="minutes" if whole_minute else "auto").replace(
+                "+00:00", "Z"
+            )
+        case Kind.AGE | Kind.TIME:
+            return start + exact_duration(condition.amount)
+        case Kind.COUNT:
+            return f"{start}{int(condition.amount)}"
+        case _:
+            return start + ",".join(map(quoted, condition.values))
