@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from dura.log import logger_of
-from dura.workers.executor import Handler
+from dura.workers.task_handler import TaskHandler
 
 logger = logger_of("dura.workers")
 
@@ -18,15 +18,15 @@ class HookNames(NamedTuple):
     counts: Counter[str]
 
 
-def hook_names(handlers: Mapping[str, Handler]) -> HookNames:
+def hook_names(handlers: Mapping[str, TaskHandler]) -> HookNames:
     """The hooks of the handlers in this process. Only the handlers of an application have any."""
     counts: Counter[str] = Counter()
     for handler in handlers.values():
-        counts |= Counter(getattr(handler, "hook_names", ()))
+        counts |= Counter(handler.hook_names)
     return HookNames(counts)
 
 
-def warn_of_lost_hooks(handlers: Mapping[str, Handler], theirs: HookNames) -> None:
+def warn_of_lost_hooks(handlers: Mapping[str, TaskHandler], theirs: HookNames) -> None:
     """Compare the hooks of the supervisor's handlers with those that a process has reported."""
     for name in hook_names(handlers).counts - theirs.counts:
         logger.warning(

@@ -82,7 +82,7 @@ def run_worker(
     )
     if (longest := interruptible(options.poll_interval)) < options.poll_interval:
         options = replace(options, poll_interval=longest)
-    preload(options.handlers.values())
+    preload(options.task_handlers.values())
     worker = Worker(options, worker_id=check_name(worker_id, "worker_id"), max_priority=max_priority)
     work_signals, ended = engine.database.work_signals, threading.Event()
     supervisor = new_thread("dura-pool", _supervise_one, options, worker_id, ended)
@@ -227,7 +227,7 @@ def prepare_pool(
         raise InvalidValue(
             f"processes={processes} is more than worker_count={worker_count}: some would have no worker"
         )
-    preload(options.handlers.values())
+    preload(options.task_handlers.values())
 
     def run(jobs: Runner | None = None) -> None:
         if handle_signals:  # The pool is the job of this process, and not a part of a web server.

@@ -13,6 +13,7 @@ from typing import Final
 from dura import records
 from dura.lazy import load_exports
 from dura.system.watched_file import c_library
+from dura.workers.task_handler import TaskHandler
 
 _LATE_MODULES: Final = (
     "dura.engine.cleaning",
@@ -22,10 +23,10 @@ _LATE_MODULES: Final = (
 """The modules that every pool may need, and that only functions import."""
 
 
-def preload(handlers: Iterable[object]) -> None:
-    """Load what a pool needs for its work. A handler names what it needs in addition in its class's `late_modules`."""
+def preload(handlers: Iterable[TaskHandler]) -> None:
+    """Load what a pool needs for its work. That includes the `late_modules` of its handlers."""
     load_exports(records)
     c_library()
-    of_handlers = {name for handler in handlers for name in getattr(type(handler), "late_modules", ())}
+    of_handlers = {name for handler in handlers for name in handler.late_modules}
     for name in (*_LATE_MODULES, *sorted(of_handlers)):
         import_module(name)

@@ -62,6 +62,7 @@ from dura.workers.preloading import preload
 from dura.workers.signals import SignalCounter, catch
 from dura.workers.stop_signal import end_own_programs
 from dura.workers.supervision import Abandoned, NextTimeout, Supervision
+from dura.workers.task_handler import wrap_handler
 from dura.workers.threads import give_back, names_of_runs, run_threads
 from dura.workers.worker import WorkerOptions, process_prefix, workers_of_pool
 
@@ -302,7 +303,7 @@ class _Parent:
                     slot.timed = message.call
                 elif isinstance(message, HookNames):
                     if not self._any_was_ready:
-                        warn_of_lost_hooks(self._options.handlers, message)
+                        warn_of_lost_hooks(self._options.task_handlers, message)
                 elif isinstance(message, InvalidValue):
                     self._failure = message
                 elif message == READY:
@@ -605,7 +606,7 @@ def run_child(connection: Connection, parent: int, share: bytes, max_memory: int
     try:
         own: Share = pickle.loads(share)
         own.log_setup.apply()
-        preload(own.handlers.values())
+        preload(map(wrap_handler, own.handlers.values()))
         engine = own.open_engine()
     except Exception as error:
         logger.exception("this process of the pool cannot start")
@@ -616,7 +617,6 @@ def run_child(connection: Connection, parent: int, share: bytes, max_memory: int
         _report(connection, refusal)
         engine.close()
         raise SystemExit(1)
-    _report(connection, hook_names(own.handlers))
     options = WorkerOptions(
         engine=engine,
         handlers=own.handlers,
@@ -630,6 +630,7 @@ def run_child(connection: Connection, parent: int, share: bytes, max_memory: int
         concurrency=own.concurrency,
         schedules=own.schedules,
     )
+    _report(connection, hook_names(options.task_handlers))
     lock, signals = engine.database.pool_lock(), SignalCounter()
     workers = workers_of_pool(options, lock, own.priorities)
     threading.Thread(

@@ -10,7 +10,7 @@ import linecache
 import math
 import os
 import sys
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -88,12 +88,6 @@ def frames_of(thread: int) -> list[FrameType]:
         found.append(frame)
         frame = frame.f_back
     return found[::-1]
-
-
-def packages_of(functions: Iterable[object]) -> frozenset[str]:
-    """The top-level packages that define these functions."""
-    modules = (getattr(getattr(each, "func", each), "__module__", None) for each in functions)
-    return frozenset(each.partition(".")[0] for each in modules if isinstance(each, str))
 
 
 def _awaiting(task: asyncio.Task[Any]) -> Iterator[FrameType]:

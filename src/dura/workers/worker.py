@@ -49,8 +49,8 @@ from dura.workers.gil_backoff import GilBackoff
 from dura.workers.hook_outage import HookOutage
 from dura.workers.reclaiming import Reclaiming
 from dura.workers.slots import Slots
-from dura.workers.stacks import packages_of
 from dura.workers.supervision import Supervision
+from dura.workers.task_handler import TaskHandler, wrap_handler, wrap_handlers
 
 if TYPE_CHECKING:
     import asyncio
@@ -102,6 +102,7 @@ class WorkerOptions:
 
     engine: DurableEngine
     handlers: Mapping[str, Handler]
+    """The mapping that the pool was given. The program may change it while the pool runs."""
     stop_event: threading.Event = field(default_factory=threading.Event)
     heartbeat: Heartbeat | None = None
     claim_timeout_secs: float = DEFAULT_LEASE_SECONDS
@@ -153,19 +154,33 @@ class WorkerOptions:
         object.__setattr__(self, "reclaiming", reclaiming)
 
     @cached_property
+    def task_handlers(self) -> dict[str, TaskHandler]:
+        """The handlers with which the pool has started."""
+        return wrap_handlers(self.handlers)
+
+    @cached_property
     def runnable_names(self) -> list[str]:
         """The names of the tasks that the pool can run, in order."""
-        return sorted(name for name, each in self.handlers.items() if self.concurrency or not _is_async(each))
+        return sorted(
+            name for name, each in self.task_handlers.items() if self.concurrency or not each.is_async
+        )
 
     @cached_property
     def async_names(self) -> frozenset[str]:
         """Those of them that are async."""
-        return frozenset(name for name in self.runnable_names if _is_async(self.handlers[name]))
+        return frozenset(name for name in self.runnable_names if self.task_handlers[name].is_async)
 
     @cached_property
     def packages(self) -> frozenset[str]:
         """The packages of the application."""
-        return packages_of(self.handlers.values())
+        return frozenset(filter(None, (each.package for each in self.task_handlers.values())))
+
+    def handler_for(self, name: str) -> TaskHandler | None:
+        """Return the handler that a task has now, or None. Running a module again replaces its handlers."""
+        if (handler := self.handlers.get(name)) is None:
+            return None
+        first = self.task_handlers.get(name)
+        return first if first is not None and first.call is handler else wrap_handler(handler)
 
     def is_saturated(self) -> bool:
         """Whether the pool has only async tasks, and is known to lack slots for them. A new run would change nothing for it."""
@@ -206,9 +221,7 @@ class Worker:
             lease_seconds=options.claim_timeout_secs,
             queues=None if options.queues is None else tuple(options.queues),
             max_priority=max_priority,
-            undoing=frozenset(
-                name for name, each in options.handlers.items() if getattr(each, "only_undoes", None) is True
-            ),
+            undoing=frozenset(name for name, each in options.task_handlers.items() if each.only_undoes),
             spare=options.reclaiming.spare,
         )
         self.max_priority = max_priority
@@ -447,20 +460,19 @@ class Worker:
             give_back_runs(self.engine, [task], GIVE_BACK_SECONDS, have_begun=False)
             self.task = None
             return
-        handler, async_runs = self._options.handlers.get(task.name), self.async_runs
-        is_async = _is_async(handler)
+        handler, async_runs = self._options.handler_for(task.name), self.async_runs
         if handler is None:
             self._defer(task, f"no handler for task {task.task_id} of queue {task.queue} here")
-        elif is_async and async_runs is None:
+        elif handler.is_async and async_runs is None:
             self._defer(task, "it is async: run it with app.workers(), app.run() or `dura worker`")
-        elif is_async and async_runs is not None:
-            async_runs.start(handler, task, self)
+        elif handler.is_async and async_runs is not None:
+            async_runs.start(handler.call, task, self)
             self.task, self._has_slot = None, False
         else:
             claim = CurrentClaim(self.engine, task)
             claim.abandon, claim.pool = partial(self.abandon, task), self
             try:
-                settlement = run_handler(claim, handler, self._options.executing)
+                settlement = run_handler(claim, handler.call, self._options.executing)
             except Exception:
                 # The outcome is unknown, so the run is left to its lease.
                 self.task = None
@@ -513,7 +525,3 @@ def _held_by(working: set[Worker]) -> list[ClaimedTask]:
     tasks = [task for worker in workers if (task := worker.task) is not None]
     loops = {worker.async_runs for worker in workers}
     return tasks + [task for loop in loops if loop is not None for task in loop.tasks()]
-
-
-def _is_async(handler: object) -> bool:
-    return getattr(handler, "is_async", False) is True

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
 from time import monotonic
-from typing import Any, Final
+from typing import Final
 
 from dura.clock import seconds_between
 from dura.engine import DurableEngine
@@ -21,8 +21,10 @@ from dura.states import State
 from dura.store.core.backend import PATIENCE
 from dura.store.operations import deadlines
 from dura.store.operations.task_info import full_info
+from dura.workers.executor import Handler
 from dura.workers.maintenance.hook_threads import HookThreads
 from dura.workers.reclaiming import Reclaiming
+from dura.workers.task_handler import wrap_handler
 
 logger = logger_of("dura.workers")
 
@@ -45,7 +47,7 @@ class DeadlineWatch:
     def __init__(
         self,
         engine: DurableEngine,
-        handlers: Mapping[str, Any] | None = None,
+        handlers: Mapping[str, Handler] | None = None,
         reclaiming: Reclaiming | None = None,
     ) -> None:
         self._engine, self._handlers, self._reclaiming = engine, handlers or {}, reclaiming
@@ -79,7 +81,7 @@ class DeadlineWatch:
         return _end(self._engine, late, self._handlers, self._hooks.add, self._reclaiming)
 
 
-def end_late_tasks(engine: DurableEngine, until: str, handlers: Mapping[str, Any] | None = None) -> int:
+def end_late_tasks(engine: DurableEngine, until: str, handlers: Mapping[str, Handler] | None = None) -> int:
     """End a batch of the tasks whose deadlines were at or before a time, and that no worker holds. Returns how many.
 
     Their `ended` hooks are called on this thread.
@@ -98,7 +100,7 @@ def seconds_to_deadline(engine: DurableEngine) -> float | None:
 def _end(
     engine: DurableEngine,
     late: list[deadlines.Late],
-    handlers: Mapping[str, Any],
+    handlers: Mapping[str, Handler],
     submit: Callable[[Callable[[], None]], None],
     reclaiming: Reclaiming | None = None,
 ) -> int:
@@ -109,8 +111,8 @@ def _end(
         end = partial(end, spares=[reclaiming.spare])
     ended = database.write(end, patience=PATIENCE) if late else []
     for task in ended:
-        handler: Any = handlers.get(task.name)
-        if getattr(handler, "has_ended_hooks", None) is not True:
+        handler = handlers.get(task.name)
+        if handler is None or (report_late := wrap_handler(handler).report_late) is None:
             fate = "fails once a worker has undone its steps" if task.undoes_first else "failed for good"
             logger.error("%s: task %s %s: %s", task.name, task.task_id, fate, task.message)
             continue
@@ -130,5 +132,5 @@ def _end(
             )
             continue
         if info.state == State.FAILED:
-            submit(partial(handler.report_late, engine, task, info))
+            submit(partial(report_late, engine, task, info))
     return len(ended)

@@ -6,7 +6,6 @@ pool tells the monitor so through a lock (`FaultReport`).
 
 from __future__ import annotations
 
-import inspect
 import json
 import os
 import socket
@@ -28,6 +27,7 @@ from dura.store.operations import pools
 from dura.store.operations.pools import HEARTBEAT_SECONDS, PoolFacts
 from dura.text.docstrings import first_line
 from dura.workers.maintenance.takeover import prune_pools
+from dura.workers.task_handler import TaskHandler
 from dura.workers.worker import WorkerOptions
 
 logger = logger_of("dura.workers")
@@ -50,7 +50,7 @@ class Registration:
         self._schedules, self._is_draining = options.schedules, options.stop_event.is_set
         self._supervision = options.supervision
         self._outage = options.outage
-        handlers, queues = options.handlers, options.queues
+        handlers, queues = options.task_handlers, options.queues
         definitions = {name: _definition(name, handlers[name], queues) for name in options.runnable_names}
         self._facts = PoolFacts(
             pool_id=new_id(),
@@ -217,19 +217,16 @@ def register_stop(database: Backend, pids: Sequence[int]) -> bool:
 def _fingerprints(options: WorkerOptions) -> dict[str, str]:
     """Those of the code of the tasks that can have patches, also by their former names."""
     known: dict[int, Any] = {}
-    handlers: dict[str, Any] = {name: options.handlers[name] for name in options.runnable_names}
     return {
-        name: found
-        for name, handler in handlers.items()
-        if inspect.isfunction(getattr(type(handler), "describe_task", None))
-        and (found := handler.fingerprint(known))
+        name: fingerprint(known)
+        for name in options.runnable_names
+        if (fingerprint := options.task_handlers[name].fingerprint) is not None
     }
 
 
-def _definition(name: str, handler: Any, queues: Sequence[str] | None) -> dict[str, Any] | None:
+def _definition(name: str, handler: TaskHandler, queues: Sequence[str] | None) -> dict[str, Any] | None:
     """What is needed to spawn a task by this name; None for a former name."""
-    if inspect.isfunction(getattr(type(handler), "describe_task", None)):
-        described: dict[str, Any] | None = handler.describe_task(name)
-        return described
+    if handler.describe is not None:
+        return handler.describe(name)
     queue = "default" if queues is None or "default" in queues else queues[0]
-    return {"queue": queue, "priority": 0, "about": first_line(handler), "form": None}
+    return {"queue": queue, "priority": 0, "about": first_line(handler.call), "form": None}
