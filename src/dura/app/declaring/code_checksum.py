@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Callable
 from functools import lru_cache
-from types import CodeType, FunctionType, ModuleType
+from types import CodeType, FunctionType
 from typing import Any, Final
 from zlib import crc32
+
+from dura.app.declaring.fingerprints import enclosed, names_in, through_modules, with_nested
 
 _PYTHON: Final = f"{sys.implementation.name}-{sys.hexversion:x}-{sys.flags.optimize}"
 """This names the compiler. Others make other instructions from the same source."""
@@ -32,7 +33,7 @@ def code_checksum(function: Callable[..., Any]) -> dict[str, str]:
         if type(value) is FunctionType and _is_own(value, package):
             checksum, names = _compiled(value.__code__)
             checksums.add(checksum)
-            reached += _named(value, names)
+            reached += through_modules(map(value.__globals__.get, names), names)
         for each in reached:
             if id(each) not in seen:
                 seen.add(id(each))
@@ -66,37 +67,15 @@ def _parts(value: Any) -> list[Any]:
         methods = (FunctionType, classmethod, staticmethod, property)
         return [*value.__bases__, *(each for each in list(vars(value).values()) if type(each) in methods)]
     if kind is FunctionType:
-        parts = [vars(value).get("__wrapped__")]
-        for cell in value.__closure__ or ():
-            with suppress(ValueError):  # The cell is empty.
-                parts.append(cell.cell_contents)
-        return parts
+        return enclosed(value)
     return [inspect.getattr_static(value, "__wrapped__", None)] if callable(value) else []
-
-
-def _named(function: FunctionType, names: frozenset[str]) -> list[Any]:
-    """Return the global values that a function names, also as `package.module.function`."""
-    found, modules = [*map(function.__globals__.get, names)], set()
-    for each in found:  # The list grows.
-        if type(each) is ModuleType and each not in modules:
-            modules.add(each)
-            found += map(vars(each).get, names)
-    return found
 
 
 @lru_cache(maxsize=4096)
 def _compiled(code: CodeType) -> tuple[int, frozenset[str]]:
     """Return the checksum of instructions and constants, without file and lines, and the names that they use."""
-    codes = list(_with_nested(code))
-    parts = [(each.co_code, each.co_names, _constant(each.co_consts)) for each in codes]
-    return crc32(ascii(parts).encode()), frozenset(name for each in codes for name in each.co_names)
-
-
-def _with_nested(code: CodeType) -> Iterator[CodeType]:
-    yield code
-    for each in code.co_consts:
-        if isinstance(each, CodeType):
-            yield from _with_nested(each)
+    parts = [(each.co_code, each.co_names, _constant(each.co_consts)) for each in with_nested(code)]
+    return crc32(ascii(parts).encode()), names_in(code)
 
 
 def _constant(value: Any) -> str:

@@ -1,9 +1,13 @@
-"""Short descriptions of a type and of a function, by which another process can tell whether it has the same code."""
+"""Short descriptions of a type and of a function, by which another process can tell whether it has the same code.
+
+Stores hold these values, so their formulas must not change. `code_checksum.py` shares the parts of the walk
+over a function's code.
+"""
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from types import CodeType, FunctionType, MethodType, ModuleType, UnionType
@@ -52,7 +56,7 @@ def fingerprint_of(function: Callable[..., Any], known: dict[int, Any]) -> str:
             and is_library(value.__code__.co_filename)
             and _package(value) != package
         ):
-            reached = _enclosed(value)  # A library's decorator leads back to the application.
+            reached = enclosed(value)  # A library's decorator leads back to the application.
         else:
             if id(value) not in known:
                 known[id(value)] = (value, _checksum(value), _reached_from(value))
@@ -63,13 +67,41 @@ def fingerprint_of(function: Callable[..., Any], known: dict[int, Any]) -> str:
     return f"{crc32(ascii(sorted(checksums - {0})).encode()):08x}"
 
 
+def with_nested(code: CodeType) -> Iterator[CodeType]:
+    """Yield a code object, and those of the functions and classes that it defines."""
+    yield code
+    for each in code.co_consts:
+        if isinstance(each, CodeType):
+            yield from with_nested(each)
+
+
+def names_in(code: CodeType) -> frozenset[str]:
+    """Return the names of the globals and attributes that code uses, including its nested code."""
+    return frozenset(name for each in with_nested(code) for name in each.co_names)
+
+
+def enclosed(function: FunctionType) -> list[Any]:
+    """Return what a function wraps, and the values of its closure."""
+    return [vars(function).get("__wrapped__"), *_closure(function)]
+
+
+def through_modules(values: Iterable[Any], names: Collection[str]) -> list[Any]:
+    """Return the values, and all that the names reach in modules among them, as in `package.module.function`."""
+    found, modules = list(values), set()
+    for each in found:  # The list grows.
+        if type(each) is ModuleType and each not in modules:
+            modules.add(each)
+            found += map(vars(each).get, names)
+    return found
+
+
 def _checksum(value: Any) -> int:
     """That of a function's instructions, without its file and its lines; 0 for any other value."""
     if type(value) is not FunctionType:
         return 0
     parts = [
         (code.co_code, code.co_names, [each for each in code.co_consts if type(each) is str])
-        for code in _with_nested(value.__code__)
+        for code in with_nested(value.__code__)
     ]
     return crc32(ascii(parts).encode())
 
@@ -78,13 +110,8 @@ def _reached_from(value: Any) -> list[Any]:
     """The values through which a call of this one may get to more code. No code of the application runs for that."""
     kind = type(value)
     if kind is FunctionType:
-        names = {name for code in _with_nested(value.__code__) for name in code.co_names}
-        found = [*map(value.__globals__.get, names), *_enclosed(value)]
-        modules = set()
-        for each in found:  # The list grows, for `package.module.function`.
-            if type(each) is ModuleType and each not in modules:
-                modules.add(each)
-                found += map(vars(each).get, names)
+        names = names_in(value.__code__)
+        found = through_modules([*map(value.__globals__.get, names), *enclosed(value)], names)
         return [each for each in found if each is not None and type(each) is not ModuleType]
     if kind in (MethodType, classmethod, staticmethod):
         return [value.__func__, getattr(value, "__self__", None)]
@@ -96,28 +123,15 @@ def _reached_from(value: Any) -> list[Any]:
     return [kind, inspect.getattr_static(value, "__wrapped__", None)]
 
 
-def _enclosed(function: FunctionType) -> list[Any]:
-    """What a function wraps, and the values of its closure."""
-    values = [vars(function).get("__wrapped__")]
-    for cell in function.__closure__ or ():
-        with suppress(ValueError):  # It is empty.
-            values.append(cell.cell_contents)
-    return values
-
-
 def _used(function: Any, seen: set[Any]) -> Iterator[str]:
     # `isinstance` would evaluate a lazy object of the application.
     if type(function) is not FunctionType or function in seen:
         return
     seen.add(function)
-    codes = list(_with_nested(function.__code__))
-    names = {name for code in codes for name in code.co_names}
+    codes, names = with_nested(function.__code__), names_in(function.__code__)
     yield from names
     yield from (repr(each) for code in codes for each in code.co_consts if type(each) in (str, int, tuple))
-    values = [function.__globals__.get(name) for name in names]
-    for cell in function.__closure__ or ():
-        with suppress(ValueError):  # It is empty.
-            values.append(cell.cell_contents)
+    values = [*map(function.__globals__.get, names), *_closure(function)]
     values += [vars(each).get(name) for each in values if type(each) is ModuleType for name in names]
     for value in values:
         if type(value) is FunctionType and _package(value) == _package(function):
@@ -127,11 +141,10 @@ def _used(function: Any, seen: set[Any]) -> Iterator[str]:
                 yield repr(sorted(members_of(value)))
 
 
-def _with_nested(code: CodeType) -> Iterator[CodeType]:
-    yield code
-    for each in code.co_consts:
-        if isinstance(each, CodeType):
-            yield from _with_nested(each)
+def _closure(function: FunctionType) -> Iterator[Any]:
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # The cell is empty.
+            yield cell.cell_contents
 
 
 def _package(function: FunctionType) -> str:
