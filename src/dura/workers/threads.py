@@ -25,7 +25,6 @@ from typing import TYPE_CHECKING, Final
 from dura.current import new_thread
 from dura.errors import StoreBusy, StoreError
 from dura.log import logger_of
-from dura.records import ClaimedTask
 from dura.store.core.backend import PoolLock
 from dura.store.lifecycle.deaths import note_shared
 from dura.workers.executor import GIVE_BACK_SECONDS, give_back_runs
@@ -40,7 +39,7 @@ from dura.workers.maintenance.slot_keeper import SlotKeeper
 from dura.workers.maintenance.slow_steps import SlowSteps
 from dura.workers.maintenance.takeover import end_leases_of_dead_pools
 from dura.workers.signals import SignalCounter
-from dura.workers.worker import Worker, WorkerOptions
+from dura.workers.worker import Worker, WorkerOptions, held_by
 
 if TYPE_CHECKING:
     from dura.workers.aio.async_runs import AsyncRuns
@@ -79,9 +78,9 @@ def run_threads(
 
     def replace(worker: Worker) -> None:
         place = workers.index(worker)
-        workers[place] = other = Worker(options, worker_id=worker.worker_id, max_priority=worker.max_priority)
+        other = Worker(options, worker_id=worker.worker_id, max_priority=worker.max_priority)
         other.replace, other.async_runs = replace, async_runs
-        threads[place] = _thread(other)
+        workers[place], threads[place] = other, _thread(other)
         threads[place].start()
 
     if options.concurrency is not None:
@@ -222,7 +221,7 @@ def _drain(
         async_runs and async_runs.tasks()
     ):
         now = time.monotonic()
-        tasks = _held_by(workers)
+        tasks = held_by(workers)
         own = workers[0].supervision if workers else None
         end = deadline if own is None else max(deadline, own.overtime_until)
         if signals.look() > 1 or now >= end:
@@ -253,7 +252,7 @@ def _die(workers: list[Worker], *, has_had_others: bool) -> None:
         names_of_runs(workers),
     )
     if has_had_others:  # One of those may have leaked, and ended since.
-        held, database = [task.run_id for task in _held_by(workers)], workers[0].engine.database
+        held, database = [task.run_id for task in held_by(workers)], workers[0].engine.database
         with suppress(StoreError):
             database.write(lambda tx: note_shared(tx, held), patience=GIVE_BACK_SECONDS)
     os._exit(1)
@@ -261,14 +260,7 @@ def _die(workers: list[Worker], *, has_had_others: bool) -> None:
 
 def names_of_runs(workers: list[Worker]) -> str:
     """The tasks that the workers hold, for the log."""
-    return ", ".join(f"{task.name} {task.task_id}" for task in _held_by(workers)) or "none"
-
-
-def _held_by(workers: list[Worker]) -> list[ClaimedTask]:
-    """The runs that the workers execute, or have handed to their event loop."""
-    tasks = [task for worker in workers if (task := worker.task) is not None]
-    async_runs = workers[0].async_runs if workers else None
-    return tasks if async_runs is None else tasks + async_runs.tasks()
+    return ", ".join(f"{task.name} {task.task_id}" for task in held_by(workers)) or "none"
 
 
 def give_back(workers: list[Worker], process: int, patience: float = GIVE_BACK_SECONDS) -> None:
@@ -285,7 +277,7 @@ def give_back(workers: list[Worker], process: int, patience: float = GIVE_BACK_S
             # Wait for a claim that is being made.
             if worker.claim_lock.acquire(timeout=max(deadline - time.monotonic(), 0)):
                 worker.claim_lock.release()
-        if tasks := _held_by(workers):
+        if tasks := held_by(workers):
             with workers[0].engine.database.reconnecting_until(lambda: time.monotonic() >= deadline):
                 give_back_runs(
                     workers[0].engine, tasks, max(deadline - time.monotonic(), 0), still_execute=True

@@ -149,7 +149,7 @@ class WorkerOptions:
             self.engine.database, self.runnable_names, self.async_names, self.signal, self.stop_event.is_set
         )
         object.__setattr__(self, "outage", outage)
-        held = None if self.concurrency is None else partial(_held_by, self.workers)
+        held = None if self.concurrency is None else partial(held_by, self.workers)
         reclaiming = Reclaiming(self.claim_timeout_secs, held, on_server=is_server(self.engine.db_path))
         object.__setattr__(self, "reclaiming", reclaiming)
 
@@ -519,8 +519,9 @@ def process_prefix(pid: int) -> str:
     return f"{socket.gethostname()}:{pid}:"
 
 
-def _held_by(working: set[Worker]) -> list[ClaimedTask]:
-    workers = working.copy()
+def held_by(working: set[Worker] | list[Worker]) -> list[ClaimedTask]:
+    """Return the runs that these workers execute, or have handed to their event loop."""
+    workers = working.copy()  # Other threads may change it.
     # The workers come first, since they hand their runs over to the event loop.
     tasks = [task for worker in workers if (task := worker.task) is not None]
     loops = {worker.async_runs for worker in workers}

@@ -165,16 +165,21 @@ def traces(connection: Connection) -> list[Trace]:
     return [Trace(row[0], row[1], row[2], row[3], tuple(row[4:7]), bool(row[7])) for row in rows]
 
 
-def workers_of_applications(connection: Connection) -> set[str]:
-    """Return the workers of the pools that renew their leases, unless those pools are known to have ended.
+def renews_leases(definitions: Mapping[str, object]) -> bool:
+    """Return whether a pool that has registered these definitions renews its leases in the background.
 
-    The pools of applications renew their leases, and only they register the forms of their tasks' parameters.
+    The pools of applications do that, and only they register the forms of their tasks' parameters.
     """
+    return any(isinstance(each, dict) and each.get("form") is not None for each in definitions.values())
+
+
+def workers_of_applications(connection: Connection) -> set[str]:
+    """Return the workers of the pools that renew their leases, unless those pools are known to have ended."""
     found = set[str]()
     sql = "SELECT workers, definitions FROM dura_pools WHERE stopped_at IS NULL AND missed_at IS NULL"
     for workers, definitions in fetch(connection, sql):
         try:
-            if any(each.get("form") is not None for each in decode(definitions).values()):
+            if renews_leases(decode(definitions)):
                 found.update(decode(workers))
         except raised_by_dura(*UNREADABLE, TypeError, AttributeError):
             continue  # The row is damaged.

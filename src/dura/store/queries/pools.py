@@ -15,7 +15,7 @@ from dura.records import BlockedLoop, PoolRow, RegisteredTask, StackFrame, StepI
 from dura.records.pools import living
 from dura.store.core.connection import Row
 from dura.store.lifecycle.holders import is_pool_number, lock_kind
-from dura.store.operations.pools import SILENT_SECONDS, file_name
+from dura.store.operations.pools import SILENT_SECONDS, file_name, renews_leases
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of, record
 from dura.system import lock_files
 from dura.system.processes import process_presence
@@ -69,16 +69,14 @@ def task_origins(stored: str | None) -> dict[str, tuple[str, dict[str, Any]]]:
 def renewing_workers(tx: ReadTransaction, worker_ids: Set[str]) -> set[str]:
     """Return those of these workers whose pools renew their leases in the background.
 
-    The pools of applications do that, and only they register the forms of their tasks' parameters. A store that
-    is too old to record pools cannot tell, so all its workers may renew their leases.
+    A store that is too old to record pools cannot tell, so all its workers may renew their leases.
     """
     if not worker_ids or not tx.records_pools:
         return set(worker_ids)
     return {
         worker_id
         for pool in living(pools(tx))
-        if (own := worker_ids & set(pool.worker_ids))
-        and any(_object(stored).get("form") is not None for stored in _definitions(tx, pool).values())
+        if (own := worker_ids & set(pool.worker_ids)) and renews_leases(_definitions(tx, pool))
         for worker_id in own
     }
 

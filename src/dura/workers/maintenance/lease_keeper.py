@@ -7,7 +7,7 @@ or loses its machine. A step that may hang gets a timeout, or its task a deadlin
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Final
 
 from dura.clock import add_seconds
@@ -21,7 +21,7 @@ from dura.store.lifecycle import transitions
 from dura.store.operations.claim import claim_notes
 from dura.store.operations.events import arrived
 from dura.workers.aio.async_runs import AsyncRuns
-from dura.workers.worker import Worker
+from dura.workers.worker import Worker, held_by
 
 _RENEWALS_PER_LEASE: Final = 4
 
@@ -35,7 +35,7 @@ class LeaseKeeper:
     def __init__(
         self,
         engine: DurableEngine,
-        workers: Sequence[Worker],
+        workers: list[Worker],
         async_runs: AsyncRuns,
         executing: set[CurrentClaim],
         lease_seconds: float,
@@ -72,9 +72,7 @@ class LeaseKeeper:
         """
         now = self._engine.database.now()
         if time.monotonic() >= self._next or now >= self._next_in_store:
-            # The workers come first, since they hand their runs over to the event loop.
-            tasks = [task for worker in self._workers if (task := worker.task) is not None]
-            tasks += self._async_runs.tasks()
+            tasks = held_by(self._workers)
             claims = [(task.run_id, task.claim_token) for task in tasks if task.claim_token is not None]
             pause = self._lease_seconds / _RENEWALS_PER_LEASE
             if claims and not self._engine.database.write(
