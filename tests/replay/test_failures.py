@@ -3,7 +3,8 @@
 import pytest
 
 from dura import EventTimeout, GiveUp, InvalidValue, NotStorable, RetryAfter, StepFailed, Unfit
-from dura.app.replay.failures import Next, classify, involves, is_for_good
+from dura.app.replay.failures import Next, classify, is_for_good
+from dura.workers.exception_chain import chain_of
 
 pytestmark = pytest.mark.core
 
@@ -63,5 +64,5 @@ def test_only_an_exception_that_no_attempt_gets_past_is_for_good():
 def test_an_exception_involves_its_causes_and_members_even_in_a_circle():
     first, second = OSError(), KeyError()
     first.__context__, second.__cause__ = second, first
-    assert involves(nested(first), second)
-    assert not involves(nested(first), OSError())
+    assert second in chain_of(nested(first))
+    assert OSError() not in chain_of(nested(first))

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
-from dura.app.replay.failures import involves, members
+from dura.app.replay.failures import members
 from dura.app.replay.fresh_values import Pattern
 from dura.app.replay.spawns import Spawn
 from dura.app.replay.state import WORKING
@@ -22,6 +22,7 @@ from dura.app.running.store import BETWEEN_STEPS
 from dura.errors import EventTimeout, StepFailed, TaskFailed
 from dura.store.core.transaction import Transaction
 from dura.store.operations import failure_path
+from dura.workers.exception_chain import chain_of
 
 _VOID: Final = "true"
 
@@ -187,4 +188,4 @@ class FailurePath:
 
 def _has_led_to(error: BaseException | None, raised: BaseException) -> bool:
     """A group counts like its members, because `except*` makes new groups."""
-    return error is not None and any(involves(raised, each) for each in members(error))
+    return error is not None and not set(map(id, chain_of(raised))).isdisjoint(map(id, members(error)))
