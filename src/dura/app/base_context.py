@@ -11,6 +11,7 @@ from types import MappingProxyType
 from typing import Any
 
 from dura.app import streams
+from dura.app.declaring import providers
 from dura.app.declaring.hooks import StepInfo
 from dura.app.declaring.metadata import meta_in
 from dura.app.declaring.steps import NO_RESULT, NO_TYPE, Step, StepCall, Undo, demand_of, undo_options
@@ -256,12 +257,25 @@ class BaseContext:
         """`first` stands for the arguments that the function gets in front of `args`."""
         if kwargs or not callable(fn):
             self._check_function(step, fn, kwargs)
-        attempts = self._run.definition.app.attempts
-        if not isinstance(step, Step):
-            name = self._name(step)
-            return StepCall(
+        if isinstance(step, Step):
+            call = self._read_options(step, fn, args, kwargs, first)
+        else:
+            name, attempts = self._name(step), self._run.definition.app.attempts
+            call = StepCall(
                 name, None, name, None, None, returns(fn), fn, args, kwargs, attempts, self._prefix
             )
+        if providers.of_process and (sandbox := providers.of_sandbox()):
+            sandbox.note_step(self.task_id, call)
+        return call
+
+    def _read_options(
+        self,
+        step: Step,
+        fn: Callable[..., Any],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        first: tuple[Any, ...],
+    ) -> StepCall:
         name, was = self._name(step.name), step.was and self._name(step.was)
         if step.discard_result:
             codec = NO_RESULT
@@ -281,7 +295,7 @@ class BaseContext:
             fn,
             args,
             kwargs,
-            attempts,
+            self._run.definition.app.attempts,
             self._prefix,
             demand=demand,
         )

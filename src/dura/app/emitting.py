@@ -5,23 +5,31 @@ from __future__ import annotations
 from types import NoneType
 from typing import Any
 
+from dura.app.declaring import providers
 from dura.current import CurrentClaim, current
 from dura.errors import NotStorable
 from dura.values import Codec
 
 
 def noted(first: bool) -> bool:
-    """Note that the executing task has emitted an event, and return the argument."""
+    """Note an emitted event for the executing task and for the sandbox, and return the argument."""
     if (claim := current.get()) is not None:
         claim.has_emitted = True
+    providers.note_write()
     return first
 
 
 def dump_result(claim: CurrentClaim, codec: Codec, result: Any, where: str = "") -> Any:
-    """`codec.dump`, except that a function which is declared to return None may end with `return app.emit(...)`."""
+    """Convert the result of a step or a task, as `codec.dump` does.
+
+    A function that is declared to return None may also end with `return app.emit(...)`, or in a sandbox
+    return a mock.
+    """
     try:
         return codec.dump(result, where)
-    except NotStorable:
+    except NotStorable as refusal:
         if claim.has_emitted and type(result) is bool and NoneType in codec.kinds:
             return None
-        raise
+        if (sandbox := providers.of_sandbox()) is None:
+            raise
+        return sandbox.dump_refused(codec, result, where, refusal)

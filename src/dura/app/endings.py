@@ -7,7 +7,6 @@ import os
 import threading
 import time
 from concurrent.futures import Future
-from concurrent.futures import TimeoutError as FutureTimeout
 from contextlib import suppress
 from typing import Final
 
@@ -17,7 +16,6 @@ from dura.locks import Lock
 from dura.log import logger_of
 from dura.store.lifecycle.lookup import ended
 from dura.store.operations.streams import last_numbers
-from dura.system.waits import exception_of
 
 logger = logger_of("dura.app")
 
@@ -155,14 +153,3 @@ class Endings:
             key for key, each in self._waiting.items() if any(after is not None for after in each.values())
         ]
         return list(self._waiting), readers
-
-
-def is_done(ended: Future[None], seconds: float | None) -> bool:
-    """Wait for a future, and raise its exception if it has one, which may be a TimeoutError."""
-    try:
-        failure = exception_of(ended, seconds)
-    except FutureTimeout:
-        return False
-    if failure is not None:
-        raise failure
-    return True

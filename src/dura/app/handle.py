@@ -7,8 +7,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, overload
 
 from dura.app import messages
+from dura.app.declaring import providers
 from dura.app.declaring.definition import Definition
-from dura.app.endings import is_done
 from dura.app.replay.placeholders import read_value
 from dura.app.replay.state import SKIPPED
 from dura.app.running.async_gathering import only_waits
@@ -18,7 +18,7 @@ from dura.app.streams import Item, Reader
 from dura.app.writes import write_once, writing_run
 from dura.checks import timeout_of
 from dura.engine.base import actor_of
-from dura.errors import EventTimeout, InvalidRunState, TaskNotFound, TransactionError
+from dura.errors import EventTimeout, InvalidRunState, TaskFailed, TaskNotFound, TransactionError
 from dura.lazy import for_hints
 from dura.log import logger_of
 from dura.records import FullTaskInfo
@@ -30,6 +30,7 @@ from dura.store.lifecycle.lookup import task_end
 from dura.store.operations import cancelling
 from dura.store.operations.messages import NewMessage, send
 from dura.store.operations.task_info import full_info
+from dura.system.waits import is_done
 from dura.text.durations import Duration
 from dura.values import reread
 
@@ -176,6 +177,7 @@ class Handle(Generic[R]):
             writer.cancel(self, children=children)
         elif (run := writing_run(app)) is None:
             app.engine.cancel_task(self.task_id, children=children)
+            providers.note_write()
         elif self._decide is None or not run.stopped:
             self._cancel_once(run, children=children)
 
@@ -261,7 +263,9 @@ class Handle(Generic[R]):
         return messages.sent(await self._send_as_step(run, new))  # type: ignore[no-any-return]
 
     def _send(self, new: NewMessage) -> bool:
-        return self._definition.app.engine.database.write(partial(send, new=new))
+        is_sent = self._definition.app.engine.database.write(partial(send, new=new))
+        providers.note_write()
+        return is_sent
 
     def _send_as_step(self, run: TaskRun, new: NewMessage) -> Any:
         name = messages.step_name(run, self._step, new)
@@ -410,7 +414,12 @@ class Handle(Generic[R]):
 
     def _outcome(self) -> R:
         end = self._definition.app.engine.database.read(partial(task_end, task_id=self.task_id))[0]
-        return reread(self._read, end, None)
+        try:
+            return reread(self._read, end, None)
+        except TaskFailed as failed:
+            if sandbox := providers.of_sandbox():
+                sandbox.note_failure(failed)
+            raise
 
     def _read(
         self, end: Stored | None, seconds: float | None, missing: Callable[[], Missing] | None = None

@@ -11,13 +11,13 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from dura.app.declaring.definition import Application
-from dura.app.endings import is_done
 from dura.app.running.calling_code import attempt_in
 from dura.checks import check_integer, check_label, timeout_of
 from dura.errors import DamagedValue, EventTimeout, InvalidValue, NotStorable, TransactionError, Unfit
 from dura.store.core.damage import decoded_value
 from dura.store.operations.streams import BETWEEN_STEPS, NewItem, read_page
 from dura.stored_json.codec import encode
+from dura.system.waits import is_done
 from dura.text.durations import Duration
 from dura.values import as_payload, codec_of
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
 from dura.address import is_server
 from dura.app import messages
+from dura.app.declaring import providers
 from dura.app.declaring.definition import Application
 from dura.app.declaring.hooks import AroundSpawn
 from dura.app.declaring.steps import StepCall
@@ -139,7 +140,9 @@ class Writer:
         new = messages.new_message(run, _id_of(task), message, topic, key)
         if self._parent is None:
             new = messages.keyed(run, new)
-        return bool(self._write(partial(send, new=new))) or key is None
+        is_sent = self._write(partial(send, new=new))
+        providers.note_write()
+        return bool(is_sent) or key is None
 
     def answer(
         self,
@@ -163,6 +166,7 @@ class Writer:
             questions.answer(tx, task_id, step, payload, actor, seen)
 
         self._once("answer", task_id if step is None else f"{task_id} {step}", operation)
+        providers.note_write()
 
     def cancel(self, task: str | Handle[Any], *, children: bool = True) -> None:
         """Do what `handle.cancel` does, in this transaction. `task` is the task's handle or id."""
@@ -174,6 +178,7 @@ class Writer:
                 more = cancelling.continue_cancelling(tx)
 
         self._once("cancel", task_id, operation)
+        providers.note_write()
 
     def add_schedule(
         self,
@@ -276,6 +281,7 @@ def begin(app: Application) -> Iterator[Transaction]:
     """A transaction for the block."""
     with app.engine.database.transaction() as tx:
         yield Transaction(app, tx)
+    providers.note_write()
 
 
 def as_step(run: TaskRun, step: StepCall) -> StepCall:

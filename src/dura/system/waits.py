@@ -19,3 +19,14 @@ def exception_of(future: Future[Any], seconds: float | None) -> BaseException | 
             wait([future], min(left, _SLICE_SECONDS))
         seconds = 0
     return future.exception(seconds)
+
+
+def is_done(ended: Future[None], seconds: float | None) -> bool:
+    """Wait for a future, and raise its exception if it has one, which may be a TimeoutError."""
+    try:
+        failure = exception_of(ended, seconds)
+    except TimeoutError:
+        return False
+    if failure is not None:
+        raise failure
+    return True

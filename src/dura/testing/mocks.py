@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
 from contextlib import suppress
 from copy import deepcopy
-from functools import partial, wraps
+from functools import partial
 from inspect import getattr_static
 from types import MethodType
 from typing import Any
 
-from dura.app.base_context import BaseContext
 from dura.app.declaring.steps import NO_RESULT, NO_TYPE, StepCall
 from dura.errors import InvalidValue, NotStorable
 from dura.values import Codec, as_json, codec_of
@@ -23,21 +21,23 @@ class MockResults:
         self._results: dict[tuple[str, str], list[Any]] = {}
         """By the task's id and the step's name. Each list has the result, once the mock has returned it."""
 
-    def replacements(self) -> Iterator[tuple[type, str, Callable[..., Any]]]:
-        """Yield each class, with the name of a method and its wrapper."""
-        yield BaseContext, "_read_step", self._keeping_results(BaseContext._read_step)  # noqa: SLF001
-        yield Codec, "dump", _storing_mocks_as_none(Codec.dump)
+    def keep_for(self, task_id: str, step: StepCall) -> None:
+        """Give a step a codec that keeps its result, if its function is a mock and it has no other type."""
+        has_type = step.codec is NO_RESULT or (step.options and step.options.returns is not NO_TYPE)
+        if not has_type and _is_mock(step.fn):
+            step.codec = _Kept(self._results.setdefault((task_id, step.first_name), []))
 
-    def _keeping_results(self, read_step: Callable[..., StepCall]) -> Callable[..., StepCall]:
-        @wraps(read_step)
-        def call(context: Any, *args: Any, **kwargs: Any) -> StepCall:
-            step = read_step(context, *args, **kwargs)
-            has_type = step.codec is NO_RESULT or (step.options and step.options.returns is not NO_TYPE)
-            if not has_type and _is_mock(step.fn):
-                step.codec = _Kept(self._results.setdefault((context.task_id, step.first_name), []))
-            return step
 
-        return call
+def dump_mock(codec: Codec, result: Any, where: str, refusal: NotStorable) -> Any:
+    """Store a mock as None, if a function has returned it whose type allows None. Other refusals stand."""
+    if not _is_mock(result):
+        raise refusal
+    with suppress(NotStorable):
+        return codec.dump(None)
+    raise NotStorable(
+        f"{where and where + ': '}result must be {codec.wanted}, not a mock. Give the mock that has "
+        "returned it a return_value."
+    ) from None
 
 
 class _Kept(Codec):
@@ -60,24 +60,6 @@ class _Kept(Codec):
 
     def load(self, stored: Any, where: str = "", what: str = "result") -> Any:
         return _copy(self._kept[0]) if self._kept else super().load(stored, where, what)
-
-
-def _storing_mocks_as_none(dump: Callable[..., Any]) -> Callable[..., Any]:
-    @wraps(dump)
-    def call(codec: Codec, value: Any, where: str = "", what: str = "result") -> Any:
-        try:
-            return dump(codec, value, where, what)
-        except NotStorable:
-            if what != "result" or not _is_mock(value):
-                raise
-        with suppress(NotStorable):
-            return dump(codec, None)
-        raise NotStorable(
-            f"{where and where + ': '}result must be {codec.wanted}, not a mock. Give the mock that has "
-            "returned it a return_value."
-        )
-
-    return call
 
 
 def _copy(value: Any) -> Any:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction, unwrap
 from typing import Any, Final, Self, cast
 
+from dura.app.declaring import providers
 from dura.app.declaring.metadata import meta_in, stored_meta
 from dura.app.declaring.origin import Origin, origin_of
 from dura.current import is_dry_run
@@ -281,6 +282,14 @@ class AroundSpawn(Around):
         super().__init__()
         self._hooks, self._inherited = hooks.spawning, inherited
         self._spawn: Spawning | None = None
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if providers.of_process:  # Every spawn ends here. In immediate mode, its task runs after the hooks.
+            with providers.postponing():
+                self.close(error)
+            providers.note_write()
+        elif self._open:
+            self.close(error)
 
     def begin(self, new: NewTask, group: Sequence[NewTask] = ()) -> NewTask:
         """Enter the hooks. Returns the task with all of its metadata. `group` has all new tasks of a map."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from concurrent.futures import Future
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from functools import cache
 from os.path import realpath
 from tempfile import SpooledTemporaryFile
@@ -13,9 +13,9 @@ from typing import IO, Final, cast
 
 from dura import filters
 from dura.address import is_server
-from dura.app import application
 from dura.app.application import Dura
-from dura.app.declaring.definition import WaitsForTasks
+from dura.app.declaring import providers
+from dura.app.declaring.providers import Provider, WaitsForTasks
 from dura.checks import check_path, check_text
 from dura.clock import Clock
 from dura.engine import DurableEngine
@@ -63,15 +63,13 @@ def read_only_engine(address: str, clock: Clock | None = None) -> DurableEngine:
 @contextmanager
 def reading_only(app: Dura, engine: DurableEngine) -> Iterator[None]:
     """For the code in this context and its copies, `app.engine` is this engine, and other applications only read their own stores."""
-    of_process = application.isolation_of_process
-    with closing(_Isolation((app, engine))) as isolation:
-        before = application.isolation_of_context.set(isolation)
-        try:
-            application.isolation_of_process = of_process and isolation
-            yield
-        finally:
-            application.isolation_of_process = of_process
-            application.isolation_of_context.reset(before)
+    is_for_process = any(isinstance(each, _Isolation) for each in providers.of_process)
+    with (
+        closing(_Isolation((app, engine))) as isolation,
+        providers.for_context(isolation),
+        providers.for_process(isolation) if is_for_process else nullcontext(),
+    ):
+        yield
 
 
 @contextmanager
@@ -80,13 +78,13 @@ def process_reading_only() -> Iterator[None]:
 
     A `reading_only` inside the block holds for all threads too.
     """
-    before = application.isolation_of_process, OpenedStore._only_reads  # noqa: SLF001
-    with closing(_Isolation(None)) as isolation:
+    before = OpenedStore._only_reads  # noqa: SLF001
+    with closing(_Isolation(None)) as isolation, providers.for_process(isolation):
         try:
-            application.isolation_of_process, OpenedStore._only_reads = isolation, True  # noqa: SLF001
+            OpenedStore._only_reads = True  # noqa: SLF001
             yield
         finally:
-            application.isolation_of_process, OpenedStore._only_reads = before  # noqa: SLF001
+            OpenedStore._only_reads = before  # noqa: SLF001
 
 
 def task_ids(engine: DurableEngine, filter: str = "") -> tuple[int, Iterator[str]]:  # noqa: A002
@@ -150,7 +148,7 @@ def _place(path: str) -> str:
     return path if is_server(path) else realpath(path)
 
 
-class _Isolation:
+class _Isolation(Provider):
     """Gives each application a read-only engine: the `given` one if it shares the given application's store, or else one on its own."""
 
     def __init__(self, given: tuple[Dura, DurableEngine] | None) -> None:
@@ -174,7 +172,9 @@ class _Isolation:
 
     def _own_store(self, app: Dura) -> DurableEngine:
         # The application may have been given another engine than one on its path, for example by a sandbox.
-        own = (app._engine or application.open_store(app)).database  # noqa: SLF001
+        sandbox = providers.of_sandbox()
+        engine = sandbox.engine_of(app) if sandbox else app._engine  # noqa: SLF001
+        own = (engine or DurableEngine._read_only(app.path, None)).database  # noqa: SLF001
         if own.address not in self._opened:
             self._opened[own.address] = _unopened(own.address, own.options["clock"])
         return self._opened[own.address]

@@ -16,6 +16,7 @@ from time import monotonic
 from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
 from weakref import proxy
 
+from dura.app.declaring import providers
 from dura.app.declaring.steps import StepCall, retry_delay
 from dura.app.replay.state import Replay, Stop
 from dura.app.running.abandoned import Abandoned
@@ -443,6 +444,8 @@ class RunStore(ClaimedStore):
         self, failures: int, of_step: RetryStrategy | None = None, default: RetryStrategy | None = None
     ) -> float:
         """Seconds until the next attempt. A step's strategy comes first, then one that the task was spawned with, then the defaults."""
+        if (sandbox := providers.of_sandbox()) and sandbox.skips_pauses():
+            return 0.0
         if of_step is not None:
             return delay_seconds(of_step.to_dict(), failures)
         own = self.engine.database.read(

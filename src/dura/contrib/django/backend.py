@@ -12,6 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
 from dura import Debounce, Dura, Expect, InvalidValue, Limit, Rate, RetryStrategy, TaskNotFound
+from dura.app.declaring.providers import note_write, postponing
 from dura.contrib.django.application import ProjectApp
 from dura.contrib.django.framework import (
     InvalidTask,
@@ -145,11 +146,14 @@ class DuraBackend(backends.BaseTaskBackend):  # type: ignore[misc, name-defined]
         )
         if defined := self.app.defined(task.module_path):
             kwargs = defined.arguments.keywords_to_spawn(args, kwargs)
-        with self._writer() as writer:
-            handle = writer.spawn(ours, *args, **kwargs)
-            result = self.app.result(info := writer.info(handle.task_id))
-        if handle.created:
-            self.app.send("task_enqueued", info, result)
+        with postponing():  # In a sandbox's immediate mode, the task starts after `task_enqueued`.
+            with self._writer() as writer:
+                handle = writer.spawn(ours, *args, **kwargs)
+                result = self.app.result(info := writer.info(handle.task_id))
+            if handle.created:
+                self.app.send("task_enqueued", info, result)
+        if note_write():
+            result.refresh()
         return result
 
     def get_result(self, result_id: str) -> Any:

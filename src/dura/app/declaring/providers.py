@@ -1,0 +1,124 @@
+"""Providers give applications other stores than their own. A sandbox has one, and so has a dry run.
+
+Without a provider, a `Dura` opens its path and waits for workers. Spawns and steps test `of_process` in
+place, so that they make no further call then.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+if TYPE_CHECKING:
+    from dura.app.declaring.steps import StepCall
+    from dura.engine import DurableEngine
+    from dura.errors import NotStorable, TaskFailed
+    from dura.values import Codec
+
+
+class WaitsForTasks(Protocol):
+    """Reports when tasks have ended: `Endings`, or in tests something that does not wait."""
+
+    def future(self, task_id: str, after: int | None = None, /) -> Future[None]:
+        """A future that is done once the task has ended, or has published an item `after` this number."""
+
+
+class Provider(ABC):
+    """Gives each application its engine and its endings. The argument `app` is always a `Dura`."""
+
+    @abstractmethod
+    def engine_of(self, app: Any) -> DurableEngine:
+        """Return the value of `app.engine`."""
+
+    @abstractmethod
+    def endings_of(self, app: Any) -> WaitsForTasks:
+        """Return the value of `app.endings`."""
+
+
+class SandboxProvider(Provider):
+    """A provider that has stores of its own, and runs their tasks. `dura.testing` implements it."""
+
+    @abstractmethod
+    def use(self, app: Any, engine: DurableEngine | None, endings: WaitsForTasks | None) -> None:
+        """Do what `app.use` does, until the sandbox ends."""
+
+    @abstractmethod
+    def write_on(self, app: Any, connection: object) -> Callable[[Callable[..., Any]], Any]:
+        """Return the function by which `app.using` writes in the transaction of a connection."""
+
+    @abstractmethod
+    def note_write(self) -> bool:
+        """Note that a call may have made a task due, or has committed. Returns whether tasks have run."""
+
+    @abstractmethod
+    def skips_pauses(self) -> bool:
+        """Return whether the next attempt follows a failed one at once."""
+
+    @abstractmethod
+    def note_step(self, task_id: str, step: StepCall) -> None:
+        """Note a call of a step. The provider may replace the step's codec."""
+
+    @abstractmethod
+    def dump_refused(self, codec: Codec, result: Any, where: str, refusal: NotStorable) -> Any:
+        """Return what is stored for a result that its codec has refused, or raise `NotStorable`."""
+
+    @abstractmethod
+    def note_failure(self, failed: TaskFailed) -> None:
+        """Note the exception that a handle is about to raise. The provider may replace its causes."""
+
+
+of_process: Final[list[Provider]] = []
+"""The providers that apply to all threads, with the innermost last."""
+
+in_effect: Final[ContextVar[list[Provider]]] = ContextVar("dura_providers", default=of_process)
+"""The providers that apply to the calling code. The last one gives applications their engines."""
+
+_is_postponed: Final = ContextVar("dura_writes_postponed", default=False)
+
+
+@contextmanager
+def for_process(provider: Provider) -> Iterator[None]:
+    """Let a provider serve all threads during the block, except in contexts that have their own."""
+    of_process.append(provider)
+    try:
+        yield
+    finally:
+        of_process.remove(provider)
+
+
+@contextmanager
+def for_context(provider: Provider) -> Iterator[None]:
+    """Let a provider serve this context during the block. Copies of the context keep it afterwards."""
+    before = in_effect.set([provider])
+    try:
+        yield
+    finally:
+        in_effect.reset(before)
+
+
+def of_sandbox() -> SandboxProvider | None:
+    """Return the provider of the innermost sandbox, even during a dry run, or None outside of sandboxes."""
+    for provider in of_process[::-1]:
+        if isinstance(provider, SandboxProvider):
+            return provider
+    return None
+
+
+def note_write() -> bool:
+    """Tell the sandbox of a write or a commit, unless it is postponed. Returns whether tasks have run."""
+    sandbox = of_sandbox()
+    return sandbox is not None and not _is_postponed.get() and sandbox.note_write()
+
+
+@contextmanager
+def postponing() -> Iterator[None]:
+    """Keep the writes in this block from running tasks. The caller reports them with `note_write`."""
+    before = _is_postponed.set(True)
+    try:
+        yield
+    finally:
+        _is_postponed.reset(before)

@@ -1,0 +1,174 @@
+"""The provider through which applications reach a sandbox: its stores, its endings and immediate mode."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import ExitStack, suppress
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from dura.app.application import Dura
+from dura.app.declaring.providers import SandboxProvider, WaitsForTasks
+from dura.app.declaring.steps import StepCall
+from dura.app.running.calling_code import run_in_context
+from dura.current import current
+from dura.engine import DurableEngine
+from dura.errors import EventTimeout, InvalidValue, NotStorable, TaskFailed
+from dura.locks import RLock
+from dura.store.core.frameworks import driver_connection, is_a
+from dura.store.core.held_writes import HeldWrites, Markers
+from dura.store.core.transaction import Transaction
+from dura.store.sqlite.markers import FileMarkers
+from dura.testing.asking import explained, undo_question_in
+from dura.testing.live_failures import LiveFailures
+from dura.testing.mocks import MockResults, dump_mock
+from dura.values import Codec
+
+R = TypeVar("R")
+
+
+class _Sandbox(Protocol):
+    """What the provider needs of its sandbox."""
+
+    immediate: bool
+    _engines: dict[str, DurableEngine]
+
+    def drain(self) -> int: ...
+
+    def _drain_unasked(self) -> int: ...
+
+    def _open_store(self, app: Dura) -> DurableEngine: ...
+
+
+class TemporaryStores(SandboxProvider):
+    """Gives applications the stores of one sandbox. Their own engines stay as they are, for afterwards."""
+
+    def __init__(self, sandbox: _Sandbox, failures: LiveFailures, stack: ExitStack) -> None:
+        self._sandbox, self._failures, self._stack = sandbox, failures, stack
+        self._mocks = MockResults()
+        self._lock = RLock()
+        self._engines: dict[Dura, DurableEngine | None] = {}
+        self._endings: dict[Dura, WaitsForTasks | None] = {}
+        self._held: dict[DurableEngine, HeldWrites] = {}
+        self._joined: set[Any] = set()
+        """The application's own connections to the sandbox's files."""
+        self._server_markers: Markers | None = None
+
+    def engine_of(self, app: Dura) -> DurableEngine:
+        """Return the engine that `app.use` has got in the sandbox, or else the temporary store."""
+        if (engine := self._engines.get(app)) is None:
+            with self._lock:  # Two threads must not both create the store.
+                engine = self._engines[app] = self._sandbox._open_store(app)  # noqa: SLF001
+        return engine
+
+    def opened_for(self, path: str) -> DurableEngine | None:
+        """Return the temporary store that stands for a path, or None if no application has used it."""
+        return self._sandbox._engines.get(path)  # noqa: SLF001
+
+    def endings_of(self, app: Dura) -> WaitsForTasks:
+        """Return endings that drain the sandbox instead of waiting."""
+        return self._endings.get(app) or _Endings(self._sandbox, self._failures, app)
+
+    def use(self, app: Dura, engine: DurableEngine | None, endings: WaitsForTasks | None) -> None:
+        """See `SandboxProvider.use`."""
+        self._engines[app], self._endings[app] = engine, endings
+
+    def write_on(self, app: Dura, connection: object) -> Callable[[Callable[[Transaction], Any]], Any]:
+        """See `SandboxProvider.write_on`."""
+        return partial(self._write, app.engine, connection)
+
+    def note_write(self) -> bool:
+        """Run the tasks that are due in immediate mode, unless the test's connection holds the write lock."""
+        # What a task spawns runs when that task has ended or waits, in the same `drain`.
+        if (
+            not self._sandbox.immediate
+            or current.get() is not None
+            or any(map(_is_writing, list(self._joined)))
+        ):
+            return False
+        return self._sandbox._drain_unasked() > 0  # noqa: SLF001
+
+    def skips_pauses(self) -> bool:
+        """Immediate mode has no pauses. Moving the clock instead would also run delayed tasks and schedules."""
+        return self._sandbox.immediate
+
+    def note_step(self, task_id: str, step: StepCall) -> None:
+        """Let a mock stand for the step's function."""
+        self._mocks.keep_for(task_id, step)
+
+    def dump_refused(self, codec: Codec, result: Any, where: str, refusal: NotStorable) -> Any:
+        """Let a mock stand for a result that nobody reads."""
+        return dump_mock(codec, result, where, refusal)
+
+    def note_failure(self, failed: TaskFailed) -> None:
+        """Give the test's code the original exceptions as causes."""
+        if run_in_context() is None:
+            self._failures.restore_cause(failed)
+
+    def _write(self, engine: DurableEngine, connection: object, operation: Callable[[Transaction], R]) -> R:
+        """Join the connection's transaction if it is to the sandbox's store; otherwise let the store follow that transaction."""
+        try:
+            engine.database.write_on(connection, lambda _: None)
+        except InvalidValue:
+            if (markers := self._markers_for(driver_connection(connection))) is None:
+                raise
+            if engine not in self._held:
+                self._held[engine] = HeldWrites(engine.database)
+            return self._held[engine].write(connection, markers, operation)
+        if is_a(driver := driver_connection(connection), "sqlite3", "Connection"):
+            self._joined.add(driver)
+        return engine.database.write_on(connection, operation)
+
+    def _markers_for(self, driver: object) -> Markers | None:
+        if not is_a(driver, "psycopg", "Connection"):
+            return FileMarkers() if is_a(driver, "sqlite3", "Connection") else None
+        if self._server_markers is None:
+            from dura.store.postgres.markers import ServerMarkers
+
+            self._server_markers = ServerMarkers(self._stack)
+        return self._server_markers
+
+
+class _Endings:
+    """Runs what is due instead of waiting for workers."""
+
+    def __init__(self, sandbox: _Sandbox, failures: LiveFailures, app: Dura) -> None:
+        self._sandbox = sandbox
+        self._failures = failures
+        self._app = app
+
+    def future(self, task_id: str, after: int | None = None) -> Future[None]:  # noqa: ARG002
+        """A future that is done if the task has ended, and fails if it needs more time. Readers of a stream take its items first."""
+        engine = self._app.engine
+        self._sandbox.drain()
+        future: Future[None] = Future()
+        task = engine.get_task(task_id)
+        if task.state in ("completed", "failed", "cancelled"):
+            future.set_result(None)
+        elif (question := undo_question_in(engine, task_id)) is not None:
+            late = EventTimeout(f"task {task_id} has not ended. {explained(question, task_id)}")
+            if run_in_context() is None and (failed := self._failures.retrying(engine, question.task_id)):
+                late.__cause__ = failed[1]
+            future.set_exception(late)
+        elif (retrying := self._failures.retrying(engine, task_id)) is not None:
+            what, error = retrying
+            late = EventTimeout(
+                f"task {task_id} has not ended, it is {task.state}. {what}\nMove the clock with advance() to try again."
+            )
+            late.__cause__ = error if run_in_context() is None else None
+            future.set_exception(late)
+        else:
+            future.set_exception(
+                EventTimeout(
+                    f"task {task_id} has not ended, it is {task.state}. Move the clock with advance(), answer its question, or "
+                    "send or emit what it waits for. If it does not fit the code, the log says why."
+                )
+            )
+        return future
+
+
+def _is_writing(driver: Any) -> bool:
+    with suppress(driver.ProgrammingError):  # It is closed.
+        return bool(driver.in_transaction)
+    return False
