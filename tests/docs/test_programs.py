@@ -9,12 +9,14 @@ import subprocess
 import sys
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from docs.pages import DOCS, ENVIRONMENT, PAGES, ROOT, Block, blocks
 from dura import DurableEngine, StoreError
 from dura.monitor import Monitor
+from dura.testing import Sandbox
 from support.stores import Address
 from support.waiting import can_be_told_to_end, wait_until
 
@@ -176,7 +178,7 @@ def run_pytest(folder: Path) -> None:
 def test_readme_example_survives_a_kill_and_takes_an_answer(
     answer: str, printed: str, tmp_path: Path, path: Address
 ) -> None:
-    [program, _] = blocks(README, "python")
+    [_, program, _] = blocks(README, "python")
     assert program.saved_as == "shop.py"
     engine, text = DurableEngine(path), program.text.replace("shop.db", str(path))
 
@@ -208,8 +210,33 @@ def test_readme_example_survives_a_kill_and_takes_an_answer(
         engine.close()
 
 
+def test_readme_s_first_task_runs_as_printed(tmp_path: Path) -> None:
+    text = blocks(README, "python")[0].text
+    program = Program(text, tmp_path)
+    try:
+        wait_until(lambda: program.printed() == "welcome, ada\n")
+        program.end()
+        assert "Traceback" not in program.complaints()
+    finally:
+        program.process.kill()
+        program.process.wait()
+
+
+def test_readme_s_first_task_asks_after_two_weeks(capsys: pytest.CaptureFixture[str]) -> None:
+    definitions, _ = blocks(README, "python")[0].text.split("trial.spawn")
+    names: dict[str, Any] = {"__name__": "trials"}
+    exec(definitions, names)
+    with Sandbox() as sandbox:
+        started = names["trial"].spawn("ada")
+        sandbox.advance(days=14)
+        names["app"].answer(started, True)
+        sandbox.drain()
+        assert started.status() == "completed"
+    assert capsys.readouterr().out == "welcome, ada\n10% off for ada\n"
+
+
 def test_readme_s_test_passes(tmp_path: Path) -> None:
-    program, test = blocks(README, "python")
+    _, program, test = blocks(README, "python")
     (tmp_path / "shop.py").write_text(program.text)
     (tmp_path / "test_shop.py").write_text(test.text)
     run_pytest(tmp_path)

@@ -29,8 +29,8 @@ def test_waiting_orders_finish_and_no_effect_is_repeated(
     if problem := history.missing(release):
         pytest.skip(problem)
     history.extract(release, tmp_path, "src", "README.md")
-    program = re.findall(r"(?s)```python\n(.*?)```", (tmp_path / "README.md").read_text("utf-8"))[0]
-    assert CHARGE in program
+    programs = re.findall(r"(?s)```python\n(.*?)```", (tmp_path / "README.md").read_text("utf-8"))
+    [program] = [each for each in programs if CHARGE in each]
     (tmp_path / "shop.py").write_text(program.replace(CHARGE, first_step + CHARGE), "utf-8")
 
     assert effects_of("begin", tmp_path / "src", tmp_path, path) == [
