@@ -17,7 +17,7 @@ from types import GetSetDescriptorType, MemberDescriptorType
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from dura.app.replay.namesakes import StandIn, StoredClass, classes_at, facts_of, path_of
-from dura.app.replay.withheld import MARKER, Missing, from_outline, is_reporting, kept_numbers
+from dura.app.replay.withheld import MARKER, Missing, from_outline, is_reporting, kept_numbers, own_fields
 
 if TYPE_CHECKING:
     from dura.app.replay.outlines import Outliner
@@ -219,13 +219,9 @@ def _part(value: Any) -> Any:
         return [path_of(kind), value.name]
     if (kept := kept_numbers(value)) is not None:
         return kept
-    try:
-        fields = list(object.__getattribute__(value, "__dict__").items())
-    except AttributeError:
-        return {}
     numbers = (
         (name, each if type(each) is bool else int(each))
-        for name, each in fields
+        for name, each in own_fields(value).items()
         if type(name) is str
         and not name.startswith("_")
         and issubclass(type(each), int)

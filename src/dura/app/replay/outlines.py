@@ -25,7 +25,7 @@ from contextlib import suppress
 from pathlib import PurePath
 from typing import TYPE_CHECKING, Any, Final
 
-from dura.app.replay.withheld import Incomplete, kept_outline
+from dura.app.replay.withheld import Incomplete, kept_outline, own_fields
 
 if TYPE_CHECKING:
     from dura.redaction import Redaction
@@ -127,7 +127,7 @@ class Outliner:
     def _inside(self, name: str, value: Any, depth: int) -> dict[str, Any]:
         kind = type(value)
         if name.strip("_") == "request":
-            own = {} if kind is dict else _fields(value)
+            own = {} if kind is dict else own_fields(value)
             return {"fields": self._each({key: own[key] for key in _OF_REQUEST if key in own}, depth)}
         if kind is list or kind is tuple:
             if len(value) > min(self._names, _WIDEST):
@@ -140,7 +140,7 @@ class Outliner:
             return {"keys": [[key, parts[key]] for key in value if key in parts], "size": len(value)}
         if kind.__name__ == "PGresult":
             return {"diagnostics": self._diagnostics(value)}
-        own = _fields(value)
+        own = own_fields(value)
         if "_content" in own and "status_code" in own and hasattr(kind, "json"):
             return self._response(value, own, depth)
         if type(own.get("_data")) is dict and hasattr(kind, "__getattr__"):
@@ -193,13 +193,6 @@ def _as_text(value: str | bytes) -> str:
 def _whole(value: str | bytes) -> dict[str, str]:
     data = value.encode(errors="surrogatepass") if isinstance(value, str) else value
     return {"class": f"builtins:{type(value).__name__}", "base64": b64encode(data).decode()}
-
-
-def _fields(value: object) -> dict[str, Any]:
-    try:
-        return dict(object.__getattribute__(value, "__dict__"))
-    except AttributeError:
-        return {}
 
 
 def _public(fields: dict[str, Any]) -> dict[str, Any]:

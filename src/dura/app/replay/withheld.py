@@ -94,6 +94,14 @@ def kept_numbers(value: Any) -> dict[str, int] | None:
     return value._known.numbers if _stands_in(value) else None  # noqa: SLF001
 
 
+def own_fields(value: object) -> dict[str, Any]:
+    """Return a copy of the attributes in a value's `__dict__`, bypassing its own `__getattribute__`."""
+    try:
+        return dict(object.__getattribute__(value, "__dict__"))
+    except AttributeError:
+        return {}
+
+
 def stop_at_texts(*values: object) -> None:
     """Stop the code if it passes a missing text from inside an attribute to a step. Inside the step, it is too late to wait."""
     level: list[Any] = list(values)

@@ -23,7 +23,6 @@ from dura.app.replay.state import RUN, SKIPPED, WORKING, Stop
 from dura.app.running.async_keeping import keep_with_others
 from dura.app.running.async_timers import Activity
 from dura.app.running.async_work import OpenCall, Work
-from dura.app.running.calling_code import attempt_in
 from dura.app.running.run import TaskRun
 from dura.clock import monotonic
 from dura.log import logger_of
@@ -87,7 +86,7 @@ class Calls:
 
     def refuse_in_step(self, name: str, what: str) -> None:
         """Raise if this is called inside a step, and `Stop` if the function has ended."""
-        if attempt_in(self._run) is not None:
+        if self._run.executing() is not None:
             raise self._run.asked_in_step(name, what)
         if self.activity.closed:
             raise Stop

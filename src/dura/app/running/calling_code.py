@@ -8,7 +8,7 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
 
-from dura.app.running.variables import context_of_run, current_attempt
+from dura.app.running.variables import context_of_run
 
 if TYPE_CHECKING:
     from dura.app.running.attempt import Attempt
@@ -27,9 +27,8 @@ def run_in_context() -> TaskRun | None:
 
 
 def attempt_in(run: TaskRun) -> Attempt | None:
-    """The step of this run that the calling code belongs to."""
-    attempt: Attempt | None = current_attempt.get()
-    return attempt if attempt is not None and attempt.run is run else None
+    """Return `run.executing()` as an `Attempt`. `TaskRun` cannot name that class, whose module imports it."""
+    return run.executing()  # type: ignore[return-value]
 
 
 def meta_of(run: TaskRun | None) -> str:

@@ -22,8 +22,7 @@ logger = logger_of("dura.app")
 async def after_opening(run: TaskRun, awaitable: Awaitable[Any]) -> Any:
     """Await what an ordinary function has returned, once the `serving` hooks are open."""
     try:
-        if (left := await open_or_leave(run)) is not None:
-            raise run.end.stop(left)
+        await open_or_leave(run)
     except BaseException:
         if iscoroutine(awaitable):
             awaitable.close()
@@ -31,14 +30,15 @@ async def after_opening(run: TaskRun, awaitable: Awaitable[Any]) -> Any:
     return await awaitable
 
 
-async def open_or_leave(run: TaskRun) -> Settlement | None:
-    """Open the `serving` hooks on the running loop. If one fails, returns the outcome that puts the run back with its attempt.
+async def open_or_leave(run: TaskRun) -> None:
+    """Open the `serving` hooks on the running loop.
 
     Raises:
+        Stop: One fails, so the run is put back with its attempt.
         PoolFailed: One fails, and there is neither a pool nor a sandbox that would try again, as in `process_task`.
     """
     if is_dry_run():
-        return None
+        return
     hooks, task, delay = _hooks(), run.claim.task, None
     # During an outage, the run does not wait for a try that may take a minute.
     if hooks.outage is None or hooks.outage.error is None:
@@ -54,10 +54,10 @@ async def open_or_leave(run: TaskRun) -> Settlement | None:
                         "%s: task %s waits, and keeps its attempt: %s", task.name, task.task_id, error
                     )
         else:
-            return None
+            return
     if hooks.outage is not None and hooks.outage.error is not None:
         hooks.outage.leave(task.name)
-    return Settlement.interruption(task, delay)
+    raise run.end.stop(Settlement.interruption(task, delay))
 
 
 async def open_for_undoing(run: TaskRun) -> None:

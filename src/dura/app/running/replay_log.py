@@ -16,11 +16,11 @@ from functools import cache, partial, wraps
 from threading import get_ident
 from typing import Final, cast
 
-from dura.app.replay.failures import decisive
+from dura.app.replay.failures import decisive, is_stored_as
 from dura.app.running.run import TaskRun
 from dura.app.running.store import BETWEEN_STEPS
 from dura.app.running.variables import context_of_run
-from dura.errors import EngineError, StepFailed
+from dura.errors import EngineError
 from dura.records.outcomes import Owed
 from dura.reserved import RATE_STEP
 from dura.workers.exception_chain import chain_of
@@ -80,11 +80,9 @@ class ReplayLog:
         """Log the lines that may be new, and hold back no more. `error` is what the function has raised."""
         if self._parts.get(ReplayLog) is not self or self._parts.pop(ReplayLog, None) is None:
             return
-        if (ending := self._replay.ending) is not None and error is not None:
-            error = decisive(error)
-            kind = error.kind if isinstance(error, StepFailed) else type(error).__name__
-            if kind == ending.reason.get("type"):
-                return  # The run that failed the task has come the whole way.
+        ending = self._replay.ending
+        if ending is not None and error is not None and is_stored_as(decisive(error), ending.reason):
+            return  # The run that failed the task has come the whole way.
         self._drop_repeated()
         self._release()
 

@@ -9,7 +9,7 @@ import json
 from typing import Any
 
 from dura.app.declaring.steps import Undo
-from dura.app.replay.failures import decisive, is_on_purpose
+from dura.app.replay.failures import decisive, is_on_purpose, is_stored_as
 from dura.app.replay.withheld import GUESSES
 from dura.app.running.reasons import UndoFailed, in_one_line
 from dura.app.running.retrying import function_failed
@@ -170,9 +170,7 @@ class Undoing:
         return not is_on_purpose(error, self._run.definition.give_up_on)
 
     def _has_ended_as_before(self) -> bool:
-        error = self._error
-        kind = error.kind if isinstance(error, StepFailed) else type(error).__name__
-        return error is None or kind == self._ending.reason.get("type")
+        return self._error is None or is_stored_as(self._error, self._ending.reason)
 
     def _failure(self, origin: Origin, message: str, **facts: Any) -> Settlement:
         """Return the end of a run that has not undone the task's steps."""
