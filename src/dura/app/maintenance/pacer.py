@@ -52,7 +52,7 @@ class Pacer:
         now = self._database.now()
         found = self._database.read(partial(rates.heads, after=self._after, most=_LINES))
         soon = add_seconds(now, _SOON_SECONDS)
-        asking = [head for head in found if head.place.at > soon and self._has_to_ask(head, now)]
+        asking = [head for head in found if head.turn.at > soon and self._has_to_ask(head, now)]
         again = []
         if asking:
             self._database.write(partial(rates.ask_again, first=asking), patience=PATIENCE)
@@ -61,9 +61,9 @@ class Pacer:
             if self._asks_at.pop(head.event, None) is None:
                 self._asks_at[head.event] = add_seconds(now, _DEPLOY_SECONDS)
         for head in found:
-            if head in self._settled and head.place.at > now:
+            if head in self._settled and head.turn.at > now:
                 self._settling.add(head)
-            elif not now < head.place.at <= soon:
+            elif not now < head.turn.at <= soon:
                 # One damaged line must not stop the others. `dura check` reports it.
                 with suppress(DamagedValue):
                     again += self._examine(head, now)
@@ -81,10 +81,7 @@ class Pacer:
             return False
         rate, stored = task.definition.rate, head.demand
         return (
-            head.place.step != RATE_STEP
-            or rate is None
-            or stored is None
-            or rate.demand(stored.key) != stored
+            head.turn.step != RATE_STEP or rate is None or stored is None or rate.demand(stored.key) != stored
         )
 
     def _examine(self, head: Head, now: str) -> list[float]:
