@@ -73,14 +73,19 @@ def find(connection: Connection, task_id: str, names: Sequence[str]) -> Doubt | 
     begun_at, error, abandoned_at = row
     asked = None
     for name in names:
-        wait = connection.execute(
-            "SELECT w.event_name, w.question, (SELECT e.payload FROM events e WHERE e.event_name = w.event_name) "
-            "FROM waits w WHERE w.task_id = ? AND w.step_name = ?",
-            (task_id, name),
-        ).fetchone()
+        wait = wait_of(connection, task_id, name)
         if wait is not None and doubted_call(wait[1]) == begun_at:
             asked = Asked(name, wait[0], wait[1], decode(wait[2]))
     return Doubt(begun_at, error, abandoned_at is not None, asked)
+
+
+def wait_of(connection: Connection, task_id: str, step: str) -> Any:
+    """Return the event, the question and the answer of a step's wait as they are stored, or None."""
+    return connection.execute(
+        "SELECT w.event_name, w.question, (SELECT e.payload FROM events e WHERE e.event_name = w.event_name) "
+        "FROM waits w WHERE w.task_id = ? AND w.step_name = ?",
+        (task_id, step),
+    ).fetchone()
 
 
 def is_answered(tx: Transaction, event: str) -> bool:

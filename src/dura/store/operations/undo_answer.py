@@ -35,11 +35,7 @@ class Asking(NamedTuple):
 
 def find(connection: Connection, task_id: str) -> Asking | None:
     """Return the task's question, or None if it does not ask this one."""
-    row = connection.execute(
-        "SELECT w.event_name, w.question, (SELECT e.payload FROM events e WHERE e.event_name = w.event_name) "
-        "FROM waits w WHERE w.task_id = ? AND w.step_name = ?",
-        (task_id, UNDO_QUESTION),
-    ).fetchone()
+    row = doubts.wait_of(connection, task_id, UNDO_QUESTION)
     if row is None or (failed_run := failed_run_in(row[1])) is None:
         return None
     given = decode(row[2]) or {}
