@@ -19,6 +19,7 @@ from dura.store.operations.payloads import EXPECTED_FORMS
 from dura.store.queries.conditions import PARKED, matches
 from dura.store.queries.questions import Wait, open_questions, question_in
 from dura.store.queries.read_transaction import (
+    LAST_CHARACTER,
     LAST_ROWID,
     LIST_VALUE_LIMIT,
     ReadTransaction,
@@ -263,7 +264,7 @@ def payload_template(tx: ReadTransaction, name: str) -> PayloadTemplate | None:
 def _event_of_kind(tx: ReadTransaction, kind: str, name: str) -> EventRow | None:
     """Return another event of a kind: the latest, if it is among the newest 500 events, else the last by name."""
     of_kind = "event_name >= :kind AND event_name < :end AND event_name != :name"
-    values = {"kind": kind, "end": kind + chr(0x10FFFF), "name": name, "last": LAST_ROWID}
+    values = {"kind": kind, "end": kind + LAST_CHARACTER, "name": name, "last": LAST_ROWID}
     newest = "(SELECT event_name FROM events WHERE rowid < :last ORDER BY rowid DESC LIMIT 500) e"
     row = tx.first(f"SELECT event_name FROM {newest} WHERE {of_kind} LIMIT 1", values)  # noqa: S608 - constants
     if row is None:

@@ -19,6 +19,7 @@ from dura.store.lifecycle.failure_reasons import sql_step, without_exception
 from dura.store.queries.conditions import ASKS_BEFORE_UNDO, IS_STEP, IS_UNDO_STEP, matches
 from dura.store.queries.list_params import ParamsCache
 from dura.store.queries.read_transaction import (
+    LAST_CHARACTER,
     OutOfTimeError,
     ReadTransaction,
     declared_steps,
@@ -176,7 +177,7 @@ def asking_attempts(tx: ReadTransaction, by: str, where: Sequence[Condition]) ->
         CROSS JOIN runs r ON r.task_id = t.task_id AND r.attempt = t.attempts - 1
         WHERE q.step_name = '{UNDO_QUESTION}' AND {ASKS_BEFORE_UNDO} AND {matching} LIMIT :limit
         """,  # noqa: S608 - the conditions bind their values
-        values | limits | {"answer": ANSWER, "end": ANSWER + chr(0x10FFFF)},
+        values | limits | {"answer": ANSWER, "end": ANSWER + LAST_CHARACTER},
     )
     return sorted(rows, key=lambda row: (str(row["failed_at"]), row["run_id"]), reverse=True)
 

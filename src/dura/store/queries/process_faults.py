@@ -13,18 +13,15 @@ from dura.records.process_faults import FailingJob, FailingProcess
 from dura.reserved import StateNamespace
 from dura.states import State
 from dura.store.core.connection import Row
-from dura.store.core.counts import ERROR, MESSAGE
 from dura.store.operations.pools import SILENT_SECONDS
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
-from dura.store.queries.recent import latest_failures, latest_tasks
+from dura.store.queries.recent import error_of, latest_failures, latest_tasks
 from dura.system.processes import process_presence
 
 _SAMPLE: Final = 2_000
 _FAILURES: Final = 10
 _TASKS: Final = 5
 """A process must fail `_FAILURES` attempts of so many tasks, while the others complete so many tasks."""
-
-_ERROR_OF: Final = f"SELECT {ERROR}, {MESSAGE} FROM runs r WHERE run_id = ?"  # noqa: S608 - constants
 
 
 def failing_jobs(tx: ReadTransaction) -> tuple[FailingJob, ...]:
@@ -70,7 +67,6 @@ def failing_processes(
         tasks = [row["task_id"] for row in failed if _work(row) in shared]
         others_complete = len(done) >= max(_TASKS, 0.8 * len(others))
         if others_complete and len(tasks) >= _FAILURES and len(set(tasks)) >= _TASKS:
-            error = tx.first(_ERROR_OF, (failed[0]["run_id"],))
             found.append(
                 FailingProcess(
                     host=host,
@@ -79,7 +75,7 @@ def failing_processes(
                     failed=len(failed),
                     completed=len(streak) - len(failed),
                     completed_by_others=len(done),
-                    error=": ".join(str(part) for part in error or () if part),
+                    error=error_of(tx, "r.run_id = ?", failed[0]["run_id"]),
                 )
             )
     return tuple(found)

@@ -11,7 +11,7 @@ from dura.clock import FOREVER
 from dura.records import Question
 from dura.reserved import ANSWER, UNDO_QUESTION, WaitKind, wait_target
 from dura.store.core.connection import Row
-from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of, shortened
+from dura.store.queries.read_transaction import LAST_CHARACTER, ReadTransaction, json_of, moment_of, shortened
 from dura.store.queries.text_search import containing
 from dura.stored_json.bounds import with_deep_stack
 
@@ -37,7 +37,7 @@ def open_questions(tx: ReadTransaction, part: str | None) -> dict[Wait, str]:
         WHERE w.question IS NOT NULL AND (w.timeout_at IS NULL OR w.timeout_at >= :now)
         AND NOT EXISTS (SELECT 1 FROM events e WHERE e.event_name = w.event_name)
         """,  # noqa: S608 - the search binds its values
-        values | {"answer": ANSWER, "end": ANSWER + chr(0x10FFFF), "now": tx.now, "limit": most},
+        values | {"answer": ANSWER, "end": ANSWER + LAST_CHARACTER, "now": tx.now, "limit": most},
     )
     tx.truncated = tx.truncated or len(rows) == most
     return {

@@ -36,6 +36,9 @@ LIST_VALUE_LIMIT: Final = 64 * 1024
 LAST_ROWID: Final = 2**63 - 1
 """For queries that read the newest rows: `rowid < ?` shows in the query plan that they are not a full table scan."""
 
+LAST_CHARACTER: Final = chr(0x10FFFF)
+"""A prefix followed by this character ends the range of the names that begin with the prefix."""
+
 _LARGEST: Final = 1e15
 """Larger numbers are no progress. NaN is not smaller either."""
 
@@ -120,6 +123,10 @@ class ReadTransaction(ABC):
     def at_most(self, rows: int) -> int:
         """Return a limit of rows that only keeps the monitor quick; inside `completely`, one that no store reaches."""
         return LAST_ROWID if self.complete else rows
+
+    def age(self, moment: datetime | None) -> float:
+        """Return how many seconds before this transaction a moment was, or 0 for None."""
+        return 0.0 if moment is None else (self.moment - moment).total_seconds()
 
     @abstractmethod
     def stream(self, sql: str, values: Values = ()) -> Generator[Row]:

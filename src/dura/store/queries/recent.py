@@ -17,8 +17,10 @@ from dura.records.requests import Period
 from dura.reserved import StateNamespace
 from dura.states import State
 from dura.store.core.connection import Row
+from dura.store.core.counts import ERROR, MESSAGE
 from dura.store.lifecycle.outcome_sql import IS_NO_WRITE
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
+from dura.store.upkeep.series import HOUR
 from dura.stored_json.codec import decode
 
 RATE_SECONDS: Final = 300.0
@@ -27,9 +29,7 @@ RATE_SECONDS: Final = 300.0
 _FEW: Final = 10
 """If `RATE_SECONDS` hold no more tasks than this, a single minute says too little about their rate."""
 
-_HOUR: Final = 3_600.0
-
-_BUCKETS: Final[dict[Period, tuple[int, float]]] = {"10m": (60, 10.0), "1h": (60, 60.0), "24h": (24, _HOUR)}
+_BUCKETS: Final[dict[Period, tuple[int, float]]] = {"10m": (60, 10.0), "1h": (60, 60.0), "24h": (24, HOUR)}
 """By period: how many equal parts it has, and how many seconds each lasts."""
 
 _SAMPLE: Final = 5_000
@@ -78,6 +78,12 @@ def latest_failures(tx: ReadTransaction, columns: str) -> str:
     else:
         order = "r.failed_at IS NOT NULL ORDER BY r.available_at"
     return f"SELECT {columns} FROM runs r WHERE r.state = 'failed' AND {order} DESC LIMIT :limit"  # noqa: S608 - constants
+
+
+def error_of(tx: ReadTransaction, run: str, *values: object) -> str:
+    """Return the type and message of a run's error in one line. `run` is a condition on the runs `r`."""
+    row = tx.first(f"SELECT {ERROR}, {MESSAGE} FROM runs r WHERE {run}", values)  # noqa: S608 - constants
+    return ": ".join(str(part) for part in row or () if part)
 
 
 class Ended(NamedTuple):
@@ -143,7 +149,7 @@ def throughput(tx: ReadTransaction, period: Period = "10m") -> Throughput:
     """
     buckets, seconds = _BUCKETS[period]
     edges = [add_seconds(tx.now, -seconds * number) for number in range(buckets + 1)]
-    if seconds == _HOUR:
+    if seconds == HOUR:
         # Whole hours, as the numbers of removed tasks are kept.
         edges[1:] = [f"{edge[:13]}:00:00.000000{edge[26:]}" for edge in edges[:-1]]
     if {"tasks_terminal", "runs_failed"} <= tx.indexes:
@@ -153,10 +159,11 @@ def throughput(tx: ReadTransaction, period: Period = "10m") -> Throughput:
         completed = _sampled(tx, [row["terminal_at"] for row in tasks], edges)
         attempts = failed_attempts(tx, "r.state", since=edges[-1], limit=_SAMPLE)
         failed = _sampled(tx, [row["failed_at"] for row in attempts], edges)
-    if seconds == _HOUR:
-        _add_removed(tx, edges, completed, failed)
-    else:
-        _add_lately_removed(tx, edges, completed, failed)
+    removed = _removed_by_hour if seconds == HOUR else _removed_lately
+    for bucket, value in removed(tx, edges):
+        good, bad = decode(value)
+        completed[bucket] = (completed[bucket] or 0) + good
+        failed[bucket] = (failed[bucket] or 0) + bad
     return Throughput(
         bucket_seconds=seconds,
         ends_at=tx.moment,
@@ -165,36 +172,23 @@ def throughput(tx: ReadTransaction, period: Period = "10m") -> Throughput:
     )
 
 
-def _add_removed(
-    tx: ReadTransaction, edges: list[str], completed: list[int | None], failed: list[int | None]
-) -> None:
-    """Add what cleanup has removed since (see `retention`)."""
+def _removed_by_hour(tx: ReadTransaction, edges: list[str]) -> list[tuple[int, str]]:
+    """Return the stored counts of what cleanup has removed (see `retention`), each with its bucket."""
     rows = tx.rows(
         f"SELECT key, value FROM state WHERE namespace = '{StateNamespace.HISTORY}' AND key >= ?",  # noqa: S608 - constants
         (edges[-1][:13],),
     )
-    places = {edge[:13]: place for place, edge in enumerate(edges[1:])}
-    for hour, value in rows:
-        place = places.get(hour)
-        if place is not None:
-            good, bad = decode(value)
-            completed[place] = (completed[place] or 0) + good
-            failed[place] = (failed[place] or 0) + bad
+    buckets = {edge[:13]: bucket for bucket, edge in enumerate(edges[1:])}
+    return [(buckets[hour], value) for hour, value in rows if hour in buckets]
 
 
-def _add_lately_removed(
-    tx: ReadTransaction, edges: list[str], completed: list[int | None], failed: list[int | None]
-) -> None:
-    """The same for periods of less than an hour. Each ten seconds count where they begin."""
+def _removed_lately(tx: ReadTransaction, edges: list[str]) -> list[tuple[int, str]]:
+    """Return those counts for buckets shorter than an hour. Each ten seconds count where they begin."""
     rows = tx.rows(
         f"SELECT key, value FROM state WHERE namespace = '{StateNamespace.HISTORY_RECENT}' AND key > ? AND key <= ?",  # noqa: S608 - constants
         (edges[-1], edges[0]),
     )
-    for start, value in rows:
-        place = sum(edge >= start for edge in edges) - 1
-        good, bad = decode(value)
-        completed[place] = (completed[place] or 0) + good
-        failed[place] = (failed[place] or 0) + bad
+    return [(sum(edge >= start for edge in edges) - 1, value) for start, value in rows]
 
 
 def task_times(tx: ReadTransaction, period: Period) -> tuple[TaskTimes, ...]:

@@ -38,7 +38,8 @@ from dura.store.queries.runs import deferred_tasks, leases, next_expiry, sleeper
 from dura.store.queries.state import audit, audit_page, find_keys, in_use, keys, namespaces, one_key
 from dura.store.queries.steps import retrying_tasks
 from dura.store.queries.tasks import StepTotals, chosen_tasks, find_tasks, finished_steps, removable
-from dura.store.queries.why.holdups import Surroundings, holdups, why
+from dura.store.queries.why.holdups import holdups, why
+from dura.store.queries.why.ready import Surroundings
 from dura.store.queries.workers import workers
 
 P = ParamSpec("P")

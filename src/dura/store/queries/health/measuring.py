@@ -18,18 +18,16 @@ from dura.records import CountRow, FailingTasks
 from dura.records.health import Behind
 from dura.reserved import LIMIT_EVENT, POLL_EVENT, RATE_EVENT, WaitKind, wait_target
 from dura.states import LIVE, OutcomeKind, SleepCause, State
-from dura.store.core.counts import ERROR, MESSAGE
 from dura.store.core.statement import with_fragments
 from dura.store.lifecycle.outcome_sql import IS_NO_WRITE
 from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.queries.health.usual import LINE
-from dura.store.queries.read_transaction import ReadTransaction, moment_of
-from dura.store.queries.recent import latest_failures, latest_tasks, timed_tasks
+from dura.store.queries.read_transaction import LAST_CHARACTER, ReadTransaction, moment_of
+from dura.store.queries.recent import error_of, latest_failures, latest_tasks, timed_tasks
 from dura.store.upkeep.series import DAY, Durations, text_at
 
 _OLDEST_OF_NAME: Final = 200
 _MOST_WAITERS: Final = 1_000
-_LAST: Final = chr(0x10FFFF)
 
 _NOT_OVERDUE: Final = frozenset(
     {WaitKind.ANSWER, WaitKind.MESSAGE, WaitKind.LIMIT, WaitKind.RATE, WaitKind.TASK, WaitKind.CHILDREN}
@@ -178,7 +176,8 @@ def _add_sleepers(tx: ReadTransaction, found: defaultdict[str, Present], most: i
     """
     lines = (
         tx.rows(
-            in_line, {"behind": behind, "first": prefix, "last": prefix + _LAST, "now": tx.now, "most": most}
+            in_line,
+            {"behind": behind, "first": prefix, "last": prefix + LAST_CHARACTER, "now": tx.now, "most": most},
         )
         for behind, prefix in (("key", LIMIT_EVENT), ("rate", RATE_EVENT))
     )
@@ -218,7 +217,6 @@ def failing_tasks(tx: ReadTransaction, counts: Sequence[CountRow], most: int) ->
     if not by_name:
         return ()
     capped = tx.count(f"SELECT count(*) FROM ({latest}) r", values) == most  # noqa: S608 - constants
-    error_of = f"SELECT {ERROR}, {MESSAGE} FROM runs r WHERE r.run_id = ?"  # noqa: S608 - constants
     live = Counter[str]()
     for row in counts:
         live[row.name] += row.count * (row.state in LIVE)
@@ -229,11 +227,7 @@ def failing_tasks(tx: ReadTransaction, counts: Sequence[CountRow], most: int) ->
             capped=capped and len(tasks) < live[name],
             since=moment_of(max(tasks, key=lambda each: each[1])[3]),
             seconds=max(first - last for last, first, *_ in tasks),
-            error=": ".join(
-                str(part)
-                for part in tx.first(error_of, (min(tasks, key=lambda each: each[0])[2],)) or ()
-                if part
-            ),
+            error=error_of(tx, "r.run_id = ?", min(tasks, key=lambda each: each[0])[2]),
         )
         for name, tasks in sorted(by_name.items(), key=lambda each: (-len(each[1]), each[0]))
     )
@@ -340,7 +334,7 @@ def _waiter(tx: ReadTransaction, waits: Sequence[Any]) -> Waiter | None:
 def _age_across_restarts(tx: ReadTransaction, task_id: Any, started: Any, attempt: Any) -> float:
     """A task keeps only the runs of its latest rounds. When the first one has gone, only its id tells when it began."""
     made = made_at(str(task_id)) if attempt not in (None, 1) else None
-    return max(_age(tx, started), (tx.moment - made).total_seconds() if made else 0.0)
+    return max(_age(tx, started), tx.age(made))
 
 
 def _by_name(rows: Iterable[Any]) -> Counter[str]:
@@ -348,5 +342,4 @@ def _by_name(rows: Iterable[Any]) -> Counter[str]:
 
 
 def _age(tx: ReadTransaction, stored: Any) -> float:
-    moment = moment_of(stored)
-    return 0.0 if moment is None else max((tx.moment - moment).total_seconds(), 0.0)
+    return max(tx.age(moment_of(stored)), 0.0)

@@ -9,21 +9,21 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from datetime import datetime
-from typing import Final, NamedTuple
+from typing import Final
 
-from dura.records import Cause, CountRow, DeferredTasks, Holdup, PoolRow, QueueRow, Reason, WorkerRow
+from dura.records import Cause, Holdup, Reason
 from dura.reserved import LIMIT_EVENT, RATE_EVENT
 from dura.states import State
-from dura.store.core.counts import ERROR, MESSAGE
 from dura.store.core.statement import with_fragments
 from dura.store.queries.conversation import unread_by_topic
 from dura.store.queries.pacing import RATE, rate_in, with_line
-from dura.store.queries.read_transaction import ReadTransaction, moment_of
+from dura.store.queries.read_transaction import LAST_CHARACTER, ReadTransaction, moment_of
+from dura.store.queries.recent import error_of
 from dura.store.queries.runs import deferred_ids
 from dura.store.queries.why import suspects
 from dura.store.queries.why.chains import TROUBLE, Node, Wait, chain
 from dura.store.queries.why.live_tasks import LiveTasks
+from dura.store.queries.why.ready import Surroundings
 
 _MOST_IN_LINE: Final = 10_000
 _MOST_IDS: Final = 20
@@ -35,7 +35,6 @@ _MOST_LATE: Final = 1_000
 _CHILDREN_OF_ONE: Final = 200
 _CHILDREN_OF_EACH: Final = 4
 
-_LAST: Final = chr(0x10FFFF)
 
 _IN_LINE: Final = "FROM waits w CROSS JOIN tasks t ON t.task_id = w.task_id WHERE @of_event"
 _FIRST_IN_LINE: Final = with_fragments(
@@ -43,25 +42,9 @@ _FIRST_IN_LINE: Final = with_fragments(
 )
 
 
-class Surroundings(NamedTuple):
-    """The parts of a snapshot that the reasons depend on."""
-
-    counts: Sequence[CountRow]
-    queues: Sequence[QueueRow]
-    pools: Sequence[PoolRow]
-    workers: Sequence[WorkerRow]
-    deferred: Sequence[DeferredTasks]
-
-    def live_tasks(self, tx: ReadTransaction, children: int) -> LiveTasks:
-        """The running tasks, to which others can be added."""
-        return LiveTasks(
-            tx, children=children, queues=self.queues, pools=self.pools, workers=self.workers, deferred=self.deferred
-        )  # fmt: skip
-
-
 def why(tx: ReadTransaction, task_id: str, around: Surroundings) -> tuple[Reason, ...]:
     """Return the chain of a task; empty if it has ended."""
-    live = around.live_tasks(tx, _CHILDREN_OF_ONE)
+    live = LiveTasks(tx, around, _CHILDREN_OF_ONE)
     live.read([task_id])
     if task_id not in live.nodes:
         return ()
@@ -75,7 +58,7 @@ def why(tx: ReadTransaction, task_id: str, around: Surroundings) -> tuple[Reason
 
 def holdups(tx: ReadTransaction, around: Surroundings) -> tuple[Holdup, ...]:
     """Return the ends that need an operator, other lines, long steps, and tasks that wait to retry or will miss their turn."""
-    live = around.live_tasks(tx, _CHILDREN_OF_EACH)
+    live = LiveTasks(tx, around, _CHILDREN_OF_EACH)
     due = dict(_add_due(live, around))
     lines, is_all = _read_suspects(tx, live)
     groups: dict[object, Holdup] = {}
@@ -257,14 +240,14 @@ def _retries(tx: ReadTransaction) -> list[Holdup]:
     sizes = Counter(row["task_name"] for row in rows)
     found = []
     for task_id, name, queue, attempts, due in {row["task_name"]: row for row in reversed(rows)}.values():
-        failed = tx.first(
-            f"SELECT {ERROR}, {MESSAGE} FROM runs r WHERE r.task_id = ? AND r.attempt = ? - 1",  # noqa: S608 - constants
-            (task_id, attempts),
-        )
-        note = ": ".join(str(part) for part in failed or () if part)
-        until: datetime | None = moment_of(due)
+        note = error_of(tx, "r.task_id = ? AND r.attempt = ? - 1", task_id, attempts)
         end = Reason(
-            cause=Cause.RETRY, task_id=str(task_id), name=str(name), queue=str(queue), note=note, until=until
+            cause=Cause.RETRY,
+            task_id=str(task_id),
+            name=str(name),
+            queue=str(queue),
+            note=note,
+            until=moment_of(due),
         )
         found.append(Holdup(chain=(end,), tasks=sizes[name], waiting=0, waiting_since=None, capped=capped))
     return found
@@ -273,7 +256,7 @@ def _retries(tx: ReadTransaction) -> list[Holdup]:
 def _too_late(tx: ReadTransaction) -> list[Holdup]:
     """The tasks under each rate limit whose turn comes after their deadline."""
     waits = "FROM waits WHERE event_name >= ? AND event_name < ? ORDER BY event_name DESC LIMIT ?"
-    events = (RATE_EVENT, RATE_EVENT + _LAST)
+    events = (RATE_EVENT, RATE_EVENT + LAST_CHARACTER)
     rows = tx.rows(
         f"""
         SELECT t.task_id, t.task_name, t.queue, w.event_name, w.step_name, {RATE}

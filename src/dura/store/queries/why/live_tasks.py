@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Final
 
 from dura.clock import FOREVER
-from dura.records import Cause, Condition, DeferredTasks, PoolRow, QueueRow, Reason, WorkerRow
+from dura.records import Cause, Condition, Reason
 from dura.reserved import ALL_EVENTS, LIMIT_STEP, WaitKind, wait_target
 from dura.states import SleepCause, State
 from dura.store.core.connection import Row
@@ -21,7 +21,7 @@ from dura.store.queries.read_transaction import ReadTransaction, moment_of
 from dura.store.queries.runs import leases, leases_to_judge
 from dura.store.queries.steps import RESUMES_AT, next_retries, supervised_calls
 from dura.store.queries.why.chains import TROUBLE, Node, Wait, decide, rank
-from dura.store.queries.why.ready import ReadyTasks
+from dura.store.queries.why.ready import ReadyTasks, Surroundings
 from dura.store.queries.why.running import SLOW_SECONDS, RunningTasks
 
 _MOST_TASKS: Final = 4_000
@@ -59,31 +59,17 @@ class LiveTasks:
 
     Args:
         tx: The store.
+        around: What the snapshot has already read.
         children: How many live children of a group are read, besides those that are known for another reason.
-        queues: As `queries.queues` returns them, like `pools`, `workers` and `deferred`.
-        pools: See above.
-        workers: See above.
-        deferred: See above.
     """
 
-    def __init__(
-        self,
-        tx: ReadTransaction,
-        *,
-        children: int,
-        queues: Sequence[QueueRow],
-        pools: Sequence[PoolRow],
-        workers: Sequence[WorkerRow],
-        deferred: Sequence[DeferredTasks],
-    ) -> None:
+    def __init__(self, tx: ReadTransaction, around: Surroundings, children: int) -> None:
         self._tx, self._children = tx, children
         held, self.is_partial = leases_to_judge(tx, quiet_seconds=SLOW_SECONDS)
         """Whether a limit has kept tasks from being read."""
-        self._running = RunningTasks(tx, held, pools)
+        self._running = RunningTasks(tx, held, around.pools)
         waits = [(lease, self._running.wait_of(lease)) for lease in held]
-        self.ready = ReadyTasks(
-            tx.moment, queues=queues, pools=pools, workers=workers, deferred=deferred, running=self._running, held=waits
-        )  # fmt: skip
+        self.ready = ReadyTasks(tx, around, self._running, waits)
         self.nodes = {task_id: Node([Wait(reason)]) for task_id, reason in self._running.crashing.items()}
         self.nodes |= {lease.task_id: Node([wait]) for lease, wait in waits}
         self._asked: set[str] = {_UNREAD}

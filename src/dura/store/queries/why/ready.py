@@ -6,13 +6,25 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
+from typing import NamedTuple
 
-from dura.records import Cause, DeferredTasks, Lease, PoolRow, QueueRow, Reason, WorkerRow
+from dura.records import Cause, CountRow, DeferredTasks, Lease, PoolRow, QueueRow, Reason, WorkerRow
 from dura.records.pools import last_to_end, taking_tasks
 from dura.records.reasons import LATE_SECONDS, LONG_WAIT_SECONDS
 from dura.records.rows import strangers
+from dura.store.queries.read_transaction import ReadTransaction
 from dura.store.queries.why.chains import Wait, rank
 from dura.store.queries.why.running import RunningTasks
+
+
+class Surroundings(NamedTuple):
+    """The reasons of tasks depend on these parts of a snapshot."""
+
+    counts: Sequence[CountRow]
+    queues: Sequence[QueueRow]
+    pools: Sequence[PoolRow]
+    workers: Sequence[WorkerRow]
+    deferred: Sequence[DeferredTasks]
 
 
 class ReadyTasks:
@@ -24,27 +36,23 @@ class ReadyTasks:
 
     def __init__(
         self,
-        now: datetime,
-        *,
-        queues: Sequence[QueueRow],
-        pools: Sequence[PoolRow],
-        workers: Sequence[WorkerRow],
-        deferred: Sequence[DeferredTasks],
+        tx: ReadTransaction,
+        around: Surroundings,
         running: RunningTasks,
         held: Sequence[tuple[Lease, Wait]],
     ) -> None:
-        self._now, self._running = now, running
-        self._queues = {queue.queue: queue for queue in queues}
-        self._pools = pools
-        self._living = taking_tasks(pools)
-        self._strangers = strangers(workers, pools)
+        self._tx, self._running = tx, running
+        self._queues = {queue.queue: queue for queue in around.queues}
+        self._pools = around.pools
+        self._living = taking_tasks(around.pools)
+        self._strangers = strangers(around.workers, around.pools)
         self._active = {
             each.worker_id
-            for each in workers
-            if each.last_seen and self._age(each.last_seen) < LONG_WAIT_SECONDS
+            for each in around.workers
+            if each.last_seen and self._tx.age(each.last_seen) < LONG_WAIT_SECONDS
         }
         self._deferred: defaultdict[str, list[DeferredTasks]] = defaultdict(list)
-        for each in deferred:
+        for each in around.deferred:
             self._deferred[each.name].append(each)
         self._by_worker: defaultdict[str, list[Reason]] = defaultdict(list)
         self._by_queue: defaultdict[str, list[Reason]] = defaultdict(list)
@@ -64,7 +72,7 @@ class ReadyTasks:
         groups = self._deferred.get(name, ())
         if groups and not is_known and not any(each.unfit for each in groups):
             return replace(reason, cause=Cause.CANNOT_RUN, count=groups[0].tasks)
-        if self._strangers or not (self._pools or self._age(due) >= LATE_SECONDS):
+        if self._strangers or not (self._pools or self._tx.age(due) >= LATE_SECONDS):
             return None
         if not serving:
             last = last_to_end(pool for pool in self._pools if pool.serves(queue))
@@ -120,8 +128,8 @@ class ReadyTasks:
             *(each.worker_id for each in self._strangers),
         ]
         moves = row.running or (row.out_per_minute and not self._active.isdisjoint(ids))
-        stands = not moves and self._age(row.oldest_due) >= LONG_WAIT_SECONDS
-        if stands and all(self._age(pool.started_at) >= LATE_SECONDS for pool in pools):
+        stands = not moves and self._tx.age(row.oldest_due) >= LONG_WAIT_SECONDS
+        if stands and all(self._tx.age(pool.started_at) >= LATE_SECONDS for pool in pools):
             return Wait(replace(reason, cause=Cause.NOT_TAKEN, count=idle if pools else None))
         return Wait(reason)
 
@@ -136,9 +144,6 @@ class ReadyTasks:
         if self._running.is_blocked(pool):
             return len(on_loop), on_loop
         return pool.concurrency or 0, on_loop
-
-    def _age(self, moment: datetime | None) -> float:
-        return 0.0 if moment is None else (self._now - moment).total_seconds()
 
 
 def _behind(reason: Reason, running: Sequence[Reason]) -> Wait:

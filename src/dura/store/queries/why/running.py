@@ -6,7 +6,7 @@ import json
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import timedelta
 from typing import Final
 
 from dura.records import Cause, Lease, PoolRow, Reason
@@ -20,6 +20,7 @@ from dura.store.queries.read_transaction import ReadTransaction, moment_of
 from dura.store.queries.recent import ended_tasks
 from dura.store.queries.runs import crashing_tasks
 from dura.store.queries.why.chains import Wait
+from dura.store.upkeep.series import HOUR
 
 SLOW_SECONDS: Final = 60.0
 """No step hangs before this time."""
@@ -32,11 +33,10 @@ _ENOUGH: Final = 5
 
 _MOST_TIMES: Final = 12
 _MOST_TIMES_IF_SHORT: Final = 30
-"""The largest multiples, for a step whose durations vary widely. The second applies within `_HOUR`."""
+"""The largest multiples, for a step whose durations vary widely. The second applies within an hour."""
 
 _NOTICE_SECONDS: Final = 300.0
-_HOUR: Final = 3_600.0
-"""After how long without progress a step that has no history is mentioned, and after how long it alarms."""
+"""A step without a history is mentioned after this long without progress. It alarms after an hour."""
 
 _LONGEST_SLEEP: Final = 1e9
 
@@ -86,7 +86,7 @@ class RunningTasks:
         pool = self._pool_of.get(lease.worker_id)
         if lease.task_id in self.crashing:
             return Wait(replace(reason, cause=Cause.CRASHES, count=self.crashing[lease.task_id].count))
-        if self._age(lease.expires_at) >= LATE_SECONDS:
+        if self._tx.age(lease.expires_at) >= LATE_SECONDS:
             return Wait(replace(reason, cause=Cause.LEASE_EXPIRED, since=lease.expires_at))
         if self._present.get(lease.worker_id) == "gone":
             return Wait(replace(reason, cause=Cause.WORKER_DIED, until=lease.expires_at))
@@ -102,14 +102,14 @@ class RunningTasks:
 
     def is_blocked(self, pool: PoolRow) -> bool:
         """Whether the event loop of a pool has stood still for long."""
-        return pool.blocked is not None and self._age(pool.blocked.since) >= BLOCKED_SECONDS
+        return pool.blocked is not None and self._tx.age(pool.blocked.since) >= BLOCKED_SECONDS
 
     def _judged(self, lease: Lease, reason: Reason) -> Reason:
         """`HUNG` if the task has shown no progress for unusually long, with a note if it may only be slow."""
-        if reason.since is None or self._age(reason.since) < SLOW_SECONDS:
+        if reason.since is None or self._tx.age(reason.since) < SLOW_SECONDS:
             return reason
         step = reason.step
-        if step and step.sleep_seconds and (left := step.sleep_seconds - self._age(step.stack_at)) > 0:
+        if step and step.sleep_seconds and (left := step.sleep_seconds - self._tx.age(step.stack_at)) > 0:
             until = self._tx.moment + timedelta(seconds=min(left, _LONGEST_SLEEP))
             return replace(reason, cause=Cause.TIMER, subject=step.step_name, until=until)
         signs = (
@@ -118,7 +118,7 @@ class RunningTasks:
             step.logged_at if step else None,
         )
         quiet_since = max(filter(None, signs))
-        if self._age(quiet_since) < SLOW_SECONDS:
+        if self._tx.age(quiet_since) < SLOW_SECONDS:
             return reason
         name, history = step.step_name if step else "", self._times_of(lease.name)
         if times := sorted(history.get(name, ())):
@@ -131,26 +131,25 @@ class RunningTasks:
             whole = _patience(usual.ran, usual.completed) if usual.ran else 0.0
             notice = max(whole, _NOTICE_SECONDS)
             # What whole tasks took says nothing of a step that the latest tasks did not have.
-            longest = notice if whole and not (name and history) else max(whole, _HOUR)
-        row = self._tx.first(_SIGNS, {"task": lease.task_id}) if self._age(quiet_since) >= notice else None
+            longest = notice if whole and not (name and history) else max(whole, HOUR)
+        row = self._tx.first(_SIGNS, {"task": lease.task_id}) if self._tx.age(quiet_since) >= notice else None
         if row is None:
             return reason
         quiet_since = max([quiet_since, *filter(None, map(moment_of, row[:3]))])
-        if self._age(quiet_since) < notice:
+        if self._tx.age(quiet_since) < notice:
             return reason
         # A run that a stopping pool has given back has no reclaims, but its step has begun late.
         moved_at = max(filter(None, (lease.started_at, moment_of(row[2]))), default=reason.since)
         note = "" if times else "no earlier duration is known"
-        began_late = not lease.held_exact and self._age(moved_at) - self._age(reason.since) >= SLOW_SECONDS
+        began_late = (
+            not lease.held_exact and self._tx.age(moved_at) - self._tx.age(reason.since) >= SLOW_SECONDS
+        )
         if times and (lease.reclaims or began_late):
             note = "the task has been interrupted or has waited before"
         elif times and isinstance(row[3], int) and row[3] / 1e6 >= longest / 2:
             note = "the task has finished other long steps"
-        cause = Cause.HUNG if self._age(quiet_since) >= longest else Cause.RUNNING
+        cause = Cause.HUNG if self._tx.age(quiet_since) >= longest else Cause.RUNNING
         return replace(reason, cause=cause, since=quiet_since, note=note)
-
-    def _age(self, moment: datetime | None) -> float:
-        return 0.0 if moment is None else (self._tx.moment - moment).total_seconds()
 
     def _times_of(self, name: str) -> dict[str, list[float]]:
         """How long each step took in the latest completed tasks of a name. Those without steps have the empty step."""
@@ -185,7 +184,7 @@ class RunningTasks:
 def _patience(times: Sequence[float], count: int) -> float:
     """How long a step may take, by sorted times that stand for `count` durations. Varying times get more."""
     median, slow = times[(len(times) - 1) // 2], times[len(times) * 9 // 10]
-    most = max(_MOST_TIMES * slow, min(_MOST_TIMES_IF_SHORT * slow, _HOUR))
+    most = max(_MOST_TIMES * slow, min(_MOST_TIMES_IF_SHORT * slow, HOUR))
     if count < _ENOUGH or not median:
         return most
     return min(_TIMES_THE_USUAL * slow * (times[-1] / median) ** 2, most)

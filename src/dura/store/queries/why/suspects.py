@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from dura.reserved import AWAITED, CHILDREN_ENDED, ENDED, LIMIT_EVENT
-from dura.store.queries.read_transaction import ReadTransaction
+from dura.store.queries.read_transaction import LAST_CHARACTER, ReadTransaction
 
 _MOST_SEARCHED_KEYS: Final = 5_000
 _MOST_SEARCHED: Final = 10_000
@@ -26,7 +26,6 @@ _MOST_FOUND: Final = 1_000
 _LONG_LINE: Final = 10
 _MOST_GENERATIONS: Final = 100
 
-_LAST: Final = chr(0x10FFFF)
 
 _WAITS_FOR_TASKS: Final = f"""
     (SELECT 1 FROM waits x WHERE x.task_id = t.task_id AND (
@@ -66,7 +65,7 @@ def keys(tx: ReadTransaction) -> tuple[list[str], bool]:
     Of many keys, it returns those that have a long line or may be part of a deadlock.
     """
     rows = tx.rows(
-        _KEYS, {"first": LIMIT_EVENT, "last": LIMIT_EVENT + _LAST, "most": _MOST_SEARCHED_KEYS + 1}
+        _KEYS, {"first": LIMIT_EVENT, "last": LIMIT_EVENT + LAST_CHARACTER, "most": _MOST_SEARCHED_KEYS + 1}
     )
     events = [event for event, is_suspect in rows if is_suspect or len(rows) <= _MOST_KEYS]
     tx.truncated |= len(rows) > _MOST_SEARCHED_KEYS or len(events) > _MOST_KEYS
@@ -80,9 +79,12 @@ def waiting_for_strangers(tx: ReadTransaction) -> list[str]:
         SELECT w.task_id FROM ({_WAITS}) w CROSS JOIN tasks t ON t.task_id = substr(w.event_name, {len(ENDED) + 1})
         WHERE COALESCE(t.parent_id, '') != w.task_id AND {_WAITS_FOR_TASKS} LIMIT ?
         """,  # noqa: S608 - constants
-        (ENDED, ENDED + _LAST, _MOST_SEARCHED, _MOST_FOUND + 1),
+        (ENDED, ENDED + LAST_CHARACTER, _MOST_SEARCHED, _MOST_FOUND + 1),
     )
-    searched = tx.count(f"SELECT count(*) FROM ({_WAITS}) w", (ENDED, ENDED + _LAST, _MOST_SEARCHED + 1))  # noqa: S608 - a constant
+    searched = tx.count(
+        f"SELECT count(*) FROM ({_WAITS}) w",  # noqa: S608 - a constant
+        (ENDED, ENDED + LAST_CHARACTER, _MOST_SEARCHED + 1),
+    )
     tx.truncated |= searched > _MOST_SEARCHED or len(rows) > _MOST_FOUND
     return [row[0] for row in rows]
 
@@ -133,6 +135,7 @@ def behind(tx: ReadTransaction, task_ids: Sequence[str]) -> tuple[list[str], lis
 def first_parents(tx: ReadTransaction) -> tuple[list[str], bool]:
     """Return some of the tasks that wait for their children or for another task, and whether these are all."""
     kinds = [
-        tx.rows(_WAITS, (prefix, prefix + _LAST, _MOST_PARENTS + 1)) for prefix in (CHILDREN_ENDED, ENDED)
+        tx.rows(_WAITS, (prefix, prefix + LAST_CHARACTER, _MOST_PARENTS + 1))
+        for prefix in (CHILDREN_ENDED, ENDED)
     ]
     return [row[0] for rows in kinds for row in rows], all(len(rows) <= _MOST_PARENTS for rows in kinds)
