@@ -61,19 +61,17 @@ class PlanDialog(ActionDialog):
     """Whether the action is only carried out once its plan is known."""
     shows_only_warnings: ClassVar[bool] = False
 
+    @dataclass(eq=False)
     class Progress(Message):
         """So many targets have been planned."""
 
-        def __init__(self, count: int) -> None:
-            super().__init__()
-            self.count = count
+        count: int
 
+    @dataclass(eq=False)
     class Read(Message):
         """The thread has ended."""
 
-        def __init__(self, reading: _Reading) -> None:
-            super().__init__()
-            self.reading = reading
+        reading: _Reading
 
     _choice: PlannedRequest | None = None
     """The request for the first target, which the plan is about; None if there is no plan to read."""

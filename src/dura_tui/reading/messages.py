@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING
 
@@ -32,70 +33,61 @@ class _Latest(FromStore):
         )
 
 
+@dataclass(eq=False)
 class SnapshotArrived(_Latest):
     """The store was read."""
 
-    def __init__(self, snapshot: Snapshot, want: Want) -> None:
-        super().__init__()
-        self.snapshot = snapshot
-        self.want = want
-        """What was asked for: a view ignores what was read for another one."""
+    snapshot: Snapshot
+    want: Want
+    """What was asked for: a view ignores what was read for another one."""
 
 
+@dataclass(eq=False)
 class NothingChanged(_Latest):
     """Nothing was committed since the last snapshot."""
 
-    def __init__(self, at: datetime) -> None:
-        super().__init__()
-        self.at = at
+    at: datetime
 
 
+@dataclass(eq=False)
 class ReadFailed(_Latest):
     """The store could not be read; the feed goes on trying."""
 
-    def __init__(self, reason: str) -> None:
-        super().__init__()
-        self.reason = reason
+    reason: str
 
 
+@dataclass(eq=False)
 class StoreJudged(_Latest):
     """A store was checked for problems."""
 
-    def __init__(
-        self, snapshot: Snapshot | None, problems: Sequence[Problem], unreadable: str | None = None
-    ) -> None:
-        super().__init__()
-        self.snapshot = snapshot
-        """The snapshot that was checked; None if the store cannot be read."""
-        self.problems = problems
-        self.unreadable = unreadable
-        """Why the store cannot be read."""
+    snapshot: Snapshot | None
+    """The snapshot that was checked; None if the store cannot be read."""
+    problems: Sequence[Problem]
+    unreadable: str | None = None
+    """Why the store cannot be read."""
 
 
+@dataclass(eq=False)
 class ActionDone(FromStore):
     """An action was done or refused."""
 
-    def __init__(self, outcome: Outcome, on_done: Callable[[Outcome], object] | None = None) -> None:
-        super().__init__()
-        self.outcome = outcome
-        self.on_done = on_done
-        """The method of the dialog that waits for the outcome."""
+    outcome: Outcome
+    on_done: Callable[[Outcome], object] | None = None
+    """The method of the dialog that waits for the outcome."""
 
 
+@dataclass(eq=False)
 class BulkProgress(_Latest):
     """Progress of an action on many targets."""
 
-    def __init__(self, tally: Tally, on_progress: Callable[[Tally], object]) -> None:
-        super().__init__()
-        self.tally = tally
-        self.on_progress = on_progress
-        """The method of the dialog that shows it."""
+    tally: Tally
+    on_progress: Callable[[Tally], object]
+    """The method of the dialog that shows it."""
 
 
+@dataclass(eq=False)
 class CopyAsked(Message):
     """The operator copies a text; `what` names it in the status line."""
 
-    def __init__(self, text: str, what: str) -> None:
-        super().__init__()
-        self.text = text
-        self.what = what
+    text: str
+    what: str

@@ -5,6 +5,7 @@ Each view says what has to be read for it, shows a snapshot, redraws as time pas
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, ClassVar
 
@@ -42,52 +43,46 @@ class View(Vertical):
     class WantChanged(Message):
         """The view needs something else from the store."""
 
+    @dataclass(eq=False)
     class OpenTask(Message):
         """Show a task."""
 
-        def __init__(self, task_id: str) -> None:
-            super().__init__()
-            self.task_id = task_id
+        task_id: str
 
+    @dataclass(eq=False)
     class ListTasks(Message):
         """Show the tasks that match a query."""
 
-        def __init__(self, query: TaskQuery) -> None:
-            super().__init__()
-            self.query = query
+        query: TaskQuery
 
+    @dataclass(eq=False)
     class OpenHistory(Message):
         """Show the history of a task name. It covers all queues; `queue` narrows the list of tasks that it leads to."""
 
-        def __init__(self, name: str, queue: str | None = None) -> None:
-            super().__init__()
-            self.name = name
-            self.queue = queue
+        name: str
+        queue: str | None = None
 
+    @dataclass(eq=False)
     class ShowList(Message):
         """Show another view with this filter."""
 
-        def __init__(self, view: str, line: str) -> None:
-            super().__init__()
-            self.view = view
-            self.line = line
+        view: str
+        line: str
 
+    @dataclass(eq=False)
     class ReadValue(Message):
         """Show a value, an error or a traceback in full."""
 
-        def __init__(self, title: str, lines: list[Cell], source: str) -> None:
-            super().__init__()
-            self.title = title
-            self.lines = lines
-            self.source = source
-            """The text as stored, for copying."""
+        title: str
+        lines: list[Cell]
+        source: str
+        """The text as stored, for copying."""
 
+    @dataclass(eq=False)
     class Act(Message):
         """Begin an action on what is under the cursor."""
 
-        def __init__(self, action: str) -> None:
-            super().__init__()
-            self.action = action
+        action: str
 
     class CursorMoved(Message):
         """Another row is under the cursor, so other keys apply."""

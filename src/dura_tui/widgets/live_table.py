@@ -13,6 +13,7 @@ Three rules make it safe to act from and cheap to watch over a slow line:
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import cached_property, lru_cache, partial
 from typing import Any, ClassVar, Final, Generic, TypeVar
@@ -73,17 +74,11 @@ class Row(Generic[Record]):
 class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
     """Rows by key, updated in place, below a header line."""
 
+    @dataclass(eq=False)
     class RowMessage(Message):
         """Something happened to the row under the cursor."""
 
-        def __init__(self, table: LiveTable[Any]) -> None:
-            super().__init__()
-            self.table = table
-
-        @property
-        def control(self) -> LiveTable[Any]:
-            """The table, for selectors of `on`."""
-            return self.table
+        table: LiveTable[Any]
 
     class RowHighlighted(RowMessage):
         """Another row is under the cursor."""
@@ -91,12 +86,11 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
     class RowSelected(RowMessage):
         """The row under the cursor was opened, with Enter or a click."""
 
+    @dataclass(eq=False)
     class HeaderSelected(Message):
         """A column's header was clicked."""
 
-        def __init__(self, column: Column) -> None:
-            super().__init__()
-            self.column = column
+        column: Column
 
     class Fitted(Message):
         """The widths of the columns have changed: cells drawn to a column's width must be drawn again."""
