@@ -43,9 +43,9 @@ from dura_tui.reading.messages import (
 )
 from dura_tui.reading.open_store import OpenStore, short_names
 from dura_tui.reading.preload import FirstLook, Source
+from dura_tui.running_app import size_classes
 from dura_tui.screen.main_screen import MainScreen
 from dura_tui.settings import saved
-from dura_tui.settings.alerts import Alarms
 from dura_tui.settings.bookmark import Bookmark
 from dura_tui.settings.config import Settings
 from dura_tui.settings.keys import KEYS
@@ -144,8 +144,7 @@ class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
 
     def get_default_screen(self) -> Screen[None]:
         """The main screen, with the classes for the terminal's size. If Textual set them later, it would style everything again."""
-        for length, points in zip(self.size, (_WIDTHS, _HEIGHTS), strict=True):
-            self.main.add_class([name for least, name in points if least <= length][-1], update=False)
+        self.main.add_class(*size_classes(self), update=False)
         return self.main
 
     def update_styles(self, node: DOMNode, animate: bool = True) -> None:
@@ -175,16 +174,8 @@ class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
         return self.store.now()
 
     @property
-    def path(self) -> str:
-        return self.store.path
-
-    @property
     def operator(self) -> Operator:
         return self.store.operator
-
-    @property
-    def alarms(self) -> Alarms:
-        return self.store.alarms
 
     @property
     def snapshot(self) -> Snapshot | None:
@@ -195,10 +186,6 @@ class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
     def trouble(self) -> str | None:
         """Why the last look failed; None when it did not."""
         return self.store.trouble
-
-    @property
-    def frozen(self) -> bool:
-        return self.store.frozen
 
     def action_next_store(self) -> None:
         """Show the next store, if there are several."""
@@ -284,7 +271,7 @@ class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
 
     def _resumed(self, _: App[object]) -> None:
         # Another program has used the terminal in the meantime, and the stores have changed.
-        if not self.frozen:
+        if not self.store.frozen:
             self.store.read_now()
         self.main.draw_lines()
         self.draw_anew()
@@ -365,20 +352,13 @@ class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
         for dialog in dialogs:
             dialog.show(self.snapshot, now)
 
-    def read_now(self) -> None:
-        self.store.read_now()
-
-    def freeze(self, frozen: bool) -> None:
-        """Stop updating the tables, or continue."""
-        self.store.freeze(frozen)
-
     def freshness(self) -> Freshness:
         """How up to date the screen is."""
         return Freshness(
             taken_at=self.snapshot.taken_at if self.snapshot else None,
             looked_at=self.store.looked_at,
             failing=self.trouble is not None,
-            frozen=self.frozen,
+            frozen=self.store.frozen,
             patience=max(3 * self.settings.seconds, 5.0),
             covered=bool(self._dialogs()),
         )

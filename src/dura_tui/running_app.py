@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Protocol, cast
+from typing import Any, Protocol, cast
 
+from textual.app import App
 from textual.widget import Widget
 
-from dura.records import Snapshot
 from dura_tui.actions.operators import Operator
 from dura_tui.reading.open_store import OpenStore
-from dura_tui.settings.alerts import Alarms
 from dura_tui.settings.bookmark import Bookmark
 from dura_tui.settings.config import Settings
 from dura_tui.settings.keys import Keymap
@@ -28,17 +27,7 @@ class RunningApp(Protocol):
     store: OpenStore
 
     @property
-    def path(self) -> str: ...
-    @property
     def operator(self) -> Operator: ...
-    @property
-    def alarms(self) -> Alarms: ...
-    @property
-    def snapshot(self) -> Snapshot | None: ...
-    @property
-    def trouble(self) -> str | None: ...
-    @property
-    def frozen(self) -> bool: ...
     @property
     def has_data(self) -> bool: ...
     def now(self) -> datetime: ...
@@ -47,8 +36,6 @@ class RunningApp(Protocol):
     def read_rest(self) -> None: ...
     async def ready(self) -> None: ...
     def want_changed(self) -> None: ...
-    def read_now(self) -> None: ...
-    def freeze(self, frozen: bool) -> None: ...
     def start_drawing(self) -> None: ...
     def draw_anew(self) -> None: ...
     def next_theme(self) -> None: ...
@@ -61,3 +48,9 @@ class RunningApp(Protocol):
 def dura_app(widget: Widget) -> RunningApp:
     """The app that a widget is in."""
     return cast("RunningApp", widget.app)
+
+
+def size_classes(app: App[Any]) -> list[str]:
+    """The classes that Textual will give a screen for the terminal's width and height."""
+    axes = zip(app.size, (app.HORIZONTAL_BREAKPOINTS, app.VERTICAL_BREAKPOINTS), strict=True)
+    return [[name for least, name in points if least <= length][-1] for length, points in axes if points]

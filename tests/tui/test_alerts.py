@@ -156,6 +156,6 @@ async def test_the_monitor_shows_rings_and_quiets(
 
 async def _later(pilot: Screen, clock: ManualClock, seconds: float) -> None:
     await tick(pilot, clock, seconds)
-    monitor(pilot).read_now()
+    monitor(pilot).store.read_now()
     now = clock()
     await until(pilot, lambda: (seen := monitor(pilot).snapshot) is not None and seen.taken_at == now)

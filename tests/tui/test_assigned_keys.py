@@ -80,7 +80,7 @@ async def test_what_has_lost_its_key_is_in_the_palette(
         await pilot.press("h")
         await until(pilot, lambda: view(pilot).id == "tasks" and table(pilot).row_count > 1)
         await pilot.press("question_mark", "j")
-        assert (table(pilot).cursor_row, monitor(pilot).frozen) == (1, True)
+        assert (table(pilot).cursor_row, monitor(pilot).store.frozen) == (1, True)
         await pilot.press("j")
         [command] = [
             each for each in pilot.app.get_system_commands(pilot.app.screen) if each.title == "Schedules"

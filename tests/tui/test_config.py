@@ -212,7 +212,7 @@ async def test_changed_keys_act_and_are_shown_everywhere(
         await pilot.press("down")
         assert table(pilot).cursor_row == 2
         await pilot.press("f3")
-        assert monitor(pilot).frozen
+        assert monitor(pilot).store.frozen
         await pilot.press("f1", "G")
         await says(pilot, "f1")
         await pilot.press("escape", "v", "f4")

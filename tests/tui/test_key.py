@@ -144,7 +144,7 @@ async def test_a_refused_deletion_shows_what_is_there_now_and_the_next_key_is_ab
         await pilot.press("D")
         await says(pilot, 'holds   {"page": 1')
         # Frozen, the screen is late, as on a bad line.
-        monitor(pilot).freeze(True)
+        monitor(pilot).store.freeze(True)
         await caught_up(pilot)
         assert 'holds   {"page": 1' in text(pilot)
         write(engine, clock, 8)

@@ -178,7 +178,7 @@ async def test_all_that_match_are_found_also_if_the_list_has_no_time_to_read_the
         await pilot.press("asterisk")
         await says(pilot, "* all tasks that match name:remind")
         await until(pilot, lambda: monitor(pilot).has_data)
-        monitor(pilot).freeze(True)
+        monitor(pilot).store.freeze(True)
         limit_parts_to(monkeypatch, -1)
         await pilot.press("c")
         await says(pilot, "4 tasks. Type 4 to go on")

@@ -166,7 +166,7 @@ async def test_a_task_says_where_it_is_and_that_its_worker_has_died(
         assert "stopped at its next step" not in text(pilot)
         await pilot.press("escape")
         clock.advance(60)
-        monitor(pilot).read_now()
+        monitor(pilot).store.read_now()
         await says(pilot, "another can take over now")
 
 

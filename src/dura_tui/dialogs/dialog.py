@@ -23,7 +23,7 @@ from textual.widgets import Static
 
 from dura.records import Snapshot, Want
 from dura_tui.dialogs.backdrop import Backdrop
-from dura_tui.running_app import dura_app
+from dura_tui.running_app import dura_app, size_classes
 from dura_tui.settings.keys import NEXT_STORE
 from dura_tui.terminal.typeahead import Typeahead
 
@@ -109,10 +109,7 @@ class Dialog(Backdrop[Result]):
         """The store that it is about, even if another one is shown later."""
         self.box: Final = Box()
         # If Textual set the classes for the terminal's size later, it would style and lay out everything again.
-        for length, points in zip(
-            self.app.size, (self.app.HORIZONTAL_BREAKPOINTS, self.app.VERTICAL_BREAKPOINTS), strict=True
-        ):
-            self.add_class(*[name for least, name in points or () if least <= length][-1:], update=False)
+        self.add_class(*size_classes(self.app), update=False)
 
     def compose(self) -> ComposeResult:
         """A titled box around `body`."""

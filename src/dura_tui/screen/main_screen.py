@@ -116,7 +116,7 @@ class MainScreen(HoldingScreen):
     def want(self) -> Want:
         """What must be read for what is shown."""
         want = replace(self.panes.want(), waiting=True)
-        return replace(want, throughput=True) if self.dura_app.alarms.needs_throughput else want
+        return replace(want, throughput=True) if self.store.alarms.needs_throughput else want
 
     def show(self, snapshot: Snapshot, now: datetime) -> None:
         """Take a snapshot that answers `want`."""
@@ -143,7 +143,7 @@ class MainScreen(HoldingScreen):
             self.draw_lines()
 
     def draw(self, now: datetime) -> None:
-        if not self.dura_app.frozen and self.dura_app.trouble is None:
+        if not self.store.frozen and self.store.trouble is None:
             self.panes.draw(now)
         self.draw_lines()
 
@@ -157,9 +157,9 @@ class MainScreen(HoldingScreen):
             self.dura_app.start_drawing()
         app, width, now = self.dura_app, self.size.width, self.dura_app.now()
         fresh, clock = self.panes.dim_if_old(now), self.is_active and not app.settings.slow
-        title, badges = app.path, self._badges()
-        if app.snapshot and (server := app.snapshot.file.server):
-            title = f"{short_name(app.path)} on {summary.server_name(server)}"
+        title, badges = self.store.path, self._badges()
+        if self.store.snapshot and (server := self.store.snapshot.file.server):
+            title = f"{short_name(self.store.path)} on {summary.server_name(server)}"
             badges += summary.replication(server)
         severity = severity_badge(self.store.known_alarms())
         self._title.put(title_line(width, title, badges, severity, fresh, now, seconds=clock))
@@ -184,35 +184,35 @@ class MainScreen(HoldingScreen):
         if self.focused is not None and self.focused.id == "filter-line":
             return cast("CompletedLine", self.focused).hints()
         app = self.dura_app
-        return hints(self.view, app.operator, app.keymap, frozen=app.frozen, more=self.panes.hints())
+        return hints(self.view, app.operator, app.keymap, frozen=self.store.frozen, more=self.panes.hints())
 
     def _draw_tabs(self) -> None:
         self._tabs.put(tab_strip(*self.app.size, self._offered(), self.panes.tab))
 
     def _badges(self) -> list[tuple[str, str]]:
         app, badges = self.dura_app, []
-        if app.snapshot and app.snapshot.hidden:
+        if self.store.snapshot and self.store.snapshot.hidden:
             badges.append(("secrets hidden (--reveal)", "bright_black"))
         if app.demo:
             badges.append((" DEMO ", "reverse"))
-        if app.snapshot and app.snapshot.moved:
+        if self.store.snapshot and self.store.snapshot.moved:
             badges.append(
-                (" MOVED " if app.snapshot.copy_stage == "moved" else " COPYING ", "reverse bold red")
+                (" MOVED " if self.store.snapshot.copy_stage == "moved" else " COPYING ", "reverse bold red")
             )
         elif app.operator.why_read_only:
             badges.append((" READ-ONLY ", "reverse bold"))
-        if app.snapshot and app.snapshot.truncated:
+        if self.store.snapshot and self.store.snapshot.truncated:
             badges.append(("partial", "yellow"))
-        if app.alarms.badge:
-            badges.append((app.alarms.badge, "bold reverse red" if app.alarms.loud else "red"))
+        if self.store.alarms.badge:
+            badges.append((self.store.alarms.badge, "bold reverse red" if self.store.alarms.loud else "red"))
         return badges
 
     def _draw_trouble(self, freshness: Freshness, now: datetime) -> None:
-        reason = self.dura_app.trouble
+        reason = self.store.trouble
         self._trouble.display = reason is not None
         if reason is not None:
             # The title has the path in full; here it would leave no room for the reason. A command to run keeps it.
-            path, parts = self.dura_app.path, reason.split("`")
+            path, parts = self.store.path, reason.split("`")
             parts[::2] = [part.replace(absolute(path), short_name(path)) for part in parts[::2]]
             reason = "`".join(parts)
             self._trouble.update(trouble_text(self.size.width, reason, freshness, now))
@@ -234,9 +234,9 @@ class MainScreen(HoldingScreen):
         text = Text(" ", no_wrap=True, overflow="ellipsis", end="")
         if marks := self.view.describe_marks():
             text.append(f"{marks}  ", "bold yellow")
-        if self.dura_app.alarms.loud:
+        if self.store.alarms.loud:
             quiet = self.dura_app.keymap.for_action("quiet")
-            text.append(f"{'; '.join(self.dura_app.alarms.lines)}   {quiet} quiets", "bold red")
+            text.append(f"{'; '.join(self.store.alarms.lines)}   {quiet} quiets", "bold red")
         else:
             if self._has_left_list:
                 text.append("This row has left the list  ", "bold yellow")
@@ -277,7 +277,7 @@ class MainScreen(HoldingScreen):
         """Draw the view that has come to the front once its data are read. Only a slow read lets its old rows show."""
         self._draw_tabs()
         self._draw_foot()
-        if self.dura_app.trouble is None and self.store.snapshot is not None:
+        if self.store.trouble is None and self.store.snapshot is not None:
             self.hold(lambda: self.dura_app.has_data, lambda: self.draw(self.dura_app.now()))
         else:
             self.draw(self.dura_app.now())
@@ -319,7 +319,7 @@ class MainScreen(HoldingScreen):
 
     def action_bookmark(self) -> None:
         read_only = self.dura_app.operator.read_only
-        text = bookmark_command(absolute(self.dura_app.path), self._present(), read_only=read_only)
+        text = bookmark_command(absolute(self.store.path), self._present(), read_only=read_only)
         self.post_message(CopyAsked(text, fmt.printable(text)))
 
     def action_debug(self) -> None:
@@ -521,25 +521,25 @@ class MainScreen(HoldingScreen):
         self.app.push_screen(dialogs.ReadingDialog("Help", lines))
 
     def action_freeze(self) -> None:
-        self.dura_app.freeze(not self.dura_app.frozen)
+        self.store.freeze(not self.store.frozen)
         self.draw_lines()
 
     def action_refresh(self) -> None:
         """Read now, and draw everything again, in case another program has written to the terminal."""
-        self.dura_app.read_now()
+        self.store.read_now()
         self.dura_app.draw_anew()
 
     def action_quiet(self) -> None:
-        if not self.dura_app.alarms.quiet():
-            are_up = bool(self.dura_app.alarms.lines)
+        if not self.store.alarms.quiet():
+            are_up = bool(self.store.alarms.lines)
             self.tell("the alerts that are up are quiet already" if are_up else "no alert is up")
         self.draw_lines()
 
     def action_utc(self) -> None:
         """Switch between local time and UTC, also on a frozen screen."""
         shown_time.show_local(not shown_time.is_local())
-        app, now = self.dura_app, self.dura_app.now()
-        self.panes.draw(app.snapshot.taken_at if app.frozen and app.snapshot else now)
+        store, now = self.store, self.dura_app.now()
+        self.panes.draw(store.snapshot.taken_at if store.frozen and store.snapshot else now)
         self.tell(f"times are local: {shown_time.zone(now)}" if shown_time.is_local() else "times are in UTC")
 
     def action_fill(self) -> None:

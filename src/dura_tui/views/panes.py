@@ -148,7 +148,7 @@ class Panes(Horizontal):
             self._returned = False
             for table in self.view.query(LiveTable):
                 table.came_back()
-        elif is_other_task and dura_app(self).frozen and self._list.snapshot is not None:
+        elif is_other_task and dura_app(self).store.frozen and self._list.snapshot is not None:
             self._for_page = snapshot
         for view in (self._detail,) if self._has_page and snapshot is self._for_page else self._in_sight:
             view.show(snapshot, now)
