@@ -15,6 +15,9 @@ ON_TASKS: Final = ("extend", "requeue", "cancel", "wake", "release", "answer")
 MOST_UNREAD: Final = 10_000
 """How many unread messages a task may have."""
 
+MOST_WAITS: Final = 200
+"""How many waits the details of a task have at most."""
+
 UNFIT_PAYLOAD: Final = "the payload of its event"
 """Begins the note of a task that cannot run because of a payload which an operator may replace."""
 

@@ -408,7 +408,12 @@ class Lease:
     @property
     def fails_at_expiry(self) -> bool:
         """True if the task fails when this lease expires. Otherwise the run becomes pending again."""
-        return self.max_reclaims is not None and self.reclaims - self.excused >= self.max_reclaims
+        return is_out_of_reclaims(self, self.max_reclaims)
+
+
+def is_out_of_reclaims(run: Lease | AttemptRow, max_reclaims: int | None) -> bool:
+    """Whether a run has crashed so often that one more crash fails its task."""
+    return max_reclaims is not None and run.reclaims - run.excused >= max_reclaims
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -31,7 +31,7 @@ from dura.actions.request import Outcome, Request
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.printing import lines, to_text
-from dura.records import Snapshot, Want
+from dura.records import Snapshot, TaskDetail, Want
 from dura_tui import format as fmt
 from dura_tui.actions.action import Action
 from dura_tui.actions.bulk import BulkOrder
@@ -273,11 +273,11 @@ class ActionDialog(Dialog[bool]):
         del self.targets[MOST:]
         self.found = full or part.following is None
 
-    def requests(self, most: int | None = None) -> tuple[Request, ...]:
-        """What would be done now, one request for each of the first `most` targets; none while something is missing."""
+    def requests(self) -> tuple[Request, ...]:
+        """What would be done now, one request for each target; none while something is missing."""
         if not self.found or self.fault():
             return ()
-        return tuple(map(self.request, self.targets[:most]))
+        return tuple(map(self.request, self.targets))
 
     @property
     def reason(self) -> str | None:
@@ -589,6 +589,21 @@ class ActionDialog(Dialog[bool]):
         """Close. If a character of a pasted text did it, the rest of that text is ignored."""
         dura_app(self).drop_rest_of_text()
         return super().dismiss(result)
+
+
+class TaskDialog(ActionDialog):
+    """Follows its task while it is open, unless it is about many."""
+
+    def field_wants(self, want: Want) -> Want:
+        return want if self.selection is not None else replace(want, task_id=self.targets[0].task_id)
+
+    def fill_in(self, snapshot: Snapshot) -> None:
+        detail = snapshot.task
+        if self.selection is None and detail is not None and detail.task.task_id == self.targets[0].task_id:
+            self.take_task(detail)
+
+    def take_task(self, detail: TaskDetail) -> None:
+        """Take the task as it is now. This is not called once the task has been removed."""
 
 
 def _number_in(typed: str) -> str:

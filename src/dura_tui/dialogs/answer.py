@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from datetime import datetime
 from itertools import pairwise
 from typing import Any, ClassVar, Final, cast
@@ -29,13 +28,14 @@ from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.lists.questions import heading
 from dura.presentation.printing import lines, to_text
 from dura.presentation.text import details, json_lines
-from dura.records import Snapshot, Want
+from dura.records import TaskDetail
+from dura.records.constants import MOST_WAITS
 from dura.stored_json import jsontext
 from dura.text.display import prose_lines
 from dura.text.shown_time import as_typed
 from dura_tui import format as fmt
 from dura_tui.actions.requests import Target
-from dura_tui.dialogs.action import ActionDialog
+from dura_tui.dialogs.action import TaskDialog
 from dura_tui.dialogs.dialog import Paragraph
 from dura_tui.dialogs.menu import Menu
 from dura_tui.running_app import dura_app
@@ -48,8 +48,6 @@ Form = Mapping[str, Any]
 _JSON_WIDTH: Final = 62
 """Lists and objects that fit into it stay on one line."""
 
-_MOST_WAITS: Final = 200
-"""So many waits of a task are read, so a question may be open although it is not among them."""
 
 _CHOICE_CELLS: Final = 24
 _NAME_CELLS: Final = 20
@@ -57,7 +55,7 @@ _HEADING_CELLS: Final = 66
 """The room in the top border of a dialog that has its full width."""
 
 
-class AnswerDialog(ActionDialog):
+class AnswerDialog(TaskDialog):
     """Shows a question, and takes the answer. Enter leads from field to field, and the bottom border says what it does now."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
@@ -93,13 +91,10 @@ class AnswerDialog(ActionDialog):
     def first_field(self) -> Widget:
         return self._answer.first()
 
-    def field_wants(self, want: Want) -> Want:
-        return replace(want, task_id=self.targets[0].task_id)
-
-    def fill_in(self, snapshot: Snapshot) -> None:
-        if (detail := snapshot.task) and detail.task.task_id == self.targets[0].task_id:
-            asked = {wait.question.event_name for wait in detail.waits if wait.question}
-            self.is_closed = self._question.event_name not in asked and len(detail.waits) < _MOST_WAITS
+    def take_task(self, detail: TaskDetail) -> None:
+        """The question may be open although it is not among the waits, if not all of them were read."""
+        asked = {wait.question.event_name for wait in detail.waits if wait.question}
+        self.is_closed = self._question.event_name not in asked and len(detail.waits) < MOST_WAITS
 
     @property
     def worth_keeping(self) -> bool:
@@ -180,16 +175,7 @@ class AnswerDialog(ActionDialog):
 
     @on(Input.Submitted)
     def _enter_in_line(self, event: Input.Submitted) -> None:
-        event.stop()
-        event.prevent_default()
-        if (following := self._next_line()) is not None:
-            following.focus()
-        else:
-            self.action_go_on()
-
-    def _next_line(self) -> Widget | None:
-        """The line of a form below that with the focus."""
-        return _line_after(self._answer, self.focused)
+        go_to_next_line(self._answer, self.focused, event)
 
     def keys(self) -> list[str]:
         focused, answer = self.focused, self._answer
@@ -246,9 +232,12 @@ def _answer_for(form: Form, noun: str = "answer") -> _Choices | _Line | _Rows | 
     return _Json(form) if is_json else _Line(form, f"the {noun}", f"Type {one}.")
 
 
-def _line_after(answer: Widget, line: Widget | None) -> Widget | None:
-    """The line of a form below this one."""
-    return dict(pairwise(answer.query(_Line))).get(cast("_Line", line))
+def go_to_next_line(form: Widget, line: Widget | None, enter: Input.Submitted) -> None:
+    """Let Enter lead to the form's line below this one. If there is none, the dialog handles the key."""
+    if (following := dict(pairwise(form.query(_Line))).get(cast("_Line", line))) is not None:
+        enter.stop()
+        enter.prevent_default()
+        following.focus()
 
 
 def _types(form: Form) -> set[str]:

@@ -32,8 +32,8 @@ from dura_tui import format as fmt
 from dura_tui.actions.payload import GAP, beginnings, first_gap, keys_of, values_of
 from dura_tui.actions.requests import Target
 from dura_tui.dialogs.action import ActionDialog
-from dura_tui.dialogs.answer import _answer_for, _Choices, _Json, _Line, _line_after, _Rows
-from dura_tui.dialogs.dialog import Paragraph
+from dura_tui.dialogs.answer import _answer_for, _Choices, _Json, _Line, _Rows, go_to_next_line
+from dura_tui.dialogs.dialog import Paragraph, put
 from dura_tui.widgets.editor import JsonEditor, harmless
 from dura_tui.widgets.entry import Entry
 
@@ -217,10 +217,7 @@ class EmitDialog(ActionDialog):
 
     @on(Input.Submitted)
     def _enter_in_line(self, event: Input.Submitted) -> None:
-        if (following := _line_after(self._form_box, event.input)) is not None:
-            event.prevent_default()
-            event.stop()
-            following.focus()
+        go_to_next_line(self._form_box, event.input, event)
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:  # noqa: ARG002
         """In a list of choices, `y` may be the first letter of a word."""
@@ -311,8 +308,7 @@ class EmitDialog(ActionDialog):
             text.append("  ".join(fmt.printable(name) for name in names[:_NAMES_SHOWN]), "cyan")
             if len(names) > _NAMES_SHOWN:
                 text.append(f"  … {len(names) - _NAMES_SHOWN} more", "bright_black")
-        self._names.update(text)
-        self._names.display = bool(text)
+        put(self._names, text)
         self._preview.update(lines(self._preview_lines()))
         self._preview.display = bool(self._event_name)
 

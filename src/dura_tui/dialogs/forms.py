@@ -15,14 +15,15 @@ from textual.widgets import Input
 from dura.actions.tasks import Cancel, CleanUp, Extend
 from dura.presentation.cells import EMPTY, Cell, cell
 from dura.presentation.printing import lines
+from dura.presentation.task.attempts import fails_at_expiry
 from dura.presentation.text import countdown
-from dura.records import Removable, Snapshot, Want
+from dura.records import Removable, Snapshot, TaskDetail, Want
 from dura.states import State
 from dura.text.durations import parse_duration
 from dura_tui import format as fmt
 from dura_tui.actions.action import Action
 from dura_tui.actions.requests import Selection, Target
-from dura_tui.dialogs.action import ActionDialog
+from dura_tui.dialogs.action import ActionDialog, TaskDialog
 from dura_tui.dialogs.answer import AnswerDialog
 from dura_tui.dialogs.dialog import Paragraph
 from dura_tui.dialogs.emit import EmitDialog
@@ -69,25 +70,19 @@ class _CancelDialog(PlanDialog):
     def first_field(self) -> Widget | None:
         return self._ways if self._undoes else None
 
-    def field_wants(self, want: Want) -> Want:
-        return want if self.selection is not None else replace(want, task_id=self.targets[0].task_id)
-
-    def fill_in(self, snapshot: Snapshot) -> None:
-        if self.selection is None and snapshot.task and snapshot.task.task.task_id == self.targets[0].task_id:
-            family = snapshot.task.family
-            self._family.display |= bool(family and family.live)
-            task = snapshot.task.task
-            self._key = task.idempotency_key or ""
-            self.targets[0] = replace(self.targets[0], worker_gone=snapshot.task.worker_gone)
-            steps = snapshot.task.checkpoints
-            before, self._progress = self._progress, (task.state, len(steps), family)
-            if before not in (None, self._progress):
-                self.read_plan()
-            begun = task.state == State.RUNNING or any(step.is_step and not step.failed for step in steps)
-            if task.undoes and begun and not self._undoes:
-                self._undoes = self._ways.display = True
-                if self.focused is None and not self._selected:
-                    self.set_focus(self._ways)
+    def take_task(self, detail: TaskDetail) -> None:
+        task, family, steps = detail.task, detail.family, detail.checkpoints
+        self._family.display |= bool(family and family.live)
+        self._key = task.idempotency_key or ""
+        self.targets[0] = replace(self.targets[0], worker_gone=detail.worker_gone)
+        before, self._progress = self._progress, (task.state, len(steps), family)
+        if before not in (None, self._progress):
+            self.read_plan()
+        begun = task.state == State.RUNNING or any(step.is_step and not step.failed for step in steps)
+        if task.undoes and begun and not self._undoes:
+            self._undoes = self._ways.display = True
+            if self.focused is None and not self._selected:
+                self.set_focus(self._ways)
 
     def facts(self) -> list[Cell]:
         found = super().facts()
@@ -103,27 +98,20 @@ class _CancelDialog(PlanDialog):
         return Cancel(target=target, undo=self._ways.highlighted != 1, children=self._family.highlighted != 1)
 
 
-class _DeadlineDialog(ActionDialog):
+class _DeadlineDialog(TaskDialog):
     """Follows the deadline of its task: the end of the lease, or of the sleep."""
 
     _has_moved_on = False
     """Whether the task has another run, claim or state than the one that was seen."""
     _fails_at_expiry = False
 
-    def field_wants(self, want: Want) -> Want:
-        return want if self.selection is not None else replace(want, task_id=self.targets[0].task_id)
-
-    def fill_in(self, snapshot: Snapshot) -> None:
-        detail = snapshot.task
-        if self.selection is not None or detail is None or detail.task.task_id != self.targets[0].task_id:
-            return
+    def take_task(self, detail: TaskDetail) -> None:
         seen, task = self.targets[0], detail.task
         is_same_claim = seen.claim_token in (None, task.claim_token)
         self._has_moved_on = (task.run_id, task.state) != (seen.run_id, seen.state) or not is_same_claim
         if not self._has_moved_on:
             self.targets[0] = replace(seen, expires_at=task.due_at)
-            crashes = sum(run.reclaims - run.excused for run in detail.attempts if run.run_id == task.run_id)
-            self._fails_at_expiry = detail.max_reclaims is not None and crashes >= detail.max_reclaims
+            self._fails_at_expiry = fails_at_expiry(detail)
 
     def facts(self) -> list[Cell]:
         due = None if self.selection is not None else self.targets[0].expires_at

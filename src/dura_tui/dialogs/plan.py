@@ -27,7 +27,7 @@ from dura.records.plans import Fate, Plan, TaskPlan
 from dura_tui import format as fmt
 from dura_tui.actions.operators import shortened
 from dura_tui.actions.requests import Target, seen
-from dura_tui.dialogs.action import ActionDialog
+from dura_tui.dialogs.action import TaskDialog
 from dura_tui.dialogs.dialog import Paragraph
 from dura_tui.running_app import dura_app
 
@@ -49,7 +49,7 @@ class _Reading:
     has_failed: bool = False
 
 
-class PlanDialog(ActionDialog):
+class PlanDialog(TaskDialog):
     """Reads the plan on a thread. Only a key that was pressed after its warnings appeared confirms a plan that has risks."""
 
     BINDINGS: ClassVar[list[BindingType]] = [

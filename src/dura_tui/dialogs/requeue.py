@@ -64,7 +64,7 @@ class RequeueDialog(PlanDialog):
 
     def field_wants(self, want: Want) -> Want:
         if self.selection is None:
-            return replace(want, task_id=self.targets[0].task_id)
+            return super().field_wants(want)
         ids = tuple(target.task_id for target in self.targets[:_ASKED] if target.task_id)
         if self._tasks is None:
             return replace(want, chosen=ids)
@@ -79,25 +79,23 @@ class RequeueDialog(PlanDialog):
         return [task for task in tasks if task.undo is not None]
 
     def fill_in(self, snapshot: Snapshot) -> None:
-        detail = snapshot.task
-        if self.selection is not None:
-            if self._tasks is None:
-                self._tasks = snapshot.chosen
-                self._offer()
-                self.post_message(self.WantChanged())
-            elif self._steps is None:
-                self._steps = snapshot.finished_steps
-                self._partial = "finished_steps" in snapshot.truncated
-                self._offer()
-        elif detail is not None and detail.task.task_id == self.targets[0].task_id:
-            before, self._detail = self._detail, detail
-            if before is None or before.checkpoints != detail.checkpoints:
-                self._offer()
-            if before is not None and (before.task.run_id, before.family) != (
-                detail.task.run_id,
-                detail.family,
-            ):
-                self.read_plan()
+        if self.selection is None:
+            super().fill_in(snapshot)
+        elif self._tasks is None:
+            self._tasks = snapshot.chosen
+            self._offer()
+            self.post_message(self.WantChanged())
+        elif self._steps is None:
+            self._steps = snapshot.finished_steps
+            self._partial = "finished_steps" in snapshot.truncated
+            self._offer()
+
+    def take_task(self, detail: TaskDetail) -> None:
+        before, self._detail = self._detail, detail
+        if before is None or before.checkpoints != detail.checkpoints:
+            self._offer()
+        if before is not None and (before.task.run_id, before.family) != (detail.task.run_id, detail.family):
+            self.read_plan()
 
     def _offer(self) -> None:
         ways, chosen = self._ways, self._way()

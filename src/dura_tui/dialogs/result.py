@@ -17,7 +17,7 @@ from dura.forms.payloads import describe_payload, payload_objection
 from dura.forms.results import fit_result
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.task.steps import givable_steps
-from dura.records import Snapshot, Want
+from dura.records import TaskDetail
 from dura.states import State
 from dura_tui import format as fmt
 from dura_tui.actions.requests import Target
@@ -45,14 +45,9 @@ class ResultDialog(PlanDialog):
     def first_field(self) -> Widget:
         return self._editor
 
-    def field_wants(self, want: Want) -> Want:
-        return replace(want, task_id=self.targets[0].task_id)
-
-    def fill_in(self, snapshot: Snapshot) -> None:
+    def take_task(self, detail: TaskDetail) -> None:
         """Follow the task to its next attempts, which come while the operator types. After a restart, the step is another one."""
-        target, detail = self.targets[0], snapshot.task
-        if detail is None or detail.task.task_id != target.task_id:
-            return
+        target = self.targets[0]
         if self._round is None and detail.task.run_id == target.run_id:
             self._round = detail.task.round
         if detail.task.round == self._round and target.step in givable_steps(detail):

@@ -15,7 +15,7 @@ from textual.widgets import Input, OptionList
 from textual.widgets.option_list import Option
 
 from dura_tui import format as fmt
-from dura_tui.dialogs.dialog import Dialog, Paragraph
+from dura_tui.dialogs.dialog import Dialog, Paragraph, put
 from dura_tui.dialogs.menu import Menu
 from dura_tui.settings import saved
 from dura_tui.settings.bookmark import Bookmark
@@ -84,8 +84,7 @@ class SavedDialog(Dialog[Bookmark]):
         self.show_keys(" · ".join([*keys, "esc back"]))
 
     def _tell(self, text: str, style: str = "") -> None:
-        self._message.update(Text.assemble((fmt.printable(text), style)))
-        self._message.display = bool(text)
+        put(self._message, Text.assemble((fmt.printable(text), style)))
 
     def _ask(self, question: str, verb: str, then: Callable[[], None]) -> None:
         """Wait for `y`. Nothing has the focus meanwhile, since the name's line would take that key as text."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Any, ClassVar
 
 from textual.binding import Binding, BindingType
@@ -14,16 +13,16 @@ from dura.actions.events import Send
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.printing import to_text
 from dura.presentation.task.conversation import awaited_topics, likely_topics
-from dura.records import Snapshot, TaskDetail, Want
+from dura.records import TaskDetail
 from dura.stored_json.typed_json import InvalidJson, read_json
 from dura_tui import format as fmt
 from dura_tui.actions.requests import Target
-from dura_tui.dialogs.action import ActionDialog
+from dura_tui.dialogs.action import TaskDialog
 from dura_tui.dialogs.dialog import Paragraph, put
 from dura_tui.widgets.entry import Entry
 
 
-class SendDialog(ActionDialog):
+class SendDialog(TaskDialog):
     """Asks for a text or a JSON value, and the topic."""
 
     BINDINGS: ClassVar[list[BindingType]] = [Binding("ctrl+t", "other_kind", show=False)]
@@ -44,15 +43,10 @@ class SendDialog(ActionDialog):
     def first_field(self) -> Widget:
         return self._line
 
-    def field_wants(self, want: Want) -> Want:
-        return replace(want, task_id=self.targets[0].task_id)
-
-    def fill_in(self, snapshot: Snapshot) -> None:
-        if snapshot.task is None or snapshot.task.task.task_id != self.targets[0].task_id:
-            return
+    def take_task(self, detail: TaskDetail) -> None:
         if self._detail is None and not self._topic.value:
-            self._topic.value = likely_topics(snapshot.task)[0]
-        self._detail = snapshot.task
+            self._topic.value = likely_topics(detail)[0]
+        self._detail = detail
 
     @property
     def ready(self) -> bool:

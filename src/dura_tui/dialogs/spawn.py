@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from dataclasses import replace
-from itertools import pairwise
 from typing import Any, ClassVar, Final
 
 from rich.text import Text
@@ -29,7 +28,7 @@ from dura.stored_json.typed_json import InvalidJson
 from dura_tui import format as fmt
 from dura_tui.actions.requests import Target
 from dura_tui.dialogs.action import ActionDialog
-from dura_tui.dialogs.answer import _Json, _Rows
+from dura_tui.dialogs.answer import _Json, _Rows, go_to_next_line
 from dura_tui.dialogs.dialog import Paragraph, put
 from dura_tui.dialogs.menu import Menu
 from dura_tui.widgets.editor import JsonEditor
@@ -185,11 +184,8 @@ class SpawnDialog(_NewTaskDialog):
     @on(Input.Submitted)
     def _enter_in_line(self, event: Input.Submitted) -> None:
         """From a parameter, Enter leads to the next one, so that optional ones are not passed over."""
-        lines: list[Widget | None] = [] if self._form is None else list(self._form.query(Entry))
-        if (following := dict(pairwise(lines)).get(self.focused)) is not None:
-            event.stop()
-            event.prevent_default()
-            following.focus()
+        if self._form is not None:
+            go_to_next_line(self._form, self.focused, event)
 
     def action_step(self, by: int) -> None:
         """Move in the list of names, or to another field."""

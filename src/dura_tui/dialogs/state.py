@@ -29,7 +29,7 @@ from dura_tui import format as fmt
 from dura_tui.actions.merging import absent, differences, merged
 from dura_tui.actions.requests import Target
 from dura_tui.dialogs.action import ActionDialog
-from dura_tui.dialogs.dialog import Paragraph
+from dura_tui.dialogs.dialog import Paragraph, put
 from dura_tui.widgets.editor import JsonEditor
 
 _MOST_CHARACTERS: Final = 200_000
@@ -145,8 +145,7 @@ class EditDialog(DeleteDialog):
         becomes = []
         if written and not self.fault():
             becomes = [with_deep_stack(value_line, self.request(self.targets[0]).value, _SHOWN)]
-        self._becomes.update(lines([(("becomes ", "bright_black"), (line, "green")) for line in becomes]))
-        self._becomes.display = bool(becomes)
+        put(self._becomes, lines([(("becomes ", "bright_black"), (line, "green")) for line in becomes]))
 
     def _state(self) -> Cell:
         if not self._read:

@@ -12,6 +12,7 @@ from dura.presentation.task.fact import Fact, section
 from dura.presentation.task.steps import named_step
 from dura.presentation.text import at, failure, who_lost, worker_process
 from dura.records import AttemptRow, TaskDetail
+from dura.records.rows import is_out_of_reclaims
 from dura.states import State
 from dura.text.display import plural, printable
 from dura.text.durations import duration
@@ -51,6 +52,11 @@ def limit_in_round(detail: TaskDetail) -> int | None:
     """How many runs the current round may have. The task's limit also counts the runs of earlier rounds."""
     limit, last = detail.task.max_attempts, detail.attempts[-1]
     return None if limit is None else max(limit - last.attempt + last.attempt_in_round, 1)
+
+
+def fails_at_expiry(detail: TaskDetail) -> bool:
+    """Whether a running task fails when its lease expires."""
+    return any(is_out_of_reclaims(run, detail.max_reclaims) for run in detail.attempts[-1:])
 
 
 def state_of(attempt: AttemptRow, detail: TaskDetail) -> str:

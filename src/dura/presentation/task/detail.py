@@ -12,7 +12,7 @@ from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.table import Column, Table
 from dura.presentation.task import calls, pacing, why
-from dura.presentation.task.attempts import attempt_facts, has_rounds, position
+from dura.presentation.task.attempts import attempt_facts, fails_at_expiry, has_rounds, position
 from dura.presentation.task.discrepancies import discrepancy_facts
 from dura.presentation.task.error import failure_advice, leading_call, step_under_way
 from dura.presentation.task.fact import Fact, section, step_key
@@ -160,11 +160,9 @@ def awaited_event(detail: TaskDetail) -> str:
 def _worker_died(detail: TaskDetail, now: datetime) -> Cell:
     expires_at = detail.task.due_at
     when = f"within {countdown(expires_at, now)}" if expires_at is not None and expires_at > now else "now"
-    crashes = sum(each.reclaims - each.excused for each in detail.attempts[-1:])
-    fails = detail.max_reclaims is not None and crashes >= detail.max_reclaims
     return (
         ("its worker has died", "bold yellow"),
-        (f": {'the task fails' if fails else 'another can take over'} {when}", ""),
+        (f": {'the task fails' if fails_at_expiry(detail) else 'another can take over'} {when}", ""),
     )
 
 

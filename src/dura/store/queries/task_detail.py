@@ -18,7 +18,7 @@ from dura.records import (
     TaskRow,
     Waiter,
 )
-from dura.records.constants import NOT_STEPS
+from dura.records.constants import MOST_WAITS, NOT_STEPS
 from dura.records.steps import INSTANTS
 from dura.reserved import FAILURE_KEY, NOTICE_OF
 from dura.states import OutcomeKind, State
@@ -302,7 +302,7 @@ def _waits(tx: ReadTransaction, task_id: str) -> tuple[Waiter, ...]:
                CASE WHEN (w.timeout_at IS NULL OR w.timeout_at >= ?)
                     AND NOT EXISTS (SELECT 1 FROM events e WHERE e.event_name = w.event_name) THEN w.question END AS question
         FROM runs r CROSS JOIN waits w ON w.run_id = r.run_id CROSS JOIN tasks t ON t.task_id = w.task_id
-        WHERE r.task_id = ? AND {IS_STEP_WAIT} ORDER BY r.attempt, w.rowid LIMIT 200
+        WHERE r.task_id = ? AND {IS_STEP_WAIT} ORDER BY r.attempt, w.rowid LIMIT {MOST_WAITS}
         """,  # noqa: S608 - constants
         (tx.now, task_id),
     )
