@@ -6,7 +6,7 @@ import json
 from datetime import datetime
 from typing import Any, ClassVar
 
-from dura.actions.request import Outcome
+from dura.actions.request import Outcome, Request
 from dura.presentation.documents import escaped
 from dura.states import State
 from dura.stored_json.bounds import with_deep_stack
@@ -47,6 +47,15 @@ class Action:
     """The states of the tasks that it applies to; empty if it is not about tasks."""
     needs: ClassVar[str] = ""
     """What to say of a task in another state."""
+    consequence: ClassVar[str] = ""
+    """Its `effect`, if that is the same for every target."""
+    is_rare: ClassVar[bool] = False
+    """Whether only the views that list it in `OFFERED` have it in their key line."""
+
+    @property
+    def hint(self) -> tuple[str, str, str]:
+        """Its entry in the key line."""
+        return self.hotkey, self.label, f"screen.act('{self.name}')"
 
     def why_not(self, target: Target) -> str | None:
         """Why it does not apply to a target, from what the screen shows; None if it does."""
@@ -74,7 +83,7 @@ class Action:
 
     def is_likely(self, target: Target) -> bool:  # noqa: ARG002
         """Whether the key line of every view offers it for a target that it applies to."""
-        return True
+        return not self.is_rare
 
     def kind(self, target: Target) -> str:
         """Describe a target that it does not apply to, in a word or two."""
@@ -94,15 +103,20 @@ class Action:
 
     def effect(self, target: Target) -> str:  # noqa: ARG002
         """What it does to a target, if that is not obvious."""
-        return ""
+        return self.consequence
 
     def told(self, request: Any, outcome: Outcome, now: datetime) -> str:  # noqa: ARG002
         """What to tell the operator once it is done."""
         return outcome.text
 
     def arguments(self, request: Any) -> tuple[list[str], list[str]]:
-        """What its `dura` command takes: positional arguments after the path, and options."""
-        raise NotImplementedError
+        """What its `dura` command takes: positional arguments after the path, and options. By default, only the run."""
+        return [run_of(request)], []
+
+
+def run_of(request: Request) -> str:
+    """The run that was seen, or else the task, as a command names it."""
+    return request.target.run_id or request.target.task_id or ""
 
 
 def as_json(value: Any) -> str:

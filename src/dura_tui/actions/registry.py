@@ -20,7 +20,7 @@ from dura.reserved import RESERVED, WaitKind
 from dura.states import LIVE, WAKEABLE, SleepCause, State
 from dura.text.shell import json_word
 from dura_tui import format as fmt
-from dura_tui.actions.action import Action, as_json
+from dura_tui.actions.action import Action, as_json, run_of
 from dura_tui.actions.requests import TITLE_CELLS, Selection, Target, seen
 from dura_tui.actions.scheduling import Pause, Resume, RunNow
 from dura_tui.actions.spawning import Rerun, Spawn
@@ -169,7 +169,7 @@ class _Requeue(Action):
         if request.from_step is not None:
             options = [f"--from-step={request.from_step}"]
         options += {"all": ["--with-children"], "none": ["--alone"]}.get(request.children, [])
-        return [_run(request)], options
+        return [run_of(request)], options
 
 
 class _SetResult(Action):
@@ -199,7 +199,7 @@ class _SetResult(Action):
         return f"The task {how}, and does not call the step again."
 
     def arguments(self, request: tasks.SetResult) -> tuple[list[str], list[str]]:
-        return [_run(request), request.step], [f"--value={as_json(request.value)}"]
+        return [run_of(request), request.step], [f"--value={as_json(request.value)}"]
 
 
 class _Acknowledge(Action):
@@ -215,6 +215,7 @@ class _Acknowledge(Action):
     many_options: ClassVar[tuple[str, ...] | None] = ("--yes",)
     states = frozenset({State.FAILED})
     needs = "only a failed task can be acknowledged"
+    consequence = "It stays failed, and is reported again only if it fails again."
 
     def why_not(self, target: Target) -> str | None:
         if target.acknowledged:
@@ -223,12 +224,6 @@ class _Acknowledge(Action):
 
     def kind(self, target: Target) -> str:
         return "acknowledged" if target.acknowledged else super().kind(target)
-
-    def effect(self, target: Target) -> str:  # noqa: ARG002
-        return "It stays failed, and is reported again only if it fails again."
-
-    def arguments(self, request: tasks.Acknowledge) -> tuple[list[str], list[str]]:
-        return [_run(request)], []
 
 
 class _Cancel(Action):
@@ -298,9 +293,6 @@ class _Wake(Action):
             else f", instead of when its {target.sleep_cause} ends."
         )
 
-    def arguments(self, request: tasks.Wake) -> tuple[list[str], list[str]]:
-        return [_run(request)], []
-
 
 class _Release(Action):
     name = "release"
@@ -314,12 +306,8 @@ class _Release(Action):
     many_options: ClassVar[tuple[str, ...] | None] = ("--yes",)
     states = frozenset({State.RUNNING})
     needs = "only a running task can be released"
-
-    def effect(self, target: Target) -> str:  # noqa: ARG002
-        return "Another worker repeats the step that has not finished."
-
-    def is_likely(self, target: Target) -> bool:  # noqa: ARG002
-        return False
+    consequence = "Another worker repeats the step that has not finished."
+    is_rare = True
 
     def arguments(self, request: tasks.Release) -> tuple[list[str], list[str]]:
         return [_claim(request)], []
@@ -337,15 +325,8 @@ class _Stack(Action):
     allows_many = False
     states = frozenset({State.RUNNING})
     needs = "only a running task has a stack"
-
-    def effect(self, target: Target) -> str:  # noqa: ARG002
-        return "The task goes on. Its page shows the answer within seconds."
-
-    def is_likely(self, target: Target) -> bool:  # noqa: ARG002
-        return False
-
-    def arguments(self, request: tasks.RequestStack) -> tuple[list[str], list[str]]:
-        return [_run(request)], []
+    consequence = "The task goes on. Its page shows the answer within seconds."
+    is_rare = True
 
 
 class _StateAction(Action):
@@ -400,9 +381,7 @@ class _DeleteKey(_StateAction):
     past = "Deleted"
     thing = "key"
     command = "delete-state"
-
-    def effect(self, target: Target) -> str:  # noqa: ARG002
-        return "It cannot be undone; the audit keeps the first 500 characters."
+    consequence = "It cannot be undone; the audit keeps the first 500 characters."
 
 
 class _CleanUp(Action):
@@ -419,9 +398,7 @@ class _CleanUp(Action):
     allows_many = False
     whole_store = True
     counts = True
-
-    def is_likely(self, target: Target) -> bool:  # noqa: ARG002
-        return False
+    is_rare = True
 
     def arguments(self, request: tasks.CleanUp) -> tuple[list[str], list[str]]:
         return [], [f"--before={to_text(request.before)}"]
@@ -472,12 +449,8 @@ def action_for(action: Action, subject: Target | Selection | None) -> Action:
     return ACTIONS["answer"] if asks and action.name == "requeue" else action
 
 
-def _run(request: Request) -> str:
-    return request.target.run_id or request.target.task_id or ""
-
-
 def _claim(request: Request) -> str:
-    target, run = request.target, _run(request)
+    target, run = request.target, run_of(request)
     return f"{run}@{target.claim_token}" if target.run_id and target.claim_token is not None else run
 
 

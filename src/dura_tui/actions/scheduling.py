@@ -78,12 +78,10 @@ class RunNow(Action):
     thing = "schedule"
     command = "schedule"
     allows_many = False
+    consequence = "It spawns one more task. The next due time stays as it is."
 
     def why_not(self, target: Target) -> str | None:
         return None if target.schedule else "no schedule under the cursor"
-
-    def effect(self, target: Target) -> str:  # noqa: ARG002
-        return "It spawns one more task. The next due time stays as it is."
 
     def arguments(self, request: scheduling.RunSchedule) -> tuple[list[str], list[str]]:
         return ["run", request.target.schedule or ""], []

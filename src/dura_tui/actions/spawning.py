@@ -17,9 +17,6 @@ from dura_tui.actions.requests import Target, seen
 class _NewTask(Action):
     allows_many = False
 
-    def is_likely(self, target: Target) -> bool:  # noqa: ARG002
-        return False
-
     def told(self, request: Request, outcome: Outcome, now: datetime) -> str:  # noqa: ARG002
         assert outcome.task is not None
         text = outcome.text.replace(outcome.task.task_id, fmt.short_id(outcome.task.task_id))
@@ -39,6 +36,7 @@ class Spawn(_NewTask):
     title = "Start a task"
     verb = "start"
     whole_store = True
+    is_rare = True
 
     def arguments(self, request: spawning.Spawn) -> tuple[list[str], list[str]]:
         [task], registered = request.tasks, seen(request).registered

@@ -35,7 +35,7 @@ def hints(
 
 def all_hints(view: View, keymap: Keymap, now: Sequence[Hint]) -> list[Hint]:
     """The keys that apply `now`, and after those of the view the actions that it offers for other rows."""
-    offered = [(ACTIONS[name].hotkey, ACTIONS[name].label, f"screen.act('{name}')") for name in view.acts]
+    offered = [ACTIONS[name].hint for name in view.acts]
     return list(dict.fromkeys([*_with_keys([*view.hints(), *offered], keymap), *now]))
 
 
@@ -70,8 +70,4 @@ def _actions(view: View, operator: Operator) -> list[Hint]:
 
 
 def _allowed(offered: Sequence[Action], subject: Target | Selection, operator: Operator) -> list[Hint]:
-    return [
-        (action.hotkey, action.label, f"screen.act('{action.name}')")
-        for action in offered
-        if operator.why_not(action, subject) is None
-    ]
+    return [action.hint for action in offered if operator.why_not(action, subject) is None]

@@ -277,7 +277,7 @@ class OverviewView(View):
         tables = sum(bool(table.keys) for table in self._tables)
         return [
             *([opens] if tables else []),
-            *((each.hotkey, each.label, f"screen.act('{each.name}')") for each in actions),
+            *(each.hint for each in actions),
             *([("tab", "next table", "screen.focus_next")] if tables > 1 else []),
             (":", "go to", "screen.jump"),
             *([("t", PERIODS[_next(self.period)], "screen.other_way")] if self.name_table.keys else []),
