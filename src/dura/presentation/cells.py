@@ -128,6 +128,11 @@ def due_countdown(due_at: datetime | None, now: datetime) -> Cell:
     return cell(countdown(due_at, now), "bold yellow" if overdue else "")
 
 
+def task_countdown(task: TaskRow, now: datetime) -> Cell:
+    """How long until the lease of a running task ends, or until another task is due."""
+    return (lease_countdown if task.state == State.RUNNING else due_countdown)(task.due_at, now)
+
+
 def progress_bar(done: int, total: int, width: int, style: str, *, thin: bool = False) -> Cell:
     """A bar whose filled part has this style. Thin bars on neighbouring rows do not merge into one block."""
     filled = bar(done, total, width).count("█")

@@ -10,6 +10,7 @@ from typing import Final
 
 from dura.filters import to_line
 from dura.presentation.cells import FAINT, Cell
+from dura.presentation.problems.problem import text_filter
 from dura.presentation.problems.takeovers import takeovers
 from dura.presentation.text import worker_process
 from dura.records import AuditQuery, AuditRow, Condition, Snapshot, WorkerRow
@@ -110,7 +111,7 @@ def _workers(snapshot: Snapshot) -> Iterable[Change]:
     for worker in snapshot.workers:
         processes[worker_process(worker.worker_id)].append(worker)
     for process, workers in processes.items():
-        name, where = (printable(process), "bold"), _text_filter(process)
+        name, where = (printable(process), "bold"), text_filter(process)
         first, last = [worker.first_seen for worker in workers], [worker.last_seen for worker in workers]
         if any(first) and not any(worker.sampled for worker in workers):
             text: Cell = (("worker ", ""), name, (" began to work", ""))
@@ -125,7 +126,7 @@ def _workers(snapshot: Snapshot) -> Iterable[Change]:
 def _takeovers(snapshot: Snapshot, now: datetime) -> Iterable[Change]:
     """Processes that died or hung, and who went on with their runs."""
     for takeover in takeovers(snapshot, now, _PERIOD_SECONDS):
-        yield Change(takeover.at, takeover.text, "workers", _text_filter(takeover.process))
+        yield Change(takeover.at, takeover.text, "workers", text_filter(takeover.process))
 
 
 def _errors(snapshot: Snapshot) -> Iterable[Change]:
@@ -140,7 +141,3 @@ def _errors(snapshot: Snapshot) -> Iterable[Change]:
             )
             where = (Condition(field="error", values=(group.key,)),)
             yield Change(burst.since, text, "failures", to_line(where))
-
-
-def _text_filter(text: str) -> str:
-    return to_line((Condition(field="text", values=(text,)),), ())

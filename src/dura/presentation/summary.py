@@ -118,16 +118,16 @@ def paused(snapshot: Snapshot, now: datetime) -> Cell:
 
 def settled(throughput: Throughput) -> Cell:
     """For example `58 done  1 failure in 10m`."""
-    failed = sum(filter(None, throughput.failed))
+    done, failures = settled_counts(throughput)
     period = duration(throughput.bucket_seconds * len(throughput.failed)).removesuffix(" 00s")
-    return (
-        (f"{_sum(throughput.completed)} done", "bold"),
-        ("  ", ""),
-        (
-            f"{_sum(throughput.failed)} {'failure' if failed == 1 else 'failures'} in {period}",
-            "red" if failed else FAINT,
-        ),
-    )
+    style = "red" if any(throughput.failed) else FAINT
+    return ((done, "bold"), ("  ", ""), (f"{failures} in {period}", style))
+
+
+def settled_counts(throughput: Throughput) -> tuple[str, str]:
+    """For example `58 done` and `1 failure`."""
+    noun = "failure" if sum(filter(None, throughput.failed)) == 1 else "failures"
+    return f"{_sum(throughput.completed)} done", f"{_sum(throughput.failed)} {noun}"
 
 
 def _sum(counts: Sequence[int | None]) -> str:

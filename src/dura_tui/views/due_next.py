@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Final
 
 from rich.cells import cell_len
@@ -15,6 +15,7 @@ from dura.presentation.parameters import Differences
 from dura.presentation.table import CellContext, Column
 from dura.presentation.task.journal import in_list
 from dura.presentation.task.waiting import Awaited, awaited_by
+from dura.presentation.text import roughly_ago
 from dura.records import Snapshot, TaskRow
 from dura.records.reasons import LATE_SECONDS
 from dura.states import State
@@ -71,16 +72,16 @@ def due_rows(
         gap = " " if params and not params[0][0].startswith(" ") else ""
         glyph = CAUSE_GLYPHS.get(task.sleep_cause or "", GLYPHS.get(task.state, "·"))
         label = ((f"{glyph} ", STYLES.get(task.state, "")), (name + gap, ""), *params)
-        rows.append(Row(task.task_id, (_due_in(task, context), label, in_list(task), _then(task)), task))
+        rows.append(Row(task.task_id, (_due_in(task, context.now), label, in_list(task), _then(task)), task))
     return rows
 
 
-def _due_in(task: TaskRow, context: CellContext) -> Cell:
+def _due_in(task: TaskRow, now: datetime) -> Cell:
     """For example `1m 57s`, or `7s ago`."""
-    countdown = cells.lease_countdown if task.state == State.RUNNING else cells.due_countdown
-    [(left, style)] = countdown(task.due_at, context.now)
-    late = left.removeprefix("overdue ")
-    return cell(left if late == left else f"{late} ago", style)
+    [(left, style)] = cells.task_countdown(task, now)
+    if task.due_at is not None and now - task.due_at >= timedelta(seconds=1):
+        return cell(f"{roughly_ago(task.due_at, now)} ago", style)
+    return cell(left, style)
 
 
 def _then(task: TaskRow) -> Cell:

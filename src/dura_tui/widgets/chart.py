@@ -11,7 +11,7 @@ from textual.widget import Widget
 
 from dura.presentation.cells import FAINT, Cell, settled_bars
 from dura.presentation.printing import to_text
-from dura.presentation.summary import settled
+from dura.presentation.summary import settled, settled_counts
 from dura.presentation.text import rate
 from dura.records import Throughput
 from dura.records.requests import Period
@@ -41,9 +41,9 @@ def small_chart(throughput: Throughput | None, period: Period) -> Cell:
     # An empty bar would leave a hole in the rule that this stands in.
     filled = [(piece, style) for text, style in bars for piece in text] if has_bars(throughput) else []
     shown = (("▁", FAINT) if piece == " " else (piece, style) for piece, style in filled)
-    (done, _), _, (failures, style) = settled(throughput)
-    failed = f"  {failures.partition(' in ')[0]}" if any(throughput.failed) else ""
-    return ((PERIODS[period] + " " * bool(filled), FAINT), *shown, (f" {done}", ""), (failed, style))
+    done, failures = settled_counts(throughput)
+    failed = (f"  {failures}", "red") if any(throughput.failed) else ("", FAINT)
+    return ((PERIODS[period] + " " * bool(filled), FAINT), *shown, (f" {done}", ""), failed)
 
 
 class Chart(Widget):

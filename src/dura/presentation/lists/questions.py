@@ -35,10 +35,6 @@ def heading(question: Question, now: datetime) -> Cell:
     )
 
 
-def _on(label: str, show: str, width: int = 0, style: str = "", **options: int) -> Column:
-    return text(label, f"question.{show}", width, style, **options)
-
-
 def _text(row: Approval, _: CellContext) -> Cell:
     assert row.question is not None
     return cell(folded(row.question.text), "bold")
@@ -67,7 +63,7 @@ QUESTIONS: Final[Table[Approval]] = Table(
         Column("ANSWER", 0, _wanted, min_width=20),
         Column("ASKED", 7, _asked, min_width=30, right=True),
         Column("EXPIRES IN", 11, expiry_cell, min_width=40),
-        _on("FOR", "to", 14, min_width=50),
+        text("FOR", "question.to", 14, min_width=50),
         text("TASK", "name", min_width=80, named=True),
         text("STEP", "step_name", 14, min_width=100),
         Column("DETAILS", 0, details_cell, min_width=120),

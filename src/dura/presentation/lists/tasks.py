@@ -133,8 +133,7 @@ def _countdown(task: TaskRow, now: datetime, words: str, without_time: str) -> C
     """For example `retry in 1m 30s`. The smaller unit is left out if the column has no room for it."""
     if task.due_at is None:
         return cell(without_time)
-    countdown = cells.lease_countdown if task.state == State.RUNNING else cells.due_countdown
-    [(left, style)] = countdown(task.due_at, now)
+    [(left, style)] = cells.task_countdown(task, now)
     if task.due_at <= now:
         # There is no room for the words, and `overdue 4s` is what matters.
         return cell(left, style)
