@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 from dura.actions.perform import Counts, perform, perform_all
 from dura.actions.request import Outcome, Request, Target
-from dura.actions.tasks import PlannedRequest, Requeue, plans_of
+from dura.actions.tasks import PlannedRequest, Requeue, plan_or_refusal
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import Found, find_task, matching_tasks
 from dura.cli.json_output import say_json
@@ -208,13 +208,14 @@ def _confirmed(
 def _planned(engine: DurableEngine, requests: list[Request]) -> tuple[list[Request], list[Plan]]:
     """The requests with their plans, and those plans. A refusal is reported when its request is tried."""
     planned = list(requests)
-    plannable = {place: each for place, each in enumerate(requests) if isinstance(each, PlannedRequest)}
     plans: list[Plan] = []
     with progress("planning", lambda: f"{number(len(plans))} of {plural(len(requests), 'task')}"):
-        for place, plan in zip(plannable, plans_of(engine.database, plannable.values()), strict=True):
-            if plan is not None and not isinstance(plan, ActionRefused):
-                planned[place] = replace(plannable[place], seen_plan=plan)
-                plans.append(plan)
+        for place, request in enumerate(requests):
+            if isinstance(request, PlannedRequest):
+                plan = plan_or_refusal(engine.database, request)
+                if plan is not None and not isinstance(plan, ActionRefused):
+                    planned[place] = replace(request, seen_plan=plan)
+                    plans.append(plan)
     return planned, plans
 
 

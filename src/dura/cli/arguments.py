@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import argparse
-from typing import Any
+from typing import Any, Final
 
 from dura.actor import present_actor
 from dura.cli import values
 from dura.text.durations import parse_duration
+
+TASK_HELP: Final = (
+    "at least 4 characters of its id, if no other task's id contains them, or the whole id of its run"
+)
 
 
 def add(
@@ -43,6 +47,12 @@ def reveal(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--reveal", action="store_true", help="show values that may be secret, also in JSON")
 
 
+def listing(parser: argparse.ArgumentParser, what: str, default: int = 50) -> None:
+    """Add the options of a command that prints a list of `what`: `--limit` and `--reveal`."""
+    limit(parser, what, default)
+    reveal(parser)
+
+
 def lock_timeout(parser: argparse.ArgumentParser, default: str) -> None:
     """Add `--lock-timeout`."""
     help_text = f"how long to wait for other writers, up to 24d (default {default})"
@@ -60,7 +70,7 @@ def operator(parser: argparse.ArgumentParser, wait: str = "5s") -> None:
 
 def ids(parser: argparse.ArgumentParser, *, or_filter: str = "") -> None:
     """Add the ids of one or more tasks. With `or_filter`, which is its help, `--filter` may take their place."""
-    help_text = "a task: at least 4 characters of its id, if no other task's id contains them, or the whole id of its run"
+    help_text = f"a task: {TASK_HELP}"
     # With nargs="*", argparse would not find ids that follow both an option and `--`.
     named = parser.add_argument("ids", metavar="ID", type=values.text, help=help_text, nargs="+", default=())
     if or_filter:

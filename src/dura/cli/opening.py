@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from argparse import Namespace
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -45,10 +45,8 @@ def open_engine(args: Namespace, *, writes: bool = True) -> Iterator[DurableEngi
     engine = DurableEngine(
         args.address, busy_timeout_ms=int(args.lock_timeout * 1000), create=False, upgrade=False
     )
-    try:
+    with closing(engine):
         yield engine
-    finally:
-        engine.close()
 
 
 def require_permission(args: Namespace, *, ask_server: bool = False) -> None:

@@ -6,13 +6,14 @@ from argparse import Namespace
 from time import sleep
 from typing import Any, Final
 
-from dura.cli.exits import Exit
+from dura.cli.exits import CommandFailed, Exit
+from dura.cli.find import find_task
 from dura.cli.json_output import say_json
 from dura.cli.opening import open_monitor
 from dura.cli.output import note
 from dura.presentation.documents import list_document
 from dura.presentation.table import Table
-from dura.records import Snapshot, Want
+from dura.records import Snapshot, TaskDetail, Want
 from dura.redaction import MARK
 from dura.store.queries.lock_watch import CONFIRM_SECONDS
 
@@ -32,6 +33,16 @@ def read_snapshot(args: Namespace, want: Want, *, complete: bool = True) -> Snap
             snapshot = monitor.snapshot(want)
     note_missing(snapshot)
     return snapshot
+
+
+def read_task(args: Namespace) -> tuple[TaskDetail, Snapshot]:
+    """Read all about the task that `args.id` names. Returns it with its snapshot."""
+    with open_monitor(args) as monitor:
+        task_id = find_task(monitor, args.id).task.task_id
+        snapshot = monitor.snapshot(Want(task_id=task_id))
+    if snapshot.task is None:
+        raise CommandFailed(f"task {task_id} was removed from {args.path} while it was looked up")
+    return snapshot.task, snapshot
 
 
 def note_missing(snapshot: Snapshot) -> None:

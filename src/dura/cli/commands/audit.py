@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from argparse import ArgumentParser, Namespace
+from argparse import Namespace
+from functools import partial
 
 from dura.cli import arguments
 from dura.cli.command import command
 from dura.cli.exits import Exit
 from dura.cli.showing import show_list
 from dura.presentation.lists.audit import AUDIT
-
-
-def _audit_arguments(parser: ArgumentParser) -> None:
-    arguments.limit(parser, "entries", 50)
-    arguments.reveal(parser)
 
 
 @command(
@@ -23,7 +19,7 @@ def _audit_arguments(parser: ArgumentParser) -> None:
         "If an action has changed many tasks, `dura tasks PATH --filter audit:KEY` lists them, where KEY is "
         "the key of the action's entry."
     ),
-    arguments=_audit_arguments,
+    arguments=partial(arguments.listing, what="entries"),
     examples=("dura audit orders.db", "dura audit orders.db --json | jq '.audit[].value'"),
 )
 def audit(args: Namespace) -> Exit:

@@ -30,8 +30,7 @@ _MOST_NAMED: Final = 20
 
 def _events_arguments(parser: ArgumentParser) -> None:
     arguments.add(parser, "--like", "TEXT", "only events with this in their names")
-    arguments.limit(parser, "events of each kind", 50)
-    arguments.reveal(parser)
+    arguments.listing(parser, "events of each kind")
 
 
 @command(

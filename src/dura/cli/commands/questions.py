@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from argparse import ArgumentParser, Namespace
 from datetime import datetime
+from functools import partial
 from typing import Any, Final
 
 from dura.actions.events import Answer
@@ -36,15 +37,10 @@ _ALL: Final = 1_000_000
 """More questions than one command can answer."""
 
 
-def _questions_arguments(parser: ArgumentParser) -> None:
-    arguments.limit(parser, "questions", 50)
-    arguments.reveal(parser)
-
-
 @command(
     name="questions",
     about="Lists the questions that can be answered, the next one to expire first.",
-    arguments=_questions_arguments,
+    arguments=partial(arguments.listing, what="questions"),
     examples=("dura questions orders.db",),
 )
 def questions(args: Namespace) -> Exit:
@@ -53,11 +49,8 @@ def questions(args: Namespace) -> Exit:
 
 
 def _answer_arguments(parser: ArgumentParser) -> None:
-    help_text = (
-        "at least 4 characters of its id, if no other task's id contains them, or the whole id of its run"
-    )
     # With nargs="?", argparse would not find a task that follows both an option and `--`.
-    parser.add_argument("task", metavar="TASK", type=values.text, help=help_text).required = False
+    parser.add_argument("task", metavar="TASK", type=values.text, help=arguments.TASK_HELP).required = False
     arguments.add(
         parser,
         "answer",

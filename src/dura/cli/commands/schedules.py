@@ -32,8 +32,7 @@ def _schedules_arguments(parser: ArgumentParser) -> None:
     arguments.add(
         parser, "--like", "TEXT", "only schedules with this in their names, or in those of their tasks"
     )
-    arguments.limit(parser, "added schedules", 50)
-    arguments.reveal(parser)
+    arguments.listing(parser, "added schedules")
 
 
 @command(

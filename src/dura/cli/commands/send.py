@@ -38,10 +38,7 @@ _REFRESH: Final = 0.1
 
 
 def _send_arguments(parser: ArgumentParser) -> None:
-    help_text = (
-        "at least 4 characters of its id, if no other task's id contains them, or the whole id of its run"
-    )
-    arguments.add(parser, "task", "TASK", help_text)
+    arguments.add(parser, "task", "TASK", arguments.TASK_HELP)
     arguments.add(parser, "text", "TEXT", "the message, which is sent as a string", nargs="?")
     arguments.add(
         parser,

@@ -28,8 +28,7 @@ from dura.text.display import plural, printable
 def _state_arguments(parser: ArgumentParser) -> None:
     arguments.add(parser, "namespace", "NAMESPACE", "list the keys of this one", nargs="?")
     arguments.add(parser, "key", "KEY", "print the value of this key", nargs="?")
-    arguments.limit(parser, "keys", 500)
-    arguments.reveal(parser)
+    arguments.listing(parser, "keys", 500)
 
 
 @command(

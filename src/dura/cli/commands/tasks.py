@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from argparse import ArgumentParser, Namespace
 from datetime import datetime
+from functools import partial
 from typing import Final
 
 from dura.cli import arguments, values
 from dura.cli.command import command
-from dura.cli.exits import CommandFailed, Exit
-from dura.cli.find import find_task
+from dura.cli.exits import Exit
 from dura.cli.json_output import JSON_WIDTH, for_terminal, say_json, value_lines
 from dura.cli.opening import open_monitor
 from dura.cli.output import note
-from dura.cli.showing import note_missing, print_list, show_list
+from dura.cli.showing import note_missing, print_list, read_task, show_list
 from dura.filters import why_nothing
 from dura.presentation.cells import FAINT, plain
 from dura.presentation.documents import document
@@ -135,24 +135,19 @@ def _task_arguments(parser: ArgumentParser) -> None:
 )
 def task(args: Namespace) -> Exit:
     """Show everything about one task."""
-    with open_monitor(args) as monitor:
-        task_id = find_task(monitor, args.id).task.task_id
-        snapshot = monitor.snapshot(Want(task_id=task_id))
+    found, snapshot = read_task(args)
     note_missing(snapshot)
-    if snapshot.task is None:
-        raise CommandFailed(f"task {task_id} was removed from {args.path} while it was looked up")
     if args.json:
-        say_json(document(snapshot.task, taken_at=snapshot.taken_at))
+        say_json(document(found, taken_at=snapshot.taken_at))
     else:
-        _print_task(snapshot, failures=args.failures, log=args.log, conversation=args.conversation)
+        _print_task(found, snapshot, failures=args.failures, log=args.log, conversation=args.conversation)
     return Exit.DONE
 
 
-def _print_task(snapshot: Snapshot, *, failures: int, log: int, conversation: int) -> None:
+def _print_task(found: TaskDetail, snapshot: Snapshot, *, failures: int, log: int, conversation: int) -> None:
     from dura.presentation.printing import Page
 
-    page, found, now = Page(), snapshot.task, snapshot.taken_at
-    assert found is not None
+    page, now = Page(), snapshot.taken_at
     for line in detail.summary(found, now):
         page.line(*line)
     page.line(("task ", FAINT), (printable(found.task.task_id), ""))
@@ -221,18 +216,13 @@ def _of_call(call: FailedCall) -> tuple[str, datetime | None, str]:
     return calls.name_of(call), call.ended_at, calls.reason_of(call)
 
 
-def _leases_arguments(parser: ArgumentParser) -> None:
-    arguments.limit(parser, "runs", 50)
-    arguments.reveal(parser)
-
-
 @command(
     name="leases",
     about=(
         "Lists the running tasks with their workers. A lease is the time for which a task belongs to its "
         "worker, and the task whose lease expires next comes first."
     ),
-    arguments=_leases_arguments,
+    arguments=partial(arguments.listing, what="runs"),
     examples=("dura leases orders.db",),
 )
 def leases(args: Namespace) -> Exit:
@@ -243,7 +233,7 @@ def leases(args: Namespace) -> Exit:
 @command(
     name="sleeping",
     about="Lists sleeping tasks and what they wait for, the next one due first.",
-    arguments=_leases_arguments,
+    arguments=partial(arguments.listing, what="runs"),
     examples=("dura sleeping orders.db",),
 )
 def sleeping(args: Namespace) -> Exit:

@@ -6,16 +6,15 @@ from argparse import ArgumentParser, Namespace
 
 from dura.cli import arguments
 from dura.cli.command import command
-from dura.cli.exits import CommandFailed, Exit
-from dura.cli.find import find_task
+from dura.cli.exits import Exit
 from dura.cli.json_output import say_json
-from dura.cli.opening import open_monitor
 from dura.cli.output import note
+from dura.cli.showing import read_task
 from dura.presentation.cells import FAINT, plain
 from dura.presentation.documents import document
 from dura.presentation.task import why as words
 from dura.presentation.text import ago
-from dura.records import Cause, Want
+from dura.records import Cause
 from dura.states import State
 from dura.text.display import printable, short_id
 
@@ -37,23 +36,21 @@ def _why_arguments(parser: ArgumentParser) -> None:
 )
 def why(args: Namespace) -> Exit:
     """Show the chain of a task's reasons."""
-    with open_monitor(args) as monitor:
-        task_id = find_task(monitor, args.id).task.task_id
-        snapshot = monitor.snapshot(Want(task_id=task_id))
-    if snapshot.task is None:
-        raise CommandFailed(f"task {task_id} was removed from {args.path} while it was looked up")
-    task, chain, now = snapshot.task.task, snapshot.task.why, snapshot.taken_at
-    ended = f"{printable(task.name)} {short_id(task_id)} ended {ago(task.ended_at, now)} ago: {task.state}"
+    found, snapshot = read_task(args)
+    task, chain, now = found.task, found.why, snapshot.taken_at
+    ended = (
+        f"{printable(task.name)} {short_id(task.task_id)} ended {ago(task.ended_at, now)} ago: {task.state}"
+    )
     text = words.sentence(chain, now) or ((ended, ""),)
     if task.error and (
         task.state == State.FAILED
-        or snapshot.task.undo_question
+        or found.undo_question
         or (chain and chain[0].cause is Cause.RETRY and not chain[0].note)
     ):
         text = (*text, (f", after {printable(task.error)}", ""))
-    advice = words.task_advice(snapshot.task, snapshot.file.path)
+    advice = words.task_advice(found, snapshot.file.path)
     if args.json:
-        facts = {"task_id": task_id, "state": task.state, "text": plain(text), "advice": advice}
+        facts = {"task_id": task.task_id, "state": task.state, "text": plain(text), "advice": advice}
         say_json(document(taken_at=now, **facts, why=chain, truncated=snapshot.truncated))
         return Exit.DONE
     from dura.presentation.printing import Page
