@@ -140,9 +140,9 @@ def outcomes_of(connection: Connection, task_id: str, steps: Collection[str]) ->
     return {step: Stored(value, kind=kind) for _, step, value, kind in sorted(rows)}
 
 
-def note_owed(tx: Transaction, task_id: str, owed: Owed | None) -> None:
-    """Store which undo steps a task owes. None means that only a replay can tell."""
-    tx.execute("UPDATE tasks SET owed = ? WHERE task_id = ?", (owed and json.dumps(owed._asdict()), task_id))
+def note_owed(tx: Transaction, task_id: str, owed: Owed) -> None:
+    """Store which undo steps a task owes."""
+    tx.execute("UPDATE tasks SET owed = ? WHERE task_id = ?", (json.dumps(owed._asdict()), task_id))
 
 
 def end_intact(tx: Transaction, holder: Holder, reason: str | None) -> None:
