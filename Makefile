@@ -28,7 +28,7 @@ LEAVING_NO_FILES := tests/support/leaving_no_files.sh
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-rest test-all test-postgres test-hosted test-windows test-versions lowest postgres check check-all samples suites samples-as-nobody suites-as-nobody static test-root fmt format lint type imports compat test-released site images pictures schema ceilings keys soak counts bench bench-quick clean
+.PHONY: help demo test test-rest test-all test-postgres test-hosted test-windows test-versions lowest postgres check check-all samples suites samples-as-nobody suites-as-nobody static test-root fmt format lint type imports compat test-released site images pictures schema ceilings keys soak bench bench-quick clean
 
 help: ## Show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -142,11 +142,6 @@ imports: $(STAMP) ## Check imports
 soak: postgres ## Search for faults with new seeds for MINUTES=60: random calls, thread orders, kills, damage
 	@PYTHONPATH=tests $(BIN)/python -m support.soaking $(MINUTES) --processes $(SOAK_PROCESSES)
 
-counts: $(STAMP) ## Update the table in docs/explanation/guarantees.md
-	@rm -f .pytest_cache/counts.json
-	$(BIN)/pytest -n 2 --counts .pytest_cache/counts.json --suite=searches
-	$(BIN)/python docs/counts.py .pytest_cache/counts.json
-
 compat: $(STAMP) ## Run the tests of dura 1.3.0 against this engine
 	$(TEST_FILES) $(BIN)/python tests/compat/run.py
 
@@ -174,7 +169,7 @@ ceilings: postgres ## Record how many calls, statements and commits a task or a 
 	DURA_TEST_CEILINGS=record $(BIN)/pytest tests/project/test_costs.py
 	DURA_TEST_CEILINGS=record $(BIN)/pytest tests/project/test_costs.py --postgres
 
-bench: postgres ## Compare dura with other queues (about 50 minutes), and update docs/benchmarks.md
+bench: postgres ## Compare dura with other queues (about 50 minutes), and update docs/benchmarks.md and benchmarks/README.md
 	@$(BIN)/python -m benchmarks --publish
 
 bench-quick: postgres ## The same in small (about three minutes), without the update

@@ -1,4 +1,4 @@
-"""Measure dura beside other queues, or beside an earlier commit, and print a table. See docs/benchmarks.md."""
+"""Measure dura beside other queues, or beside an earlier commit, and print a table. See benchmarks/README.md."""
 
 from __future__ import annotations
 
@@ -115,9 +115,11 @@ def _parser() -> argparse.ArgumentParser:
     add(
         "--publish",
         action="store_true",
-        help="update benchmarks/results.json, docs/benchmarks.md and its chart",
+        help="update benchmarks/results.json, benchmarks/README.md, docs/benchmarks.md and its chart",
     )
-    add("--rewrite", action="store_true", help="measure nothing; write the page from benchmarks/results.json")
+    add(
+        "--rewrite", action="store_true", help="measure nothing; write the pages from benchmarks/results.json"
+    )
     add("--python", metavar="PATH", help="the interpreter for all systems (default: a Python 3.13)")
     add(
         "--cache",

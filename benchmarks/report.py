@@ -18,6 +18,9 @@ from benchmarks.systems import RELEASE
 CHART: Final = "figures/benchmarks.svg"
 """Relative to the page."""
 
+DETAILS: Final = "../benchmarks/README.md"
+"""The page with all rows, relative to the page with the main ones."""
+
 _WIDTH: Final = 120
 _TIME_UNITS: Final = ((1.0, 1, "s"), (1e-3, 1e3, "ms"), (0.0, 1e6, "µs"))
 
@@ -68,25 +71,27 @@ def report(results: Results) -> str:
 
 
 def publish(results: Results, page: Path) -> None:
-    """Replace the two marked parts of the page, and write its chart."""
+    """Replace the marked parts of the page and of its details, and write its chart."""
     rows = {row.id: results.rows[row.id] for row in PUBLISHED if row.id in results.rows}
+    if not rows:
+        for file, mark in ((page, "summary"), (page, "losses"), (page.parent / DETAILS, "results")):
+            _replace_part(file, mark, "No results yet: run `make bench`.")
+        return
     headlines = [_headline(name, rows[name]) for name in HEADLINES if name in rows]
-    text = page.read_text("utf-8")
-    for mark in ("summary", "results"):
-        before, begin, rest = text.partition(f"<!-- {mark} -->")
-        _, end, after = rest.partition(f"<!-- end of {mark} -->")
-        if not end:
-            raise ValueError(f"{page} has no marks <!-- {mark} --> and <!-- end of {mark} -->")
-        if not rows:
-            part = "No results yet: run `make bench`."
-        else:
-            part = _summary(headlines, list(rows.values())) if mark == "summary" else _details(rows)
-        text = f"{before}{begin}\n\n{part}\n\n{end}{after}"
-    page.write_text(text, "utf-8")
-    if rows:
-        figure = page.parent / CHART
-        figure.parent.mkdir(exist_ok=True)
-        figure.write_text(chart([_bar(line) for line in headlines], _origin(list(rows.values()))), "utf-8")
+    _replace_part(page, "summary", _summary(headlines, list(rows.values())))
+    _replace_part(page, "losses", _losses(rows))
+    _replace_part(page.parent / DETAILS, "results", _details(rows))
+    figure = page.parent / CHART
+    figure.parent.mkdir(exist_ok=True)
+    figure.write_text(chart([_bar(line) for line in headlines], _origin(list(rows.values()))), "utf-8")
+
+
+def _replace_part(page: Path, mark: str, part: str) -> None:
+    before, begin, rest = page.read_text("utf-8").partition(f"<!-- {mark} -->")
+    _, end, after = rest.partition(f"<!-- end of {mark} -->")
+    if not end:
+        raise ValueError(f"{page} has no marks <!-- {mark} --> and <!-- end of {mark} -->")
+    page.write_text(f"{before}{begin}\n\n{part}\n\n{end}{after}", "utf-8")
 
 
 def _headline(name: str, result: RowResult) -> Comparison:
@@ -127,7 +132,8 @@ def _summary(lines: Sequence[Comparison], rows: Sequence[RowResult]) -> str:
     origin = _origin(rows)
     if len({_machine(row) for row in rows}) > 1:
         origin += " Compare the two figures within a row, but not the figures of different rows."
-    origin += " [The details](#where-the-rows-were-measured) are below."
+    else:
+        origin += f" The machine was: {_machine(rows[0])}."
     ties = (
         f"A comparison is a **tie** if dura is within {NOISE * 100:.0f} % of the other figure, so a ratio of 1.03 is "
         "neither a win nor a loss. It is also a tie if the repetitions of the measurement disagree about which side "
@@ -150,23 +156,25 @@ def _origin(rows: Sequence[RowResult]) -> str:
     return f"The rows of these benchmarks were measured at {code} of dura, on {machines}."
 
 
+def _losses(rows: dict[str, RowResult]) -> str:
+    losses = [_loss(line) for line in _published_lines(rows) if line.outcome == "worse"]
+    return "\n".join(losses) or "dura loses in none of the measured rows."
+
+
 def _details(rows: dict[str, RowResult]) -> str:
-    parts, losses = [], []
+    parts = []
     for store, on_server in (("SQLite", False), ("PostgreSQL", True)):
-        lines = [
-            line
-            for name, result in rows.items()
-            if ROWS[name].ours.on_server == on_server
-            for line in _comparisons(ROWS[name], result, ROWS[name].published)
-        ]
-        if lines:
-            parts += [f"### On {store}", _results_table(lines)]
-        losses += [_loss(line) for line in lines if line.outcome == "worse"]
+        if here := {name: row for name, row in rows.items() if ROWS[name].ours.on_server == on_server}:
+            parts += [f"### On {store}", _results_table(_published_lines(here))]
     if missing := [f"`{row.id}`" for row in PUBLISHED if row.id not in rows]:
         parts.append(_paragraph(f"Not measured: {', '.join(missing)}."))
-    if losses:
-        parts += ["### Where dura loses", "\n".join(losses)]
     return "\n\n".join([*parts, "### Where the rows were measured", *_circumstances(rows)])
+
+
+def _published_lines(rows: dict[str, RowResult]) -> list[Comparison]:
+    return [
+        line for name, row in rows.items() for line in _comparisons(ROWS[name], row, ROWS[name].published)
+    ]
 
 
 def _comparisons(row: Row, result: RowResult, measures: int) -> Iterator[Comparison]:
@@ -202,7 +210,7 @@ def _results_table(lines: Sequence[Comparison]) -> str:
             median, low, high = map(_figures, (line.ratio.median, line.ratio.low, line.ratio.high))
             ratio = [
                 median,
-                f"{low} to {high}",
+                f"{low} to {high}" if line.ratio.count > 1 else "measured once",
                 "**worse**" if line.outcome == "worse" else str(line.outcome),
             ]
         cells.append(first + other + ratio)

@@ -21,6 +21,8 @@ class Spread:
     median: float
     low: float
     high: float
+    count: int
+    """The number of values."""
 
 
 @dataclass
@@ -87,9 +89,9 @@ def spread(values: list[float | None]) -> Spread | None:
     """Median and quartiles of the rounds that have a value; None if none has."""
     known = [value for value in values if value is not None]
     if len(known) < 2:
-        return Spread(known[0], known[0], known[0]) if known else None
+        return Spread(known[0], known[0], known[0], 1) if known else None
     low, median, high = statistics.quantiles(known, n=4, method="inclusive")
-    return Spread(median, low, high)
+    return Spread(median, low, high, len(known))
 
 
 def ratios(ours: list[float | None], theirs: list[float | None]) -> Spread | None:

@@ -1,4 +1,4 @@
-"""The rows: those of docs/benchmarks.md in its order, and those that only run when they are named."""
+"""The rows: those of benchmarks/README.md in its order, and those that only run when they are named."""
 
 from __future__ import annotations
 
@@ -175,7 +175,16 @@ PUBLISHED: Final = (
         fill=0.3,
         sync_delay=0.002,
     ),
-    Row("empty", "Empty tasks", "drain", _RATE_AND_CPU, ENGINE, (HUEY, RELEASE), {"workers": 8}, fill=1.0),
+    Row(
+        "empty",
+        "Empty tasks, `DurableEngine`",
+        "drain",
+        _RATE_AND_CPU,
+        ENGINE,
+        (HUEY, RELEASE),
+        {"workers": 8},
+        fill=1.0,
+    ),
     Row(
         "empty-1",
         "Empty tasks, 1 worker",

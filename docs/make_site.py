@@ -21,7 +21,16 @@ from mkdocs.exceptions import Abort
 
 ROOT = Path(__file__).parents[1]
 SITE = ROOT / "build" / "site"
-PUBLISHED = ("*.md", "docs/**/*.md", "docs/**/*.svg", "docs/*.css", "examples/**/*.py", "examples/**/*.yml")
+PUBLISHED = (
+    "*.md",
+    "docs/**/*.md",
+    "docs/**/*.svg",
+    "docs/*.css",
+    "docs/*.sql",
+    "benchmarks/README.md",
+    "examples/**/*.py",
+    "examples/**/*.yml",
+)
 
 FOR_ASSISTANTS = """\
 # dura

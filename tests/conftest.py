@@ -179,7 +179,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 @pytest.fixture
 def count(record_property: Callable[[str, object], None]) -> Count:
-    """Says how often something was tried, for docs/explanation/guarantees.md."""
+    """Says how often something was tried, for `--counts`."""
     return counter(record_property)
 
 

@@ -1,4 +1,4 @@
-"""The generated parts of the documentation are up to date: images, the table of keys, the table of what the tests tried."""
+"""The generated parts of the documentation are up to date: the images and the table of keys."""
 
 from __future__ import annotations
 
@@ -11,8 +11,6 @@ import sys
 from pathlib import Path
 from types import ModuleType
 from xml.etree import ElementTree
-
-import pytest
 
 from docs.pages import DOCS, ROOT
 from dura_tui.settings.view_specs import VIEW_SPECS
@@ -68,23 +66,6 @@ def test_page_of_guarantees_names_tests_that_exist() -> None:
     named = set(re.findall(r"`(tests/[\w/.]+)`", GUARANTEES))
     assert len(named) > 10
     assert [name for name in named if not (ROOT / name).exists()] == []
-
-
-@pytest.mark.parametrize("folder", ["model", "interleavings", "crash", "soak", "fuzz", "hostile"])
-def test_page_of_guarantees_has_figures_of_every_search(folder: str) -> None:
-    assert f"| `tests/{folder}` |" in GUARANTEES, "run `make counts`"
-
-
-def test_table_of_counts_is_replaced_between_its_marks() -> None:
-    counts = script("counts.py")
-    found = {"python": "3.11.7", "sqlite": "3.40.1", "counts": {"crash": {"kills at statements": 1234}}}
-    page = counts.rewritten(GUARANTEES, found)
-    assert "| `tests/crash` | kills at statements | 1,234 |" in page
-    assert counts.rewritten(page, found) == page
-    between = re.compile(re.escape(counts.BEGIN) + ".*" + re.escape(counts.END), re.DOTALL)
-    assert between.sub("", page) == between.sub("", GUARANTEES)
-    with pytest.raises(ValueError, match="counts"):
-        counts.rewritten("no marks", found)
 
 
 def test_counts_of_tests_are_added_up_by_folder_and_over_runs(tmp_path: Path) -> None:

@@ -44,9 +44,16 @@ def harness(monkeypatch: pytest.MonkeyPatch) -> Any:
 
 @pytest.fixture
 def page(tmp_path: Path) -> Path:
-    copy = tmp_path / "benchmarks.md"
-    copy.write_bytes(PAGE.read_bytes())
-    return copy
+    """A copy of the page, with a copy of its details in the same place as in the repository."""
+    for file in (PAGE, ROOT / "benchmarks" / "README.md"):
+        copy = tmp_path / file.relative_to(ROOT)
+        copy.parent.mkdir()
+        copy.write_bytes(file.read_bytes())
+    return tmp_path / PAGE.relative_to(ROOT)
+
+
+def details_of(page: Path) -> str:
+    return (page.parents[1] / "benchmarks" / "README.md").read_text("utf-8")
 
 
 def row_result(harness: Any, key: str, **rounds: list[float]) -> Any:
@@ -173,7 +180,7 @@ def test_page_names_the_rows_that_dura_loses(page: Path, harness: Any) -> None:
         "recovery": row_result(harness, "seconds", dura=[3, 3, 3], DBOS=[2, 2, 2]),
     }
     harness("report").publish(harness("results").Results(rows), page)
-    assert page.read_text("utf-8").split("### Where dura loses\n\n")[1].split("\n\n")[0].splitlines() == [
+    assert page.read_text("utf-8").split("<!-- losses -->\n\n")[1].split("\n\n")[0].splitlines() == [
         "- Empty tasks, 1 worker: 65.0/s, against 100/s for huey.",
         "- Recovery after `kill -9`, `Dura`: 3.00 s, against 2.00 s for DBOS.",
     ]
@@ -195,10 +202,27 @@ def test_page_counts_a_ratio_within_the_noise_as_a_tie(
 ) -> None:
     rows = {"latency": row_result(harness, "seconds", dura=seconds, huey=[1, 1, 1])}
     harness("report").publish(harness("results").Results(rows), page)
-    text = page.read_text("utf-8")
-    [line] = [line for line in text.splitlines() if line.startswith("| From spawn to start ")]
+    [line] = [line for line in details_of(page).splitlines() if line.startswith("| From spawn to start ")]
     assert line.split("|")[-2].strip() == expected
-    assert ("### Where dura loses" in text) == (expected == "**worse**")
+    assert ("- From spawn to start: " in page.read_text("utf-8")) == (expected == "**worse**")
+
+
+@pytest.mark.parametrize(("seconds", "quartiles"), [([2], "measured once"), ([2, 2, 2], "2.00 to 2.00")])
+def test_only_a_repeated_measurement_has_quartiles(
+    seconds: list[float], quartiles: str, harness: Any
+) -> None:
+    rows = {"latency": row_result(harness, "seconds", dura=seconds, huey=[1] * len(seconds))}
+    line = harness("report").report(harness("results").Results(rows)).splitlines()[2]
+    assert line.split("|")[-3].strip() == quartiles
+
+
+def test_a_title_names_one_row_on_both_pages(harness: Any) -> None:
+    rows = harness("rows")
+    named = {
+        *((row.title, row.id) for row in rows.PUBLISHED),
+        *((title, name) for name, title in rows.HEADLINES.items()),
+    }
+    assert len({title for title, _ in named}) == len(named)
 
 
 def test_page_has_a_chart_that_compares_dura_with_the_fastest_other_product(page: Path, harness: Any) -> None:
@@ -227,13 +251,13 @@ def test_page_says_whether_its_rows_share_a_commit_and_a_machine(page: Path, har
     rows["spawn"].commit, rows["spawn"].machine = "def5678", {"processor": "Other"}
     harness("report").publish(harness("results").Results(rows), page)
     assert "at 2 different commits of dura, on more than one machine." in page.read_text("utf-8")
-    assert "- Commit def5678: `spawn`" in page.read_text("utf-8").split("**Machine:** Other.")[1]
+    assert "- Commit def5678: `spawn`" in details_of(page).split("**Machine:** Other.")[1]
 
 
 def test_page_shows_a_rate_limit_that_was_exceeded_in_only_one_round(page: Path, harness: Any) -> None:
     rows = {"rates": row_result(harness, "steps busiest", dura=[1.0, 1.04, 0.98])}
     harness("report").publish(harness("results").Results(rows), page)
-    assert re.search(r"Rate limit, steps: busiest second +\| +104 % ", page.read_text("utf-8"))
+    assert re.search(r"Rate limit, steps: busiest second +\| +104 % ", details_of(page))
 
 
 def test_interrupted_run_keeps_its_finished_rows_and_the_earlier_ones(
@@ -267,11 +291,11 @@ def test_interrupted_run_keeps_its_finished_rows_and_the_earlier_ones(
 
     rows = results.load_results(saved).rows
     assert (rows["empty"].series[0].rounds, rows["spawn"]) == ([{"rate": 22.2}], earlier["spawn"])
-    assert all(figure in page.read_text("utf-8") for figure in ("22.2/s", "11.1/s"))
+    assert all(figure in details_of(page) for figure in ("22.2/s", "11.1/s"))
 
 
 def test_page_shows_the_saved_results(page: Path, harness: Any) -> None:
     harness("report").publish(harness("results").load_results(ROOT / "benchmarks" / "results.json"), page)
-    for name in (PAGE.name, harness("report").CHART):
+    for name in (PAGE.name, harness("report").CHART, harness("report").DETAILS):
         written, committed = ((folder / name).read_text("utf-8") for folder in (page.parent, PAGE.parent))
         assert written == committed, "run `python -m benchmarks --rewrite`"

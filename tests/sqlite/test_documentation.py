@@ -15,7 +15,6 @@ import pytest
 
 import dura
 from docs.pages import DOCS, ROOT, Block, blocks
-from docs.test_reference_pages import MOVING
 from dura import ClaimedTask, Context, Dura, DurableEngine, run_workers
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
@@ -26,6 +25,7 @@ from support.stores import plain
 
 SOURCE = Path(dura.__file__).parents[1]
 SCHEMA = DOCS / "reference" / "schema.md"
+WAY_BACK = DOCS / "back-to-1.3.0.sql"
 
 
 def test_every_function_of_the_path_is_called(path: Path) -> None:
@@ -118,9 +118,8 @@ def test_an_upgraded_store_can_go_back_as_the_page_says(tmp_path: Path) -> None:
     engine = DurableEngine(path)
     assert engine.upgrade_report
     engine.close()
-    [script] = blocks(MOVING, "sql")
     with plain(path) as connection:
-        connection.executescript(script.text)
+        connection.executescript(WAY_BACK.read_text("utf-8"))
         for table, columns in COLUMNS_1_3_0.items():
             assert [row[1] for row in connection.execute(f"PRAGMA table_info({table})")] == columns.split()
         triggers = connection.execute("SELECT count(*) FROM sqlite_master WHERE type = 'trigger'").fetchone()
@@ -134,8 +133,7 @@ def test_an_upgraded_store_can_go_back_as_the_page_says(tmp_path: Path) -> None:
 
 
 def test_a_store_made_here_cannot_go_back_that_way(engine: DurableEngine, path: Path) -> None:
-    [script] = blocks(MOVING, "sql")
     with plain(path) as connection:
         with pytest.raises(sqlite3.OperationalError):
-            connection.executescript(script.text)
+            connection.executescript(WAY_BACK.read_text("utf-8"))
         connection.execute("ROLLBACK")

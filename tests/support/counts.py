@@ -1,4 +1,4 @@
-"""Adds up the numbers that tests report with the fixture `count`, for the table in docs/explanation/guarantees.md.
+"""Adds up the numbers that tests report with the fixture `count`, to show how much the searches try.
 
 A test calls `count("kills at statements", 12)`. `pytest --counts FILE` adds these numbers to those in FILE, by the folder of the test. Only
 tests that passed count.
