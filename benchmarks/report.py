@@ -134,16 +134,10 @@ def _summary(lines: Sequence[Comparison], rows: Sequence[RowResult]) -> str:
         origin += " Compare the two figures within a row, but not the figures of different rows."
     else:
         origin += f" The machine was: {_machine(rows[0])}."
-    ties = (
-        f"A comparison is a **tie** if dura is within {NOISE * 100:.0f} % of the other figure, so a ratio of 1.03 is "
-        "neither a win nor a loss. It is also a tie if the repetitions of the measurement disagree about which side "
-        "is ahead, that is, if 1 lies between the quartiles of their ratios."
-    )
     return "\n\n".join(
         [
             f"![A bar chart of the table below]({CHART})",
             _table(("What", "dura", "Compared with", "Its figure", "Result for dura"), cells, "lrlrl"),
-            _paragraph(ties),
             _paragraph(origin),
         ]
     )
@@ -162,7 +156,12 @@ def _losses(rows: dict[str, RowResult]) -> str:
 
 
 def _details(rows: dict[str, RowResult]) -> str:
-    parts = []
+    ties = (
+        f"A comparison is a **tie** if dura is within {NOISE * 100:.0f} % of the other figure, so a ratio of 1.03 is "
+        "neither a win nor a loss. It is also a tie if the repetitions of the measurement disagree about which side "
+        "is ahead, that is, if 1 lies between the quartiles of their ratios."
+    )
+    parts = [_paragraph(ties)]
     for store, on_server in (("SQLite", False), ("PostgreSQL", True)):
         if here := {name: row for name, row in rows.items() if ROWS[name].ours.on_server == on_server}:
             parts += [f"### On {store}", _results_table(_published_lines(here))]
