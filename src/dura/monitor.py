@@ -20,7 +20,7 @@ from dura.records.requests import check_types
 from dura.redaction import Redaction
 from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
 from dura.store.queries.snapshot import snapshot
-from dura.store.queries.tasks import StepTotals, find_tasks
+from dura.store.queries.tasks import Caches, find_tasks
 from dura.store.sqlite.disk_space import low_disk
 from dura.store.sqlite.read_transaction import in_read_transaction
 from dura.store.sqlite.reading import Reader
@@ -85,7 +85,7 @@ class Monitor:
             self._reader = reading.ServerReader(address, self._clock)
         else:
             self._reader = Reader(self.path)
-        self._step_totals = StepTotals()
+        self._caches = Caches()
 
     def snapshot(self, want: Want = _JUST_THE_COUNTS) -> Snapshot:
         """Read the parts that `want` asks for. All parts are read in one transaction, so they agree with each other.
@@ -107,7 +107,7 @@ class Monitor:
         check_types(want, Want, "want")
         began = time.perf_counter()
         taken = self._read(
-            lambda tx, source: snapshot(tx, source, want, self._step_totals), complete=want.complete
+            lambda tx, source: snapshot(tx, source, want, self._caches), complete=want.complete
         )
         if want.holdups:
             disk = low_disk(self.path) if isinstance(self._reader, Reader) else None
@@ -140,7 +140,7 @@ class Monitor:
         """
         check_text(part, "part")
         check_integer(limit, "limit", least=0)
-        found = self._read(lambda tx, _: find_tasks(tx, part, limit, self._step_totals), complete=True)
+        found = self._read(lambda tx, _: find_tasks(tx, part, limit, self._caches), complete=True)
         return self._redacted(found)
 
     def close(self) -> None:

@@ -18,7 +18,7 @@ from dura.monitor import Monitor
 from dura.records import TaskPage, TaskQuery, Want
 from dura.store.queries.read_transaction import ReadStatus
 from dura.store.queries.task_list import task_page
-from dura.store.queries.tasks import StepTotals
+from dura.store.queries.tasks import Caches
 from dura.store.sqlite.read_transaction import FileReadTransaction
 from dura.store.sqlite.reading import Reader
 from dura.store.sqlite.versions import statements
@@ -188,7 +188,7 @@ class Impatient(FileReadTransaction):
 def look_briefly(path: Address, now: datetime, query: TaskQuery) -> TaskPage:
     def view(connection: Any, source: ReadStatus) -> TaskPage:
         with closing(Impatient(connection, str(path), now)) as look:
-            return task_page(look, query, StepTotals())
+            return task_page(look, query, Caches())
 
     with closing(Reader(str(path))) as reader:
         return reader.read(view)

@@ -21,7 +21,7 @@ from dura.records import TaskQuery, Want
 from dura.store.core.connection import Row, Values
 from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
 from dura.store.queries.snapshot import snapshot
-from dura.store.queries.tasks import StepTotals, find_tasks
+from dura.store.queries.tasks import Caches, find_tasks
 from dura.store.sqlite.read_transaction import FileReadTransaction
 from dura.store.sqlite.reading import Reader
 from released.dumps import restore
@@ -63,7 +63,7 @@ def plans(path: Path, clock: ManualClock, view: Callable[[ReadTransaction], obje
 
 def wanted(want: Want) -> Callable[[ReadTransaction], object]:
     source = ReadStatus(reading="still", size=0, wal_size=0)
-    return lambda look: snapshot(look, source, want, StepTotals())
+    return lambda look: snapshot(look, source, want, Caches())
 
 
 def listed(query: TaskQuery) -> Callable[[ReadTransaction], object]:
@@ -71,11 +71,11 @@ def listed(query: TaskQuery) -> Callable[[ReadTransaction], object]:
 
     def view(look: ReadTransaction) -> None:
         source = ReadStatus(reading="still", size=0, wal_size=0)
-        page = snapshot(look, source, Want(tasks=query), StepTotals()).tasks
+        page = snapshot(look, source, Want(tasks=query), Caches()).tasks
         assert page is not None
         if page.next_page is not None:
             following = replace(query, limit=1, after=page.next_page)
-            snapshot(look, source, Want(tasks=following), StepTotals())
+            snapshot(look, source, Want(tasks=following), Caches())
 
     return view
 
@@ -241,7 +241,7 @@ def test_waits_of_a_run_are_found_by_the_run(store: Path, clock: ManualClock) ->
 
 
 def test_finding_a_task_reads_the_ids_alone(store: Path, clock: ManualClock) -> None:
-    found = plans(store, clock, lambda look: find_tasks(look, "ab", 5, StepTotals()))
+    found = plans(store, clock, lambda look: find_tasks(look, "ab", 5, Caches()))
     (by_part,) = (lines for sql, lines in found.items() if "instr" in sql)
     assert by_part == ["SEARCH tasks USING COVERING INDEX sqlite_autoindex_tasks_1 (task_id>?)"]
 

@@ -26,7 +26,7 @@ from dura.records.redacted import redacted
 from dura.redaction import Redaction
 from dura.states import TERMINAL
 from dura.store.queries.task_ids import ids_to_replay
-from dura.store.queries.tasks import StepTotals, find_tasks
+from dura.store.queries.tasks import Caches, find_tasks
 from dura.store.read_only import ReadOnlyDatabase, WriteRefused, all_rows
 
 __all__ = [
@@ -121,7 +121,7 @@ class TaskFinder:
 
     def find_tasks(self, part: str, limit: int) -> tuple[TaskRow, ...]:
         """See `Monitor.find_tasks`."""
-        found = self._database.read_as_monitor(lambda tx: find_tasks(tx, part, limit, StepTotals()))
+        found = self._database.read_as_monitor(lambda tx: find_tasks(tx, part, limit, Caches()))
         return found if self._redaction is None else redacted(found, self._redaction)
 
     def close(self) -> None:

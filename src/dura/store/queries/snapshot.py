@@ -37,7 +37,7 @@ from dura.store.queries.recent import task_times, throughput
 from dura.store.queries.runs import deferred_tasks, leases, next_expiry, sleepers
 from dura.store.queries.state import audit, audit_page, find_keys, in_use, keys, namespaces, one_key
 from dura.store.queries.steps import retrying_tasks
-from dura.store.queries.tasks import StepTotals, chosen_tasks, find_tasks, finished_steps, removable
+from dura.store.queries.tasks import Caches, chosen_tasks, find_tasks, finished_steps, removable
 from dura.store.queries.why.holdups import holdups, why
 from dura.store.queries.why.ready import Surroundings
 from dura.store.queries.workers import workers
@@ -45,7 +45,7 @@ from dura.store.queries.workers import workers
 P = ParamSpec("P")
 
 
-def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTotals) -> Snapshot:
+def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, caches: Caches) -> Snapshot:
     """Return everything wanted, and what every snapshot has: the file, the counts, and how much work is ready.
 
     Raises:
@@ -65,15 +65,15 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         parts["paused"], parts["queue_limits"], mark = restrictions(tx)
         if mark is not None:
             parts["moved"], parts["copy_stage"] = mark.what, mark.stage
-    read("endangered", totals.leases.endangered)
+    read("endangered", caches.leases.endangered)
     if want.leases:
-        read("leases", leases, want.leases, want.where, totals.params)
+        read("leases", leases, want.leases, want.where, caches.params)
     if want.sleepers:
-        read("sleepers", sleepers, want.sleepers, want.where, totals.params)
+        read("sleepers", sleepers, want.sleepers, want.where, caches.params)
     if want.task_id is not None:
         from dura.store.queries.task_detail import task_detail
 
-        read("task", task_detail, want.task_id, totals)
+        read("task", task_detail, want.task_id, caches)
     has_chain = parts.get("task") is not None and parts["task"].task.state in LIVE
     # The reasons of tasks depend on the pools, the workers and the queues.
     reasons = want.holdups or has_chain
@@ -102,7 +102,7 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
     if want.template is not None:
         read("template", payload_template, want.template)
     if want.failures:
-        read("failures", failures, want.failures, totals.params)
+        read("failures", failures, want.failures, caches.params)
     if want.failure_groups is not None:
         read("failure_groups", failure_groups, want.failure_groups, want.where)
     if want.failed_tasks is not None:
@@ -123,7 +123,7 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
         read("holdups", holdups, _surroundings(parts))
         read("failing_jobs", failing_jobs)
         read("failing_processes", failing_processes, parts["pools"], parts["workers"])
-        read("mixed_code", totals.code.mixed, parts["pools"])
+        read("mixed_code", caches.code.mixed, parts["pools"])
         read("unfinished_since", unfinished_since, parts["counts"])
     if want.symptoms:
         read("failing", failing_tasks, parts["counts"], SAMPLE)
@@ -159,7 +159,7 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
     if want.tasks is not None:
         from dura.store.queries.task_list import task_page
 
-        read("tasks", task_page, want.tasks, totals)
+        read("tasks", task_page, want.tasks, caches)
     if want.matching:
         from dura.store.queries.task_list import count_tasks
 
@@ -185,11 +185,11 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, totals: StepTo
     if want.audit_query is not None:
         read("audit_page", audit_page, want.audit_query)
     if want.find is not None:
-        read("found", find_tasks, want.find, want.found, totals, by_key=True)
+        read("found", find_tasks, want.find, want.found, caches, by_key=True)
     if want.known:
         read("known", known_words)
     if want.chosen:
-        read("chosen", chosen_tasks, want.chosen, totals)
+        read("chosen", chosen_tasks, want.chosen, caches)
     if want.finished_steps:
         read("finished_steps", finished_steps, want.finished_steps)
     if want.removable is not None:

@@ -19,6 +19,7 @@ from dura.records import (
     Waiter,
 )
 from dura.records.constants import MOST_WAITS, NOT_STEPS
+from dura.records.outcomes import Ending
 from dura.records.steps import INSTANTS
 from dura.reserved import FAILURE_KEY, NOTICE_OF
 from dura.states import OutcomeKind, State
@@ -49,7 +50,7 @@ from dura.store.queries.read_transaction import (
 )
 from dura.store.queries.runs import awaited_event, excused_kills, loss_of
 from dura.store.queries.steps import abandoned_steps, result_forms, retries_of, unfit_payload
-from dura.store.queries.tasks import StepTotals, chosen_tasks, task_rows
+from dura.store.queries.tasks import Caches, chosen_tasks, task_rows
 
 _DETAIL_VALUE_LIMIT: Final = 256 * 1024
 """Maximum length of a stored value in the details of a task, in characters."""
@@ -81,7 +82,7 @@ _TOPIC: Final = f"""
 """  # noqa: S608 - a constant
 
 
-def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDetail | None:
+def task_detail(tx: ReadTransaction, task_id: str, caches: Caches) -> TaskDetail | None:
     """Return everything about one task; None if it is not in the store."""
     has_children = _HAS_CHILDREN if "tasks_children" in tx.indexes else "FALSE"
     row = tx.first(
@@ -93,13 +94,13 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
         """,  # noqa: S608 - constants
         (*[_DETAIL_VALUE_LIMIT + 1] * 3, task_id),
     )
-    tasks = task_rows(tx, [row["seq"]], totals) if row else ()
+    tasks = task_rows(tx, [row["seq"]], caches) if row else ()
     if not row or not tasks:
         return None
-    parents = chosen_tasks(tx, [tasks[0].parent_id], totals) if tasks[0].parent_id else ()
+    parents = chosen_tasks(tx, [tasks[0].parent_id], caches) if tasks[0].parent_id else ()
     meta = json_of(row["meta"])
     notice_of = str(meta[NOTICE_OF]) if isinstance(meta, dict) and NOTICE_OF in meta else None
-    reported = chosen_tasks(tx, [notice_of], totals) if notice_of else ()
+    reported = chosen_tasks(tx, [notice_of], caches) if notice_of else ()
     restarts = row["restarts"] if isinstance(row["restarts"], int) else 0
     attempts, waits = _in_rounds(_attempts(tx, tasks[0]), restarts), _waits(tx, task_id)
     paused, queue_limits, _ = restrictions(tx)
@@ -125,7 +126,7 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
         limit=limit,
         worker_gone=_worker_gone(tx, attempts),
         parent=parents[0] if parents else None,
-        family=_family(tx, task_id, totals) if row["has_children"] else None,
+        family=_family(tx, task_id, caches) if row["has_children"] else None,
         meta=None if row["meta"] is None else shortened(str(row["meta"]), _DETAIL_VALUE_LIMIT),
         notice_of=notice_of,
         reported=reported[0] if reported else None,
@@ -142,15 +143,15 @@ def task_detail(tx: ReadTransaction, task_id: str, totals: StepTotals) -> TaskDe
 
 def _can_skip_undo(row: Row, checkpoints: Sequence[CheckpointRow]) -> bool:
     """Whether a requeue without undo steps is worth offering. `operations/intact.py` decides."""
-    ending, owed = json_of(row["ending"]), steps_under(json_of(row["owed"]), "steps")
-    if not isinstance(ending, dict) or ending.get("undone") or ending.get("state") != State.FAILED:
+    ending, owed = Ending.if_readable(row["ending"]), steps_under(json_of(row["owed"]), "steps")
+    if ending is None or ending.is_undone or ending.is_cancelled:
         return False
-    return bool(ending.get("intact")) and not any(step.name in owed for step in checkpoints)
+    return ending.is_intact and not any(step.name in owed for step in checkpoints)
 
 
-def _family(tx: ReadTransaction, task_id: str, totals: StepTotals) -> Family:
+def _family(tx: ReadTransaction, task_id: str, caches: Caches) -> Family:
     children, rows = families.count_children(tx, task_id), families.tree(tx, task_id)
-    tasks = {task.task_id: task for task in task_rows(tx, [row["seq"] for row in rows], totals)}
+    tasks = {task.task_id: task for task in task_rows(tx, [row["seq"] for row in rows], caches)}
     counts = families.count_descendants(tx, task_id)
     return Family(
         children=children,

@@ -36,7 +36,7 @@ from dura.states import TERMINAL, State
 from dura.store.queries.conditions import ERROR, STEPS_DONE, end_bound, matches, single_value
 from dura.store.queries.questions import questions_of
 from dura.store.queries.read_transaction import LAST_ROWID, OutOfTimeError, ReadTransaction, distinct
-from dura.store.queries.tasks import StepTotals, task_rows
+from dura.store.queries.tasks import Caches, task_rows
 
 Key = tuple[Any, ...]
 """The values that tasks are sorted by. The last is a rowid, so that no two tasks have the same key."""
@@ -53,7 +53,7 @@ _MOST_QUEUES: Final = 500
 """Maximum number of queues whose pending tasks are merged."""
 
 
-def task_page(tx: ReadTransaction, query: TaskQuery, totals: StepTotals) -> TaskPage:
+def task_page(tx: ReadTransaction, query: TaskQuery, caches: Caches) -> TaskPage:
     """Return a page of tasks. With `due` and no condition on the state, only sleeping and running tasks are listed.
 
     Raises:
@@ -81,7 +81,7 @@ def task_page(tx: ReadTransaction, query: TaskQuery, totals: StepTotals) -> Task
         found, last, sorted_of = _sorted_page(search, scan, sort, after, limit)
     truncated = tx.truncated
     tx.restart_clock()
-    tasks = task_rows(tx, found, totals)
+    tasks = task_rows(tx, found, caches)
     asked = questions_of(tx, (task.wake_event for task in tasks))
     return TaskPage(
         query=query,

@@ -81,12 +81,6 @@ class StepTotals:
     def __init__(self) -> None:
         self._totals: dict[str, int | None] = {}
         self._read_at: datetime | None = None
-        self.params = ParamsCache()
-        """The parameters that lists keep between snapshots."""
-        self.leases = LeaseWatch()
-        """The leases that are followed from snapshot to snapshot."""
-        self.code = CodeComparison()
-        """The differences between the pools' code, which are kept until the pools change."""
 
     def of(self, tx: ReadTransaction, names: set[str]) -> dict[str, int | None]:
         """Return the number of steps by name; None if no task of that name was completed lately."""
@@ -108,17 +102,30 @@ class StepTotals:
         return self._totals
 
 
-def task_rows(tx: ReadTransaction, rowids: Sequence[int], totals: StepTotals) -> tuple[TaskRow, ...]:
+class Caches:
+    """A monitor keeps these from one snapshot to the next."""
+
+    def __init__(self) -> None:
+        self.step_totals = StepTotals()
+        self.params = ParamsCache()
+        """The parameters that lists keep between snapshots."""
+        self.leases = LeaseWatch()
+        """The leases that are followed from snapshot to snapshot."""
+        self.code = CodeComparison()
+        """The differences between the pools' code, which are kept until the pools change."""
+
+
+def task_rows(tx: ReadTransaction, rowids: Sequence[int], caches: Caches) -> tuple[TaskRow, ...]:
     """Return the tasks with these rowids, in this order."""
     # The next page begins behind these tasks, so a row that was lost here would never be listed.
     with tx.completely():
         rows = {row["seq"]: row for row in tx.rows(_ROWS, (json.dumps(rowids),))}
     found = [rows[rowid] for rowid in rowids if rowid in rows]
-    expected = totals.of(tx, {row["name"] for row in found if row["steps"] is None})
+    expected = caches.step_totals.of(tx, {row["name"] for row in found if row["steps"] is None})
     retries = next_retries(tx, found)
     return tuple(
         _task_row(tx, row, expected, retries.get(row["task_id"]), params)
-        for row, params in zip(found, totals.params.of(tx, found), strict=True)
+        for row, params in zip(found, caches.params.of(tx, found), strict=True)
     )
 
 
@@ -192,7 +199,7 @@ def _error_line(reason: str | None) -> str | None:
 
 
 def find_tasks(
-    tx: ReadTransaction, part: str, limit: int, totals: StepTotals, *, by_key: bool = False
+    tx: ReadTransaction, part: str, limit: int, caches: Caches, *, by_key: bool = False
 ) -> tuple[TaskRow, ...]:
     """Return the task with this id or with a run of this id; else tasks whose ids contain it, the latest ids first.
 
@@ -219,7 +226,7 @@ def find_tasks(
         if by_key and len({row[0] for row in rows}) < limit:
             rows += _with_name(tx, part, limit)
     tx.restart_clock()
-    return task_rows(tx, list(dict.fromkeys(row[0] for row in rows))[:limit], totals)
+    return task_rows(tx, list(dict.fromkeys(row[0] for row in rows))[:limit], caches)
 
 
 def _with_key(tx: ReadTransaction, part: str, limit: int) -> list[Row]:
@@ -261,14 +268,14 @@ _UNUSED_EVENTS: Final = """
 """
 
 
-def chosen_tasks(tx: ReadTransaction, ids: Sequence[str], totals: StepTotals) -> tuple[TaskRow, ...]:
+def chosen_tasks(tx: ReadTransaction, ids: Sequence[str], caches: Caches) -> tuple[TaskRow, ...]:
     """Return the tasks with these ids that still exist, in this order."""
     rows = tx.rows(
         "SELECT t.task_id, t.rowid AS seq FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value",
         (json.dumps(ids),),
     )
     found = {row["task_id"]: row["seq"] for row in rows}
-    return task_rows(tx, [found[task_id] for task_id in ids if task_id in found], totals)
+    return task_rows(tx, [found[task_id] for task_id in ids if task_id in found], caches)
 
 
 def finished_steps(tx: ReadTransaction, ids: Sequence[str]) -> tuple[StepCount, ...]:
