@@ -93,9 +93,7 @@ def _as_directive(name: str) -> str:
     options = {
         "members": [member.name for member in _members(name)],
         # Other classes have internal bases, and their attributes start with internal values.
-        "show_bases": found.is_class
-        and found.module.path.startswith(("dura.errors", "dura.testing"))
-        and found.name != "Sandbox",
+        "show_bases": found.is_class and found.module.path.startswith(("dura.errors", "dura.testing")),
         "show_attribute_values": found.is_attribute or "dataclass" in found.labels,
         "merge_init_into_class": _shows_constructor(found),
     }

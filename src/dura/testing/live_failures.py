@@ -13,6 +13,7 @@ from dura.app.running.reasons import in_one_line
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine
 from dura.errors import StepFailed, TaskFailed, TaskNotFound
+from dura.records import FullTaskInfo
 from dura.states import TERMINAL
 from dura.store.lifecycle.failure_reasons import Origin, origin_in
 from dura.store.lifecycle.outcomes import peek
@@ -61,10 +62,10 @@ class LiveFailures:
             for step, error, _ in reversed(self._failures[each].values()):
                 if step is not None and engine.database.read(partial(peek, task_id=each, step=step)):
                     continue
-                if (name := _name_if_waiting(engine, each, task_id)) is not None:
+                if (task := descendant(engine, each, task_id)) is not None and task.state not in TERMINAL:
                     self._restore(each, error, set())
                     what = "The function" if step is None else f"Step {step!r}"
-                    whose = "" if each == task_id else f" of task {each} ({name})"
+                    whose = "" if each == task_id else f" of task {each} ({task.name})"
                     return f"{what}{whose} waits for its next attempt, after {in_one_line(error)}", error
         return None
 
@@ -109,8 +110,8 @@ def _with_members(error: BaseException) -> Iterator[BaseException]:
         yield from _with_members(member)
 
 
-def _name_if_waiting(engine: DurableEngine, task_id: str, ancestor: str) -> str | None:
-    """The name of a task that has not ended, if it is `ancestor` or descends from it."""
+def descendant(engine: DurableEngine, task_id: str, ancestor: str) -> FullTaskInfo | None:
+    """Return a task if it is `ancestor` or descends from it, and otherwise None."""
     try:
         task = above = engine.database.read(partial(full_info, task_id=task_id))
         while above.task_id != ancestor:
@@ -119,4 +120,4 @@ def _name_if_waiting(engine: DurableEngine, task_id: str, ancestor: str) -> str 
             above = engine.database.read(partial(full_info, task_id=above.parent_id))
     except TaskNotFound:  # It is in another store, or cleanup has removed it.
         return None
-    return None if task.state in TERMINAL else task.name
+    return task

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from concurrent.futures import Future
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
 from dura.app.application import Dura
 from dura.app.declaring.providers import SandboxProvider, WaitsForTasks
@@ -14,13 +13,13 @@ from dura.app.declaring.steps import StepCall
 from dura.app.running.calling_code import run_in_context
 from dura.current import current
 from dura.engine import DurableEngine
-from dura.errors import EventTimeout, InvalidValue, NotStorable, TaskFailed
+from dura.errors import InvalidValue, NotStorable, TaskFailed
 from dura.locks import RLock
 from dura.store.core.frameworks import driver_connection, is_a
 from dura.store.core.held_writes import HeldWrites, Markers
 from dura.store.core.transaction import Transaction
 from dura.store.sqlite.markers import FileMarkers
-from dura.testing.asking import explained, undo_question_in
+from dura.testing.endings import DrainingEndings
 from dura.testing.live_failures import LiveFailures
 from dura.testing.mocks import MockResults, dump_mock
 from dura.values import Codec
@@ -28,24 +27,30 @@ from dura.values import Codec
 R = TypeVar("R")
 
 
-class _Sandbox(Protocol):
-    """What the provider needs of its sandbox."""
-
-    immediate: bool
-    _engines: dict[str, DurableEngine]
-
-    def drain(self) -> int: ...
-
-    def _drain_unasked(self) -> int: ...
-
-    def _open_store(self, app: Dura) -> DurableEngine: ...
-
-
 class TemporaryStores(SandboxProvider):
-    """Gives applications the stores of one sandbox. Their own engines stay as they are, for afterwards."""
+    """Gives applications the stores of one sandbox. Their own engines stay as they are, for afterwards.
 
-    def __init__(self, sandbox: _Sandbox, failures: LiveFailures, stack: ExitStack) -> None:
-        self._sandbox, self._failures, self._stack = sandbox, failures, stack
+    Args:
+        sandbox: The `Sandbox`, whose `drain` and `immediate` are used.
+        opened: Its stores, by the paths that they stand for.
+        open_store: Returns an application's temporary store, and creates it if necessary.
+        drain_unasked: Drains the sandbox in immediate mode, and returns the number of runs.
+        failures: The exceptions of its failed attempts.
+        stack: It is closed when the sandbox ends.
+    """
+
+    def __init__(
+        self,
+        sandbox: Any,
+        opened: Mapping[str, DurableEngine],
+        open_store: Callable[[Dura], DurableEngine],
+        drain_unasked: Callable[[], int],
+        failures: LiveFailures,
+        stack: ExitStack,
+    ) -> None:
+        self._sandbox, self.opened = sandbox, opened
+        self._open_store, self._drain_unasked = open_store, drain_unasked
+        self._failures, self._stack = failures, stack
         self._mocks = MockResults()
         self._lock = RLock()
         self._engines: dict[Dura, DurableEngine | None] = {}
@@ -59,16 +64,12 @@ class TemporaryStores(SandboxProvider):
         """Return the engine that `app.use` has got in the sandbox, or else the temporary store."""
         if (engine := self._engines.get(app)) is None:
             with self._lock:  # Two threads must not both create the store.
-                engine = self._engines[app] = self._sandbox._open_store(app)  # noqa: SLF001
+                engine = self._engines[app] = self._open_store(app)
         return engine
-
-    def opened_for(self, path: str) -> DurableEngine | None:
-        """Return the temporary store that stands for a path, or None if no application has used it."""
-        return self._sandbox._engines.get(path)  # noqa: SLF001
 
     def endings_of(self, app: Dura) -> WaitsForTasks:
         """Return endings that drain the sandbox instead of waiting."""
-        return self._endings.get(app) or _Endings(self._sandbox, self._failures, app)
+        return self._endings.get(app) or DrainingEndings(self._sandbox.drain, self._failures, app)
 
     def use(self, app: Dura, engine: DurableEngine | None, endings: WaitsForTasks | None) -> None:
         """See `SandboxProvider.use`."""
@@ -87,11 +88,11 @@ class TemporaryStores(SandboxProvider):
             or any(map(_is_writing, list(self._joined)))
         ):
             return False
-        return self._sandbox._drain_unasked() > 0  # noqa: SLF001
+        return self._drain_unasked() > 0
 
     def skips_pauses(self) -> bool:
         """Immediate mode has no pauses. Moving the clock instead would also run delayed tasks and schedules."""
-        return self._sandbox.immediate
+        return bool(self._sandbox.immediate)
 
     def note_step(self, task_id: str, step: StepCall) -> None:
         """Let a mock stand for the step's function."""
@@ -128,44 +129,6 @@ class TemporaryStores(SandboxProvider):
 
             self._server_markers = ServerMarkers(self._stack)
         return self._server_markers
-
-
-class _Endings:
-    """Runs what is due instead of waiting for workers."""
-
-    def __init__(self, sandbox: _Sandbox, failures: LiveFailures, app: Dura) -> None:
-        self._sandbox = sandbox
-        self._failures = failures
-        self._app = app
-
-    def future(self, task_id: str, after: int | None = None) -> Future[None]:  # noqa: ARG002
-        """A future that is done if the task has ended, and fails if it needs more time. Readers of a stream take its items first."""
-        engine = self._app.engine
-        self._sandbox.drain()
-        future: Future[None] = Future()
-        task = engine.get_task(task_id)
-        if task.state in ("completed", "failed", "cancelled"):
-            future.set_result(None)
-        elif (question := undo_question_in(engine, task_id)) is not None:
-            late = EventTimeout(f"task {task_id} has not ended. {explained(question, task_id)}")
-            if run_in_context() is None and (failed := self._failures.retrying(engine, question.task_id)):
-                late.__cause__ = failed[1]
-            future.set_exception(late)
-        elif (retrying := self._failures.retrying(engine, task_id)) is not None:
-            what, error = retrying
-            late = EventTimeout(
-                f"task {task_id} has not ended, it is {task.state}. {what}\nMove the clock with advance() to try again."
-            )
-            late.__cause__ = error if run_in_context() is None else None
-            future.set_exception(late)
-        else:
-            future.set_exception(
-                EventTimeout(
-                    f"task {task_id} has not ended, it is {task.state}. Move the clock with advance(), answer its question, or "
-                    "send or emit what it waits for. If it does not fit the code, the log says why."
-                )
-            )
-        return future
 
 
 def _is_writing(driver: Any) -> bool:

@@ -1,4 +1,4 @@
-"""Runs the tasks of a sandbox, and moves its clock."""
+"""`Sandbox`, which runs tasks and moves the clock, and `check_deploy`, which knows the sandbox's stores."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 import logging
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 from contextvars import copy_context
@@ -21,9 +21,12 @@ from dura.app.declaring import providers
 from dura.app.handle import Handle
 from dura.app.running.run_end import watching_failures
 from dura.app.task import Task, as_task
+from dura.checks import check_path
 from dura.current import CurrentClaim, current, new_thread
 from dura.engine import DurableEngine
 from dura.errors import EngineError
+from dura.records.dry_run import DeployReport
+from dura.redaction import Redaction
 from dura.states import TERMINAL
 from dura.store.core.settlement import Settlement
 from dura.testing.immediate import watch_commits
@@ -52,8 +55,78 @@ _NEVER_SECONDS: Final = 1000 * 365 * 86_400.0
 _CLOSE_SECONDS: Final = 5.0
 
 
-class BaseSandbox:
-    """Everything that a `Sandbox` does. That class has the description."""
+class Sandbox:
+    """A context manager in which every `Dura` uses a temporary store, and a clock that only you move.
+
+    Tasks that are not async run on the test's thread. Async tasks run on other threads, and get a new event
+    loop each time their function starts. An async client belongs to one loop, so open such clients inside
+    steps, or in a `serving` hook. With such a hook, the tasks share one loop. Progress and logs are stored when
+    a task ends or waits, and not while it is running, so a test of progress needs real workers.
+
+    **Results.** `handle.result()` drains the sandbox, and never waits:
+
+    - If the task has failed, it raises `TaskFailed`, with your own exception as the cause.
+    - If the task needs time, an answer, a message or an event, it raises `EventTimeout` at once.
+    - If the task or one of its children waits for another attempt, it raises `EventTimeout`, which names the
+      step or the function, and has its last exception as the cause.
+    - If the task or one of its children asks before its undo steps, it raises `EventTimeout`, which says so and
+      has the exception as the cause. Continue with `app.answer(handle, "again")`, or with `"fail"`.
+
+    These causes are for the test's code. Code inside a task gets the same causes as it does with real
+    workers. `handle.stream()` drains too. If the task has to wait, it yields the items so far, and then
+    raises `EventTimeout`.
+
+    **Immediate mode.** While `immediate` is true, these rules apply:
+
+    - `spawn`, `aspawn` and Django's `enqueue` return when the task has ended or has to wait. The result of
+      `enqueue` already has the final status.
+    - A task that another task spawns runs when the first task has ended or has to wait, and before the test's
+      own call returns.
+    - After an exception, further attempts follow without pauses. The exception is logged, and only `result()`
+      raises it.
+    - If the test answers a question, emits an event, sends a message or calls `cancel`, the task continues
+      before the call returns.
+    - A task that meets a delay, a sleep, `RetryAfter`, a rate or debouncing waits for `advance`, because the
+      clock does not move by itself.
+    - A task that is spawned in a transaction runs after the commit, and never after a rollback. The sandbox
+      notices the commits of `app.transaction()`, of Django's `atomic()` and of SQLAlchemy. Call `drain` after
+      a commit that you make directly on a connection of `sqlite3` or psycopg.
+
+    **Transactions.** A task that is spawned through `app.using(connection)` can run after the commit. With a
+    SQLAlchemy `Session` that is bound to the test's open `Connection`, it can run after `session.commit()`.
+    To follow your transaction, the sandbox attaches a temporary file to an SQLite connection. On PostgreSQL,
+    it uses a temporary table and one more connection. The sandbox accepts a connection to any database, so a
+    test cannot tell you that your real store is in another database than the connection.
+
+    **Mocks.** A mock of `unittest.mock` may stand for a step's function. It has no annotation, so the step
+    returns what the mock returns, also in replays, if that is another mock or a value of any type that dura can
+    store. With `Step(returns=...)`, the value must have that type. If a real function of a step or a task
+    returns a mock, its result is None, provided that its annotation allows None.
+
+    **freezegun.** It changes the time that your own code reads, and not the sandbox's clock. Set `now` if
+    the two must agree. Timeouts of steps and asyncio's timers keep running in real time.
+
+    **Django.** A `TestCase`, or a test with pytest-django's `db`, never commits. A task can therefore run
+    when your outermost `atomic()` block has ended, or at once if you spawn it outside of such a block.
+    Callbacks of `transaction.on_commit` still need `captureOnCommitCallbacks(execute=True)`.
+
+    A task that is not async sees the test's rows, because it uses the test's connection. So does an async
+    task that uses the async ORM or `sync_to_async`. A task sees only committed rows if it uses the ORM in
+    `asyncio.to_thread`, or if an async test calls `drain` or `spawn`. Test these two cases with
+    `TransactionTestCase` or `django_db(transaction=True)`.
+
+    Args:
+        now: The time at which the clock starts. The default is 1 January 2026, 09:00 UTC.
+        immediate: If true, each task runs as soon as it is spawned and committed.
+
+    Attributes:
+        now: The present time of all stores in the sandbox.
+        immediate: Whether the sandbox is in immediate mode. A test may change it.
+        run_schedules: While this is true, which is the default, the schedules of the applications that the
+            test has used spawn their tasks.
+    """
+
+    __module__ = "dura.testing"
 
     def __init__(
         self, now: datetime = datetime(2026, 1, 1, 9, tzinfo=UTC), *, immediate: bool = False
@@ -74,7 +147,9 @@ class BaseSandbox:
 
     def __enter__(self) -> Self:
         self._stack.callback(self._remove_folder)
-        provider = TemporaryStores(self, self._failures, self._stack)
+        provider = TemporaryStores(
+            self, self._engines, self._open_store, self._drain_unasked, self._failures, self._stack
+        )
         self._stack.enter_context(providers.for_process(provider))
         watch_commits(self._stack)
         self._stack.enter_context(django_connections.exempting_this_thread())
@@ -269,6 +344,109 @@ class BaseSandbox:
         finally:
             shared_loop.reset(loop)
             watching_failures.reset(before)
+
+
+class UnsafeDeploy(AssertionError):  # noqa: N818 - a failed test
+    """`check_deploy` has found that a stored task could repeat an effect or get stuck, or could not decide.
+
+    Attributes:
+        report: The `DeployReport`, which has the findings.
+    """
+
+    __module__ = "dura.testing"
+
+    def __init__(self, report: DeployReport) -> None:
+        from dura.presentation.dry_run import report_lines
+
+        super().__init__("\n".join(report_lines(report)))
+        self.report = report
+
+
+def check_deploy(
+    app: Dura,
+    *,
+    store: str | Path | None = None,
+    filter: str = "",  # noqa: A002
+    allow: Iterable[str] = (),
+    timeout: Duration = 10.0,
+) -> DeployReport:
+    """Replay a store's unfinished tasks against the code of `app`, as `dura replay` does.
+
+    The check calls no step and writes nothing. Unlike the command, this function leaves the rest of the
+    process alone. It therefore cannot stop the code between steps from writing through a thread or a
+    `DurableEngine` of its own.
+
+    It checks only the code up to where each task stands. A task that asks before its undo steps is judged by
+    what the answer `again` would do. If its function would fail by accident again, it is undecided.
+
+    These kinds of findings are unsafe. To accept a finding, pass the name that its entry mentions to `allow`.
+
+    - `renamed`: A new step or spawn would be made in the place of one that the task has finished or begun.
+      Allow the new step.
+    - `inserted`: A new call would be made before something that the task has recorded. Allow the new step, or
+      `restart`.
+    - `past_rounds`: One line, as in a loop, would make several new calls before something that the task has
+      recorded. Allow the new steps.
+    - `removed_patch`: The code no longer calls a `ctx.patched` that is false for the task. The task has stored
+      that answer, or it began before another task stored the patch as its first call. Allow the patch.
+    - `asked_again`: A question would be asked again, because it has changed or has another name. Allow the
+      question.
+    - `waits_again`: A sleep or another wait would begin again, because it has another name. Allow the new
+      wait.
+    - `stranded`: The task waits for an event or a message that the code does not wait for. Allow the old
+      wait.
+    - `lost_undo`: The task has registered an undo step, but the new code does not register it before the
+      place that the task has reached. Allow the undo step.
+    - `unknown_name`: The application has no task of this name. Allow the task.
+    - `unfit`: Parameters, a stored result or the result of a child do not fit. For a child, allow its spawn.
+    - `unfit_message`: An unread message would be set aside. Allow the receive.
+
+    These kinds are undecided:
+
+    - `needs_result`, `raises`, `writes` and `hangs`: The replay ends early, because the function needs the
+      result of a new call, raises an exception, writes through `app.engine` or a transaction, or exceeds the
+      timeout. Allow the task. Beyond the place that the task has reached, only a hang or an unintended
+      exception counts as undecided. After three tasks of one name have hung, the other tasks of that name
+      count as undecided without being replayed.
+    - `unreadable`: The task's rows are damaged.
+
+    These kinds are safe:
+
+    - `removed`: A recorded call is not made any more.
+    - `other_arguments`: A spawn now has other arguments, but would get the task that it spawned with the old
+      ones.
+
+    Args:
+        app: The application whose code is checked.
+        store: The file or address of the store. The default is the application's store, which in a `Sandbox`
+            is the sandbox's store.
+        filter: A filter that chooses the tasks to replay. By default, all unfinished tasks are replayed.
+        allow: The whole names of the steps, patches or tasks whose findings you accept. `*` stands for any
+            text.
+        timeout: How long a function may take between two calls of the context before its task counts as
+            undecided, as a duration. The default is 10 seconds.
+
+    Returns:
+        The report, if the deploy is safe.
+
+    Raises:
+        UnsafeDeploy: An effect could repeat, a task could get stuck, or the check cannot decide.
+        StoreError: The store does not exist, or cannot be read.
+    """
+    from dura.app.dry_run.survey import replay_tasks
+
+    clock = None
+    if store is None and isinstance(sandbox := providers.of_sandbox(), TemporaryStores):
+        # Opening it through the application would make that the deployed version.
+        database = (sandbox.opened.get(app.path) or app.engine).database
+        store, clock = database.address, database.options["clock"]
+    report = replay_tasks(
+        app, check_path(app.path if store is None else store, "store"), filter=filter, allow=allow, timeout=timeout,
+        redaction=Redaction.from_environment(), clock=clock,
+    )  # fmt: skip
+    if not report.is_safe:
+        raise UnsafeDeploy(report)
+    return report
 
 
 def _close(engine: DurableEngine) -> None:
