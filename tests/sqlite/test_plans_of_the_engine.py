@@ -33,10 +33,15 @@ SORTS_ONE_TASK = re.compile(
 )
 """Statements that return all outcomes, runs or children of one task in their order, or the streams of one step."""
 
+WITHIN_A_BATCH = re.compile(r"SCAN (batch|t|p)|USE TEMP B-TREE FOR (GROUP|ORDER) BY")
+"""What cleanup does with the one batch of tasks that it has read along an index."""
+
 
 def costs(statement: str, step: str) -> bool:
     """Whether the step's cost grows with the store."""
     step = step.replace("COVERING INDEX runs_", "INDEX runs_")  # Newer versions of SQLite need no row.
+    if statement.lstrip().startswith("WITH batch AS") and WITHIN_A_BATCH.fullmatch(step):
+        return False
     if "TEMP B-TREE" in step:
         return not SORTS_ONE_TASK.search(statement)
     if statement.startswith("SELECT count(*)") and step.endswith("USING INDEX runs_running"):

@@ -39,17 +39,18 @@ _UNDO_FAILED: Final = "UndoFailed"
 
 _OF_OTHER_KIND: Final = "{error} || ' ' || {name} NOT IN (SELECT value FROM json_each(:kinds))"
 
-_PARENT_STATE: Final = "(SELECT p.state FROM tasks p WHERE p.task_id = t.parent_id)"
+_WITH_PARENT: Final = "tasks t LEFT JOIN tasks p ON p.task_id = t.parent_id"
+"""SQLite reads through a task's params to reach its other columns. A join does so once for consecutive children of
+one parent, while a subquery would do it for each child."""
 
-_FAILED_WITH_IT: Final = "(SELECT p.task_id FROM tasks p WHERE p.task_id = t.parent_id AND +p.state = 'failed' AND +p.terminal_at >= t.terminal_at)"
+_FAILED_WITH_IT: Final = "p.state = 'failed' AND p.terminal_at >= t.terminal_at"
 
-_PARENT_ACKNOWLEDGED: Final = """
-    t.parent_id IS NOT NULL AND (SELECT 1 FROM tasks p WHERE p.task_id = t.parent_id AND +p.state = 'failed'
-                                 AND +p.terminal_at >= t.terminal_at AND p.acknowledged_run = p.last_attempt_run) IS NOT NULL
-"""
+_PARENT_ACKNOWLEDGED: Final = (
+    f"COALESCE({_FAILED_WITH_IT} AND p.acknowledged_run = p.last_attempt_run, FALSE)"
+)
 
 _HANDLED: Final = f"""
-    t.parent_id IS NOT NULL AND COALESCE({_PARENT_STATE}, 'failed') != 'failed' AND (
+    COALESCE(p.state, 'failed') != 'failed' AND (
         EXISTS (SELECT 1 FROM waits w WHERE w.event_name = '{CHILDREN_ENDED}' || t.parent_id || '/' || t.parent_step @for_each_row)
         OR EXISTS (SELECT 1 FROM checkpoints c WHERE c.task_id = t.parent_id AND c.updated_at >= t.terminal_at AND c.kind = CASE
             WHEN EXISTS (SELECT 1 FROM checkpoints s WHERE s.child_id = t.task_id @for_each_row)
@@ -104,9 +105,10 @@ def _failed(tx: ReadTransaction, since: str, condition: str = "TRUE", **values: 
         order = "t.terminal_at IS NOT NULL ORDER BY t.rowid"
     return tx.rows(
         with_fragments(f"""
-        SELECT t.task_id, t.task_name, t.terminal_at, {_FAILED_WITH_IT} AS failed_parent, {ERROR} AS type, {MESSAGE} AS message,
+        SELECT t.task_id, t.task_name, t.terminal_at, t.failed_parent, {ERROR} AS type, {MESSAGE} AS message,
                {sql_possible_give_up("r.failure_reason")} AS exception, {sql_origin_facts("r.failure_reason")}
-        FROM (SELECT t.task_id, t.task_name, t.terminal_at, t.parent_id, t.last_attempt_run FROM tasks t
+        FROM (SELECT t.task_id, t.task_name, t.terminal_at, t.last_attempt_run,
+                     CASE WHEN {_FAILED_WITH_IT} THEN p.task_id END AS failed_parent FROM {_WITH_PARENT}
               WHERE t.state = 'failed' AND COALESCE(t.acknowledged_run, '') != t.last_attempt_run AND {condition}
               AND NOT ({_PARENT_ACKNOWLEDGED}) AND NOT ({_HANDLED if tx.records_steps else "FALSE"}) AND {order} DESC LIMIT :most) t
         CROSS JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.terminal_at >= :since

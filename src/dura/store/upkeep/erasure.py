@@ -42,17 +42,17 @@ _BY_ID: Final = "json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value"
 _BY_PARENT: Final = "json_each(?) pick CROSS JOIN tasks t ON t.parent_id = pick.value"
 
 _MAY_NEED: Final = f"""
-    WITH needed AS MATERIALIZED (SELECT t.task_id, t.parent_id, t.kept_for FROM {_BY_ID} WHERE {retention.IS_KEPT})
+    {retention.with_judged(_BY_ID)}, needed AS MATERIALIZED (SELECT task_id, parent_id, kept_for FROM judged WHERE is_kept)
     SELECT link.needed, link.holder FROM (
         SELECT task_id AS needed, parent_id AS holder FROM needed
         UNION SELECT task_id, kept_for FROM needed
         UNION SELECT needed.task_id, c.task_id FROM needed CROSS JOIN checkpoints c ON c.child_id = needed.task_id
         UNION SELECT needed.task_id, w.task_id FROM needed CROSS JOIN waits w ON w.event_name = '{ENDED}' || needed.task_id
-    ) link WHERE (SELECT p.state FROM tasks p WHERE p.task_id = link.holder) != 'completed'
+    ) link WHERE {retention.is_unfinished("link.holder")}
 """  # noqa: S608 - constants
 """Tasks that are needed, each with those that may need it."""
 
-_CAN_GO: Final = f"+t.state IN ('completed', 'failed', 'cancelled') AND NOT {retention.IS_KEPT}"
+_HAS_ENDED: Final = "+t.state IN ('completed', 'failed', 'cancelled')"
 
 _REMOVE_ANSWERS: Final = f"""
     DELETE FROM events WHERE emitted_at = ? AND +event_name >= '{ANSWER}' AND +event_name < '{ANSWER[:-1]};'
@@ -148,7 +148,7 @@ def remove_members(tx: Transaction, runs: Mapping[str, str], *, with_descendants
     `with_descendants` lets any cleanup remove the children that they leave, whatever their age.
     """
     removed: set[str] = set()
-    sql = f"SELECT t.rowid, t.task_id, t.last_attempt_run FROM {_BY_ID} WHERE {_CAN_GO}"  # noqa: S608 - constants
+    sql = f"{retention.with_judged(_BY_ID)} SELECT seq, task_id, last_attempt_run FROM judged t WHERE {_HAS_ENDED} AND NOT is_kept"  # noqa: S608 - constants
     # With a parent gone, its children are no longer needed.
     while ready := {
         task_id: row
@@ -167,7 +167,9 @@ def remove_descendants(tx: Transaction, most: int) -> int:
     notes = f"SELECT key FROM state WHERE namespace = '{StateNamespace.FAMILIES}' LIMIT ?"  # noqa: S608 - a constant
     if not (parents := [key for (key,) in tx.execute(notes, (most,))]):
         return 0
-    sql = f"SELECT t.rowid, t.task_id FROM {_BY_PARENT} WHERE {_CAN_GO} LIMIT ?"  # noqa: S608 - constants
+    sql = (
+        f"SELECT t.rowid, t.task_id FROM {_BY_PARENT} WHERE {_HAS_ENDED} AND NOT {retention.IS_KEPT} LIMIT ?"  # noqa: S608 - constants
+    )
     if ready := {task_id: row for row, task_id in tx.locked_rows(sql, (json.dumps(parents), most), task=0)}:
         _remove(tx, ready)
         _note_parents(tx, ready)

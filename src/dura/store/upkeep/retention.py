@@ -112,31 +112,63 @@ class Place(NamedTuple):
 
 START: Final = Place()
 
-_IS_CHILD_OR_AWAITED: Final = f"""
-    (SELECT 1 FROM tasks p WHERE p.task_id = {{parent}} AND p.state != 'completed' AND p.enqueue_at <= t.enqueue_at) IS NOT NULL
-    OR (SELECT 1 FROM waits w WHERE w.event_name = '{ENDED}' || t.task_id LIMIT 1) IS NOT NULL
-"""  # noqa: S608 - a constant
 
-IS_KEPT_IN_VERSION_7: Final = _IS_CHILD_OR_AWAITED.format(parent="t.parent_id")
+def is_unfinished(task_id: str, condition: str = "TRUE") -> str:
+    """SQL: whether the task `p` with this id exists, has not completed, and meets the condition.
+
+    SQLite has to read through a task's params to reach its state. So the state is taken from the task's latest
+    run, and the row of a completed task is not read.
+    """
+    return f"""(
+        SELECT CASE WHEN (SELECT r.state FROM runs r WHERE r.task_id = p.task_id ORDER BY r.attempt DESC LIMIT 1) = 'completed'
+                    THEN NULL WHEN {condition} THEN 1 END
+        FROM tasks p WHERE p.task_id = {task_id}) IS NOT NULL"""  # noqa: S608 - of constants
+
+
+_IS_OF_THIS_ROUND: Final = "p.enqueue_at <= t.enqueue_at"
+_IS_PASSED_ON: Final = "instr(p.params, t.task_id) > 0"
+_IS_AWAITED: Final = (
+    f"(SELECT 1 FROM waits w WHERE w.event_name = '{ENDED}' || t.task_id LIMIT 1) IS NOT NULL"  # noqa: S608 - a constant
+)
+
+IS_KEPT_IN_VERSION_7: Final = f"{is_unfinished('t.parent_id', _IS_OF_THIS_ROUND)} OR {_IS_AWAITED}"
 """`IS_KEPT` for a store without `kept_for` and the index `checkpoints_child`."""
 
-_IS_PASSED_ON: Final = """
-    (SELECT 1 FROM tasks p WHERE p.task_id = {holder} AND p.state != 'completed' AND instr(p.params, t.task_id) > 0) IS NOT NULL
-"""
-
 IS_KEPT: Final = f"""(
-    {_IS_CHILD_OR_AWAITED.format(parent="COALESCE(t.parent_id, t.kept_for)")}
-    OR (SELECT 1 FROM checkpoints c WHERE c.child_id = t.task_id
-        AND (SELECT p.state FROM tasks p WHERE p.task_id = c.task_id) != 'completed' LIMIT 1) IS NOT NULL
-    OR {_IS_PASSED_ON.format(holder="t.parent_id")} OR {_IS_PASSED_ON.format(holder="t.kept_for")}
+    {is_unfinished("COALESCE(t.parent_id, t.kept_for)", _IS_OF_THIS_ROUND)} OR {_IS_AWAITED}
+    OR (SELECT 1 FROM checkpoints c WHERE c.child_id = t.task_id AND {is_unfinished("c.task_id")} LIMIT 1) IS NOT NULL
+    OR {is_unfinished("t.parent_id", _IS_PASSED_ON)} OR {is_unfinished("t.kept_for", _IS_PASSED_ON)}
 )"""  # noqa: S608 - a constant
 """Whether another task needs the task `t`: it has spawned it since it began or restarted, has passed its id to `restart`, has found it
 by its key, or waits for it."""
 
-_LOOK_AT: Final = f"""
-    SELECT t.rowid, t.terminal_at, t.task_name, t.spared, {IS_KEPT} FROM tasks t INDEXED BY {{}}
+
+def with_judged(source: str) -> str:
+    """A WITH clause that defines `judged`: a batch of tasks, each with its rowid as `seq` and with `IS_KEPT` as `is_kept`.
+
+    Each parent that has not completed is read once, and not once for each child. `source` follows FROM, and finds the tasks `t`.
+    """
+    return f"""
+        WITH batch AS MATERIALIZED (
+            SELECT t.rowid AS seq, t.task_id, t.task_name, t.state, t.enqueue_at, t.last_attempt_run, t.terminal_at, t.parent_id,
+                   t.kept_for, t.spared FROM {source}
+        ), parents AS MATERIALIZED (
+            SELECT parent_id AS task_id,
+                   (SELECT p.enqueue_at FROM tasks p WHERE p.task_id = batch.parent_id AND +p.state != 'completed') AS enqueue_at
+            FROM batch WHERE parent_id IS NOT NULL GROUP BY parent_id
+        ), judged AS (
+            SELECT t.*, CASE WHEN (SELECT {_IS_OF_THIS_ROUND} FROM parents p WHERE p.task_id = t.parent_id) THEN TRUE
+                        ELSE {IS_KEPT} END AS is_kept FROM batch t
+        )"""  # noqa: S608 - of constants
+
+
+_NEXT_ENDED: Final = """tasks t INDEXED BY {}
     AND t.terminal_at < ? AND t.terminal_at >= ? AND (t.terminal_at, t.rowid) > (?, ?) ORDER BY t.terminal_at, t.rowid LIMIT ?
-"""  # noqa: S608 - a constant
+"""
+_LOOK_AT: Final = f"""
+    {with_judged(_NEXT_ENDED)}
+    SELECT seq, terminal_at, task_name, spared, is_kept FROM judged ORDER BY terminal_at, seq
+"""  # noqa: S608 - constants
 _BY_STATE: Final = _LOOK_AT.format(
     "tasks_terminal WHERE t.state = ? AND t.state IN ('completed', 'failed', 'cancelled')"
 )
