@@ -160,7 +160,7 @@ class Children(Generic[R]):
             found = run.store.failures(task_ids)
             return [
                 failure_of(name, task_id, state, json.loads(reason), places[task_id], missing)
-                for task_id, (name, state, reason) in zip(task_ids, found, strict=True)
+                for task_id, (name, state, reason) in zip(task_ids, found, strict=False)
             ]
 
         return Outcomes(

@@ -8,11 +8,14 @@ from typing import Final, TypeVar, overload
 T = TypeVar("T")
 
 _PAGE: Final = 500
-"""Items that are read at once."""
+"""The most items that are read at once."""
 
 
 class LazyList(Sequence[T]):
-    """A list that reads its items when they are needed, some hundreds at a time, and keeps only the last ones."""
+    """A list that reads its items when they are needed, a page at a time, and keeps only the last page.
+
+    `read` returns the items of some keys in their order. If they are large, it returns only the first ones.
+    """
 
     is_lazy: Final = True
     """Functions may return it where they declare a list."""
@@ -20,7 +23,7 @@ class LazyList(Sequence[T]):
     def __init__(self, keys: Sequence[str], read: Callable[[Sequence[str]], Sequence[T]]) -> None:
         self._keys = keys
         self._read = read
-        self._page: tuple[int, Sequence[T]] | None = None
+        self._page: tuple[int, Sequence[T]] = 0, ()
 
     def __len__(self) -> int:
         return len(self._keys)
@@ -33,11 +36,20 @@ class LazyList(Sequence[T]):
         if isinstance(index, slice):
             return LazyList(self._keys[index], self._read)
         place = range(len(self._keys))[index]
-        start = place - place % _PAGE
-        page = self._page  # Another thread may replace it.
-        if page is None or page[0] != start:
-            page = self._page = start, self._read(self._keys[start : start + _PAGE])
-        return page[1][place - start]
+        start, items = self._page  # Another thread may replace it.
+        if not start <= place < start + len(items):
+            start, items = self._page = self._page_with(place, start + len(items))
+        return items[place - start]
+
+    def _page_with(self, place: int, last_end: int) -> tuple[int, Sequence[T]]:
+        """Read the page that has an item. It begins at the item only in a forward pass, so that other orders share pages too."""
+        start = place if place == last_end else place - place % _PAGE
+        while len(items := self._read(self._keys[start : start + _PAGE])) <= place - start:
+            if not items:
+                raise IndexError("the store no longer has this item")
+            start = place - (place - start) % len(items)
+            del items  # The next page may be as large.
+        return start, items
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, list | LazyList) and list(self) == list(other)

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from dura.records.outcomes import Stored, group_in, of_group, of_spawn
 from dura.reserved import CHILDREN_ENDED
 from dura.store.core.connection import Connection
+from dura.store.core.statement import Statement
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.lookup import group_members, refuse_ending
 from dura.store.lifecycle.outcomes import write
@@ -25,6 +26,9 @@ from dura.store.operations.history import outcomes_of
 
 BATCH: Final = 500
 """Tasks that one transaction spawns. That takes about five milliseconds."""
+
+_PAGE_SIZE: Final = 8_000_000
+"""A read of results or failures ends with the one that brings their JSON to this length."""
 
 
 class Group(NamedTuple):
@@ -146,27 +150,38 @@ def first_params(connection: Connection, group: Group) -> list[str]:
 
 
 def results(connection: Connection, task_ids: Sequence[str]) -> list[str]:
-    """The results (JSON) of completed tasks."""
-    rows = connection.execute(
-        """
-        SELECT t.completed_payload FROM json_each(?) one CROSS JOIN tasks t ON t.task_id = one.value ORDER BY one.key
-        """,
-        (json.dumps(task_ids),),
-    )
-    return [result for (result,) in rows]
+    """The results (JSON) of completed tasks; only of the first ones if they are large."""
+    return [result for *_, result in _page(connection, task_ids, "t.completed_payload")]
 
 
 def failures(connection: Connection, task_ids: Sequence[str]) -> list[tuple[str, str, str]]:
     """The state of tasks that did not complete, and the reason of their last failure (JSON): name, state, reason.
 
-    Somebody may have requeued them since.
+    Only the first ones are returned if the reasons are large. Somebody may have requeued the tasks since.
     """
-    return connection.execute(
-        """
-        SELECT t.task_name, t.state, COALESCE((
-            SELECT r.failure_reason FROM runs r WHERE r.task_id = t.task_id AND +r.state = 'failed' ORDER BY r.attempt DESC LIMIT 1
-        ), 'null')
-        FROM json_each(?) one CROSS JOIN tasks t ON t.task_id = one.value ORDER BY one.key
-        """,
-        (json.dumps(task_ids),),
-    ).fetchall()
+    reason = """COALESCE((
+        SELECT r.failure_reason FROM runs r WHERE r.task_id = t.task_id AND +r.state = 'failed' ORDER BY r.attempt DESC LIMIT 1
+    ), 'null')"""
+    return _page(connection, task_ids, reason)
+
+
+def _page(connection: Connection, task_ids: Sequence[str], text: str) -> list[tuple[str, str, str]]:
+    """The name, the state and a text (SQL) of each task `t` in turn, until the texts fill a page."""
+    tasks = "json_each(?) one CROSS JOIN tasks t ON t.task_id = one.value"
+    # A file yields one row at a time, in the order of a CROSS JOIN. A server sends all rows at once, so it has to count.
+    statement = Statement(
+        sqlite=f"SELECT t.task_name, t.state, {text} FROM {tasks}",  # noqa: S608 - constants
+        postgres=f"""
+            SELECT task_name, state, body FROM (
+                SELECT *, sum(octet_length(body)) OVER (ORDER BY key) - octet_length(body) AS earlier
+                FROM (SELECT one.key, t.task_name, t.state, {text} AS body FROM {tasks} OFFSET 0) found) counted
+            WHERE earlier < {_PAGE_SIZE} ORDER BY key
+        """,  # noqa: S608 - constants
+    )
+    page, size = [], 0
+    for row in connection.execute(statement, (json.dumps(task_ids),)):
+        page.append(row)
+        size += len(row[-1])
+        if size >= _PAGE_SIZE:
+            break
+    return page

@@ -1,0 +1,73 @@
+"""The results and failures of a `map` are read in pages of a limited size."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+
+from dura import AsyncContext, Context, Dura, TaskFailed
+from dura.store.operations import children
+from dura.values.lazy import LazyList
+
+ITEMS = 14
+
+
+def text(number: int) -> str:
+    """The first texts are short, so that their size says nothing about the others."""
+    return f"{number} " + "x" * (0 if number < 4 else 1_000)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_page_of_results_or_failures_ends_when_it_is_full(
+    app: Dura, monkeypatch: pytest.MonkeyPatch, is_async: bool
+) -> None:
+    pages: list[list[int]] = []
+    read_page = children._page
+
+    def noting(*arguments: Any) -> list[tuple[str, str, str]]:
+        page = read_page(*arguments)
+        pages.append([len(row[-1]) for row in page])
+        return page
+
+    monkeypatch.setattr(children, "_PAGE_SIZE", 1_500)
+    monkeypatch.setattr(children, "_page", noting)
+
+    @app.task(attempts=1)
+    def render(number: int) -> str:
+        if number % 2:
+            raise ValueError(text(number))
+        return text(number)
+
+    def check(results: Sequence[str], failures: Sequence[TaskFailed]) -> None:
+        assert list(results) == [text(number) for number in range(0, ITEMS, 2)]
+        assert [each.index for each in failures] == list(range(1, ITEMS, 2))
+        assert all(each.message.startswith(f"{each.index} ") for each in reversed(failures))
+
+    @app.task(attempts=1)
+    def ordinary(ctx: Context) -> None:
+        found = ctx.try_map("all", render, range(ITEMS))
+        check(found.results, found.failures)
+
+    @app.task(attempts=1)
+    async def awaiting(ctx: AsyncContext) -> None:
+        found = await ctx.try_map("all", render, range(ITEMS))
+        check(found.results, found.failures)
+
+    (awaiting if is_async else ordinary).spawn().result()
+    assert len(pages) > 4
+    assert all(sum(page[:-1]) < 1_500 for page in pages)
+
+
+@pytest.mark.parametrize(("order", "most_reads"), [(range(100), 10), (range(99, -1, -1), 20)])
+def test_short_pages_are_shared_in_both_directions(order: range, most_reads: int) -> None:
+    reads = []
+
+    def read(keys: Sequence[str]) -> Sequence[str]:
+        reads.append(keys[0])
+        return keys[:10]
+
+    items = LazyList([str(number) for number in range(100)], read)
+    assert [items[index] for index in order] == [str(index) for index in order]
+    assert len(reads) <= most_reads
