@@ -47,9 +47,20 @@ _PAUSED_HOLDER: Final = f"""
     WHERE t.limit_key = ? AND t.has_place = 1 AND t.terminal_at IS NULL AND t.state || '' = 'pending' AND {_IS_PAUSED} LIMIT 1
 """  # noqa: S608 - constants
 
-_NEXT_LINE: Final = """
-    SELECT event_name FROM waits INDEXED BY waits_for_places WHERE line_queue IS NOT NULL AND event_name > ? ORDER BY event_name LIMIT 1
-"""
+_LINES_OF_QUEUE: Final = f"""
+    WITH RECURSIVE names (name) AS (
+        SELECT min(event_name) FROM waits INDEXED BY waits_for_places WHERE line_queue IS NOT NULL AND event_name > ''
+        UNION ALL
+        SELECT (SELECT min(event_name) FROM waits INDEXED BY waits_for_places WHERE line_queue IS NOT NULL AND event_name > names.name)
+        FROM names WHERE names.name IS NOT NULL
+    )
+    SELECT name FROM names WHERE COALESCE(
+        (SELECT 1 FROM waits INDEXED BY waits_for_places WHERE event_name = names.name AND line_queue = :queue LIMIT 1),
+        (SELECT 1 FROM tasks t INDEXED BY tasks_with_place
+         WHERE t.limit_key = substr(names.name, {len(LIMIT_EVENT) + 1}) AND t.has_place = 1 AND t.terminal_at IS NULL
+         AND t.queue = :queue AND t.limit_only_running IS NOT NULL LIMIT 1)) IS NOT NULL
+"""  # noqa: S608 - a constant
+"""The events of the lines in which a task of a queue with `limit_only_running` waits, or for whose place others wait."""
 
 PLACE_TO_GIVE_UP: Final = "CASE WHEN limit_only_running = 1 AND has_place = 1 THEN limit_key END"
 """The key whose place a task frees when it stops running, as SQL about a row of `tasks`."""
@@ -116,11 +127,12 @@ def fill_places(tx: Transaction, key: str) -> None:
             return
 
 
-def fill_all_places(tx: Transaction) -> None:
-    """`fill_places` for each key that has a line. A key that is locked is left to its next spawn or end, since a pause must not wait."""
-    event = ""
-    while found := tx.execute(_NEXT_LINE, (event,)).fetchone():
-        (event,) = found
+def yield_places(tx: Transaction, queue: str) -> None:
+    """Let the tasks of a queue that has just been paused leave their places to others.
+
+    A key that is locked is left to its next spawn or end, since a pause must not wait.
+    """
+    for (event,) in tx.execute(_LINES_OF_QUEUE, {"queue": queue}).fetchall():
         tx.unless_locked(partial(fill_places, tx, event.removeprefix(LIMIT_EVENT)))
 
 
