@@ -101,7 +101,7 @@ class Backend(ABC):
         """Of the pools in this process. They are notified when a commit has made runs due."""
         self.at_pool_end: list[Callable[[], None]] = []
         """What a pool calls when its runs have ended, so that it leaves no thread behind."""
-        self.due_timer = DueCheckTimer()
+        self.due_timer = DueCheckTimer(monotonic) if clock is system_clock else DueCheckTimer()
         self.busy_seconds = busy_timeout_ms / 1000
         """The longest wait for a lock."""
         self.failed_write: tuple[WriteCause, float] | None = None
@@ -190,7 +190,8 @@ class Backend(ABC):
         if transaction.invalidates_claims:
             claims_version.value += 1
         if transaction.checked_due:
-            self.due_timer.restart(transaction.now)
+            timer = self.due_timer
+            timer.restart(transaction.now, timer.stopwatch() - timer.check_began)
         if transaction.workers_to_wake or transaction.ends_waits:
             for signal in self.work_signals:
                 signal.notify(transaction.workers_to_wake)

@@ -50,10 +50,20 @@ class RetryIndividually(Exception):  # noqa: N818 - not an error of the caller's
 
 
 class DueCheckTimer:
-    """When to check expired leases and sleeping runs again; not at every claim while the pool is busy."""
+    """When to check expired leases and sleeping runs again; not at every claim while the pool is busy.
 
-    def __init__(self) -> None:
+    The interval begins when a check has ended. Otherwise each claim would find the next check due, for as long
+    as checks take longer than the interval, and workers would do little else.
+
+    Args:
+        stopwatch: Returns seconds, to measure how long a check takes. By default a check takes no time.
+    """
+
+    def __init__(self, stopwatch: Callable[[], float] = float) -> None:
         self._last = self._next = ""
+        self.stopwatch = stopwatch
+        self.check_began = 0.0
+        """When the latest check began, by the stopwatch."""
 
     def is_due(self, now: str) -> bool:
         """Whether it is time, or the clock was set back."""
@@ -63,9 +73,9 @@ class DueCheckTimer:
         """Let the next claim check them."""
         self._next = ""
 
-    def restart(self, now: str) -> None:
-        """Note that they were checked at `now`."""
-        self._last, self._next = now, add_seconds(now, _DUE_CHECK_SECONDS)
+    def restart(self, now: str, took: float = 0.0) -> None:
+        """Note that a check began at `now`, and took so many seconds."""
+        self._last, self._next = now, add_seconds(now, took + _DUE_CHECK_SECONDS)
 
 
 class Transaction:

@@ -2,7 +2,7 @@
 
 A run whose lease has expired keeps its attempt. It fails after more than `max_reclaims` crashes (`lifecycle/deaths.py`).
 
-While there is pending work, this is done every 50 ms only. A sleeping run of a higher priority may start so much later.
+While there is pending work, workers claim it for 50 ms between two checks. A sleeping run of a higher priority may start so much later.
 """
 
 from __future__ import annotations
@@ -50,6 +50,7 @@ Spare = Callable[[Transaction, Sequence[ExpiredLease]], Collection[str]]
 
 def make_due(tx: Transaction, spares: Iterable[Spare] = ()) -> bool:
     """Take back expired leases, wake sleeping runs, and continue unfinished emits. Returns whether there may be more to do."""
+    tx.due_timer.check_began = tx.due_timer.stopwatch()
     check_due_times(tx.connection)
     reclaimed, promoted = reclaim_expired(tx, spares), promote_due(tx)
     continued = _continue(tx)
