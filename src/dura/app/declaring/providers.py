@@ -83,11 +83,13 @@ _is_postponed: Final = ContextVar("dura_writes_postponed", default=False)
 @contextmanager
 def for_process(provider: Provider) -> Iterator[None]:
     """Let a provider serve all threads during the block, except in contexts that have their own."""
-    of_process.append(provider)
+    # The block of `dura replay` lasts until Python shuts down, when this module's globals may be gone.
+    installed = of_process
+    installed.append(provider)
     try:
         yield
     finally:
-        of_process.remove(provider)
+        installed.remove(provider)
 
 
 @contextmanager
