@@ -38,7 +38,7 @@ def events(path: Address) -> set[str]:
     return {name for (name,) in rows(path, "SELECT event_name FROM events")}
 
 
-def remove_ended(tx: Transaction) -> tuple[int, retention.Place | None]:
+def remove_ended(tx: Transaction) -> tuple[int, retention.Cursor | None]:
     """The first transaction of a cleanup."""
     cutoffs = Cutoffs.on_request({}, tx.now, tx.now)
     return retention.remove_tasks(tx, 100, retention.plan(tx.connection, cutoffs, tx.now))

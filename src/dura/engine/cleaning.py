@@ -70,12 +70,12 @@ def clean_up(
         audit.record(tx, by, "cleanup", target, after=after, entry_id=entry_id)
 
     def remove_tasks(
-        tx: Transaction, most: int, after: retention.Place
-    ) -> tuple[int, retention.Place | None]:
-        count, place = retention.remove_tasks(tx, most, plan, after)
+        tx: Transaction, most: int, after: retention.Cursor
+    ) -> tuple[int, retention.Cursor | None]:
+        count, cursor = retention.remove_tasks(tx, most, plan, after)
         if count:
             note(tx, f"removed {removed + count}, not finished")
-        return count, place
+        return count, cursor
 
     def is_halted() -> bool:
         nonlocal halted
@@ -87,9 +87,9 @@ def clean_up(
             database.write(lambda tx: note(tx, "removed 0, not finished"))
         _record_series(database, max(map(cutoffs.latest, TERMINAL)))
         plan = database.read(partial(retention.plan, cutoffs=cutoffs, now=database.now()))
-        place: retention.Place | None = retention.START
-        while place is not None and not is_halted():
-            count, place = _write_batch(database, partial(remove_tasks, after=place))
+        cursor: retention.Cursor | None = retention.START
+        while cursor is not None and not is_halted():
+            count, cursor = _write_batch(database, partial(remove_tasks, after=cursor))
             removed += count
             if count and progress is not None:
                 progress(removed)

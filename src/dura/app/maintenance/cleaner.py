@@ -84,9 +84,9 @@ class Cleaner:
         database = self._engine.database
         cutoffs, now = self._cutoffs(), database.now()
         plan = database.read(partial(retention.plan, cutoffs=cutoffs, now=now))
-        place: retention.Place | None = retention.START
-        while place is not None:
-            found, place = database.read(partial(retention.finds_tasks, plan=plan, after=place))
+        cursor: retention.Cursor | None = retention.START
+        while cursor is not None:
+            found, cursor = database.read(partial(retention.finds_tasks, plan=plan, after=cursor))
             if found or stopped():
                 return found
         return database.read(partial(retention.finds_others, cutoff=cutoffs.usual, now=now))

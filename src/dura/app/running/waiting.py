@@ -17,7 +17,7 @@ from dura.errors import (
 from dura.records.outcomes import Stored
 from dura.reserved import WaitKind
 from dura.store.core.connection import Connection
-from dura.store.lifecycle.limits import is_place_wanted
+from dura.store.lifecycle.limits import is_slot_wanted
 from dura.store.operations.events import Look, Wait
 from dura.store.operations.stays import has_happened, may_stay
 
@@ -119,7 +119,7 @@ class Waits:
         """Return whether another task waits for the place under a limit that this run would give up if it were parked."""
         with suppress(StoreError):  # The look meets the error again, and deals with it.
             return self._end.engine.database.read(
-                partial(is_place_wanted, task_id=self._end.claim.task.task_id)
+                partial(is_slot_wanted, task_id=self._end.claim.task.task_id)
             )
         return False
 

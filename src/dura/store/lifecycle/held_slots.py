@@ -24,7 +24,7 @@ from dura.store.core.connection import Connection
 from dura.store.core.damage import fetch
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.holders import pool_number
-from dura.store.lifecycle.limits import fill_places
+from dura.store.lifecycle.limits import fill_slots
 
 HELD_SECONDS: Final = 10.0
 """How long a slot is held at most, unless it is renewed."""
@@ -106,7 +106,7 @@ def free(tx: Transaction, slot: HeldSlot) -> None:
     """Pass a slot on to the first task in its line."""
     tx.lock_name(f"{LIMIT_EVENT}{slot.limit_key}")
     if state.delete(tx, StateNamespace.SLOTS, slot.run_id):
-        fill_places(tx, slot.limit_key)
+        fill_slots(tx, slot.limit_key)
 
 
 def note_return(tx: Transaction, run_id: str, token: int | None) -> None:

@@ -1,19 +1,21 @@
 """Limits per key: how many tasks with the same key may have begun and not ended.
 
-A task takes one of its key's places when it first becomes due, and keeps it until it ends: also while it sleeps, and between attempts.
-If no place is free, it sleeps on the event `dura.limit:KEY`, and the transaction that frees a place gives it to the task that has waited
+A task takes one of its key's slots when it first becomes due, and keeps it until it ends: also while it sleeps, and between attempts.
+If no slot is free, it sleeps on the event `dura.limit:KEY`, and the transaction that frees a slot gives it to the task that has waited
 longest. So pending runs can always be claimed, and claims know nothing of keys.
 
-A task whose deadline has passed needs no place. Its next run only fails it.
+A task whose deadline has passed needs no slot. Its next run only fails it.
 
-A task with `limit_only_running` has a place only while it is pending or running. It gives the place up when it is parked and after each
-attempt, and goes to the end of the line when it is due again. It needs a place after its deadline too, since it may have steps to undo;
+A task with `limit_only_running` has a slot only while it is pending or running. It gives the slot up when it is parked and after each
+attempt, and goes to the end of the line when it is due again. It needs a slot after its deadline too, since it may have steps to undo;
 `deadlines` ends it in the line. In the line, such a task has the priority of its run, and all others have 0.
 
-While its queue is paused, such a task only gets or keeps a place that no other task wants. So the line has a part for each queue
-(`waits.line_queue`), of which only the first task is read. No place stays free while a task waits, so resuming a queue changes nothing here.
+While its queue is paused, such a task only gets or keeps a slot that no other task wants. So the line has a part for each queue
+(`waits.line_queue`), of which only the first task is read. No slot stays free while a task waits, so resuming a queue changes nothing here.
 
-The function of a cancelled task may hold its place a little longer (see `held_slots`).
+The function of a cancelled task may hold its slot a little longer (see `held_slots`).
+
+The schema says "place" for a slot, as in `tasks.has_place`.
 
 Limits per queue are a matter of claims (see `claim`).
 """
@@ -34,7 +36,7 @@ _FRONT: Final = 2**63 - 1
 
 _IS_PAUSED: Final = f"""(t.limit_only_running IS NOT NULL AND (
     SELECT 1 FROM state WHERE namespace = '{StateNamespace.PAUSED}' AND key = t.queue) IS NOT NULL)"""  # noqa: S608 - a constant
-"""Whether the task `t` has to leave places to others."""
+"""Whether the task `t` has to leave slots to others."""
 
 _FIRST_OF_QUEUE: Final = f"""
     SELECT {_IS_PAUSED}, -1 - w.line_priority, w.rowid, w.line_queue, t.task_id, t.limit_count, w.run_id, t.queue, t.task_name
@@ -60,17 +62,17 @@ _LINES_OF_QUEUE: Final = f"""
          WHERE t.limit_key = substr(names.name, {len(LIMIT_EVENT) + 1}) AND t.has_place = 1 AND t.terminal_at IS NULL
          AND t.queue = :queue AND t.limit_only_running IS NOT NULL LIMIT 1)) IS NOT NULL
 """  # noqa: S608 - a constant
-"""The events of the lines in which a task of a queue with `limit_only_running` waits, or for whose place others wait."""
+"""The events of the lines in which a task of a queue with `limit_only_running` waits, or for whose slot others wait."""
 
-PLACE_TO_GIVE_UP: Final = "CASE WHEN limit_only_running = 1 AND has_place = 1 THEN limit_key END"
-"""The key whose place a task frees when it stops running, as SQL about a row of `tasks`."""
+SLOT_TO_GIVE_UP: Final = "CASE WHEN limit_only_running = 1 AND has_place = 1 THEN limit_key END"
+"""The key whose slot a task frees when it stops running, as SQL about a row of `tasks`."""
 
-IS_PLACE_WANTED: Final = f"""(t.limit_only_running IS NOT NULL AND (
+IS_SLOT_WANTED: Final = f"""(t.limit_only_running IS NOT NULL AND (
     SELECT 1 FROM waits w WHERE w.event_name = '{LIMIT_EVENT}' || t.limit_key LIMIT 1) IS NOT NULL)"""  # noqa: S608 - a constant
-"""`is_place_wanted` as SQL about the task `t`."""
+"""`is_slot_wanted` as SQL about the task `t`."""
 
 HELD_FOR_KEY: Final = f"namespace = '{StateNamespace.SLOTS}' AND CASE WHEN json_valid(value) THEN json_extract(value, '$.limit_key') END"
-"""The rows of `state` that hold places of a key, as SQL. A comparison with the key has to follow."""
+"""The rows of `state` that hold slots of a key, as SQL. A comparison with the key has to follow."""
 
 
 class _Waiting(NamedTuple):
@@ -87,8 +89,8 @@ class _Waiting(NamedTuple):
     name: str
 
 
-def take_place(tx: Transaction, task_id: str) -> None:
-    """Give a place to a task that has just become pending, or let it sleep until it gets one."""
+def take_slot(tx: Transaction, task_id: str) -> None:
+    """Give a slot to a task that has just become pending, or let it sleep until it gets one."""
     key, count, has_place, deadline, is_any_paused = tx.execute(
         "SELECT limit_key, limit_count, has_place, CASE WHEN limit_only_running IS NULL THEN deadline_at END, "
         "(SELECT 1 FROM state WHERE namespace = ? LIMIT 1) FROM tasks WHERE task_id = ?",
@@ -106,21 +108,21 @@ def take_place(tx: Transaction, task_id: str) -> None:
         else:
             _line_up(tx, task_id)
     if is_any_paused:
-        fill_places(tx, key)
+        fill_slots(tx, key)
 
 
-def free_place(tx: Transaction, task_id: str, key: str) -> None:
-    """Take the place from a task that has ended or is parked, and pass it on."""
+def free_slot(tx: Transaction, task_id: str, key: str) -> None:
+    """Take the slot from a task that has ended or is parked, and pass it on."""
     tx.execute("UPDATE tasks SET has_place = NULL WHERE task_id = ?", (task_id,))
-    fill_places(tx, key)
+    fill_slots(tx, key)
 
 
-def fill_places(tx: Transaction, key: str) -> None:
-    """Give the free places of a key, and those in paused queues, to the first tasks in its line."""
+def fill_slots(tx: Transaction, key: str) -> None:
+    """Give the free slots of a key, and those in paused queues, to the first tasks in its line."""
     tx.lock_name(event := f"{LIMIT_EVENT}{key}")
     while first := min(_first_of_each_queue(tx, event), default=None):
         if _taken(tx, key) < first.limit_count:
-            _give_place(tx, first)
+            _give_slot(tx, first)
         elif not first.is_paused and (paused := tx.locked_rows(_PAUSED_HOLDER, (key,), task=0)):
             _line_up(tx, paused[0][0])
         else:
@@ -128,18 +130,18 @@ def fill_places(tx: Transaction, key: str) -> None:
 
 
 def yield_places(tx: Transaction, queue: str) -> None:
-    """Let the tasks of a queue that has just been paused leave their places to others.
+    """Let the tasks of a queue that has just been paused leave their slots to others.
 
     A key that is locked is left to its next spawn or end, since a pause must not wait.
     """
     for (event,) in tx.execute(_LINES_OF_QUEUE, {"queue": queue}).fetchall():
-        tx.unless_locked(partial(fill_places, tx, event.removeprefix(LIMIT_EVENT)))
+        tx.unless_locked(partial(fill_slots, tx, event.removeprefix(LIMIT_EVENT)))
 
 
 def lower_count(tx: Transaction, task_id: str, key: str, count: int) -> bool:
-    """Lower the count of a task that has a place. Returns whether the place is within the new count; if not, call `step_back`.
+    """Lower the count of a task that has a slot. Returns whether the slot is within the new count; if not, call `step_back`.
 
-    Tasks that have places under the old count and were never claimed do not count, since they come here later.
+    Tasks that have slots under the old count and were never claimed do not count, since they come here later.
     """
     tx.lock_name(f"{LIMIT_EVENT}{key}")
     (later,) = tx.execute(
@@ -155,30 +157,30 @@ def lower_count(tx: Transaction, task_id: str, key: str, count: int) -> bool:
 
 
 def step_back(tx: Transaction, task_id: str, key: str) -> None:
-    """Take the place from a pending task. Under a limit that keeps the order, it stays ahead of those that never had one."""
+    """Take the slot from a pending task. Under a limit that keeps the order, it stays ahead of those that never had one."""
     _line_up(tx, task_id, priority=_FRONT)
-    fill_places(tx, key)
+    fill_slots(tx, key)
 
 
 def change_key(tx: Transaction, task_id: str, key: str) -> None:
-    """Give a task the key that its new arguments name. If that is another one, it frees its place."""
+    """Give a task the key that its new arguments name. If that is another one, it frees its slot."""
     (before,) = tx.execute("SELECT limit_key FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
     if before not in (None, key):
-        free_place(tx, task_id, before)
+        free_slot(tx, task_id, before)
         tx.execute("UPDATE tasks SET limit_key = ? WHERE task_id = ?", (key, task_id))
 
 
-def is_place_wanted(connection: Connection, task_id: str) -> bool:
-    """Whether another task waits for the place that this one would give up if it were parked."""
+def is_slot_wanted(connection: Connection, task_id: str) -> bool:
+    """Whether another task waits for the slot that this one would give up if it were parked."""
     found = connection.execute(
-        f"SELECT {IS_PLACE_WANTED} FROM tasks t WHERE t.task_id = ?",  # noqa: S608 - a constant
+        f"SELECT {IS_SLOT_WANTED} FROM tasks t WHERE t.task_id = ?",  # noqa: S608 - a constant
         (task_id,),
     ).fetchall()
     return bool(found and found[0][0])
 
 
 def _line_up(tx: Transaction, task_id: str, priority: int = 0) -> None:
-    """Let a pending task sleep until it gets a place. With `limit_only_running`, it has its run's priority instead of this one."""
+    """Let a pending task sleep until it gets a slot. With `limit_only_running`, it has its run's priority instead of this one."""
     key, only_running, deadline, run_id, queue, name, of_run = tx.execute(
         "SELECT t.limit_key, t.limit_only_running, t.deadline_at, r.run_id, t.queue, t.task_name, r.priority "
         "FROM tasks t CROSS JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?",
@@ -206,7 +208,7 @@ def _first_of_each_queue(tx: Transaction, event: str) -> list[_Waiting]:
     return found
 
 
-def _give_place(tx: Transaction, waiting: _Waiting) -> None:
+def _give_slot(tx: Transaction, waiting: _Waiting) -> None:
     _stop_waiting(tx, waiting.task_id)
     tx.execute(
         "UPDATE runs SET state = 'pending', sleep_cause = NULL, wake_event = NULL, available_at = ? WHERE run_id = ?",

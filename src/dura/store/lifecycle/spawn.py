@@ -13,7 +13,7 @@ from dura.records import TaskRef
 from dura.states import SleepCause, State
 from dura.store.core.transaction import Insert, Transaction
 from dura.store.lifecycle import debouncing, kept_times
-from dura.store.lifecycle.limits import take_place
+from dura.store.lifecycle.limits import take_slot
 from dura.store.lifecycle.new_task import USES
 from dura.store.lifecycle.new_task import NewTask as NewTask
 
@@ -91,7 +91,7 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
     for task_id, until in cut_delays:
         kept_times.note_delay(tx, task_id, until)
     for task_id in limited:
-        take_place(tx, task_id)
+        take_slot(tx, task_id)
     return refs
 
 

@@ -17,7 +17,7 @@ from dura.reserved import ALL_EVENTS, ANY_EVENT, AWAITED, CHILDREN_ENDED, ENDED,
 from dura.states import OutcomeKind, State
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.limits import free_place, take_place
+from dura.store.lifecycle.limits import free_slot, take_slot
 from dura.store.lifecycle.lookup import failed_children, has_live_children, task_end
 from dura.store.lifecycle.outcomes import write
 
@@ -76,7 +76,7 @@ def make_pending(tx: Transaction, run: Run, before: State, *, available_at: str 
     tx.count_transition(run.queue, run.name, before, State.PENDING)
     tx.workers_to_wake += 1
     if run.linked == LIMITED:
-        take_place(tx, run.task_id)
+        take_slot(tx, run.task_id)
 
 
 class Woken(NamedTuple):
@@ -169,7 +169,7 @@ def tell_linked(tx: Transaction, task_id: str) -> None:
         "SELECT parent_id, parent_step, limit_key FROM tasks WHERE task_id = ?", (task_id,)
     ).fetchone()
     if limit_key is not None:
-        free_place(tx, task_id, limit_key)
+        free_slot(tx, task_id, limit_key)
     if parent is None:
         return
     # Otherwise each of the last two children could see the other one alive.

@@ -6,7 +6,7 @@ from dura.errors import TaskNotFound
 from dura.reserved import WaitKind, wait_target
 from dura.store.core.connection import Connection
 from dura.store.lifecycle import lookup, mailbox
-from dura.store.lifecycle.limits import IS_PLACE_WANTED
+from dura.store.lifecycle.limits import IS_SLOT_WANTED
 from dura.store.operations.events import Wait
 
 
@@ -30,7 +30,7 @@ def may_stay(connection: Connection, wait: Wait, queue: str) -> bool:
     held = connection.execute(
         f"""
         SELECT 1 FROM runs r JOIN tasks t ON t.task_id = r.task_id
-        WHERE r.run_id = ? AND r.state = 'running' AND r.claim_token = ? AND t.ending IS NULL AND NOT {IS_PLACE_WANTED}
+        WHERE r.run_id = ? AND r.state = 'running' AND r.claim_token = ? AND t.ending IS NULL AND NOT {IS_SLOT_WANTED}
         """,  # noqa: S608 - a constant
         (wait.run_id, wait.token),
     ).fetchall()

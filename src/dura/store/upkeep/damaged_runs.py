@@ -16,7 +16,7 @@ from dura.store.core.connection import Connection
 from dura.store.core.counts import counting_trigger, rebuild
 from dura.store.core.damage import Column, any_text, columns_of
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.limits import fill_places
+from dura.store.lifecycle.limits import fill_slots
 from dura.store.lifecycle.notices import report_failure
 
 _CHUNK: Final = 1_000
@@ -117,7 +117,7 @@ def _pass_on_places(tx: Transaction) -> list[DamagedRun]:
         (LIMIT_STEP,),
     )
     for (key,) in keys.fetchall():
-        fill_places(tx, key)
+        fill_slots(tx, key)
     return failed
 
 

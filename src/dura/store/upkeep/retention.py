@@ -101,7 +101,7 @@ class Plan(NamedTuple):
     """Whether the clock was set back, so that tasks may have ended where earlier cleanups have looked already."""
 
 
-class Place(NamedTuple):
+class Cursor(NamedTuple):
     """How far a cleanup has looked at the tasks that have ended, which it does by scan and then by time."""
 
     scan: int = 0
@@ -110,7 +110,7 @@ class Place(NamedTuple):
     row: int = 0
 
 
-START: Final = Place()
+START: Final = Cursor()
 
 
 def is_unfinished(task_id: str, condition: str = "TRUE") -> str:
@@ -203,7 +203,7 @@ def _looked_until(connection: Connection, state: str) -> str:
     return stored.strip('"') if isinstance(stored, str) else ""
 
 
-def remove_tasks(tx: Transaction, most: int, plan: Plan, after: Place = START) -> tuple[int, Place | None]:
+def remove_tasks(tx: Transaction, most: int, plan: Plan, after: Cursor = START) -> tuple[int, Cursor | None]:
     """Look at up to `most` tasks of the plan, and remove those that have outlived their retention, unless another task may need them.
 
     Returns:
@@ -216,7 +216,7 @@ def remove_tasks(tx: Transaction, most: int, plan: Plan, after: Place = START) -
     removed = remove(tx, found.ended, ended_before=max(map(plan.cutoffs.latest, TERMINAL)))
     for state, until in sorted(found.looked_until.items()):
         put(tx, StateNamespace.RETENTION, [(f"looked_until.{state}", json.dumps(until))])
-    return removed, found.place
+    return removed, found.cursor
 
 
 def remove(tx: Transaction, rows: Sequence[int], *, ended_before: str) -> int:
@@ -269,10 +269,10 @@ def _keep_history(tx: Transaction, chosen: str, namespace: str, length: int, old
         SELECT substr(r.failed_at, 1, {length}), count(*) FROM ({_CHOSEN}) pick CROSS JOIN runs r ON r.task_id = pick.task_id
         WHERE +r.state = 'failed' GROUP BY 1
     """  # noqa: S608 - constants
-    for place, query in enumerate((completed, failed)):
+    for index, query in enumerate((completed, failed)):
         for period, count in tx.execute(query, (chosen,)):
             if isinstance(period, str) and period >= oldest:
-                periods.setdefault(period, [0, 0])[place] += count
+                periods.setdefault(period, [0, 0])[index] += count
     lock_key(tx, namespace)
     for period, (good, bad) in periods.items():
         before = json.loads(get(tx.connection, namespace, period) or "[0, 0]")
@@ -286,14 +286,14 @@ class _Found(NamedTuple):
     to_spare: list[int]
     looked_until: dict[str, str]
     """By state, where the next cleanup can begin once those are removed and spared."""
-    place: Place | None
+    cursor: Cursor | None
 
 
-def _look(rows: Callable[[str, Sequence[Any]], list[Any]], plan: Plan, most: int, place: Place) -> _Found:
+def _look(rows: Callable[[str, Sequence[Any]], list[Any]], plan: Plan, most: int, cursor: Cursor) -> _Found:
     """Look at the next tasks, the oldest of each scan first."""
     found = _Found([], [], {}, None)
-    for number, scan in enumerate(plan.scans[place.scan :], place.scan):
-        start = place if number == place.scan else Place(number, scan.since)
+    for number, scan in enumerate(plan.scans[cursor.scan :], cursor.scan):
+        start = cursor if number == cursor.scan else Cursor(number, scan.since)
         since = max(scan.since, start.ended_at)
         values = scan.state, scan.before, since, start.ended_at, start.row, most
         tasks = rows(_BY_STATE, values) if scan.name is None else rows(_BY_NAME, (scan.name, *values))
@@ -306,7 +306,7 @@ def _look(rows: Callable[[str, Sequence[Any]], list[Any]], plan: Plan, most: int
         if scan.spares and (until := min(scan.before if most else tasks[-1][1], plan.settled)) > scan.since:
             found.looked_until[scan.state] = until
         if not most:
-            return found._replace(place=Place(number, tasks[-1][1], tasks[-1][0]))
+            return found._replace(cursor=Cursor(number, tasks[-1][1], tasks[-1][0]))
     return found
 
 
@@ -378,15 +378,15 @@ def free_pages(tx: Transaction, most: int) -> int:
 # --- for pools that clean up by themselves ----------------------------------------------------------------------------
 
 
-def finds_tasks(connection: Connection, plan: Plan, after: Place) -> tuple[bool, Place | None]:
+def finds_tasks(connection: Connection, plan: Plan, after: Cursor) -> tuple[bool, Cursor | None]:
     """Whether `remove_tasks` is worth its writes for the next tasks, and where to continue; None if there are no more.
 
     It is if it would remove one, or if so many stay that later looks should begin behind them.
     """
     found = _look(partial(fetch, connection), plan, _LOOK, after)
-    scan = None if found.place is None else plan.scans[found.place.scan]
+    scan = None if found.cursor is None else plan.scans[found.cursor.scan]
     many_stay = scan is not None and scan.spares and scan.state in found.looked_until
-    return bool(found.ended or many_stay or plan.begins_anew), found.place
+    return bool(found.ended or many_stay or plan.begins_anew), found.cursor
 
 
 def finds_others(connection: Connection, cutoff: str, now: str) -> bool:
