@@ -129,7 +129,7 @@ def fill_slots(tx: Transaction, key: str) -> None:
             return
 
 
-def yield_places(tx: Transaction, queue: str) -> None:
+def yield_slots(tx: Transaction, queue: str) -> None:
     """Let the tasks of a queue that has just been paused leave their slots to others.
 
     A key that is locked is left to its next spawn or end, since a pause must not wait.
