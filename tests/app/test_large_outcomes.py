@@ -71,3 +71,20 @@ def test_short_pages_are_shared_in_both_directions(order: range, most_reads: int
     items = LazyList([str(number) for number in range(100)], read)
     assert [items[index] for index in order] == [str(index) for index in order]
     assert len(reads) <= most_reads
+
+
+def test_a_change_to_a_large_result_outlasts_its_page(app, monkeypatch):
+    monkeypatch.setattr(children, "_PAGE_SIZE", 1_500)
+
+    @app.task
+    def render(number: int) -> dict[str, Any]:
+        return {"text": text(number)}
+
+    @app.task(attempts=1)
+    def rank(ctx: Context) -> list[int]:
+        results = ctx.map("all", render, range(ITEMS))
+        for place, each in enumerate(list(results)):
+            each["rank"] = place
+        return [each["rank"] for each in results]
+
+    assert rank.spawn().result() == list(range(ITEMS))

@@ -15,6 +15,8 @@ class LazyList(Sequence[T]):
     """A list that reads its items when they are needed, a page at a time, and keeps only the last page.
 
     `read` returns the items of some keys in their order. If they are large, it returns only the first ones.
+    A program may change an item in place, and expects to find it again among the same `_PAGE` items. So only
+    texts and bytes are dropped with such a short page.
     """
 
     is_lazy: Final = True
@@ -24,6 +26,8 @@ class LazyList(Sequence[T]):
         self._keys = keys
         self._read = read
         self._page: tuple[int, Sequence[T]] = 0, ()
+        self._changeable: tuple[int, dict[int, T]] = 0, {}
+        """The number of the latest full page, and those of its items that a caller may have changed."""
 
     def __len__(self) -> int:
         return len(self._keys)
@@ -36,10 +40,16 @@ class LazyList(Sequence[T]):
         if isinstance(index, slice):
             return LazyList(self._keys[index], self._read)
         place = range(len(self._keys))[index]
-        start, items = self._page  # Another thread may replace it.
+        number, given = self._changeable  # Another thread may replace it, and the page.
+        if number != place // _PAGE:
+            _, given = self._changeable = place // _PAGE, {}
+        elif place in given:
+            return given[place]
+        start, items = self._page
         if not start <= place < start + len(items):
             start, items = self._page = self._page_with(place, start + len(items))
-        return items[place - start]
+        item = items[place - start]
+        return item if type(item) in (str, bytes) else given.setdefault(place, item)
 
     def _page_with(self, place: int, last_end: int) -> tuple[int, Sequence[T]]:
         """Read the page that has an item. It begins at the item only in a forward pass, so that other orders share pages too."""
