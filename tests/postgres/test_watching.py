@@ -198,7 +198,7 @@ async def test_the_screen_outlives_a_restart_and_never_shows_the_password(
         app = harness.monitor(pilot)
         copied = app.operator.command([Emit(target=Target(event_name="go"))])
     assert "ann@" in str(copied)
-    assert SECRET not in f"{shown} {copied} {app.path} {app.snapshot} {dump(address)}"
+    assert SECRET not in f"{shown} {copied} {app.store.path} {app.snapshot} {dump(address)}"
 
 
 def server_of(address: str) -> StoreServer:
