@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from dataclasses import replace
 
 import pytest
@@ -20,7 +19,7 @@ MB, GB = 10**6, 10**9
 
 def look(engine: DurableEngine, monkeypatch: pytest.MonkeyPatch, size: int, free: int) -> Snapshot:
     # Only root could mount a disk of a chosen size.
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: (size, size - free, free))
+    monkeypatch.setattr(disk_space, "room", lambda _: (free, size))
     return seen(engine, Want(holdups=True))
 
 

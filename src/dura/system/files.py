@@ -77,7 +77,7 @@ def is_mounted_read_only(path: str) -> bool:
 
 
 def room(folder: str) -> tuple[int, int]:
-    """Return the free bytes of a folder's disk, and its size."""
+    """Return the free bytes of a folder's disk, and its size. Both leave out what the system keeps for root."""
     if sys.platform == "win32":
         import shutil
 
@@ -85,7 +85,8 @@ def room(folder: str) -> tuple[int, int]:
         return free, size
     else:
         found = os.statvfs(folder)
-        return found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
+        used = found.f_blocks - found.f_bfree
+        return found.f_bavail * found.f_frsize, (used + found.f_bavail) * found.f_frsize
 
 
 def shared_file_system(folder: str) -> str | None:

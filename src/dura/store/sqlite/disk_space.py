@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import os
-import shutil
 from typing import Final
 
 from dura.errors import raised_by_dura
 from dura.records.store_file import LowDisk
-from dura.system.files import is_mounted_read_only
+from dura.system.files import is_mounted_read_only, room
 
 _LOW_BYTES: Final = 2_000_000_000
 _LOW_SHARE: Final = 0.05
@@ -19,8 +18,8 @@ def low_disk(path: str) -> LowDisk | None:
     """Return the space on the file's disk if it is nearly full. A read-only disk cannot fill up."""
     folder = os.path.dirname(os.path.realpath(path))
     try:
-        _, used, free = shutil.disk_usage(folder)
-        is_low = free < min(_LOW_BYTES, _LOW_SHARE * (used + free)) and not is_mounted_read_only(folder)
+        free, size = room(folder)
+        is_low = free < min(_LOW_BYTES, _LOW_SHARE * size) and not is_mounted_read_only(folder)
     except raised_by_dura(OSError):
         return None
-    return LowDisk(free=free, size=used + free) if is_low else None
+    return LowDisk(free=free, size=size) if is_low else None
