@@ -71,6 +71,7 @@ def _trouble(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
     says_it_first = is_step or end.cause in (Cause.BLOCKED_LOOP, Cause.PAUSED)
     by_name = is_step or end.cause in (Cause.CANNOT_RUN, Cause.CRASHES)
     about = end.name if by_name else end.queue if of_queue else end.subject
+    subject = end.name if end.cause is Cause.CANNOT_RUN else end.queue
     return Problem(
         kind=Kind.HUNG if is_step else Kind(end.cause.value),
         severity=severity,
@@ -84,7 +85,7 @@ def _trouble(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
         tasks=holdup.tasks + holdup.waiting,
         advice=why.advice(end) + (f"; {EXTEND}" if end.cause is Cause.LEASE_EXPIRED else ""),
         actions=_ACTIONS.get(end.cause) or why.actions(end),
-        subject="" if end.cause is Cause.NO_POOL and not end.count else end.queue,
+        subject="" if end.cause is Cause.NO_POOL and not end.count else subject,
     )
 
 

@@ -15,7 +15,7 @@ from dura.presentation.problems.holdups import fate
 from dura.presentation.problems.problem import Kind, Problem, Severity, seconds_since, worst
 from dura.records import Cause, PoolRow, Snapshot
 from dura.records.pools import last_to_end
-from dura.text.display import plural, printable
+from dura.text.display import plural
 
 _CONSEQUENCES: Final = (Kind.WORKER_DIED, Kind.LEASE_EXPIRED, Kind.SCHEDULE_UNSERVED)
 
@@ -78,9 +78,12 @@ def _is_expected(problem: Problem, snapshot: Snapshot, now: datetime) -> bool:
 
 
 def _has_served(pool: PoolRow, problem: Problem) -> bool:
-    """Whether a pool has the task, the queue or the schedule that lacks a worker. Without a subject, all of them lack one."""
+    """Whether a pool has the task, the queue or the schedule that lacks a worker.
+
+    A problem with an empty `subject` says that no worker runs at all, so every pool counts.
+    """
     if problem.kind is Kind.CANNOT_RUN:
-        return problem.label in map(printable, pool.task_names)
+        return problem.subject in pool.task_names
     if problem.kind is Kind.NO_POOL:
         return not problem.subject or pool.serves(problem.subject)
     return problem.subject in ("", *pool.schedules, *pool.task_names)

@@ -91,7 +91,7 @@ class Problem:
     actions: tuple[str, ...] = ()
     """The names of the monitor's actions that follow the advice."""
     subject: str = ""
-    """The queue, schedule, process, type of error or name of retrying tasks that the actions apply to, if any."""
+    """The queue, schedule, process, type of error or task name that it is about, if any."""
     is_early: bool = False
     """Whether it is a notice only because a worker is still expected. People see it first, and with its advice."""
 
