@@ -25,6 +25,9 @@ from dura.stored_json.codec import decode
 _MOST_IDS: Final = 500
 """In one statement."""
 
+UNACKNOWLEDGED: Final = "COALESCE(t.acknowledged_run, '') != t.last_attempt_run"
+"""Whether no operator has acknowledged the failure of the task `t`, provided that it has failed."""
+
 OLDEST_LIVE: Final = with_fragments("""
     WITH RECURSIVE names (name) AS (
         SELECT min(task_name) FROM main.tasks INDEXED BY tasks_live WHERE @in_tasks_live

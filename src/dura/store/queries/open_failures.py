@@ -26,6 +26,7 @@ from dura.store.lifecycle.failure_reasons import (
     sql_origin_facts,
     sql_possible_give_up,
 )
+from dura.store.lifecycle.lookup import UNACKNOWLEDGED
 from dura.store.queries.failures import NO_TYPE
 from dura.store.queries.give_ups import usual_give_ups
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
@@ -109,7 +110,7 @@ def _failed(tx: ReadTransaction, since: str, condition: str = "TRUE", **values: 
                {sql_possible_give_up("r.failure_reason")} AS exception, {sql_origin_facts("r.failure_reason")}
         FROM (SELECT t.task_id, t.task_name, t.terminal_at, t.last_attempt_run,
                      CASE WHEN {_FAILED_WITH_IT} THEN p.task_id END AS failed_parent FROM {_WITH_PARENT}
-              WHERE t.state = 'failed' AND COALESCE(t.acknowledged_run, '') != t.last_attempt_run AND {condition}
+              WHERE t.state = 'failed' AND {UNACKNOWLEDGED} AND {condition}
               AND NOT ({_PARENT_ACKNOWLEDGED}) AND NOT ({_HANDLED if tx.records_steps else "FALSE"}) AND {order} DESC LIMIT :most) t
         CROSS JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.terminal_at >= :since
         """),  # noqa: S608 - constants

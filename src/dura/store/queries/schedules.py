@@ -16,6 +16,7 @@ from dura.records.queues import OVERDUE_SECONDS
 from dura.reserved import StateNamespace, schedules_of_key
 from dura.states import TERMINAL
 from dura.store.core.connection import Row
+from dura.store.lifecycle.lookup import UNACKNOWLEDGED
 from dura.store.queries.read_transaction import ReadTransaction, distinct, json_of, moment_of
 from dura.store.queries.text_search import Binder, contains
 from dura.text import letters
@@ -39,21 +40,21 @@ _STUCK: Final = (
     "AND (SELECT 1 FROM tasks t WHERE t.task_id = stuck_on AND +t.state IN ('pending', 'running', 'sleeping')) = 1"
 )
 
-_STATES: Final = """
+_STATES: Final = f"""
     SELECT t.task_id, t.state,
-           CASE WHEN t.state = 'failed' AND COALESCE(t.acknowledged_run, '') != t.last_attempt_run THEN t.terminal_at END
+           CASE WHEN t.state = 'failed' AND {UNACKNOWLEDGED} THEN t.terminal_at END
     FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value
-"""
+"""  # noqa: S608 - a constant
 
 _MOST_FAILED: Final = 5_000
 """How many of the latest failed tasks are searched for those of added schedules."""
 
-_FAILED_KEYS: Final = """
+_FAILED_KEYS: Final = f"""
     SELECT t.idempotency_key FROM (
         SELECT idempotency_key, scheduled_for, acknowledged_run, last_attempt_run FROM tasks
         WHERE state = 'failed' AND terminal_at > '' ORDER BY terminal_at DESC LIMIT ?
-    ) t WHERE t.scheduled_for IS NOT NULL AND COALESCE(t.acknowledged_run, '') != t.last_attempt_run
-"""
+    ) t WHERE t.scheduled_for IS NOT NULL AND {UNACKNOWLEDGED}
+"""  # noqa: S608 - a constant
 
 
 def added_schedules(tx: ReadTransaction) -> tuple[AddedSchedules, ...]:

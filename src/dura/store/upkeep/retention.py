@@ -32,7 +32,7 @@ from dura.store.core.damage import any_text, fetch
 from dura.store.core.state import get, has, lock_key, put
 from dura.store.core.statement import Statement
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.lookup import OLDEST_LIVE
+from dura.store.lifecycle.lookup import OLDEST_LIVE, UNACKNOWLEDGED
 from dura.store.upkeep.retention_rules import NEVER, Cutoffs
 
 _HISTORIES: Final = ((StateNamespace.HISTORY, 13, 8 * 86_400.0), (StateNamespace.HISTORY_RECENT, 18, 3_660.0))
@@ -248,10 +248,10 @@ def remove(tx: Transaction, rows: Sequence[int], *, ended_before: str) -> int:
 
 def _tell_schedules(tx: Transaction, chosen: str) -> None:
     """Keep the fact that a schedule's task has failed, so that the warning about the schedule outlasts the task."""
-    sql = """
+    sql = f"""
         SELECT t.task_id, t.terminal_at FROM json_each(?) CROSS JOIN tasks t ON t.rowid = CAST(value AS INTEGER)
-        WHERE +t.state = 'failed' AND t.scheduled_for IS NOT NULL AND COALESCE(t.acknowledged_run, '') != t.last_attempt_run
-    """
+        WHERE +t.state = 'failed' AND t.scheduled_for IS NOT NULL AND {UNACKNOWLEDGED}
+    """  # noqa: S608 - a constant
     if failed := fetch(tx.connection, sql, (chosen,)):
         from dura.store.operations.schedules import note_removed_failures  # Most programs have no schedules.
 
