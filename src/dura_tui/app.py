@@ -148,7 +148,7 @@ class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
         return self.main
 
     def update_styles(self, node: DOMNode, animate: bool = True) -> None:
-        """Skip a widget that sets a class before it is mounted, since Textual styles it again then."""
+        """Skip a widget that is not mounted yet, since Textual styles every widget when it mounts it."""
         if node.is_attached:
             super().update_styles(node, animate)
 
@@ -252,7 +252,8 @@ class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
         self._is_complete = True
         # The objects made so far live as long as the app, so the collector need not look at them.
         gc.freeze()
-        # A frame makes thousands of objects that die at once, and each 700 would start a collection.
+        # Each frame creates thousands of short-lived objects. With the default threshold, the collector would
+        # run after every 700 of them.
         gc.set_threshold(_YOUNG_OBJECTS)
         gc.enable()
         for store in self.stores:

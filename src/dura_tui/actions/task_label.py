@@ -15,10 +15,14 @@ _LABEL_CELLS: Final = 34
 
 
 def task_label(target: Target, snapshot: Snapshot | None) -> str:
-    """The task as the list in this snapshot calls it, for example `sync ada`; its name if no list has it."""
+    """Return the task's label as the snapshot's lists show it, for example `sync ada`.
+
+    If the snapshot does not have the task, the label is its name.
+    """
     label = fmt.printable(target.name)
     if snapshot is not None:
-        # The page of the task is also read for a pane, so a list that has the task overrides it.
+        # `snapshot.task` may have been read only for the pane next to a list. So if a list has the task too,
+        # the label from that list wins.
         if snapshot.task is not None and snapshot.task.task.task_id == target.task_id:
             label = plain(task_cell(snapshot.task.task, Differences([snapshot.task.task])))
         for runs in (snapshot.endangered, snapshot.approvals, snapshot.sleepers, snapshot.leases):

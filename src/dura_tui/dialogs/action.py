@@ -71,7 +71,7 @@ class ActionDialog(Dialog[bool]):
     ]
 
     field_keys = ""
-    """The keys that only its fields have, for the bottom border."""
+    """The hints for keys that work only in this dialog's fields. They are shown in the bottom border."""
 
     def __init__(
         self,
@@ -113,11 +113,11 @@ class ActionDialog(Dialog[bool]):
         """Descriptions of targets that the action does not apply to."""
         self._acting = False
         self._return_to: Widget | None = None
-        """The field that Escape leads to, after Enter has left it."""
+        """The field that the user has left with Enter. Escape returns the focus to this field."""
         self._is_at_end = False
         """Whether Enter or Tab has led past the last field, so that the dialog says how to confirm."""
         self._selected = ""
-        """The key of the word in the bottom border that Enter presses."""
+        """The key, such as `y`, whose hint is selected in the bottom border. Enter presses that key."""
         self._can_confirm = False
         self._refusal = ""
         self._facts = Paragraph(id="facts")
@@ -146,7 +146,7 @@ class ActionDialog(Dialog[bool]):
         """Fill the fields when the dialog opens."""
 
     def first_field(self) -> Widget | None:
-        """Where the focus begins, for one target; None if there is no field to begin in."""
+        """The field that gets the focus first in a dialog about one target; None if no field gets it."""
         return None
 
     def field_wants(self, want: Want) -> Want:
@@ -182,7 +182,7 @@ class ActionDialog(Dialog[bool]):
         return self.act.verb
 
     def prompt(self) -> str:
-        """How to confirm, in a sentence. It is only asked for if `y` would do it."""
+        """The sentence that tells the user how to confirm. It is needed only while `y` would confirm."""
         if self.counted:
             return f"Press y to {self.verb} {fmt.plural(self.number or 0, self.act.thing)}."
         return f"Press y to {self.verb} the {self.act.thing_for(self.targets[0])}."
@@ -320,7 +320,7 @@ class ActionDialog(Dialog[bool]):
         self.draw_keys()
 
     def facts(self) -> list[Cell]:
-        """The lines above the fields. A task is named in the heading."""
+        """The lines above the fields. They do not name a single task, since the heading names it."""
         if self.selection is not None:
             noun = "task" if (self.noun, self.act.thing) == ("run", "task") else self.noun
             return [cell(self.selection.title, "bold"), *self._found_lines(noun)]
@@ -375,7 +375,11 @@ class ActionDialog(Dialog[bool]):
         ]
 
     def notes(self) -> list[Cell]:
-        """The last lines: what `*` is about, and then why the action was not done or how to confirm it."""
+        """The last lines of the dialog.
+
+        They say which targets the key `*` would select, and then why the action was refused or how to confirm
+        it.
+        """
         notes = [cell(f"* for {self._filtered.title}", FAINT)] if self._filtered else []
         if self._refusal:
             notes.append(cell(f"✗ {self._refusal}", "red"))
@@ -410,7 +414,11 @@ class ActionDialog(Dialog[bool]):
         return widget is not None and any(part in self._fields for part in widget.ancestors_with_self)
 
     def on_key(self, event: Key) -> None:
-        """Send digits to the number of targets. After the last field, lead back into a number or a list."""
+        """Send typed digits to the input that confirms the number of targets.
+
+        If the user has left the last field, typing returns the focus to that field if it takes a number, and
+        the arrow keys return the focus to it if it is a list.
+        """
         digit = event.character if (event.character or "").isdigit() else None
         last = self._return_to if self.focused is None else None
         line = last if isinstance(last, Entry) and last.is_number else None
@@ -419,7 +427,7 @@ class ActionDialog(Dialog[bool]):
         if line is not None and (digit or event.key == "backspace"):
             event.stop()
             self.set_focus(line)
-            # The line first handles the focus, which may select its text.
+            # Edit the text only after the input has handled the focus event, which may select the text.
             line.call_later(
                 lambda: line.replace(digit, *line.selection) if digit else line.action_delete_left()
             )
@@ -430,7 +438,7 @@ class ActionDialog(Dialog[bool]):
             dura_app(self).drop_rest_of_text()
 
     def action_go_on(self) -> None:
-        """Go past the last field, or to what is missing or wrong."""
+        """Leave the fields so that the user can confirm, or go to the field that is empty or wrong."""
         if self.targets and self.fault():
             self.go_to_fault()
         elif self._lacks_number:
@@ -442,7 +450,7 @@ class ActionDialog(Dialog[bool]):
             self.box.scroll_end(animate=False)
 
     def _go_to_word(self, key: str) -> None:
-        """Leave the fields, and select the word of this key in the bottom border; an empty key selects none."""
+        """Leave the fields, and select this key's hint in the bottom border. An empty key selects nothing."""
         self._selected, self._is_at_end = key, key != "*"
         self.set_focus(None)
         self.draw_keys()
@@ -462,16 +470,16 @@ class ActionDialog(Dialog[bool]):
         self.action_go_on()
 
     def action_enter(self) -> None:
-        """Press the selected word, if there is one."""
+        """Press the key whose hint is selected in the bottom border. If none is selected, go on."""
         {"y": self.action_yes, "*": self.action_all}.get(self._selected, self.action_go_on)()
 
     @property
     def _words(self) -> list[str]:
-        """The keys of the words that can be selected, after the empty key that selects none."""
+        """The keys whose hints can be selected in the bottom border. The first, "", means no selection."""
         return ["", *"*" * bool(self._filtered), *"y" * (self._can_confirm and not self._lacks_number)]
 
     def action_tab(self, step: int) -> None:
-        """Go to the next field or word, or with -1 to the one before. The reason is the last field."""
+        """Go to the next field or key hint, or with -1 to the previous one. The reason is the last field."""
         self._reason.display = bool(self.targets)
         fields = [field for field in self.focus_chain if field is not self._reason]
         stops: list[Widget | str] = [*fields, *[self._reason] * bool(self.targets), *self._words]
@@ -483,7 +491,10 @@ class ActionDialog(Dialog[bool]):
             self.set_focus(stop)
 
     def action_select_word(self, step: int) -> None:
-        """Select the next word, or with -1 the one before. From a field, only leave the fields."""
+        """Select the next key hint in the bottom border, or with -1 the previous one.
+
+        If a field has the focus, only leave that field and select nothing.
+        """
         words = ["", *"*" * bool(self._filtered), "y"]
         word = words[(words.index(self._selected) + step) % len(words)] if self.focused is None else ""
         if word in self._words:
@@ -495,7 +506,11 @@ class ActionDialog(Dialog[bool]):
             self._hand_over(type(self)(self.act, self._filtered))
 
     def _hand_over(self, dialog: Dialog[bool]) -> None:
-        """Let another dialog do it, and close after it if it has. A key in between must not begin the action again."""
+        """Open another dialog to carry out the action, and close this dialog too if that one succeeds.
+
+        `_acting` stays set until then, so that a key pressed between the two closings cannot start the action
+        again.
+        """
 
         def follow(done: bool | None) -> None:
             self._acting = bool(done)
@@ -592,7 +607,7 @@ class ActionDialog(Dialog[bool]):
 
 
 class TaskDialog(ActionDialog):
-    """Follows its task while it is open, unless it is about many."""
+    """A dialog that keeps reading its task from the store, unless the action has many targets."""
 
     def field_wants(self, want: Want) -> Want:
         return want if self.selection is not None else replace(want, task_id=self.targets[0].task_id)
@@ -603,7 +618,7 @@ class TaskDialog(ActionDialog):
             self.take_task(detail)
 
     def take_task(self, detail: TaskDetail) -> None:
-        """Take the task as it is now. This is not called once the task has been removed."""
+        """Update the dialog from the task's current details. This is not called for a removed task."""
 
 
 def _number_in(typed: str) -> str:

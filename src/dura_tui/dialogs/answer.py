@@ -92,7 +92,11 @@ class AnswerDialog(TaskDialog):
         return self._answer.first()
 
     def take_task(self, detail: TaskDetail) -> None:
-        """The question may be open although it is not among the waits, if not all of them were read."""
+        """Find out whether the question has been closed.
+
+        At most `MOST_WAITS` waits are read. If the list is that long, a question that is missing from it may
+        still be open.
+        """
         asked = {wait.question.event_name for wait in detail.waits if wait.question}
         self.is_closed = self._question.event_name not in asked and len(detail.waits) < MOST_WAITS
 
@@ -101,11 +105,11 @@ class AnswerDialog(TaskDialog):
         return not isinstance(self._answer, _Answers) or self.reason is not None
 
     def facts(self) -> list[Cell]:
-        """The task is named beside the deadline, to leave room for the details."""
+        """Return no lines, to leave room for the details. The task is named beside the deadline instead."""
         return []
 
     def draw_fields(self) -> None:
-        """A question that fits into the top border stands there."""
+        """Show the question in the top border if it fits there, and otherwise inside the dialog."""
         first, *more = prose_lines(self._question.text) or [""]
         room = min(_HEADING_CELLS, self.app.size.width - 9) - cell_len(
             self.store.name and f"{self.store.name} · "
@@ -121,7 +125,10 @@ class AnswerDialog(TaskDialog):
             self._label.update("; ".join(filter(None, (self._wanted, self._answer.reading()))))
 
     def prompt(self) -> str:
-        """Name the choice, which a list without the focus hardly shows. Yes and no have the prompt beside them."""
+        """Name the chosen answer, since a list without the focus hardly shows its selection.
+
+        A yes-or-no question needs no prompt here, because its own line shows one.
+        """
         if self.is_closed or isinstance(self._answer, _Answers):
             return ""
         if isinstance(self._answer, _Choices):
@@ -155,7 +162,10 @@ class AnswerDialog(TaskDialog):
         return action != "yes" or self.focused is None or isinstance(self.focused, Entry)
 
     def action_no(self) -> None:
-        """Go back. If the answer no is chosen, go back to it, so that a second `n` gives it."""
+        """Leave the dialog, unless "no" is chosen and no field has the focus.
+
+        In that case, focus the yes-or-no field again, so that a second `n` answers "no".
+        """
         if self.focused is None and isinstance(self._answer, _Answers) and self._answer.chosen == "no":
             self._answer.action_choose(1)
             self.set_focus(self._answer)
@@ -163,7 +173,7 @@ class AnswerDialog(TaskDialog):
             self.action_leave()
 
     def action_enter(self) -> None:
-        """Stay in the line of yes and no, where the next letter may choose the other answer."""
+        """Return the focus to the yes-or-no field, where the next letter may choose the other answer."""
         if isinstance(self._answer, _Answers) and self._return_to is self._answer and not self._selected:
             self.set_focus(self._answer)
         else:
@@ -233,7 +243,7 @@ def _answer_for(form: Form, noun: str = "answer") -> _Choices | _Line | _Rows | 
 
 
 def go_to_next_line(form: Widget, line: Widget | None, enter: Input.Submitted) -> None:
-    """Let Enter lead to the form's line below this one. If there is none, the dialog handles the key."""
+    """Move the focus to the form's next input on Enter. After the last input, the dialog gets the key."""
     if (following := dict(pairwise(form.query(_Line))).get(cast("_Line", line))) is not None:
         enter.stop()
         enter.prevent_default()
@@ -289,9 +299,11 @@ class _YesOrNo(_Choices):
 
 
 class _Answers(_YesOrNo):
-    """Yes and no in one line. The same letter twice gives the answer, unless it is held down or part of a text.
+    """A field that shows yes and no on one line. Pressing `y` or `n` twice submits that answer.
 
-    Left and right choose nothing. They lead to the word that confirms, as in every other dialog.
+    A letter does not submit the answer if its key is held down, or if it is part of a longer text. The left
+    and right keys do not choose an answer. As in every other dialog, they select the confirming key in the
+    bottom border.
     """
 
     _typed = ""
@@ -303,7 +315,11 @@ class _Answers(_YesOrNo):
         self.refresh()
 
     async def on_key(self, event: Key) -> None:
-        """Confirm at the second letter. Ignore the rest of a text such as `cannot`, which would answer no."""
+        """Submit the answer when its letter is pressed a second time.
+
+        After a letter that has no binding, ignore the rest of the text. Otherwise the `nn` in a word such as
+        `cannot` would answer no.
+        """
         app = dura_app(self)
         if self._typed == self.chosen and event.key == self.chosen[:1]:
             event.stop()
@@ -407,7 +423,7 @@ class _Rows(Vertical):
     """A line for each field of an object. One that is left empty has its default."""
 
     def __init__(self, form: Form, optional: str = ", optional") -> None:
-        """`optional` ends the hint of each field that may stay empty."""
+        """`optional` is the text that is appended to the hint of each field that may stay empty."""
         super().__init__(id="rows")
         self._form = form
         needed, definitions = form.get("required", ()), form.get("$defs", {})

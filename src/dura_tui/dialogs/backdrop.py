@@ -34,19 +34,23 @@ class Backdrop(ModalScreen[Result]):
     """
 
     _view: list[Strip] | None = None
-    """The dimmed lines of the main screen; None if it has changed since."""
+    """The dimmed lines of the main screen; None if that screen has changed since they were made."""
 
     def refresh(self, *regions: Region, **options: Any) -> Self:
-        """Textual passes regions when the screen below has changed there.
+        """Update or drop the cached view. Textual passes the regions in which the screen below has changed.
 
-        A single column is a scrollbar, which Textual draws again after each layout, although the view stands still.
+        A region that is one column wide is ignored. It is a scrollbar, which Textual draws again after each
+        layout, although the view has not changed.
         """
         if not all(region.width == 1 or self._renew_line(region) for region in regions):
             self._view = None
         return super().refresh(*regions, **options)
 
     def _renew_line(self, region: Region) -> bool:
-        """Dim the region alone if it is a line that one widget draws, such as the title. Return whether it is."""
+        """Update one line of the cached view, and return whether that was possible.
+
+        The region must be a whole line that a single widget draws, such as the title.
+        """
         if self._view and region == (0, region.y, self.size.width, 1) and region.y < len(self._view):
             with suppress(NoWidget):
                 widget, place = self.app.screen_stack[0].get_widget_at(0, region.y)
@@ -61,7 +65,7 @@ class Backdrop(ModalScreen[Result]):
         return Strip([Segment(text, _dimmed(style, palette, ground)) for text, style, _ in line])
 
     def on_screen_resume(self, event: ScreenResume) -> None:
-        """A screen that has no size yet was styled just now, so Textual need not do that again."""
+        """Keep Textual from styling a new screen twice. A screen without a size has only just been styled."""
         event.refresh_styles &= bool(self.outer_size)
         self._view = None
 

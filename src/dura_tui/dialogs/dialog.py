@@ -73,9 +73,13 @@ class Box(Vertical):
             )
 
     def on_click(self, event: Click) -> None:
-        """The second click of a double click presses nothing, since it could confirm what the first has chosen."""
+        """Press the key whose hint was clicked.
+
+        The second click of a double click is ignored, since it could confirm what the first click has chosen.
+        """
         if (key := event.style.meta.get("key")) and event.chain == 1:
-            # A message does not bubble beyond its sender, and bindings are looked up by the app.
+            # The app looks up the bindings, and a message does not bubble beyond its sender. So the app must
+            # be the sender.
             self.app.post_message(Key(key, None).set_sender(self.app))
 
 
@@ -149,7 +153,7 @@ class Dialog(Backdrop[Result]):
         self.watch(self, "focused", self._show_one_scrollbar, init=False)
 
     def _show_one_scrollbar(self, _: object) -> None:
-        """Of the parts that scroll, the one with the focus shows its scrollbar, or else the outermost one."""
+        """Show only one scrollbar: that of the focused widget if it scrolls, or else the outermost one."""
         scrolling = [
             part for part in self.walk_children(Widget) if part.show_vertical_scrollbar and part.display
         ]
@@ -170,7 +174,7 @@ class Dialog(Backdrop[Result]):
         self.app.push_screen(dialog, back)
 
     def close_by_itself(self, result: Result) -> None:
-        """Close without a key, and let keys that were typed ahead go on to the screen below."""
+        """Close the dialog although no key was pressed, and pass keys typed ahead on to the screen below."""
         self.dismiss(result)
         cast("Typeahead", self.app).follow_on()
 
@@ -184,7 +188,8 @@ class Paragraph(Static):
     def update(self, content: VisualType = "", *, layout: bool = True) -> None:
         """Show another text."""
         if isinstance(content, Text) and isinstance(content.style, str) and content.style:
-            # Textual would take the name of a whole text's colour from CSS, and not from the theme.
+            # If the style of a whole text is a string, Textual reads it as CSS and ignores the theme's
+            # colours. So parse the style here.
             content = content.copy()
             content.style = RichStyle.parse(str(content.style))
         if content != self.content:

@@ -253,7 +253,7 @@ class EmitDialog(ActionDialog):
             wanted = describe(json.loads(self._form_of[1] or "{}"))
             return cell("; ".join(filter(None, (f"{label}: {fmt.printable(wanted)}", line.reading()))))
         if isinstance(choices := self._input, _Choices) and choices.chosen:
-            # Without the focus, the list hardly shows which one is chosen.
+            # Name the choice in the label, since a list without the focus hardly shows its selection.
             return ((f"{label}: ", ""), (choices.chosen, "bold yellow"))
         if self._in_form:
             return cell(label)

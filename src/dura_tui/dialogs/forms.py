@@ -1,4 +1,4 @@
-"""The dialogs of cancel, extend, wake and clean up, and which action has which dialog."""
+"""The dialogs for cancel, extend, wake and clean up, and the mapping from actions to dialogs."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ class _DeadlineDialog(TaskDialog):
     """Follows the deadline of its task: the end of the lease, or of the sleep."""
 
     _has_moved_on = False
-    """Whether the task has another run, claim or state than the one that was seen."""
+    """Whether the task's run, claim or state has changed since the user saw the task."""
     _fails_at_expiry = False
 
     def take_task(self, detail: TaskDetail) -> None:

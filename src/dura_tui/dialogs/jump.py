@@ -30,7 +30,7 @@ from dura_tui.widgets.entry import Entry
 _MOST: Final = 20
 _LONGEST: Final = 200
 _KIND_CELLS, _NAME_CELLS = 11, 28
-"""The widths of a choice's kind or state, and at most of a task's name."""
+"""The width of the column for a choice's kind or state, and the maximum width of a task's name."""
 
 _LABEL_CELLS: Final = 36
 """Labels are padded up to this width, so that the ids stand below each other and stay in sight."""
@@ -38,7 +38,7 @@ _LABEL_CELLS: Final = 36
 _MOST_KEYS: Final = 10
 
 _QUIT: Final = "\0quit"
-"""The id of the choice that ends the monitor. Only the id of a task's choice has no NUL."""
+"""The id of the choice that quits the monitor. The ids of all choices except tasks begin with NUL."""
 
 
 class JumpDialog(Dialog[str | Bookmark | StateRow]):
@@ -127,7 +127,7 @@ class JumpDialog(Dialog[str | Bookmark | StateRow]):
 
     @property
     def _quits(self) -> bool:
-        """Whether Enter quits although tasks may match, as it does in vi."""
+        """Whether Enter quits the monitor. As in vi, `q` and `q!` quit, even if tasks match that text."""
         return self._part in ("q", "q!") and not self._has_moved
 
     def _chosen(self) -> str | None:
@@ -153,7 +153,10 @@ class JumpDialog(Dialog[str | Bookmark | StateRow]):
 
     @on(Input.Submitted)
     def _enter(self, event: Input.Submitted) -> None:
-        """Open the choice under the cursor; during a search, open what is found if there is no doubt."""
+        """Open the choice under the cursor.
+
+        If the search is still running, its result is opened when it arrives, unless that result is ambiguous.
+        """
         event.stop()
         if self._quits:
             self._open(_QUIT)

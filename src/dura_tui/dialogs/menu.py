@@ -9,12 +9,12 @@ from textual.widgets import OptionList
 
 
 class Menu(OptionList):
-    """A list of plain texts. Its selected row has one foreground colour, whichever colours its text has elsewhere."""
+    """A list of plain texts. The selected row is drawn in one foreground colour, not in its own colours."""
 
     DEFAULT_CSS = "Menu.-marks > .option-list--option { padding: 0 0 0 2; }"
 
     def __init__(self, *choices: str, id: str, marks: bool = False) -> None:  # noqa: A002
-        """A menu that `marks` puts a sign before the selected row, so that sentences look like choices."""
+        """With `marks`, the selected row begins with `▸`, so that sentences look like choices."""
         super().__init__(*choices, id=id, classes="-marks" * marks, compact=True, markup=False)
 
     def render_line(self, y: int) -> Strip:

@@ -204,7 +204,7 @@ class PlanDialog(TaskDialog):
         self.draw_keys()
 
     def notes(self) -> list[Cell]:
-        """Whether the plan goes on below, and what has become of a `y` that came before the plan."""
+        """Add notes on how to scroll a long plan, and on a `y` that was pressed before the plan was shown."""
         notes = super().notes()
         if self._is_cut:
             below = self._scroll.max_scroll_y - round(self._scroll.scroll_y)

@@ -29,7 +29,7 @@ _FRAME_CELLS: Final = 8
 """The cells of the dialog's width that its border, its padding and its scroll bar take."""
 
 _KEY_CELLS, _NAME_CELLS, _LEAST_CELLS = 5, 18, 24
-"""The widths of the help's columns: the key, its name, and at least so much for what it does."""
+"""The widths of the help's columns for a key and its name, and the minimum width for its description."""
 
 
 class ReadingDialog(Dialog[None]):
@@ -176,7 +176,7 @@ def _in_columns(keys: Sequence[tuple[str, str]], room: int) -> list[Cell]:
 
 
 def _key(shown: str, name: str, does: str, room: int) -> list[Cell]:
-    """Return a key, its name, and what it does, unless the name has said that."""
+    """Return the help lines for a key. The description is left out if it only repeats the key's name."""
     key = f"  {shown:>{_KEY_CELLS}} "
     name = f"{name} ".ljust(_KEY_CELLS + _NAME_CELLS + 3 - len(key))
     indent = len(key + name)

@@ -124,7 +124,10 @@ class RequeueDialog(PlanDialog):
         ways.highlighted = ids.index(chosen) if chosen in ids else 0
 
     def _offer_no_undo(self) -> None:
-        """Offer to resume after `UndoFailed`. Of many tasks, only the plan tells which ones have called no undo step."""
+        """Offer to resume a task after `UndoFailed` without undoing anything.
+
+        If the dialog is about many tasks, only the plan tells which of them have called no undo step.
+        """
         if self._detail is not None:
             applies = self._detail.can_skip_undo
         else:
@@ -173,7 +176,7 @@ class RequeueDialog(PlanDialog):
         )
 
     def keys(self) -> list[str]:
-        """Enter passes over the list about the children, so the border names the key that leads there."""
+        """Add a hint for Tab, which leads to the choices about the children. Enter skips those choices."""
         keys = super().keys()
         keys.insert(2, "tab children" * (self._family.display and self.focused is self._ways))
         return keys

@@ -1,4 +1,4 @@
-"""The dialog that answers one task or many that ask before undo."""
+"""The dialog that answers the question that a task asks before undo, for one task or for many."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _ANSWERS: Final = {
     "again": ("resume", "resume, and keep the finished steps"),
     "fail": ("undo", "run the undo steps, then fail"),
 }
-"""For each answer, the word for `y` and what the answer does."""
+"""For each answer, the verb that the hint for `y` shows, and a description of what the answer does."""
 
 
 class UndoQuestionDialog(ActionDialog):

@@ -18,7 +18,8 @@ def hints(
     """The keys of a view, then those of actions, `more`, and those of the screen, the most important first."""
     freeze = ("p", "go on" if frozen else "freeze", "screen.freeze")
     found = view.hints()
-    # Where Enter answers, the key of that action is named only for marked rows.
+    # If Enter already does an action, such as answering, the action's own key is shown only while rows are
+    # marked.
     named = () if view.marked() else [label for key, label, _ in found if key == "enter"]
     found = [*found, *(hint for hint in _actions(view, operator) if hint[1] not in named), *more]
     if (detail := view.shown_task()) is not None and detail.app is not None:
@@ -34,7 +35,10 @@ def hints(
 
 
 def all_hints(view: View, keymap: Keymap, now: Sequence[Hint]) -> list[Hint]:
-    """The keys that apply `now`, and after those of the view the actions that it offers for other rows."""
+    """All hints for the help: the view's keys, all actions that it offers, and then the hints in `now`.
+
+    The actions include those that do not apply to the row under the cursor.
+    """
     offered = [ACTIONS[name].hint for name in view.acts]
     return list(dict.fromkeys([*_with_keys([*view.hints(), *offered], keymap), *now]))
 

@@ -69,7 +69,7 @@ class MainScreen(HoldingScreen):
         """The views that the present list was opened from, for example a group of failures; Escape leads back."""
         self._outcome: tuple[Outcome, datetime] | None = None
         self._title, self._stores, self._tabs = Line(id="title"), Line(id="stores"), Line(id="tab-strip")
-        self._tabs.auto_links = False  # The colour of links would hide that a tab is dimmed.
+        self._tabs.auto_links = False  # Textual's link colour would override the colour of a dimmed tab.
         self._status, self._keys = Line(id="status"), Line(id="keys")
         self._trouble = Static(id="trouble")
 
@@ -77,7 +77,7 @@ class MainScreen(HoldingScreen):
         yield self._title
         if len(self.dura_app.stores) > 1:
             yield self._stores
-        self._draw_tabs()  # The first layout needs their height.
+        self._draw_tabs()  # The first layout needs the height of the tabs.
         yield self._tabs
         yield self._trouble
         yield self.panes
@@ -180,7 +180,8 @@ class MainScreen(HoldingScreen):
             self._keys.put(key_line(self.size.width, self._hints()))
 
     def _hints(self) -> list[Hint]:
-        # Importing the class would load Textual's inputs before the first screen.
+        # Test the id and not the class, since importing `CompletedLine` would load Textual's input widgets
+        # before the first screen is shown.
         if self.focused is not None and self.focused.id == "filter-line":
             return cast("CompletedLine", self.focused).hints()
         app = self.dura_app
@@ -268,13 +269,16 @@ class MainScreen(HoldingScreen):
     def action_view(self, name: str) -> None:
         self._way = []
         if self._outcome is not None and self._outcome[0].done and not self._outcome[0].warning:
-            self._outcome = None  # It would hide the status of another view's row.
+            self._outcome = None  # The outcome would hide the status of the row in the new view.
         if name in self.panes.views:  # It may be clicked in the moment before it is there.
             self.panes.show_view(name)
             self._await_view()
 
     def _await_view(self) -> None:
-        """Draw the view that has come to the front once its data are read. Only a slow read lets its old rows show."""
+        """Draw the view that has come to the front as soon as its data have been read.
+
+        The view's old rows appear only if the read is slow.
+        """
         self._draw_tabs()
         self._draw_foot()
         if self.store.trouble is None and self.store.snapshot is not None:

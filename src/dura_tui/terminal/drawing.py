@@ -52,21 +52,25 @@ _CHOPS: Final = {"chops", "chop_ends", "spans"}
 
 _FRAME_SECONDS: Final = 1 / 50
 _MOST_HELD: Final = 10
-"""For how many frames a screen is held at most."""
+"""The maximum number of frames for which `HoldingScreen.hold` delays rendering."""
 
 
 class HoldingScreen(Screen[None]):
-    """A screen that can be held while it changes.
+    """A screen that can delay its rendering while its content changes.
 
     A new view takes several layouts and reads, and Textual would render the whole screen after each of them.
     """
 
     _is_held = False
     _has_skipped = False
-    """Whether a frame was skipped since the last look."""
+    """Whether a frame was skipped since `hold` last checked."""
 
     def hold(self, is_complete: Callable[[], bool], too_late: Callable[[], object]) -> None:
-        """Render nothing until the screen is complete and at rest. If that takes too long, call `too_late`."""
+        """Render nothing until `is_complete()` is true and the screen has stopped changing.
+
+        Rendering resumes after `_MOST_HELD` frames in any case. If the screen is still incomplete then, call
+        `too_late`.
+        """
 
         def look(left: int, owes_frame: bool) -> None:
             has_skipped, self._has_skipped = self._has_skipped, False
@@ -89,14 +93,16 @@ class HoldingScreen(Screen[None]):
         """Take the place of Textual's method that renders what has changed."""
         if self._is_held and self.is_active:
             self._has_skipped = True
-            vars(self).get("_dirty_widgets", set()).clear()  # The compositor keeps their regions.
+            # The compositor remembers the regions of these widgets, so they are still drawn later.
+            vars(self).get("_dirty_widgets", set()).clear()
         else:
             was_due = vars(self).get("_repaint_required")
             super()._compositor_refresh()
             if was_due is False and not self.is_active:
-                # Below a dialog, Textual would follow each changed line with a frame of the whole screen.
+                # While a dialog covers this screen, Textual would repaint the whole screen after each changed
+                # line.
                 vars(self)["_repaint_required"] = False
-                # Only that frame would have taken hidden widgets off this list.
+                # Hidden widgets would stay in this set, since only the skipped repaint removes them.
                 vars(self).get("_dirty_widgets", set()).clear()
 
 
@@ -229,7 +235,10 @@ def _cells(strip: Strip, room: int, colours: ColorSystem) -> list[Cell]:
 
 @lru_cache(2048)
 def _narrow_cells(text: str, code: str) -> tuple[Cell, ...]:
-    """The cells of a text that has one for each character. Most texts, and all gaps, come again and again."""
+    """The cells of a text whose characters are all one cell wide.
+
+    The result is cached, because most texts and all runs of spaces are drawn again and again.
+    """
     return tuple(zip(text, repeat(code)))
 
 

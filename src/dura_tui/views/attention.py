@@ -33,28 +33,31 @@ _BEFORE_LABEL: Final = 3
 _AFTER_LABEL: Final = 2
 
 _LEAST_FOR_REMEDY: Final = 45
-"""If a sentence has fewer cells than this, the remedy begins below the subject."""
+"""If a problem's sentence has less room than this, the remedy is aligned with the subject instead."""
 
 _MOST_LINES: Final = 3
 """The headline and the sentence under the cursor each take at most this many lines."""
 
 
 class ProblemTable(TitledTable[Problem]):
-    """The problems of a store, below the headline if none of them is an alarm."""
+    """The problems of a store. If none of them is an alarm, the store's headline is shown above them."""
 
     def __init__(self, *, id: str) -> None:  # noqa: A002
         super().__init__("Needs attention", (Column("PROBLEM", fills=True),), id=id)
         self.needed_lines = 0
-        """The lines for all problems and the remedy of the first."""
+        """How many lines the table needs to show all problems and the remedy of the first one."""
         self.spare_lines = 0
-        """How many more lines the longest remedy has. With these, no problem leaves the screen when the cursor moves."""
+        """How many lines longer the longest remedy is than the first one.
+
+        If the table gets these lines too, moving the cursor pushes no problem off the screen.
+        """
         self._remedies: dict[str, Remedy] = {}
-        """By the keys of the problems. A problem that has left the list has none."""
+        """The remedy of each problem, by the problem's key. A problem that has left the list has no entry."""
         self._sentences: dict[str, list[str]] = {}
         """The lines of each problem's sentence."""
         self._headline: list[Cell] = []
         self._indent = self._room = 0
-        """The cells before a sentence, and those that it may fill."""
+        """The column at which each problem's sentence begins, and the width that the sentence may fill."""
 
     @property
     def remedy(self) -> Remedy:
@@ -67,7 +70,8 @@ class ProblemTable(TitledTable[Problem]):
         labels = told_apart({each.label for each in found}, max(width // 4, 8))
         column = max(map(cell_len, labels.values()), default=0) + _AFTER_LABEL
         if self.key is not None and all(each.key != self.key for each in found):
-            # The problem under the cursor stays as a ghost, and the others keep in line with it.
+            # The problem under the cursor is gone, but its row stays for a moment (the ghost). Keep the other
+            # rows aligned with that row.
             column = max(column, self._indent - _BEFORE_LABEL)
         self._indent = _BEFORE_LABEL + column
         self._room = width - self._indent - 1
@@ -87,12 +91,15 @@ class ProblemTable(TitledTable[Problem]):
         self.needed_lines, self.spare_lines = shown and 1 + shown + below[0], max(below) - below[0]
 
     def show_remedy(self, *, with_keys: bool) -> None:
-        """Show what belongs to the problem under the cursor. Its keys work only while this table has the focus."""
+        """Show the remedy of the problem under the cursor.
+
+        The remedy's keys work only while this table has the focus, so `with_keys` says whether to show them.
+        """
         below = self._below(self.record, with_keys=with_keys) if self.record else []
         self.show_around(above=self._headline, below_cursor=below)
 
     def _line(self, cells: Sequence[Cell], base: Style, width: int) -> Strip:
-        """The sentence under the cursor is not cut, since it goes on in the next line."""
+        """Draw the cursor's row without an ellipsis, since its sentence continues on the next line."""
         if self.row and cells is self.row.cells and (sentence := self._sentences.get(self.row.key)):
             cells = ((*cells[0][:-1], (sentence[0], "")),)
         return super()._line(cells, base, width)

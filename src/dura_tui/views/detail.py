@@ -90,7 +90,8 @@ class DetailView(View):
     def __init__(self, *, id: str | None = None) -> None:  # noqa: A002
         super().__init__(id=id)
         self._task_id: str | None = None
-        self.visible = False  # Beside an empty list it never gets a task.
+        # The view starts hidden, because next to an empty list it is never given a task.
+        self.visible = False
         self._last: TaskDetail | None = None
         """The task as it was read last."""
         self._now: datetime | None = None
@@ -124,9 +125,9 @@ class DetailView(View):
         self._in_times = False
         """Whether the timeline had the focus last, and not the facts."""
         self._has = dict.fromkeys((_LOG, _CONVERSATION), False)
-        """Whether the task has something to show in those ways that not every task has."""
+        """Whether the task has a log, and whether it has a conversation. Not every task has them."""
         self._below: object = None
-        """The record of the row that the page stands below; None if it stands beside a list, or alone."""
+        """The record of the list's selected row while this page is shown below the list; otherwise None."""
 
     def compose(self) -> ComposeResult:
         yield from self._summary
@@ -136,9 +137,10 @@ class DetailView(View):
         yield self._panes
 
     def stand_below(self, record: object) -> None:
-        """Stand below the list whose selected row has this record, or with None no longer.
+        """Show this page below a list whose selected row has this record. None ends that arrangement.
 
-        There the page takes no keys, and it begins with the traceback, or with what the row asks for.
+        Below a list, the page cannot take the focus. It shows the traceback, or the question or request that
+        the row is about.
         """
         before, self._below = self._below, record
         self.set_class(record is not None, "-below")
@@ -153,7 +155,10 @@ class DetailView(View):
             self.post_message(View.OpenTask(self._task_id))
 
     def show_task(self, task_id: str | None, *, is_read: bool = False) -> None:
-        """Show another task; None hides the view. If the task `is_read`, its snapshot follows at once."""
+        """Show another task; None hides the view.
+
+        `is_read` says that the task has already been read, so that its snapshot follows at once.
+        """
         self._task_id = task_id
         if self._trail[-1:] != [task_id]:
             self._trail = [task_id]
@@ -169,7 +174,8 @@ class DetailView(View):
         self.table.reset()
         self.times.reset()
         if is_read:
-            return  # Each change of what is displayed costs a layout.
+            # Do not hide what the snapshot will show again at once, since each such change costs a layout.
+            return
         for line in self._summary:
             line.put(Text(""))
         self._why.display = self._error.display = self._progress.display = False
@@ -253,7 +259,8 @@ class DetailView(View):
         self._lead_cursor(detail, found)
         self._now = now
         if self._below is not None:
-            self._follow_cursor()  # There the text decides how high its pane is.
+            # Below a list, the height of the preview depends on its text, so set the text first.
+            self._follow_cursor()
         self._fit()
         self._follow_cursor()
 
@@ -336,7 +343,7 @@ class DetailView(View):
         return (self.times if self._in_times else self.table).record
 
     def _fact_for(self, record: object) -> Fact | None:
-        """The line that a row of a list is about: its question, the parameters of a request, or the traceback."""
+        """The line to preview for a row of a list: its question, a request's parameters, or the traceback."""
         found, asked = self.table.records, getattr(record, "question", None)
         if isinstance(record, Approval) and asked is None:
             return found.get("data\0params")
@@ -428,7 +435,7 @@ class DetailView(View):
     def open(self) -> None:
         """Answer the question under the cursor, go to a relative, or read the line in full."""
         if self._below is not None:
-            return  # There a click opens the page.
+            return  # Below a list, a click opens the task's page instead (see `on_click`).
         fact = self._fact
         if self._answers:
             self.post_message(View.Act("answer"))

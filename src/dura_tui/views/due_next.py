@@ -31,7 +31,7 @@ COLUMNS: Final = (
 )
 
 _BESIDE_NAME: Final = 42
-"""Cells of a row that the name of its task leaves to the rest."""
+"""The width of a row that is reserved for everything other than the task's name."""
 
 _LEAST_PARAMS: Final = 4
 
@@ -68,7 +68,7 @@ def due_rows(
     for task in tasks:
         name, (_, *params) = names[printable(task.name)], task_cell(task, differences)
         if cell_len(name) + _LEAST_PARAMS > room:
-            params = []  # Their ellipsis would take the end of the name.
+            params = []  # The ellipsis for the cut params would replace the end of the name.
         gap = " " if params and not params[0][0].startswith(" ") else ""
         glyph = CAUSE_GLYPHS.get(task.sleep_cause or "", GLYPHS.get(task.state, "·"))
         label = ((f"{glyph} ", STYLES.get(task.state, "")), (name + gap, ""), *params)

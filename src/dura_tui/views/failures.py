@@ -107,9 +107,10 @@ class FailuresView(FilteredView[FailureGroup]):
         return replace(together(self.all_of("failed tasks"), "task", groups), count=count) if groups else None
 
     def open(self) -> None:
-        """List the failed tasks of the group; show the task if there is one only, or the latest if none is failed now.
+        """List the failed tasks of the group.
 
-        If tasks of the group ask before undo and none has failed, they are listed instead.
+        If the group has only one failed task, open that task. If none of its tasks is failed now, open the
+        latest one, unless some of them ask before undo. In that case, list the tasks that ask.
         """
         group = self.table.record
         if group is None or (group.tasks <= 1 and not group.asking):
@@ -148,7 +149,8 @@ def _conditions(group: FailureGroup) -> list[Condition]:
     place = group.key.removeprefix(f"{name} ")
     found.append(Condition(field="name", values=(name,)))
     if only_asks:
-        return found  # Their current step is that of the question.
+        # Do not filter by step: these tasks are now at the question, not at the step that failed.
+        return found
     if place in _NO_STEP:
         return [*found, Condition(field="step", values=("*",), negated=True)]
     return [*found, Condition(field="step", values=(place.partition(" ")[2],))]

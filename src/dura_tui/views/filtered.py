@@ -319,7 +319,8 @@ class FilteredView(View, Generic[Record]):
         return self._box.is_open
 
     def edit_filter(self) -> bool:
-        # The list narrows during typing, but the filter is still an addition to the one that is in force now.
+        # The filter is applied while the user types. Each typed version counts as a change to the filter that
+        # is in force now, not to the version typed before it.
         before, earlier, added = self.where, self.earlier, self.added
         line, marks, key = self.filter_now, self.table.marks, self.table.key
 

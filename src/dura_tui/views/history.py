@@ -75,7 +75,7 @@ class HistoryView(View, can_focus=True):
         self.focus()
 
     def show(self, snapshot: Snapshot, now: datetime) -> None:
-        """Draw the history. If nothing was ever recorded for a name that has tasks, list these instead."""
+        """Draw the history. If the name has tasks but no recorded history, list its tasks instead."""
         history, is_first = snapshot.history, self.snapshot is None
         is_blank = history and history.latest_at is None and why_empty(history, snapshot.pools, now)
         if (
@@ -88,7 +88,7 @@ class HistoryView(View, can_focus=True):
             super().show(snapshot, now)
 
     async def _list_instead(self) -> None:
-        """Leave this page first, so that Escape does not lead from the tasks back to it."""
+        """List the tasks. Leave the history first, so that Escape does not lead from the list back to it."""
         if self.display:
             await self.run_action("screen.back")
             self.open()

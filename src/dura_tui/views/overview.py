@@ -46,13 +46,16 @@ _NAME_COLUMNS: Final = (
 _CHANGE_COLUMNS: Final = (Column("AGO", 7, right=True), Column("CHANGE", fills=True))
 
 _CHART_FROM: Final = 45
-"""Rows of a screen that has room for the large chart."""
+"""The minimum height of a screen on which the large chart is shown."""
 
 _GAPS_FROM: Final = 24
-"""With so many lines there is always an empty line between the parts. With fewer, only if lines are left over."""
+"""From this height on, the parts are always separated by empty lines.
+
+A shorter view has the empty lines only if it has room left over.
+"""
 
 _WIDEST_DUE: Final = 80
-"""The most columns that the tables beside the names take."""
+"""The maximum width of the tables that are shown beside the table of task names."""
 
 _OF_LEASES: Final = ("extend", "release")
 
@@ -95,7 +98,7 @@ class OverviewView(View):
         self._placed: tuple[TitledTable[Any], str | None] | None = (self.name_table, None)
         """The table and the row on which the view has put the cursor; None once the user has moved it."""
         self._arranged: object = None
-        """What the sizes of the parts were last set from."""
+        """The inputs from which the parts were last sized, so that the same layout is not applied again."""
 
     def compose(self) -> ComposeResult:
         yield self._file
@@ -117,7 +120,7 @@ class OverviewView(View):
 
     @property
     def _current(self) -> TitledTable[Any]:
-        """The table that has the keys, or had them last."""
+        """The table that has the focus, or had it last."""
         return next((each for each in self._tables if each is self.screen.focused), self._last_focused)
 
     # --- drawing -----------------------------------------------------------------------------------------------------
@@ -148,14 +151,14 @@ class OverviewView(View):
         self.problem_table.show_problems(snapshot, now, width, has_headline=bool(names))
         self._chart.put(snapshot.throughput, self.period)
         self._no_tasks.put(lines([] if names else self._first_steps(snapshot)))
-        # This line says why nothing can be done to a store of an older dura.
+        # For a store that an older dura has made, this line explains why no action is available.
         self._file.display = snapshot.file.origin != "dura"
         self._file.put(to_text(((" file  ", FAINT), *summary.file(snapshot))))
         self._place_cursor()
         self._arrange()
 
     def _first_steps(self, snapshot: Snapshot) -> list[Cell]:
-        """What an empty store says."""
+        """The lines that the overview shows for a store without tasks."""
         app = dura_app(self)
         works = living(snapshot.pools) or strangers(snapshot.workers, snapshot.pools)
         worker = cell(" A worker is running.") if works else cell(" No worker is running.", "yellow")
@@ -184,7 +187,7 @@ class OverviewView(View):
 
     @property
     def _names_width(self) -> int:
-        """The width of the names while other tables are beside them."""
+        """The width of the table of task names while other tables are beside it."""
         return max(self.size.width * 8 // 15, self.size.width - _WIDEST_DUE)
 
     def _arrange(self) -> None:
@@ -255,7 +258,10 @@ class OverviewView(View):
         return target_of_task(task.task_id, self.snapshot) if is_listed else self.target_of(task)
 
     def target_for(self, action: str) -> Target | None:
-        """On a problem, only the actions that are offered have a target. Emitting an event, for example, has none."""
+        """The target of an action. On a problem's row, only the actions offered for that row have one.
+
+        Any other action, such as emitting an event, gets no target there.
+        """
         if self._current is not self.problem_table:
             return self.target()
         return self.problem_table.remedy.target if action in self._offered() else None
@@ -298,7 +304,7 @@ class OverviewView(View):
         return printable(f"queue {total.queue}  {total.name}: {total.live:,} live, {ended:,} ended")
 
     def open(self) -> None:
-        """Open the task of the row, or else the list that shows more; from a name, its history."""
+        """Open the row's task, the history of the row's task name, or else the list that shows more."""
         record = self._current.record
         if task_id := self.task_id():
             self.post_message(View.OpenTask(task_id))

@@ -14,13 +14,13 @@ _STAGES: Final = (
     ("chart", _ALL), ("due", 6), ("names", 9), ("changes", 4), ("names", 13), ("due", 9), ("changes", 7), ("problems", _ALL),
     ("names", _ALL), ("due", 14), ("changes", 12), ("due", _ALL), ("changes", _ALL),
 )  # fmt: skip
-"""The order in which the parts grow, and up to how many lines."""
+"""The order in which lines are given out. Each pair lets one part grow to that many lines."""
 
 _LEAST: Final = {"problems": 2, "names": 4, "due": 3, "changes": 3, "chart": CHART_LINES, "remedy": 1}
-"""A part gets at least so many lines, or all that it needs, or none."""
+"""The minimum height of each part, unless it needs fewer lines. If that does not fit, it gets no lines."""
 
 _FOCUSED_LINES: Final = 8
-"""The lines of a table that has the focus and would otherwise have hardly any."""
+"""How many lines the focused table gets first, if it would otherwise have hardly any."""
 
 
 def lay_out(lines: int, needs: Mapping[str, int], *, wide: bool, focused: str = "") -> dict[str, int]:

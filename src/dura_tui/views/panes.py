@@ -30,13 +30,13 @@ _SIDE_BY_SIDE: Final = 160
 """Columns of a screen that has room for a list and a task."""
 
 _LEAST_PAGE: Final = 8
-"""The rows that a task's page needs below a list, with the line above it."""
+"""The minimum height of a task's page below a list, including its top border."""
 
 _ABOVE_ROWS: Final = 2
 """The lines of a list's caption and header."""
 
 _LEAST_GROUPS: Final = 3
-"""The rows that the list of failures keeps at least."""
+"""The minimum number of rows that the list of failures keeps when a task's page is below it."""
 
 _FOLLOW_SECONDS: Final = 0.2
 _SLOW_FOLLOW_SECONDS: Final = 1.0
@@ -46,8 +46,9 @@ _SLOW_FOLLOW_SECONDS: Final = 1.0
 class Panes(Horizontal):
     """Shows one view, or a list with the page of its selected task.
 
-    On a wide screen the page is beside the list, and can take the keys. On a narrower one it is below a short list, only to
-    be read, and a task that is opened fills the screen.
+    On a wide screen, the page is beside the list and can take the focus. On a narrower screen, the page is
+    shown below the list if the list is short, and cannot take the focus. There, a task that is opened fills
+    the screen.
     """
 
     DEFAULT_CSS = "Panes { layout: vertical; }"
@@ -74,7 +75,10 @@ class Panes(Horizontal):
         self._beside: str | None = None
         """The task that is shown beside or below the list, or about to be read."""
         self._for_page: Snapshot | None = None
-        """The snapshot that was read on a frozen screen because the cursor had moved. The list does not take it."""
+        """The snapshot that was read for the task's page because the cursor moved on a frozen screen.
+
+        The list stays frozen, so it does not show this snapshot.
+        """
         self._following: Timer | None = None
         """Runs out when the cursor has rested on a row."""
         self._returned = False
@@ -142,7 +146,7 @@ class Panes(Horizontal):
         if is_other_task:
             # Only now, so that the task before it is shown until there is another.
             self._detail.show_task(self._beside, is_read=True)
-            # Another page takes two layouts, and only the last is worth rendering.
+            # Showing another task takes two layouts, and only the second is worth rendering.
             cast("HoldingScreen", self.screen).hold(lambda: True, lambda: None)
         if self._returned:
             self._returned = False
@@ -241,7 +245,7 @@ class Panes(Horizontal):
 
     @property
     def _table(self) -> LiveTable[Any] | None:
-        """The table of a list of tasks."""
+        """The table of the current list; None if the rows of that view do not lead to tasks."""
         return cast("FilteredView[Any]", self._list).table if self._list.HAS_TASKS else None
 
     def _room_for_rows(self) -> int:
@@ -250,11 +254,12 @@ class Panes(Horizontal):
         if self._has_room or self.shown == "detail" or table is None or not table.row_count:
             return 0
         rows, most = table.steady_count, self.size.height - _ABOVE_ROWS - _LEAST_PAGE
-        # A group of failures does not say where its error was raised, so even a long list of them makes room.
+        # The row of a failure group does not say where its error was raised, but the page does. So a long
+        # list of failures is shortened to make room for the page.
         return rows if rows <= most else most if self.place == "failures" and most >= _LEAST_GROUPS else 0
 
     def _fit_page(self) -> None:
-        """Move the page below the list, if the list has grown or shrunk."""
+        """Arrange the list and the page below it again if the list has grown or shrunk."""
         if self._room_for_rows() != self._rows_above:
             self._arrange()
             self.post_message(View.WantChanged())
@@ -294,7 +299,8 @@ class Panes(Horizontal):
             return
         if self._list.task_id() == self._beside:
             if self._rows_above and self._table is not None:
-                self._detail.stand_below(self._table.record)  # A task has a row for each of its questions.
+                # The task is the same, but the row may differ: a task has a row for each of its questions.
+                self._detail.stand_below(self._table.record)
             return
         if at_once or self._beside is None:
             self._read_beside()

@@ -43,7 +43,7 @@ def remedy_of(problem: Problem, snapshot: Snapshot) -> Remedy:
 def remedy_lines(
     problem: Problem, remedy: Remedy | None, keymap: Keymap, console: Console, width: int
 ) -> list[Cell]:
-    """The advice as a sentence, and the keys that follow it. Without a remedy, only the advice is shown."""
+    """The problem's advice as a sentence, then the keys of its remedy. Without a remedy, no keys."""
     advice = problem.advice and f"{problem.advice[0].upper()}{problem.advice[1:]}."
     lines: list[Cell] = [
         (("  " if place else "→ ", FAINT), (line, ""))
@@ -63,7 +63,10 @@ def wrapped(text: str, console: Console, width: int) -> list[str]:
 
 
 def target_of_task(task_id: str, snapshot: Snapshot) -> Target | None:
-    """What an action on this task would act on, if the overview has read all that the action compares with the store."""
+    """The target for an action on this task; None if the snapshot has no row for the task.
+
+    An action checks the target against the store, so the task's id alone is not enough.
+    """
     rows: list[Approval | Lease] = [*snapshot.questions]
     if (page := snapshot.tasks) and all(row.task_id != task_id for row in rows):
         for task in page.tasks:
@@ -74,7 +77,7 @@ def target_of_task(task_id: str, snapshot: Snapshot) -> Target | None:
 
 
 def known_leases(snapshot: Snapshot) -> list[Lease]:
-    """The leases in danger, and the first of each worker."""
+    """The leases in this snapshot: those that are in danger, and the first few of each worker."""
     return [*snapshot.endangered, *(lease for worker in snapshot.workers for lease in worker.holding)]
 
 
@@ -111,7 +114,10 @@ def _target(problem: Problem, snapshot: Snapshot) -> Target | None:
 
 
 def _retrying(problem: Problem, snapshot: Snapshot) -> Target | None:
-    """The tasks of the problem that wait for a retry. Other sleeping tasks of their name keep their time."""
+    """The problem's tasks that wait for a retry.
+
+    Tasks of the same name that sleep for another reason are left out, so that an action does not wake them.
+    """
     name = problem.subject
     due = [
         task
@@ -136,7 +142,11 @@ def _retrying(problem: Problem, snapshot: Snapshot) -> Target | None:
 
 
 def _keys(problem: Problem, remedy: Remedy, keymap: Keymap) -> Cell:
-    """For example `R requeue  K acknowledge`. If no action works from the overview, Enter leads to where it does."""
+    """The remedy's keys, for example `R requeue  K acknowledge`.
+
+    If the actions do not work from the overview, the hint begins with Enter, which opens the view where they
+    work.
+    """
     pieces: Cell = ()
     for name in remedy.actions:
         key, gap = keymap.for_action(f"act('{name}')") or "", "  " if pieces else ""

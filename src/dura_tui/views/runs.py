@@ -38,7 +38,7 @@ class LeasesView(FilteredView[Lease]):
     )
 
     def want(self) -> Want:
-        return replace(super().want(), holdups=True)  # They say which steps hang.
+        return replace(super().want(), holdups=True)  # The holdups say which steps hang.
 
     def describe(self) -> str:
         lease, totals = self.table.record, self.snapshot.totals() if self.snapshot else {}

@@ -42,7 +42,7 @@ class SchedulesView(FilteredView[ScheduleRow]):
 
     def draw(self, now: datetime) -> None:
         super().draw(now)
-        # The details stand below the last row and an empty line.
+        # Limit the table's height, so that the details follow its last row after one empty line.
         self.table.styles.max_height = max(self.table.steady_count, 1) + 2
         if self.snapshot is not None:
             self.cursor_moved(self.table)

@@ -44,7 +44,7 @@ def marked(noun: str, found: Iterable[Target | None]) -> Selection | None:
 
 
 def with_asking(selection: Selection, shown: Iterable[Target | None]) -> Selection:
-    """The selection, with the note of how many of its rows ask before undo."""
+    """Return the selection with `asking` set to whether none, some or all of `shown` ask before undo."""
     found = {
         target.many.asking if target.many else "all" if target.undo_question else "none"
         for target in shown
@@ -121,7 +121,11 @@ def all_tasks(query: TaskQuery, title: str, count: int | None) -> Selection:
 
 
 def failed_in_group(group: FailureGroup, where: tuple[Condition, ...] = ()) -> Selection:
-    """The tasks of a group that match a filter, and have failed or ask before undo, as far as the group counts any."""
+    """The tasks of a group that match a filter, and that have failed or ask before undo.
+
+    Failed tasks are included only if `group.tasks` is not zero, and asking tasks only if `group.asking` is
+    not zero.
+    """
     key = FailureKey(by=group.by, key=group.key, where=where)
     how = "with" if group.by == "error" else "in"
     title = f"failed {how} {clip_middle(printable(group.key), _TITLE_CELLS)}"

@@ -74,7 +74,7 @@ class RecentChanges:
 
 
 class StateView(View):
-    """Namespaces on the left, the keys of the one under the cursor beside them, the value on a wide screen.
+    """Shows the namespaces, the keys of the selected namespace and, on a wide screen, the selected value.
 
     During a search, one list of the matching keys of all namespaces takes the place of both lists.
     """
@@ -144,7 +144,8 @@ class StateView(View):
             self._choose(first)
         self.namespaces.show_rows([_branch_row(branch, self._namespace) for branch in tree], now)
         shown = sorted(self.snapshot.state, key=lambda row: row.namespace != self._searched_from)
-        # All that match are marked within one namespace only, so the list then leaves the others out.
+        # "Mark all" applies to one namespace only. While it is in force, the list leaves out the matches in
+        # other namespaces.
         if not self._part or self._found.marks.everything:
             shown = [row for row in shown if row.namespace == self._namespace]
         if shown or self.snapshot.namespaces:
@@ -268,7 +269,10 @@ class StateView(View):
         self._found.move_to(FOUND_KEYS.key(row))
 
     def _search(self, part: str | None, namespace: str | None) -> None:
-        """List the keys with this part, those of `namespace` first. Without a part, go to that namespace."""
+        """List the keys whose name contains `part`, beginning with those in `namespace`.
+
+        If `part` is None, end the search and show that namespace.
+        """
         if part == self._part and (part is None or namespace in (self._namespace, self._searched_from)):
             return
         self._part, self._namespace, self._searched_from = part, namespace, namespace
@@ -297,7 +301,7 @@ class StateView(View):
         self.draw_again()
 
     def back(self) -> bool:
-        """End the search in the namespace of the key under the cursor, or go from the keys to the namespaces."""
+        """End a search and stay on the selected key, or else go from the keys to the namespaces."""
         if self._part:
             row = self._found.record
             self.set_filter("")

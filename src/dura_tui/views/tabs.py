@@ -20,10 +20,10 @@ _COUNTED: Final = {"leases": "bold yellow", "failures": "bold red", "approvals":
 """The views whose tabs carry a count, each with the style of its count."""
 
 _COUNT_CELLS: Final = len(" (99)")
-"""The room that is reserved for a count. A count of three characters also takes one cell of the gap behind it."""
+"""The width reserved for a count. A count of three characters also takes one cell of the gap after it."""
 
 _ROWS: Final = ((1, 140, 0), (2, 0, 16), (3, 0, 24))
-"""The numbers of rows that the tabs can take, each with the least width and height of a terminal that it is used on."""
+"""The layouts of the tabs, each as (number of rows, minimum terminal width, minimum terminal height)."""
 
 _HIGH: Final = 20
 """From this height, a single row of tabs has a blank row below it."""
@@ -117,7 +117,7 @@ def _in_rows(width: int, height: int, offered: tuple[Tab, ...], active: str) -> 
     """Return the rows of tabs in aligned columns, or nothing if the terminal is too small for all labels."""
     for rows, least_width, least_height in _ROWS:
         across = -(-len(offered) // rows)
-        # A gap of one cell has none to spare for a long count.
+        # With a gap of only one cell, a long count cannot extend into the gap, so it gets one more cell.
         for gap, reserved in ((2, _COUNT_CELLS), (1, _COUNT_CELLS + 1)):
             needs = [cell_len(tab.title) + reserved * (tab.name in _COUNTED) + gap for tab in offered]
             *starts, end = accumulate((max(needs[column::across]) for column in range(across)), initial=1)
@@ -146,7 +146,10 @@ def _row(row: tuple[Tab, ...], starts: list[int], active: str) -> Text:
 
 
 def _keys_only(offered: tuple[Tab, ...], active: str) -> Text:
-    """Return the keys of all views, coloured where a count needs attention, and behind them the active view's label."""
+    """Return the strip for a small terminal: only the key of each view, and then the active view's label.
+
+    A key is coloured if its view has a count that needs attention.
+    """
     line = Text(" ")
     for tab in offered:
         style = _COUNTED[tab.name] if tab.count else "bright_black" if tab.is_empty else "blue"

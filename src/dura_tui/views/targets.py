@@ -42,7 +42,7 @@ def _undo_question(question: Question | None) -> str | None:
 
 
 def task_target(row: TaskRow, undo_questions: Container[str]) -> Target:
-    """What an action on a task of a list would act on. `undo_questions` are those of its `TaskPage`."""
+    """The target for an action on a task in a list. Pass the `undo_questions` of the row's `TaskPage`."""
     return replace(_task(row), undo_question=row.wake_event if row.wake_event in undo_questions else None)
 
 

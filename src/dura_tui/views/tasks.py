@@ -42,7 +42,7 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
         super().__init__(id=id)
         self._differences = Differences()
         self._undo_questions: set[str] = set()
-        """Those of all pages that were shown, since marks outlast their page."""
+        """The undo questions of all pages shown so far. Rows stay marked when the user turns the page."""
 
     def ask(self) -> None:
         self._differences = Differences()

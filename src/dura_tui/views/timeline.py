@@ -362,9 +362,10 @@ def draw(track: Track, of: Scale, width: int) -> Cell:
 
 
 def legend(lines: Iterable[Cell], width: int) -> tuple[Cell, Cell]:
-    """Explain the signs that occur in these drawn lines, in a cell below the labels and a cell below the lines.
+    """Explain the signs that occur in these drawn lines.
 
-    The first cell could be taken for a label, so it is used only if `width` is too small for all signs.
+    Return two cells: one goes below the timeline's labels, and one below its lines. The first could be
+    mistaken for a label, so it stays empty unless `width` is too small for all signs.
     """
     drawn = set("".join(map(cells.plain, lines)))
 

@@ -156,7 +156,10 @@ class View(Vertical):
         return matching if matching and matching.count not in (0, 1) else None
 
     def _everything(self) -> Selection | None:
-        """`matching`, which is taken to ask before undo as the rows that are shown do."""
+        """The result of `matching`, with a guess at how many of its tasks ask before undo.
+
+        The guess is based on the rows that are shown.
+        """
         matching, table = self.matching(), self.marking()
         if matching is None or table is None:
             return matching

@@ -133,7 +133,7 @@ def title_line(
         brand = ""
     text.append(brand, "bold")
     cells, name = max(room - len(brand) - 1, 0), PurePath(path).name
-    # The name of a file says more than both ends of its path.
+    # If shortening the path would cut the file's name, show only the name, which says more.
     shown = fmt.clip_middle(path, cells)
     text.append(" " + (shown if name in shown or cell_len(name) > cells else name))
     text.append(" " * max(room - cell_len(text.plain), 0))
@@ -158,7 +158,8 @@ def message_text(width: int, text: str, style: str, *, most_lines: int) -> Text:
     lines = textwrap.wrap(
         text, max(width - 4, 10), max_lines=most_lines, placeholder=" …", break_on_hyphens=False
     )
-    # Textual would take the style of a whole text for CSS, whose red is not the theme's.
+    # Style a span and not the whole text. Textual reads a whole text's style as CSS, whose red differs from
+    # the theme's red.
     return Text.assemble((" " + "\n   ".join(lines), style), end="")
 
 
@@ -177,7 +178,7 @@ def key_line(width: int, hints: Sequence[tuple[str, str, str]]) -> Text:
             room -= needed
             shown.append(hint)
     text = Text(no_wrap=True, overflow="crop", end="")
-    # Quitting gets room before the other keys of the screen, but stands behind them.
+    # The key for quitting has priority over the screen's other keys, but it is shown after them.
     for key, label, action in (*sorted(shown, key=lambda hint: hint[2] == "screen.quit"), last):
         text.append(f" {key} ", "bold blue")
         text.append(label, clicked(action))

@@ -38,7 +38,7 @@ def small_chart(throughput: Throughput | None, period: Period) -> Cell:
     if throughput is None:
         return ()
     [bars] = settled_bars(_fit(throughput.completed, _SMALL_BARS), _fit(throughput.failed, _SMALL_BARS), 1)
-    # An empty bar would leave a hole in the rule that this stands in.
+    # The chart is drawn within a table's title rule, where an empty bar would leave a hole.
     filled = [(piece, style) for text, style in bars for piece in text] if has_bars(throughput) else []
     shown = (("▁", FAINT) if piece == " " else (piece, style) for piece, style in filled)
     done, failures = settled_counts(throughput)

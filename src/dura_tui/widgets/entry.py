@@ -33,13 +33,16 @@ class Entry(Input):
     """An input for text from a store."""
 
     def __init__(self, *arguments: Any, is_number: bool = False, **options: Any) -> None:
-        """Take the arguments of `Input`. A line that `is_number` leaves the key `y` to its dialog."""
+        """Take the arguments of `Input`.
+
+        With `is_number`, the key `y` goes to the dialog and is not typed.
+        """
         super().__init__(*arguments, **options)
         self.highlighter = _Printable()
         self.is_number = is_number
 
     def check_consume_key(self, key: str, character: str | None) -> bool:
-        """Whether the key is text here. The only `y` in a number is that of the unit in `2 days`."""
+        """Whether this input takes the key as text. A number takes `y` only after `da`, as in `2 days`."""
         confirms = key == "y" and self.is_number and not self.value[: self.cursor_position].endswith("da")
         return not confirms and super().check_consume_key(key, character)
 

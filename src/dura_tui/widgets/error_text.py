@@ -19,7 +19,7 @@ _MESSAGE_LINES: Final = 3
 
 
 class PageText(Static):
-    """Lines with a margin on either side, which are hidden while there are none."""
+    """Lines of text with a margin on either side. The widget is hidden while it has no lines."""
 
     DEFAULT_CSS = "PageText { display: none; padding: 0 1; text-wrap: nowrap; text-overflow: ellipsis; }"
 
@@ -29,7 +29,8 @@ class PageText(Static):
         """Show these lines. The screen is laid out again only if their number has changed."""
         self.display = bool(shown)
         if shown != self._lines:
-            # With an automatic height, Textual may keep the old one after two updates in quick succession.
+            # Set the height explicitly. With `auto`, Textual may keep the old height after two updates in
+            # quick succession.
             self.styles.height = len(shown)
             self.update(lines(shown), layout=False)
             self._lines = shown

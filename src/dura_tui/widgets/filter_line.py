@@ -30,7 +30,7 @@ _PAUSE_SECONDS: Final = 0.3
 """How long typing has to pause before the list is narrowed."""
 
 _SLOW_PAUSES: Final = 3
-"""On a slow line, the pause is so many times as long."""
+"""The factor by which the pause is longer if the terminal has a slow connection."""
 
 
 class FilterLine(Entry):
@@ -55,7 +55,8 @@ class FilterLine(Entry):
     def action_leave(self) -> None:
         """Hide, and post `Left`."""
         self.display = False
-        # A message does not bubble beyond its sender, which would otherwise be the widget that calls this.
+        # A message does not bubble beyond its sender, and the default sender is the widget that calls this
+        # method. So name this line as the sender.
         self.post_message(self.Left().set_sender(self))
 
 

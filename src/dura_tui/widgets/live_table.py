@@ -39,7 +39,7 @@ GHOST_SECONDS: Final = 5.0
 """How long a row that has left the list stays under the cursor."""
 
 _OWN_SECONDS: Final = 2.0
-"""A row that leaves this soon after the operator's action on it is taken to leave because of that action."""
+"""If a row leaves the list this soon after the operator has acted on it, the action counts as the cause."""
 
 _GHOST_STYLE: Final = "strike bright_black"
 _MARK: Final = Segment("*", Style(color="yellow", bold=True))
@@ -49,11 +49,14 @@ _MOST_SPACE: Final = 6
 """Free cells that each column gets at most, so that the eye finds the next one."""
 
 _SLACK: Final = 2
-"""So many rows may leave a list before `steady_count` follows."""
+"""How many rows may leave a list before `steady_count` is lowered."""
 
 _LEAST_NAME: Final = 14
 _NAME_SHARE: Final = 0.6
-"""A name that has more text after it is cut to this share of its column, but to no fewer cells than `_LEAST_NAME`."""
+"""If more text follows a name in its cell, the name is cut to this share of the column's width.
+
+It always keeps `_LEAST_NAME` cells, if the column is that wide.
+"""
 
 _Cells = tuple[Cell, ...]
 
@@ -62,7 +65,7 @@ class Row(Generic[Record]):
     """One row of a live table."""
 
     def __init__(self, key: str, cells: _Cells | Callable[[], _Cells], record: Record) -> None:
-        """`cells` may be a function, which is called when they are first needed. Actions are about `record`."""
+        """`cells` may be a function, which is called on first use. Actions on the row apply to `record`."""
         self.key, self._cells, self.record = key, cells, record
 
     @cached_property
@@ -125,7 +128,10 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
         self.keys: tuple[str, ...] = ()
         self.cursor_row = 0
         self.steady_count = 0
-        """The number of rows, or a little more after some have left. What stands below a busy list would jump otherwise."""
+        """The number of rows, which lags by up to `_SLACK` when rows leave.
+
+        Layouts use this number, so that the widgets below a busy list do not jump.
+        """
         self.marks = Marks[Record]()
         """The rows that are marked for an action."""
         self._titles = [column.label for column in self.all_columns]
@@ -134,12 +140,18 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
         self._needed: dict[int, int] = {}
         """The longest text so far of each elastic column."""
         self._unneeded = {index for index, column in enumerate(self.all_columns) if column.usual is not None}
-        """The columns in which every row has the usual cell."""
+        """The columns that are hidden because every row has the same unremarkable cell, `Column.usual`."""
         self._names: dict[int, frozenset[str]] = {}
-        """The names so far of each column that has names."""
+        """The names seen so far in each column that is `named`.
+
+        A name is cut so that it differs from these.
+        """
         self._ghost: tuple[str, datetime] | None = None
         self._acted_on: tuple[str | None, datetime] | None = None
-        """The key of the row that the operator has changed last, and until when it leaves without a ghost."""
+        """The key of the row that the operator has changed last, and a deadline.
+
+        If the row leaves the list before the deadline, it does not stay under the cursor as a ghost.
+        """
         self._awaited_key: str | None = None
         self._was_read = False
         self._is_stale = False
@@ -391,7 +403,8 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
         self._choose_widths()
         self._go_to_awaited_key()
         if not self.can_focus:
-            # No key can bring back the rows that were scrolled out while the table was lower.
+            # The user cannot scroll this table, so bring back the rows that were scrolled out while it was
+            # shorter.
             self.scroll_to(y=max(self.cursor_row - self._height + 1, 0), animate=False, force=True)
         elif self.cursor_row >= self.scroll_offset.y + self._height > 0:
             self._move_cursor(self.cursor_row)  # It became lower, and the cursor was left below it.
@@ -417,7 +430,7 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
             self.post_message(self.Fitted())
 
     def _make_room(self, rows: Sequence[Row[Record]]) -> None:
-        """Choose the widths again if a column has a longer text than before, or has begun or ceased to be needed."""
+        """Choose the widths again if a column has a longer text than before, or must be shown or hidden."""
         top, before = self.scroll_offset.y, self.rows
         in_sight = set(self.keys[top : top + self._height])
         measured = [
@@ -509,7 +522,7 @@ def _clip_middle(pieces: Cell, width: int) -> Cell:
 
 
 def _clip_name(pieces: Cell, width: int, names: frozenset[str]) -> Cell:
-    """Cut the name with which a cell begins, so that it keeps the part in which it differs from the other names."""
+    """Shorten the name at the start of a cell, keeping the part that distinguishes it from other names."""
     (name, style), *rest = pieces
     room = min(width, max(int(width * _NAME_SHARE), _LEAST_NAME)) if any(text for text, _ in rest) else width
     return ((_told_apart(names, room).get(name, name), style), *rest)

@@ -44,7 +44,10 @@ class TitledTable(LiveTable[Record]):
         is_excerpt: bool = False,
         id: str,  # noqa: A002
     ) -> None:
-        """An excerpt has only the first rows of a longer list, so it counts them only while it has the focus."""
+        """`is_excerpt` says that the table has only the first rows of a longer list.
+
+        The rule of such a table counts the rows that are out of sight only while the table has the focus.
+        """
         super().__init__(columns, empty=empty, id=id)
         self._title, self._is_excerpt = title, is_excerpt
         self._parts: tuple[Cell, bool, Sequence[Cell], Sequence[Cell], Sequence[Cell]] = (), False, (), (), ()
@@ -96,7 +99,7 @@ class TitledTable(LiveTable[Record]):
         self.scroll_to(y=min(top, self.max_scroll_y), animate=False, force=True)
 
     def _line_of(self, index: int) -> int:
-        """The line of the widget on which a row is."""
+        """The y coordinate of a row within the widget."""
         below = len(self._parts[-1]) if index > self.cursor_row else 0
         return self.top_lines + index - self.scroll_offset.y + below
 
@@ -140,5 +143,5 @@ class TitledTable(LiveTable[Record]):
         return (*more, *note) if counts and (self.has_focus or not self._is_excerpt) else note
 
     def _about_hidden(self, hidden: Sequence[str]) -> Cell:  # noqa: ARG002
-        """What the rule says of the rows with these keys, after their number."""
+        """The text that follows the count of hidden rows in the rule. `hidden` has the keys of those rows."""
         return ()
