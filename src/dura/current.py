@@ -76,7 +76,7 @@ class Run(Protocol):
 
 
 class EndOfRun(Protocol):
-    """What a worker may ask about the end of such a run."""
+    """The part of a `Run` that a worker calls to end the run and to report its end."""
 
     def expire(self) -> None:
         """End the run, because its deadline has passed. It does not block, and may be called again."""
@@ -198,7 +198,10 @@ class CurrentClaim:
 current: Final[ContextVar[CurrentClaim | None]] = ContextVar("dura_current_claim", default=None)
 
 _checked_start: object = None if getattr(sys.flags, "thread_inherit_context", False) else Thread.start
-"""The `Thread.start` that needs no further check. Libraries replace that method."""
+"""The `Thread.start` that is known not to pass a task's context variables on to new threads.
+
+Libraries replace that method, in which case the next claim checks it again.
+"""
 
 
 def is_dry_run() -> bool:
@@ -214,12 +217,13 @@ def once(tasks: list[NewTask]) -> list[NewTask]:
 
 
 def _keep_threads_from_inheriting(claim: CurrentClaim) -> None:
-    """If new threads inherit context variables, as on free-threaded Python, exempt those that tasks start.
+    """Keep the threads that tasks start from inheriting context variables.
 
-    A shared executor starts its thread in the task that first uses it. With that task's variables, the thread
-    would make the spawns of all later tasks its children. Once a thread runs, nothing tells an inherited
-    context from one that was passed on purpose, so `Thread.start` has to be wrapped. The wrapper changes
-    nothing outside tasks, or for a thread that was given a `context=`.
+    New threads inherit them by default on free-threaded Python, for example. A shared executor starts its
+    thread in the task that first uses it. If the thread inherited that task's variables, everything that
+    later tasks spawn on the thread would become a child of the first task. Once a thread runs, an inherited
+    context looks like one that was passed on purpose, so `Thread.start` has to be wrapped. The wrapper
+    changes nothing outside tasks, or for a thread that was given a `context=`.
     """
     global _checked_start
     start, inherited = Thread.start, []
@@ -239,7 +243,7 @@ def _keep_threads_from_inheriting(claim: CurrentClaim) -> None:
         probe.join()
         if not any(inherited):
             _checked_start = start
-        elif Thread.start is start:  # Or else another thread has been faster.
+        elif Thread.start is start:  # If `Thread.start` has changed, another thread has wrapped it first.
             Thread.start = _checked_start = start_empty  # type: ignore[method-assign,assignment]
 
 

@@ -40,13 +40,16 @@ def from_callers_code(error: BaseException) -> bool:
 
 
 ON_PURPOSE: Final = "__on_purpose__"
-"""The attribute of one of dura's errors that says whether the application has chosen the failure, where its class does not."""
+"""The name of the attribute by which one of dura's errors says whether the failure is on purpose.
+
+The attribute is needed where the error's class alone does not tell.
+"""
 
 _Error = TypeVar("_Error", bound=BaseException)
 
 
 def mark(error: _Error, *, on_purpose: bool) -> _Error:
-    """Record in an error that dura raises whether the application has chosen the failure. Returns the error."""
+    """Record on one of dura's own errors whether the failure is on purpose. Returns the error."""
     vars(error)[ON_PURPOSE] = on_purpose
     return error
 

@@ -336,7 +336,7 @@ class BaseContext:
         except Unfit:
             pass
         try:
-            # A result that no run has gone on with may come from an operator.
+            # If no run has used this result yet, an operator may have supplied it.
             was_used = run.replay.has_used(step.name)
             return run.reread(step.codec.load, decode(stored.value), f"step {step.name!r}", was_used=was_used)
         except Unfit as error:
@@ -355,7 +355,10 @@ class BaseContext:
         return default
 
     def _load_payload(self, name: str, load: Callable[[Any], Any], payload: Any) -> Any:
-        """Load a payload. The code of its classes checks it until a run has gone on with it."""
+        """Load a payload.
+
+        The validation code of the payload's classes can refuse it only until a run has used it.
+        """
         try:
             return load(payload)
         except Unfit:

@@ -12,7 +12,7 @@ from dura.values import Codec
 
 
 def noted(first: bool) -> bool:
-    """Note an emitted event for the executing task and for the sandbox, and return the argument."""
+    """Tell the executing task and the sandbox that an event was emitted. Returns `first` unchanged."""
     if (claim := current.get()) is not None:
         claim.has_emitted = True
     providers.note_write()

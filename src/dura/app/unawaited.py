@@ -18,7 +18,10 @@ from weakref import ref
 M = TypeVar("M", bound=Callable[..., Any])
 
 _TESTS: Final = ("_IF_FALSE", "_IF_TRUE", "_IF_FALSE_OR_POP", "TO_BOOL", "UNARY_NOT")
-"""How the names of the instructions end that use up a true value, in Python 3.11 to 3.14. Awaiting may follow `is None`."""
+"""The suffixes of the instructions that test a value's truth, in Python 3.11 to 3.14.
+
+Tests for `is None` are left out, because the coroutine may still be awaited after such a test.
+"""
 
 _READ_VARIABLES: Final = frozenset({"locals", "vars", "eval", "exec", "f_locals"})
 """Code that has one of these names may read a variable without an instruction that names it."""

@@ -31,11 +31,14 @@ def value_lines(text: str) -> list[str]:
 
 
 def for_terminal(lines: list[str], whole: str = "") -> list[str]:
-    """The lines of a stored value. On a terminal, a long value ends early with a line that says how to get the rest.
+    """The lines of a stored value.
+
+    On a terminal, a long value ends early with a line that says how to get the rest.
 
     Args:
         lines: The value as a pipe gets it.
-        whole: The call that returns the value whole, also if it is so long that only its beginning was read.
+        whole: The name of the call that returns the complete value. The last line mentions it if the
+            value is so long that only its beginning was read from the store.
     """
     if sum(map(len, lines)) <= _LONG or not is_terminal(sys.stdout):
         return lines

@@ -518,7 +518,8 @@ class _Operation:
                 with suppress(Exception):  # The step calls a broken function too, and logs its error.
                     is_hopeless = is_hopeless or _matches(step.give_up_on, error)
                 seconds = durable.model_error_retry_after(error, maximum=_LONGEST_PAUSE)
-                # Only the call knows the attempts of a step that leaves them to the application.
+                # A step may take its number of attempts from the application, so the number is read from
+                # `attempt` and not from `step`.
                 is_retried = attempt is not None and attempt.attempts > 1
                 if is_own and seconds is not None and may_pause and is_retried and not is_hopeless:
                     await asyncio.to_thread(_task().withdraw)
@@ -529,14 +530,15 @@ class _Operation:
                 if is_own:
                     raise attach(AgentError(error), traces()) from error
                 attach(error, traces())
-                # The last attempt ends the step by itself. In `give_up_on`, its error would count as deliberate.
+                # The last attempt ends the step anyway. If `gives_up` matched its error too, the failure
+                # would count as on purpose.
                 final = error if is_hopeless else None
                 raise
 
         def gives_up(error: BaseException) -> bool:
             return error is final or _matches(step.give_up_on, error)
 
-        # Spans are named after the function, and should tell a request to a model from the call of a tool.
+        # Spans are named after the function. This name lets them distinguish model requests from tool calls.
         call.__qualname__ = type(self.operation.operation_id).__name__.removesuffix("Id")
         try:
             stored = await _task().step(replace(step, give_up_on=gives_up), call)

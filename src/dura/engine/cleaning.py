@@ -155,7 +155,10 @@ def erase(
 
 @contextmanager
 def _room(database: Backend) -> Iterator[None]:
-    """Let the block use the disk space that a file has set aside, and set it aside again before other writers use it up."""
+    """Let the block use the disk space that a SQLite store keeps in reserve.
+
+    Afterwards, the space is reserved again before other writers can use it up.
+    """
     if not isinstance(database, Database):
         yield
         return
@@ -168,7 +171,10 @@ def _room(database: Backend) -> Iterator[None]:
 
 
 def _write_batch(database: Backend, work: Callable[..., R]) -> R:
-    """Run an operation for the `most` rows of a batch. If the disk has no room for that transaction, try smaller ones."""
+    """Run an operation on one batch of rows, whose size it gets as `most`.
+
+    If the disk has no room for that transaction, smaller batches are tried.
+    """
     most = retention.BATCH
     while True:
         before = database.failed_write

@@ -53,9 +53,9 @@ _MOMENT: Final = re.compile(
 _AGO: Final = re.compile(r" +ago(?!\S)")
 
 LATER_FIELDS: Final = ("ended", "acknowledged", "meta")
-"""Earlier releases searched for `acknowledged:17` as text.
+"""The fields whose names begin a term only if the value fits the field.
 
-So these names begin a term only if the value fits the field.
+Otherwise a word such as `acknowledged:17` is free text, which keeps the filters of earlier releases working.
 """
 
 

@@ -44,7 +44,7 @@ LIMITS: Final[dict[str, tuple[Callable[[Any, Any], bool], str]]] = {
     "exclusiveMaximum": (operator.lt, "less than {}"),
     "multipleOf": (lambda value, step: Decimal(str(value)) % Decimal(str(step)) == 0, "a multiple of {}"),
 }
-"""For each limit of a number, this has the test and the words for what is wanted."""
+"""Maps each keyword that limits a number to its test and to the words that describe the limit."""
 
 
 def describe(form: Form) -> str:
@@ -56,7 +56,10 @@ def describe(form: Form) -> str:
 
 
 def shown_choices(form: Form) -> dict[str, Any]:
-    """Return the choices by their labels. Text is its own label, and other values use their names, if any."""
+    """Return the choices by their labels.
+
+    A string is its own label. Other values are labelled with their names, if the form gives names.
+    """
     choices = choices_of(form) or []
     if CHOICE_NAMES in form and not all(isinstance(choice, str) for choice in choices):
         return dict(zip(form[CHOICE_NAMES], choices, strict=False))
@@ -96,7 +99,7 @@ def described(form: Form | bool, definitions: Form, *, in_field: bool = False) -
 
 
 def limit_in_words(words: str, limit: float) -> str:
-    """Fill a limit into its words. A whole number is written without a fraction."""
+    """Insert a limit into a template such as `{} or more`. A whole number is written without a fraction."""
     return words.format(str(limit).removesuffix(".0"))
 
 

@@ -35,7 +35,10 @@ def closed(form: Form) -> Form:
 
 
 def _closed(form: dict[str, Any]) -> dict[str, Any]:
-    """Close one object. pydantic would drop an unknown field, and so lose the value of a misspelled name."""
+    """Make the form of one object refuse unknown fields.
+
+    pydantic would drop an unknown field, and so lose the value of a misspelled name.
+    """
     return (
         {"additionalProperties": False} | form
         if form.get("type") == "object" and "properties" in form

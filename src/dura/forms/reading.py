@@ -1,4 +1,4 @@
-"""Reads typed text and loosely spelled JSON as the values that a form wants."""
+"""Converts text that people type, and loosely spelled JSON, to the values that a form wants."""
 
 from __future__ import annotations
 

@@ -129,7 +129,7 @@ def due_countdown(due_at: datetime | None, now: datetime) -> Cell:
 
 
 def task_countdown(task: TaskRow, now: datetime) -> Cell:
-    """How long until the lease of a running task ends, or until another task is due."""
+    """The time until the task's lease ends if the task is running, and otherwise until the task is due."""
     return (lease_countdown if task.state == State.RUNNING else due_countdown)(task.due_at, now)
 
 

@@ -50,6 +50,6 @@ def _without_twins(shown: dict[str, str], width: int) -> dict[str, str]:
 
 
 def _from(name: str, start: int, width: int) -> str:
-    """Return a name from `start` on, after as much of its beginning as there is room for."""
+    """Shorten a name to the part from `start` on, preceded by as much of its beginning as fits."""
     rest = name[start:]
     return clip(clip(name[:start], max(width - cell_len(rest), 1)) + rest, width)

@@ -17,13 +17,14 @@ from zlib import crc32
 from dura.app.declaring.fingerprints import enclosed, names_in, through_modules, with_nested
 
 _PYTHON: Final = f"{sys.implementation.name}-{sys.hexversion:x}-{sys.flags.optimize}"
-"""This names the compiler. Others make other instructions from the same source."""
+"""Identifies the Python compiler. Another compiler makes different bytecode from the same source."""
 
 
 def code_checksum(function: Callable[..., Any]) -> dict[str, str]:
     """Return the checksum of a function and of the application's functions and classes that it names.
 
-    The checksum stands under the name of the compiler, since only those of one compiler can be compared.
+    The result maps the compiler's name to the checksum, since checksums of different compilers cannot be
+    compared.
     """
     package = _package(inspect.unwrap(function))
     checksums, seen, left = set(), {id(function)}, [function]
@@ -48,7 +49,7 @@ def _package(function: Callable[..., Any]) -> str:
 
 
 def _is_own(function: FunctionType, package: str) -> bool:
-    """Return whether the application has written a function. The application may be an installed package itself."""
+    """Return whether a function is part of the application, which may itself be an installed package."""
     from dura.app.declaring.own_code import is_library  # Takes long to load.
 
     file = function.__code__.co_filename
@@ -73,13 +74,16 @@ def _parts(value: Any) -> list[Any]:
 
 @lru_cache(maxsize=4096)
 def _compiled(code: CodeType) -> tuple[int, frozenset[str]]:
-    """Return the checksum of instructions and constants, without file and lines, and the names that they use."""
+    """Return a checksum of the code's instructions and constants, and the names that the code uses.
+
+    The file name and the line numbers do not affect the checksum.
+    """
     parts = [(each.co_code, each.co_names, _constant(each.co_consts)) for each in with_nested(code)]
     return crc32(ascii(parts).encode()), names_in(code)
 
 
 def _constant(value: Any) -> str:
-    """Return a text for a constant that depends neither on the order of a set nor on an address."""
+    """Return a constant as text. The text depends neither on the order of a set nor on a memory address."""
     if isinstance(value, tuple):
         return f"({','.join(map(_constant, value))})"
     if isinstance(value, frozenset):

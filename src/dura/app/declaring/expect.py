@@ -10,7 +10,11 @@ from dura.errors import InvalidValue, shown
 from dura.text.durations import Duration
 
 _MOST_DAYS: Final = {"start_within": 366, "finish_within": 366, "every": 8}
-"""The history of a name, which knows its arrivals after cleanup, lasts nine days."""
+"""The longest duration that each argument allows, in days.
+
+After a cleanup, only the statistics in `store/upkeep/series.py` show when tasks were spawned. They are kept
+for nine days, so `every` has to be shorter.
+"""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -1,7 +1,7 @@
-"""Short descriptions of a type and of a function, by which another process can tell whether it has the same code.
+"""Short descriptions of a type and of a function, by which processes tell whether they have the same code.
 
-Stores hold these values, so their formulas must not change. `code_checksum.py` shares the parts of the walk
-over a function's code.
+Stores hold these values, so their formulas must not change. `code_checksum.py` also uses the helpers here
+that walk over a function's code.
 """
 
 from __future__ import annotations
@@ -86,7 +86,10 @@ def enclosed(function: FunctionType) -> list[Any]:
 
 
 def through_modules(values: Iterable[Any], names: Collection[str]) -> list[Any]:
-    """Return the values, and all that the names reach in modules among them, as in `package.module.function`."""
+    """Return the values, plus the attributes with these names of every module among the values.
+
+    Nested modules are searched too, so that `package.module.function` is found.
+    """
     found, modules = list(values), set()
     for each in found:  # The list grows.
         if type(each) is ModuleType and each not in modules:

@@ -284,7 +284,8 @@ class AroundSpawn(Around):
         self._spawn: Spawning | None = None
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if providers.of_process:  # Every spawn ends here. In immediate mode, its task runs after the hooks.
+        # Every spawn ends here. In a sandbox's immediate mode, the new task runs after the hooks.
+        if providers.of_process:
             with providers.postponing():
                 self.close(error)
             providers.note_write()

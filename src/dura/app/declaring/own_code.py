@@ -24,7 +24,8 @@ _INSTALLED: Final = re.compile(r".*[\\/](?:site|dist)-packages[\\/][^\\/]+")
 def is_library(file: str, own_file: str = "") -> bool:
     """Whether a source file belongs to dura, to Python or to an installed package.
 
-    Outside Python's own folders, the installed package that has `own_file` counts as the application.
+    An installed package that contains `own_file` counts as the application, unless it is installed in
+    Python's own folders.
     """
     file = os.path.normcase(file)
     if file.startswith(_LIBRARIES):

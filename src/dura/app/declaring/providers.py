@@ -1,7 +1,7 @@
-"""Providers give applications other stores than their own. A sandbox has one, and so has a dry run.
+"""A provider makes applications use another store than their own. Sandboxes and dry runs use providers.
 
-Without a provider, a `Dura` opens its path and waits for workers. Spawns and steps test `of_process` in
-place, so that they make no further call then.
+Without a provider, a `Dura` opens its path and waits for workers. Spawns and steps check inline whether
+`of_process` is empty, so that this usual case costs them no function call.
 """
 
 from __future__ import annotations
@@ -28,7 +28,10 @@ class WaitsForTasks(Protocol):
 
 
 class Provider(ABC):
-    """Gives each application its engine and its endings. The argument `app` is always a `Dura`."""
+    """Supplies each application's engine, and the object that reports when its tasks have ended.
+
+    The argument `app` is always a `Dura`.
+    """
 
     @abstractmethod
     def engine_of(self, app: Any) -> DurableEngine:
@@ -82,7 +85,7 @@ _is_postponed: Final = ContextVar("dura_writes_postponed", default=False)
 
 @contextmanager
 def for_process(provider: Provider) -> Iterator[None]:
-    """Let a provider serve all threads during the block, except in contexts that have their own."""
+    """Let a provider serve all threads during the block, except where `for_context` has set another."""
     # The block of `dura replay` lasts until Python shuts down, when this module's globals may be gone.
     installed = of_process
     installed.append(provider)
@@ -94,7 +97,10 @@ def for_process(provider: Provider) -> Iterator[None]:
 
 @contextmanager
 def for_context(provider: Provider) -> Iterator[None]:
-    """Let a provider serve this context during the block. Copies of the context keep it afterwards."""
+    """Let a provider serve the current `contextvars` context during the block.
+
+    Copies of the context that are made in the block keep the provider after the block has ended.
+    """
     before = in_effect.set([provider])
     try:
         yield
@@ -111,14 +117,17 @@ def of_sandbox() -> SandboxProvider | None:
 
 
 def note_write() -> bool:
-    """Tell the sandbox of a write or a commit, unless it is postponed. Returns whether tasks have run."""
+    """Tell the sandbox of a write or a commit, except inside `postponing`. Returns whether tasks have run."""
     sandbox = of_sandbox()
     return sandbox is not None and not _is_postponed.get() and sandbox.note_write()
 
 
 @contextmanager
 def postponing() -> Iterator[None]:
-    """Keep the writes in this block from running tasks. The caller reports them with `note_write`."""
+    """Keep the sandbox from running tasks after the writes in this block.
+
+    The caller reports those writes afterwards with `note_write`.
+    """
     before = _is_postponed.set(True)
     try:
         yield

@@ -64,8 +64,11 @@ class Observation(NamedTuple):
     recorded: str | None = None
     line: Line | None = None
     what: str = "step"
-    """The kind of the call; `end` for what happens behind the place where the task stands, and `again` for a step
-    that the answer `again` would repeat."""
+    """The kind of the call, or one of two special values.
+
+    `end` marks what happens beyond the place that the task has reached. `again` marks a step that the answer
+    `again` would repeat.
+    """
     detail: str = ""
     was: str | None = None
     """The `was=` that would give a step the recorded outcome; None if there is none."""
@@ -212,7 +215,8 @@ class _Judging:
         if end.kind is not FindingKind.RAISES or (error := end.error) is None:
             return end.kind is not FindingKind.HANGS
         if isinstance(self._position, Resumed):
-            # The task would only ask again, and people run this check to learn whether they can answer.
+            # An accident is never expected here. It would only make the task ask again, and people run this
+            # check to learn whether they can answer `again`.
             assert self._trace.run is not None
             return isinstance(error, RetryAfter) or is_on_purpose(
                 error, self._trace.run.definition.give_up_on
@@ -337,7 +341,10 @@ class _Judging:
                 yield self._replaced(recorded, call)._replace(detail="unfinished")
 
     def _of_failed_steps(self) -> Iterator[Observation]:
-        """The failed steps of an asking task are not called, so the verdict says nothing about their repair."""
+        """Point out the failed steps of a task that asks before undo.
+
+        The dry run does not call these steps, so its verdict does not say whether they have been repaired.
+        """
         for step in self._position.failed_steps if isinstance(self._position, Resumed) else ():
             if step not in self._unreached:
                 yield Observation(FindingKind.RAISES, Judgement.SAFE, recorded=step, what="again")

@@ -61,9 +61,10 @@ class Cleaner:
         self._warned_of: set[str] = set()
 
     def turn(self, stopped: Callable[[], bool]) -> float:
-        """Clean up, unless there is nothing to remove or another pool is at it. Returns the seconds until the next turn.
+        """Clean up, unless there is nothing to remove or another pool is cleaning up.
 
-        What an overridden `cleanup` raises is raised here too, so that the pool reports it.
+        Returns the seconds until the next turn. An exception from an overridden `cleanup` is passed on, so
+        that the pool reports it.
         """
         database = self._engine.database
         if self._failure_ttl is not None:
@@ -171,7 +172,7 @@ class Cleaner:
         try:
             removed = self.clean(must_stop, raises=True)
         except Exception:
-            # Behind a lease that is left, the next turn would do nothing, and so count as a success.
+            # If the lease stayed in place, the next turn would skip the cleanup and count as a success.
             with suppress(StoreError):
                 release()
             raise

@@ -43,7 +43,7 @@ class Stop(BaseException):
     """Ends the function of a task whose run has ended. Do not catch it."""
 
     def __str__(self) -> str:
-        """People see this text in a debugger, and if the exception has reached another run, in which it is a failure."""
+        """Explain the exception to people who see it in a debugger, or as the failure of another run."""
         return (
             "dura ends a function in this way, for example to let its task wait. That is no mistake, unless it fails a task or "
             "a thread. In that case, shared code has called dura for a run that has ended, the one that started the code. "
@@ -456,8 +456,9 @@ class Replay:
 
     def was_open(self, name: str) -> bool:
         """Whether an earlier run has made this call and not finished it."""
-        # `ACTIVITY` only has slow steps, so the answer would depend on timing. The other two sources outlast a
-        # requeue, after which the function may take another way.
+        # `ACTIVITY` is left out because it only has slow steps, so the answer would depend on timing.
+        # `FAILED_CALLS` and `REQUEUE` are left out because they outlast a requeue, after which the function
+        # may take another path.
         return self._open_calls().includes(name, Source.WAITS, Source.ATTEMPTS, Source.OWED)
 
     # --- undo steps ---------------------------------------------------------------------------------------------------
@@ -496,7 +497,7 @@ class Replay:
         return bool(self._exits)
 
     def takes_back_steps(self) -> bool:
-        """Whether the task owes an undo step that may be one of `on_failure`, and not only those of `on_exit`."""
+        """Whether the task may owe an undo step of `on_failure`. The steps of `on_exit` do not count."""
         return not self._exits.issuperset(self._undos) or bool(self.unregistered())
 
     def has_all_undos(self) -> bool:

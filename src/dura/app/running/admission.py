@@ -42,14 +42,16 @@ class Admission:
         self._run = run
         task, notes, history = run.definition, run.claim.notes, run.replay.history
         crashes, works = run.claim.task.reclaims, run.replay.ending is None
-        # Without a context, the limit of crashes alone is only worth a write after the first crash.
+        # A task that was spawned by name lacks its options. If the function takes no context and has no rules
+        # of its own, only the limit on crashes is missing. That limit is not worth a write until the task has
+        # crashed once.
         lacks_rules = (
             not notes.undoes if task.takes_context else notes.by_name and (task.has_own_rules or crashes)
         )
         self._checks: tuple[tuple[object, Callable[[Admission], None], bool], ...] = (
             (history.patched_by, Admission._leave_to_newer, True),
             (UNDO_QUESTION in history.waits, Admission._follow_answer, True),
-            # Reading the arguments may be what kills the process.
+            # This check comes before the arguments are read, since reading them may kill the process.
             (crashes, Admission._admit_suspect, True),
             (True, Admission._read_arguments, False),
             (lacks_rules, Admission._fill_in, True),
@@ -58,7 +60,9 @@ class Admission:
             (works and task.rate, Admission._wait_for_rate, True),
             (not (task.takes_context or notes.fresh), Admission._begin_again, True),
         )
-        """In order: whether a check applies to this run, the check, and whether it waits for the store."""
+        """The checks, in order. Each row holds whether the check applies to this run, its method, and whether
+        it waits for the store.
+        """
 
     def uses_store(self) -> bool:
         """Whether `admit` waits for the store, in which case it must not be called on an event loop."""
@@ -112,7 +116,10 @@ class Admission:
             raise run.end.leave_to_others(error) from error
 
     def _fill_in(self) -> None:
-        """Store what the task lacks of its definition. A task that gets a limit has to take its turn."""
+        """Store the options of the definition that the task lacks.
+
+        If the options include a limit, the run is parked, because the task has to wait for a slot.
+        """
         self._run.store.fill_in(self._rules)
         if self._rules.limit_key is not None:
             raise self._run.end.park()
@@ -147,7 +154,7 @@ class Admission:
             admit_task(self._run, self._demand)
 
     def _begin_again(self) -> None:
-        """Prepare another call of a function without a context, which begins again as a whole."""
+        """Prepare to call a function again that takes no context. Such a function repeats all of its work."""
         note_start(self._run.store)
         if self._run.replay.history.published is not None:
             self._run.store.outbox.withdraw(BETWEEN_STEPS)

@@ -27,7 +27,10 @@ def run_in_context() -> TaskRun | None:
 
 
 def attempt_in(run: TaskRun) -> Attempt | None:
-    """Return `run.executing()` as an `Attempt`. `TaskRun` cannot name that class, whose module imports it."""
+    """Return `run.executing()` as an `Attempt`.
+
+    `TaskRun` cannot declare that type itself, because the import would be circular.
+    """
     return run.executing()  # type: ignore[return-value]
 
 

@@ -34,8 +34,9 @@ async def open_or_leave(run: TaskRun) -> None:
     """Open the `serving` hooks on the running loop.
 
     Raises:
-        Stop: One fails, so the run is put back with its attempt.
-        PoolFailed: One fails, and there is neither a pool nor a sandbox that would try again, as in `process_task`.
+        Stop: A hook has failed. The run is put back without using up an attempt.
+        PoolFailed: A hook has failed, and there is neither a pool nor a sandbox that would try again,
+            as in `process_task`.
     """
     if is_dry_run():
         return

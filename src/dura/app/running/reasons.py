@@ -46,7 +46,10 @@ _ORIGINS: Final[dict[type, Origin]] = {
 def reason_of(
     task: ClaimedTask, error: BaseException, facts: dict[str, Any], *, on_purpose: bool = False
 ) -> str:
-    """The reason (JSON) of a failed attempt, with these facts. `on_purpose` is kept for the parent of a task that fails."""
+    """Return the reason (JSON) of a failed attempt, with `facts` added.
+
+    If the failure is final, `on_purpose` is stored too, so that the task's parent can read it.
+    """
     reason: dict[str, Any] = dict(describe(error))
     cause: BaseException | None = error
     if isinstance(error, StepFailed):
@@ -68,7 +71,8 @@ def reason_of(
 
 
 def _origin_of(error: BaseException | None) -> Origin:
-    # A rebuilt exception may be of a subclass with the same name. Other subclasses are the application's.
+    # An exception that was rebuilt from the store may be of a subclass with the same name as dura's class.
+    # Subclasses with other names belong to the application.
     for kind, origin in _ORIGINS.items():
         if isinstance(error, kind) and type(error).__name__ == kind.__name__:
             return origin

@@ -1,8 +1,9 @@
 """Keeps a replay from logging again what earlier runs have logged between the steps.
 
-A line is held back while the history has a call that the function has yet to come to. If the function comes to such a
-call, an earlier run has passed the line too, and the line is dropped. If it ends or does something new instead, the
-line is logged then. So a replay that fails, or goes another way after a deploy, does not lose its last lines.
+A log line is held back while the history has a call that the function has not reached yet. If the function
+then reaches such a call, an earlier run has logged the line already, so the line is dropped. If the function
+ends or does something new instead, the line is logged at that moment. So a replay that fails, or takes
+another path after a deploy, does not lose its last lines.
 """
 
 from __future__ import annotations
@@ -26,14 +27,17 @@ from dura.reserved import RATE_STEP
 from dura.workers.exception_chain import chain_of
 
 _MOST_HELD: Final = 10_000
-"""Further lines are logged at once, so that the memory of a replay has a bound."""
+"""At most this many lines are held back, to bound a replay's memory. Further lines are logged at once."""
 
 
 class ReplayLog:
-    """The log lines of one call of a task's function. Make it on the function's thread; it joins the run's `parts`.
+    """Holds back the log lines of one call of a task's function.
 
-    A place is the index of an outcome in the history. The calls that earlier runs have left open come after all of
-    those. The place of a line is that of the last outcome that the function had got.
+    Create it on the function's thread. It adds itself to the run's `parts`.
+
+    A "place" is the index of an outcome in the history. The calls that earlier runs have left open share the
+    place after the last outcome. A log line has the place of the last outcome that the function received
+    before logging it.
     """
 
     def __init__(self, run: TaskRun) -> None:
@@ -42,14 +46,18 @@ class ReplayLog:
         waits = [step for step, is_unreached in history.waits.items() if not is_unreached]
         owed = history.owed or Owed()
         if run.replay.ending is not None:
-            waits += owed.open  # The end of the task has removed its waits.
+            # The task's waits were deleted when it ended, but `owed` still lists the open calls.
+            waits += owed.open
         left_open = {*waits, *history.attempts, *history.last_writes} - {BETWEEN_STEPS, RATE_STEP}
         self._ahead = self._places | dict.fromkeys(left_open.difference(self._places), len(self._places))
         """The recorded calls that the function has not made yet, in the order of their places."""
         for step in (*history.unreached, *history.failure_path):
             self._ahead.pop(step, None)
         self._parked_at: int | None = None
-        """Where the branches of an async function were when this attempt was last parked. All had come to a stop."""
+        """The place at which this attempt of an async function was last parked.
+
+        All of its branches had stopped by then, so the lines up to that place have been logged.
+        """
         if run.loop is not None and owed.after in history.of_this_attempt:
             is_parked = bool(owed.open) and all(step in self._ahead for step in owed.open)
             self._parked_at = self._places.get(owed.after) if is_parked else None
@@ -60,7 +68,8 @@ class ReplayLog:
 
     def withholds(self, record: logging.LogRecord, handle: Callable[[], object]) -> bool:
         """Return whether a record must not be logged now. `handle` logs it, and may be called later."""
-        # Other threads do not keep pace with the function's calls.
+        # Lines from other threads are never held back, since their order relative to the function's calls is
+        # not fixed.
         if get_ident() != self._thread or record.name.partition(".")[0] == "dura":
             return False
         if self._replay.finished:
@@ -82,14 +91,17 @@ class ReplayLog:
             return
         ending = self._replay.ending
         if ending is not None and error is not None and is_stored_as(decisive(error), ending.reason):
-            return  # The run that failed the task has come the whole way.
+            # The function has raised the error that failed the task, so an earlier run has logged all of
+            # these lines.
+            return
         self._drop_repeated()
         self._release()
 
     def _drop_repeated(self) -> None:
         calls = self._replay.calls[self._calls_seen :]
         self._calls_seen += len(calls)
-        # An outcome that is older than a line's place proves nothing. A requeue leaves such outcomes in handlers.
+        # Reaching a call only proves that the lines before its place are repeats. The function may reach an
+        # older outcome after a line, because a requeue leaves such outcomes in exception handlers.
         if (reached := max((self._ahead.pop(step, -1) for step in calls), default=-1)) >= 0:
             self._held = [line for line in self._held if line[0] >= reached]
 
@@ -103,7 +115,9 @@ class ReplayLog:
     def _release(self) -> None:
         held, self._held = self._held, []
         for _, handle in held:
-            with suppress(Exception):  # The application's filter must not fail a step that has not logged.
+            # An error in one of the application's log filters must not fail the current step, which did not
+            # log this line.
+            with suppress(Exception):
                 handle()
 
 
@@ -112,15 +126,19 @@ def _reports_own_error(record: logging.LogRecord) -> bool:
     error = record.exc_info[1] if isinstance(record.exc_info, tuple) else None
     if error is None and record.levelno >= logging.ERROR:
         error = sys.exception()
-    if error is None or error.__traceback__ is None:  # The cause of a stored failure was never raised.
+    # The cause of a stored failure is rebuilt and never raised, so it has no traceback.
+    if error is None or error.__traceback__ is None:
         return False
-    # A timeout of asyncio comes from a cancellation, which is no `Exception`.
+    # An asyncio timeout is ruled out too: its chain has a `CancelledError`, which is not an `Exception`.
     return all(isinstance(each, Exception) and not isinstance(each, EngineError) for each in chain_of(error))
 
 
 @cache
 def _intercept_logging() -> None:
-    """Wrap `Logger.handle`. A filter would miss the loggers and handlers that are made later, and Sentry."""
+    """Wrap `Logger.handle`.
+
+    A logging filter would miss the loggers and handlers that are created later, and would not affect Sentry.
+    """
     handle = logging.Logger.handle
 
     @wraps(handle)

@@ -60,10 +60,10 @@ class Expiring(Protocol):
 
 
 class RunEnd:
-    """Ends one run. Any thread may call it, and the first way in which the run ends counts.
+    """Ends one run. Any thread may call its methods. If the run is ended twice, the first end counts.
 
-    It opens the run's store, since an error of the store ends the run. It does not refer to the `TaskRun`, so a run
-    that has ended need not wait for the garbage collector.
+    This object opens the run's store, since an error of the store ends the run. It has no reference to the
+    `TaskRun`, so a run that has ended is freed without the garbage collector.
     """
 
     __slots__ = (
@@ -82,7 +82,10 @@ class RunEnd:
         self.replay: Replay = self.store.replay
         self.task_id: str = self.store.task_id
         self.context: Any = None
-        """What the hooks are given. Only a run with hooks keeps it, since it refers to the run."""
+        """The context that is passed to the hooks.
+
+        It is only kept if there are hooks, because it refers back to the run and so forms a reference cycle.
+        """
         self.error: BaseException | None = None
         """Why the task fails, for its hooks."""
         self.is_left = False
@@ -94,7 +97,10 @@ class RunEnd:
         self._may_expire = False
         """Whether the deadline ends the run, whatever it is doing."""
         self._holds_schedule = False
-        """Whether the deadline has ended the run, and its schedule waits for the function (see `held_slots`)."""
+        """Whether the deadline has ended the run, but the task's schedule waits for the function to return.
+
+        See `held_slots`.
+        """
         self._loop: Expiring | None = None
         self._settlement: Settlement | None = None
         self._unfit: Exception | None = None
@@ -131,7 +137,10 @@ class RunEnd:
         self.error = error
 
     def note_unseen(self) -> None:
-        """Note that a step has finished without the function seeing it, so that it may lack an undo step."""
+        """Note that a step has finished, but the function has not seen its outcome.
+
+        The function may therefore not have registered the undo step that belongs to it.
+        """
         self._has_unseen = True
 
     def has_failed(self) -> bool:
@@ -198,7 +207,7 @@ class RunEnd:
         return Stop()
 
     def park(self) -> Stop:
-        """`stop`, after a write that has parked the run or given it back."""
+        """Call `stop` after a write that has parked the run or given it back."""
         self.claim.end(ClaimEnd.PARKED)
         return self.stop()
 
@@ -238,7 +247,8 @@ class RunEnd:
     def check_deadline(self) -> None:
         """End the run if the task's deadline has passed."""
         if self.engine.database.now() >= self.claim.notes.deadline_at:
-            # The function has not come to all that it registers with `on_failure`. The store knows whether it has ever begun.
+            # The function has not reached all of its `on_failure` calls. The store knows whether any run has
+            # ever called the function.
             final = self._late()
             raise self.stop(final._replace(not_called=not self.replay.calls))
 
@@ -250,7 +260,7 @@ class RunEnd:
                 Thread(
                     target=self.go_on_without, args=(self._expire,), name="dura-deadline", daemon=True
                 ).start()
-            elif (loop := self._loop) is not None:  # Or else the function has just returned.
+            elif (loop := self._loop) is not None:  # `_loop` is None if the function has just returned.
                 loop.expire()
 
     def fail_late(self, *, in_step: bool) -> None:
@@ -361,7 +371,7 @@ class RunEnd:
         return Settlement.final_failure(task, reason, undone=undone)
 
     def _would_ask(self) -> bool:
-        """Whether the task asks people if this run's failure is its last, and it may owe undo steps."""
+        """Whether the task would ask before undo, if this failure were final and undo steps were owed."""
         return self.definition.asks_before_undo and self.replay.ending is None and not self._on_purpose
 
     def will_undo(self) -> bool:
@@ -375,7 +385,8 @@ class RunEnd:
         if self.claim.ended:
             return None
         if self._unfit is not None:
-            # A function that a value has stopped has not come to all its undo steps, so they are not noted.
+            # An unfit value has stopped the function before it registered all of its undo steps. So the undo
+            # steps are not recorded.
             delay = self.store.defer(self._unfit)
             logger.warning(
                 "%s: task %s is left to other workers for %.1f s: %s",

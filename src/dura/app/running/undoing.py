@@ -163,7 +163,10 @@ class Undoing:
         return None
 
     def _has_slipped(self) -> bool:
-        """Whether the code between the steps has raised by accident, which it may have done above an `on_failure`."""
+        """Whether the code between the steps has raised an exception by accident.
+
+        Such an exception may have kept the function from reaching an `on_failure`.
+        """
         error = self._error
         if error is None or isinstance(error, StepFailed | TaskFailed):
             return False
@@ -173,7 +176,7 @@ class Undoing:
         return self._error is None or is_stored_as(self._error, self._ending.reason)
 
     def _failure(self, origin: Origin, message: str, **facts: Any) -> Settlement:
-        """Return the end of a run that has not undone the task's steps."""
+        """Return the settlement of a run that has not undone the task's steps."""
         kind = UndoFailed.__name__ if origin is Origin.UNDOING else self._ending.reason["type"]
         reason = {"type": kind, "message": message, **facts} | failure_reasons.of_origin(origin, kind)
         task, error = self._run.claim.task, next(iter(self.failures), None)

@@ -1,4 +1,7 @@
-"""The waits of a run: it gets their outcomes, stays at them for a moment, or is parked."""
+"""Carries out the waits of a run.
+
+At a wait, the run gets the outcome, keeps its worker for a moment (a "stay"), or is parked.
+"""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ from dura.text.display import printable, prose_lines, short_id
 from dura.text.shell import quoted, quoted_path
 
 _ALL: Final = 1_000_000
-"""More questions than one command can answer."""
+"""A limit that stands for "all": one command could never answer this many questions."""
 
 
 @command(
@@ -139,7 +139,8 @@ def _answer_matching(args: Namespace) -> Exit:
         )
     if holds_mark(text):
         raise CommandFailed(f"{MARK} stands for a value that was not shown: nothing was done", Exit.USAGE)
-    # The questions are read before the tasks, so that one which a task asks after it has matched gets no answer.
+    # The questions are read before the tasks. So if a task asks a new question after it has matched the
+    # filter, that question gets no answer.
     asked: dict[str, list[Question]] = {}
     with open_monitor(args) as monitor:
         for row in monitor.snapshot(Want(questions=_ALL, complete=True)).questions:

@@ -101,7 +101,10 @@ class ProjectApp(AppWithProjectStore):
         return found and result_of(info, found.task, found.arguments, self.alias, _classes_of(found.task))
 
     def send(self, name: str, info: FullTaskInfo, result: Any, *, robust: bool = False) -> None:
-        """Send the signal with this name. For a task of `django_tasks` on Django 6, both packages send theirs."""
+        """Send the signal with this name.
+
+        For a task of `django_tasks` on Django 6, the signal of `django.tasks` is sent as well.
+        """
         sends = [(signals, result)]
         if (backport := backport_of(result.task)) and (found := self.defined(info.name)):
             of_django = result_of(info, found.task, found.arguments, self.alias, base)

@@ -1,7 +1,8 @@
 # mypy: disable-error-code="import-untyped"
-"""The package `django_tasks` where it is used beside `django.tasks`, as Wagtail does on Django 6.
+"""Supports the package `django_tasks` where it is used beside `django.tasks`, as Wagtail does on Django 6.
 
-Each exception here derives from that of both packages, so that code which imports either package catches it.
+Each exception here derives from the matching exceptions of both packages, so that code which imports either
+package catches it.
 """
 
 from __future__ import annotations

@@ -29,6 +29,6 @@ def backport_of(task: Any) -> Any:
     """The module `backport` if `django_tasks` has defined this task beside `django.tasks`, and otherwise None."""
     if (backport := loaded_backport()) is None:
         return None
-    # The class is asked, since `isinstance` would evaluate a lazy object.
+    # Check the class directly, since `isinstance` would evaluate a lazy object.
     kind = type(task)
     return backport if issubclass(kind, backport.base.Task) or hasattr(kind, "is_of_backport") else None

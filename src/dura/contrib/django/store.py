@@ -49,7 +49,7 @@ class AppWithProjectStore(Dura):
         self.alias = alias
         self._chosen_for: object = None
         self._followed: dict[str, Any] = {}
-        """Those of `_FOR_TASKS` that the settings had when they were last read."""
+        """The options of `_FOR_TASKS` that the settings had when they were last read."""
         self._paths: WeakKeyDictionary[DurableEngine, str] = WeakKeyDictionary()
         """For which path each engine was opened. The end of a sandbox brings back an earlier engine."""
 

@@ -26,7 +26,10 @@ def _group(group: FailureGroup, _: CellContext) -> Cell:
 
 
 def _names(group: FailureGroup, _: CellContext) -> Cell:
-    """The names of a group's tasks. The key of a group by step begins with the name, so that group has none here."""
+    """The names of a group's tasks.
+
+    The cell is empty when failures are grouped by step, since the group's key then begins with the name.
+    """
     if group.by == "step":
         return EMPTY
     return tuple((printable(f", {name}" if place else name), "") for place, name in enumerate(group.names))

@@ -58,7 +58,8 @@ def _task(lease: Lease, context: CellContext) -> Cell:
 def _hung_tasks(context: CellContext) -> set[str]:
     """The ids of the tasks that hang, if the snapshot has `holdups`.
 
-    A holdup counts the tasks that hang in one step, but names only one. The others are those that have been silent longest.
+    A holdup counts the tasks that hang in one step, but gives the id of only one. The tasks that have shown
+    no progress in that step for the longest time are taken to be the others.
     """
     hung: set[str] = set()
     for holdup in context.snapshot.holdups:
@@ -70,7 +71,7 @@ def _hung_tasks(context: CellContext) -> set[str]:
                 if (lease.name, step.step_name) == (end.name, end.step.step_name if end.step else ""):
                     signs = (step.since, step.logged_at, lease.progress.at if lease.progress else None)
                     silent.append((max(filter(None, signs), default=context.now), lease.task_id))
-        # Under a filter, the list may lack some of those that hang.
+        # If the list is filtered, it may lack some of the tasks that hang.
         longest = sorted(silent)[: holdup.tasks] if any(task == end.task_id for _, task in silent) else ()
         hung |= {end.task_id, *(task for _, task in longest)}
     return hung

@@ -148,7 +148,10 @@ def _listed(snapshot: Snapshot) -> Sequence[TaskRow]:
 
 
 def _state(task: TaskRow, context: CellContext) -> Cell:
-    """A script that reads a pipe finds a retrying task under its stored state."""
+    """The cell for a task's state.
+
+    In a pipe, a retrying task is shown as `sleeping`, so that scripts find it.
+    """
     return cells.state(task.state) if context.full_ids and task.state == State.SLEEPING else state_cell(task)
 
 
@@ -191,7 +194,7 @@ TASKS: Final[Table[TaskRow]] = Table(
 
 
 def tasks_with(differences: Differences) -> Table[TaskRow]:
-    """`TASKS` for a screen, which keeps the differences while it refreshes."""
+    """Return `TASKS` for a screen that keeps one `Differences` object across its refreshes."""
 
     def task(row: TaskRow, _: CellContext) -> Cell:
         return task_cell(row, differences)

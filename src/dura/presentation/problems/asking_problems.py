@@ -22,7 +22,7 @@ ASKING: Final = Condition(field="step", values=(UNDO_QUESTION,))
 def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
     """A warning for each type of error after which tasks ask before undo."""
     for group in snapshot.asking:
-        # The text that a filter searches begins with the type.
+        # The `error` filter searches a text that begins with the error's type.
         error = Condition(field="error", values=(f"{group.error_type}: *",))
         first, *others = group.names
         them = "it" if group.tasks == 1 else "them"

@@ -27,7 +27,10 @@ _QUIET_GAPS: Final = 2
 """A loop has ended when no process has died for this many of its average gaps, and for `_LEAST_QUIET`."""
 
 _LATEST: Final = 5
-"""The average gap is that of this many occasions, so that an earlier death does not prolong the warning."""
+"""Only the latest this many occasions count for the average gap between deaths.
+
+Otherwise a much earlier death would prolong the warning.
+"""
 
 
 def crash_loop(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:

@@ -1,4 +1,4 @@
-"""Unmet expectations as problems, and the learnt rules that expectations replace."""
+"""Reports unmet expectations as problems, and drops dura's own findings where an expectation applies."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def _is_long_step(holdup: Holdup) -> bool:
 
 
 def _words(each: Expectation, took: str, limit: str) -> tuple[str, str, str]:
-    """Return the sentence, the terms of the filter beside the name, and the advice."""
+    """Return the problem's sentence, the filter terms to add to the task's name, and the advice."""
     if each.part == "every":
         sentence = f"is silent: no task has arrived in the last {took}, but one is expected every {limit}"
         return sentence, "", "check what should spawn it, or raise `every` in its `Expect`"

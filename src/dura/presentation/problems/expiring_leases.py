@@ -17,7 +17,10 @@ EXTEND: Final = "extend the lease if the step is still working"
 
 
 def expiring_leases(snapshot: Snapshot, now: datetime, severity: Severity) -> Iterator[Problem]:
-    """A problem for each name, for example `export loses its lease in 14s`. It is about the lease that ends first."""
+    """Yield one problem per task name, for example `export loses its lease in 14s`.
+
+    The problem describes the lease that ends first among the tasks of that name.
+    """
     gone = {worker.worker_id for worker in snapshot.workers if worker.presence == "gone"}
     by_name: defaultdict[str, list[Lease]] = defaultdict(list)
     for lease in snapshot.endangered:
