@@ -49,7 +49,7 @@ _LONGEST_PERIOD: Final = 3 * HOUR
 
 _LATEST_PERIODS: Final = 40
 _PERIODS_IF_UNWELL: Final = 200
-"""How many periods are read to judge a name that has a line or a symptom."""
+"""How many periods are read to judge a name. The larger number applies if it has a line or a symptom."""
 
 _MOST_LEARNT: Final = 10
 """Names whose usual is learnt anew in one minute."""
@@ -242,7 +242,8 @@ def _learnt(tx: ReadTransaction, name: str, judgement: Judgement, new: Period | 
     before = series_of(tx, name)
     if not (after := series.rolled_up(_with([each for each in before if each.ended <= now], new), now)):
         return _Change(judgement._replace(learn_at=now + HOUR) if judgement.live else None, before, after)
-    # A symptom must not teach its own usual, until it has lasted for so long that it is the new one.
+    # Nothing is learnt during a symptom, or the symptom would come to look usual. Only a symptom that has
+    # lasted for `LEARNT_AFTER` is accepted as the new normal.
     starts = (each.symptom.since for each in judgement.symptoms.values())
     is_unwell = any(each is not None and each.timestamp() > now - LEARNT_AFTER for each in starts)
     usual = judgement.usual if is_unwell else usual_of(after, learning_edge(after, now))

@@ -90,9 +90,11 @@ def room(folder: str) -> tuple[int, int]:
 
 
 def shared_file_system(folder: str) -> str | None:
-    """Return the type of a folder's file system, if it is known to be on a network or to belong to the host of a virtual machine.
+    """Return the type of a folder's file system if it is known to be shared, and otherwise None.
 
-    The folder's path must be free of links. On Windows, resolving it also replaces a mapped drive with its share.
+    A file system is shared if it is on a network or belongs to the host of a virtual machine. The folder's
+    path must have its links resolved. On Windows, resolving a path also replaces a mapped drive with its
+    share.
     """
     if sys.platform == "win32":
         drive = os.path.splitdrive(folder)[0]
@@ -123,7 +125,7 @@ def _shared_on_macos(folder: str) -> str | None:
     import ctypes
 
     library, found = ctypes.CDLL(None), ctypes.create_string_buffer(_STATFS_BYTES)
-    # On Intel processors, the plain name belongs to an older layout.
+    # On Intel processors, the plain name `statfs` uses an older layout of the struct.
     statfs = getattr(library, "statfs$INODE64", None) or library.statfs
     if statfs(os.fsencode(folder), found) or int.from_bytes(found.raw[64:68], "little") & _MNT_LOCAL:
         return None

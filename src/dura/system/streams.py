@@ -46,7 +46,7 @@ def prepare_streams() -> None:
 
 def flush_each_line() -> None:
     """Make standard output write each line at once, also to a file or a pipe. Standard error does that already."""
-    # A stream that the application has put in place of the original one often passes its text on to that.
+    # If the application has replaced `sys.stdout`, the replacement often passes its text on to the original.
     for stream in (sys.stdout, sys.__stdout__):
         with suppress(AttributeError, OSError, ValueError):
             stream.reconfigure(line_buffering=True)  # type: ignore[union-attr]

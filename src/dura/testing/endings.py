@@ -24,7 +24,7 @@ class DrainingEndings(NamedTuple):
     app: Dura
 
     def future(self, task_id: str, after: int | None = None) -> Future[None]:  # noqa: ARG002
-        """Return a future that is done if the task has ended, and that has failed otherwise.
+        """Run what is due, and return a future that succeeds if the task has ended and fails otherwise.
 
         The reader of a stream takes the stream's items before it looks at the future.
         """
@@ -38,7 +38,10 @@ class DrainingEndings(NamedTuple):
         return future
 
     def _timeout(self, engine: DurableEngine, task_id: str, state: str) -> EventTimeout:
-        """Return the error for a task that has not ended. For the test's code, its cause is the last failure."""
+        """Return the error for a task that has not ended.
+
+        If the caller is the test and not a task, the error has the task's last failure as its cause.
+        """
         question = _undo_question_in(engine, task_id)
         retrying = self.failures.retrying(engine, task_id if question is None else question.task_id)
         if question is not None:

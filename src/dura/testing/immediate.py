@@ -1,7 +1,8 @@
-"""For immediate mode: tells the sandbox of the commits of Django and SQLAlchemy, as dura's own calls do.
+"""Reports the commits of Django and SQLAlchemy to the sandbox in immediate mode.
 
-No call of the store knows whether the application's transaction, its hooks and its signals are over. So only
-the outermost of the calls that write or commit is reported, just before it returns.
+dura's own calls report their writes in the same way. A call of the store cannot know whether the
+application's transaction, with its hooks and signals, is over. So when calls that write or commit are nested,
+only the outermost call is reported, just before it returns.
 """
 
 from __future__ import annotations

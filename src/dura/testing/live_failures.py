@@ -35,7 +35,7 @@ class LiveFailures:
         self._failures: dict[str, dict[str | None, _Failure]] = {}
         """By task and step, the latest last."""
         self._engines: dict[str, DurableEngine] = {}
-        """The engine of each of those tasks."""
+        """The engine of each task in `_failures`."""
 
     def watcher(self, claim: CurrentClaim) -> Callable[[str, str | None, BaseException], None]:
         """The function that keeps the exceptions of a run which is about to begin."""

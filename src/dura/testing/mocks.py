@@ -15,21 +15,24 @@ from dura.values import Codec, as_json, codec_of
 
 
 class MockResults:
-    """Keeps what mocks have returned, because a mock has no annotation by which a stored result could be read."""
+    """Keeps the results of mocks in memory, because a mock has no annotation that says how to load them."""
 
     def __init__(self) -> None:
         self._results: dict[tuple[str, str], list[Any]] = {}
-        """By the task's id and the step's name. Each list has the result, once the mock has returned it."""
+        """The results by task id and step name. Each list is empty until the mock has returned its result."""
 
     def keep_for(self, task_id: str, step: StepCall) -> None:
-        """Give a step a codec that keeps its result, if its function is a mock and it has no other type."""
+        """Give a step a codec that keeps its result, if its function is a mock and no type is declared."""
         has_type = step.codec is NO_RESULT or (step.options and step.options.returns is not NO_TYPE)
         if not has_type and _is_mock(step.fn):
             step.codec = _Kept(self._results.setdefault((task_id, step.first_name), []))
 
 
 def dump_mock(codec: Codec, result: Any, where: str, refusal: NotStorable) -> Any:
-    """Store a mock as None, if a function has returned it whose type allows None. Other refusals stand."""
+    """Store None for a result that is a mock, provided that the function's return type allows None.
+
+    If the result is not a mock, `refusal` is raised.
+    """
     if not _is_mock(result):
         raise refusal
     with suppress(NotStorable):
@@ -41,7 +44,7 @@ def dump_mock(codec: Codec, result: Any, where: str, refusal: NotStorable) -> An
 
 
 class _Kept(Codec):
-    """Stores a result as people would read it, and gives the step's caller the original."""
+    """Stores a result as readable JSON, but gives the step's caller the result with its original type."""
 
     __slots__ = ("_kept",)
 

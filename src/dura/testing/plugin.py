@@ -1,4 +1,7 @@
-"""The fixture for `pytest_plugins = ["dura.testing"]`. Without that line, it comes from `dura.pytest_plugin`."""
+"""Defines the fixture `dura_sandbox` for projects that set `pytest_plugins = ["dura.testing"]`.
+
+Other projects get the fixture from `dura.pytest_plugin`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The provider through which applications reach a sandbox: its stores, its endings and immediate mode."""
+"""Connects applications to a sandbox: its stores, its way of waiting for tasks, and immediate mode."""
 
 from __future__ import annotations
 
@@ -61,14 +61,14 @@ class TemporaryStores(SandboxProvider):
         self._server_markers: Markers | None = None
 
     def engine_of(self, app: Dura) -> DurableEngine:
-        """Return the engine that `app.use` has got in the sandbox, or else the temporary store."""
+        """Return the engine that was passed to `app.use` in the sandbox, or else a temporary store."""
         if (engine := self._engines.get(app)) is None:
             with self._lock:  # Two threads must not both create the store.
                 engine = self._engines[app] = self._open_store(app)
         return engine
 
     def endings_of(self, app: Dura) -> WaitsForTasks:
-        """Return endings that drain the sandbox instead of waiting."""
+        """Return the object that waits for tasks to end. The default drains the sandbox instead."""
         return self._endings.get(app) or DrainingEndings(self._sandbox.drain, self._failures, app)
 
     def use(self, app: Dura, engine: DurableEngine | None, endings: WaitsForTasks | None) -> None:
@@ -91,7 +91,10 @@ class TemporaryStores(SandboxProvider):
         return self._drain_unasked() > 0
 
     def skips_pauses(self) -> bool:
-        """Immediate mode has no pauses. Moving the clock instead would also run delayed tasks and schedules."""
+        """Whether pauses are skipped, which they are in immediate mode.
+
+        Moving the clock instead would also run delayed tasks and schedules.
+        """
         return bool(self._sandbox.immediate)
 
     def note_step(self, task_id: str, step: StepCall) -> None:
@@ -103,7 +106,7 @@ class TemporaryStores(SandboxProvider):
         return dump_mock(codec, result, where, refusal)
 
     def note_failure(self, failed: TaskFailed) -> None:
-        """Give the test's code the original exceptions as causes."""
+        """Attach the original exceptions to `failed` as its causes, unless the caller is a task."""
         if run_in_context() is None:
             self._failures.restore_cause(failed)
 

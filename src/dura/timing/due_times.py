@@ -15,13 +15,16 @@ _BATCH: Final = 100
 
 
 def next_times(timing: Cron | Every, due: datetime, now: datetime) -> tuple[datetime, ...]:
-    """Return the time `due`, which may have passed, and the next two due times that have not."""
+    """Return `due`, which may have passed, and the next two due times that lie in the future."""
     second = timing.after(max(due, now))
     return due, second, timing.after(second)
 
 
 def times_to_run(timing: Cron | Every, due: datetime, now: datetime) -> tuple[list[datetime], datetime]:
-    """Return the times from `due` until `now` that get a task, and the next due time. `due` has come."""
+    """Return the times from `due` until `now` that get a task, and the next due time.
+
+    `due` must not be later than `now`.
+    """
     if timing.missed == "all":
         times: list[datetime] = []
         while due <= now and len(times) < _BATCH:

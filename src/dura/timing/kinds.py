@@ -1,6 +1,6 @@
 """`Cron` and `Every` say when a schedule is due.
 
-Both classes give `dura.timing` as their module, because pickles name them so.
+Both classes set their `__module__` to `dura.timing`, because pickles refer to them by that name.
 """
 
 from __future__ import annotations

@@ -57,7 +57,10 @@ def for_undeclared(value: Any, declare: str) -> str:
 
 
 def for_place(place: str, values: Collection[Any]) -> str:
-    """Return the advice that shows the annotation with which a parameter, a result or a field takes the values."""
+    """Return advice on how to annotate `place` so that it accepts the values.
+
+    `place` is a parameter, a result or a field.
+    """
     try:
         return f"Declare {place} as `{_annotation(values)}`."
     except _NoAnnotationError as error:

@@ -33,10 +33,13 @@ class WrongTypeError(Exception):
         self.is_from_code = False
         """Whether a method of the class, such as `__post_init__`, has refused the value."""
         self.lacks_type = False
-        """Whether the value may be stored if its place gets another annotation."""
+        """Whether the value could be stored if its parameter, result or field had another annotation."""
 
     def note_place(self, place: str, values: Collection[Any]) -> None:
-        """Note a place that has an annotation, with all that it holds. The advice is about the innermost one."""
+        """Add advice on how to annotate `place`, a parameter, result or field that holds `values`.
+
+        If places are nested, only the innermost place gets advice.
+        """
         if self.lacks_type:
             self.lacks_type = False
             self.advice = f"{self.advice} {for_place(place, values)}".strip()

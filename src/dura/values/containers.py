@@ -203,7 +203,7 @@ def union_codec(members: Sequence[Codec]) -> Codec:
         # A Decimal may be written as a number, but a number is a float if that is a member too.
         for member in sorted(in_order, key=lambda member: type(stored) not in member.kinds):
             try:
-                # Without a name, the checks of the classes decide which of them is meant.
+                # The value has no tag that names its class, so the classes' own checks must decide.
                 value = skipping(None, member.restore, stored) if tagged else member.restore(stored)
                 if not tagged or member.convert(value) == stored:
                     return value

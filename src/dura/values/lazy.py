@@ -14,9 +14,10 @@ _PAGE: Final = 500
 class LazyList(Sequence[T]):
     """A list that reads its items when they are needed, a page at a time, and keeps only the last page.
 
-    `read` returns the items of some keys in their order. If they are large, it returns only the first ones.
-    A program may change an item in place, and expects to find it again among the same `_PAGE` items. So only
-    texts and bytes are dropped with such a short page.
+    `read` returns the items for the given keys, in order. If the items are large, it returns a short page
+    with only the first few. A program may change an item in place, and expects to see the change as long as
+    it stays within the same block of `_PAGE` items. So the items that were handed out from that block are
+    kept even when a short page is dropped, except for strings and bytes, which cannot change.
     """
 
     is_lazy: Final = True
@@ -27,7 +28,8 @@ class LazyList(Sequence[T]):
         self._read = read
         self._page: tuple[int, Sequence[T]] = 0, ()
         self._changeable: tuple[int, dict[int, T]] = 0, {}
-        """The number of the latest full page, and those of its items that a caller may have changed."""
+        """The number of the current block of `_PAGE` items, and the items in it that a caller may have
+        changed."""
 
     def __len__(self) -> int:
         return len(self._keys)
@@ -40,7 +42,8 @@ class LazyList(Sequence[T]):
         if isinstance(index, slice):
             return LazyList(self._keys[index], self._read)
         place = range(len(self._keys))[index]
-        number, given = self._changeable  # Another thread may replace it, and the page.
+        # `_changeable` and `_page` are each read once, because another thread may replace them.
+        number, given = self._changeable
         if number != place // _PAGE:
             _, given = self._changeable = place // _PAGE, {}
         elif place in given:
@@ -52,13 +55,17 @@ class LazyList(Sequence[T]):
         return item if type(item) in (str, bytes) else given.setdefault(place, item)
 
     def _page_with(self, place: int, last_end: int) -> tuple[int, Sequence[T]]:
-        """Read the page that has an item. It begins at the item only in a forward pass, so that other orders share pages too."""
+        """Read a page that contains the item at `place`. Return the page's start and its items.
+
+        The page begins at that item only when the list is read forwards. Otherwise the page is aligned, so
+        that reads in other orders can reuse it too.
+        """
         start = place if place == last_end else place - place % _PAGE
         while len(items := self._read(self._keys[start : start + _PAGE])) <= place - start:
             if not items:
                 raise IndexError("the store no longer has this item")
             start = place - (place - start) % len(items)
-            del items  # The next page may be as large.
+            del items  # Free this page first, since the next page may be just as large.
         return start, items
 
     def __eq__(self, other: object) -> bool:

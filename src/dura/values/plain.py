@@ -18,9 +18,10 @@ _WANTED: Final = "a JSON value (dict with str keys, list, str, finite number, bo
 
 
 def plain_codec(advice: str | None, *, shows_type: bool = False) -> Codec:
-    """Return the codec for values of any JSON type. `advice` says how to declare another type; None if that is not possible.
+    """Return the codec for values of any JSON type.
 
-    With `shows_type`, a refusal also shows the annotation that fits the value.
+    `advice` says how to declare another type, and is None if that is not possible. With `shows_type`, the
+    error for a refused value also shows the annotation that would fit the value.
     """
 
     def convert(value: Any) -> Any:

@@ -1,7 +1,8 @@
-"""Reads a stored dataclass whose `__post_init__` now raises, for example since a file that it reads is gone.
+"""Reads a stored dataclass whose `__post_init__` now raises, for example because a file is gone.
 
-The method always runs first, because programs rely on it for checks and for derived attributes. If it raises
-for a value that has passed it before, the instance is made from its stored fields alone, as `pickle` does.
+`__post_init__` is always tried first, because programs rely on it for checks and for derived attributes. If
+it raises for a value that it has accepted before, the instance is made from its stored fields alone, as
+`pickle` does.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _MAKERS: Final = ("__init__", "__post_init__")
 
 
 class Skipped(NamedTuple):
-    """An instance that was made without the code of its class."""
+    """Describes an instance that was made without running its `__init__` or `__post_init__`."""
 
     cls: type
     method: str
@@ -31,7 +32,7 @@ class Skipped(NamedTuple):
     has_all_fields: bool
 
     def is_complete(self) -> bool:
-        """Whether the instance lacks nothing, and no check has rejected it: only the system has failed."""
+        """Whether the instance has all its attributes, and its code failed only with an `OSError`."""
         return (
             isinstance(self.problem.__cause__, OSError)
             and self.has_all_fields
@@ -40,10 +41,12 @@ class Skipped(NamedTuple):
 
 
 skipped: Final[ContextVar[list[Skipped] | None]] = ContextVar("dura_skipped", default=None)
-"""The instances that were made without their code. While it is None, such values are refused."""
+"""Collects the instances that were made without running their code. While it is None, such values are
+refused."""
 
 reread_classes: Final[set[type]] = set()
-"""The classes of which a replay has got incomplete instances. It must be able to repeat its spawns with them."""
+"""The classes for which a replay has received incomplete instances. The replay must still be able to pass
+these instances to the spawns that it repeats."""
 
 
 def reread(load: Callable[..., R], /, *args: Any, accept: Callable[[Unfit], None] | None = None) -> R:
@@ -75,14 +78,17 @@ def reread(load: Callable[..., R], /, *args: Any, accept: Callable[[Unfit], None
 
 
 def skipping(found: list[Skipped] | None, load: Callable[..., R], /, *args: Any) -> R:
-    """Call `load`, and add to `found` the instances that it makes without their code. None forbids them."""
+    """Call `load`, and add to `found` the instances that it makes without running their code.
+
+    If `found` is None, such instances are refused.
+    """
     context = copy_context()
     context.run(skipped.set, found)
     return context.run(load, *args)
 
 
 def _only_uses_fields(cls: type) -> bool:
-    """Whether the code that makes an instance certainly sets no attribute that is not stored."""
+    """Whether it is certain that `__init__` and `__post_init__` set only attributes that are stored."""
     names = {*_MAKERS, *(field.name for field in dataclasses.fields(cls))}
     methods = [vars(base)[name] for base in cls.__mro__[:-1] for name in _MAKERS if name in vars(base)]
     return all(
@@ -93,12 +99,12 @@ def _only_uses_fields(cls: type) -> bool:
 
 
 def is_generated(code: CodeType) -> bool:
-    """Whether `dataclass` has written a method. It compiles them from text, inside a function of this name."""
+    """Whether `dataclass` has generated a method. It compiles its methods inside `__create_fn__`."""
     return code.co_qualname.startswith("__create_fn__")
 
 
 def _only_uses(code: CodeType, names: set[str]) -> bool:
-    """Whether one of the names follows each use of `self`, as in `self.size` or `setattr(self, "size", 0)`."""
+    """Whether one of `names` follows every use of `self`, as in `self.size` or `setattr(self, "size", 0)`."""
     if not code.co_argcount or (own := code.co_varnames[0]) in code.co_cellvars:
         return False
     for this, after in pairwise(dis.get_instructions(code)):

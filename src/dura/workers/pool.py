@@ -230,7 +230,7 @@ def prepare_pool(
     preload(options.task_handlers.values())
 
     def run(jobs: Runner | None = None) -> None:
-        if handle_signals:  # The pool is the job of this process, and not a part of a web server.
+        if handle_signals:  # The pool is this process's main work, and not a part of a web server.
             flush_each_line()
         signals, jobs = SignalCounter(), jobs or Runner(options.engine)
         with signals.catching() if handle_signals else nullcontext(), closing(jobs):

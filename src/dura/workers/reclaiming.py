@@ -23,10 +23,12 @@ from dura.store.lifecycle.transitions import renew_lease
 from dura.store.operations.pools import workers_of_applications
 
 _LONGEST_PAUSE: Final = 2.0
-"""The most seconds between two calls of `look` in a process that is awake. On some systems, the monotonic clock also counts a sleep."""
+"""At most this many seconds between two calls of `look` count as time awake. The limit is needed because on
+some systems, the monotonic clock keeps running while the machine sleeps."""
 
 _DRIFT: Final = 1.0
-"""The store's time has a gap if it has advanced by so many seconds more than the pool was awake."""
+"""The store's time has a gap if it has advanced by this many seconds more than the time that the pool was
+awake."""
 
 _RENEWAL_SECONDS: Final = 5.0
 """How long other pools get to renew their leases after a gap, unless this pool's own leases are shorter."""
@@ -51,9 +53,11 @@ class Reclaiming:
         self._awake = 0.0
         """For how many seconds the pool has been awake."""
         self._waits_until = 0.0
-        """The value of `_awake` at which other pools have had their time since the last gap."""
+        """The value of `_awake` at which the other pools' time to renew their leases after the last gap is
+        over."""
         self._spared_until: dict[ExpiredLease, float] = {}
-        """The same for each lease that was spared, so that further gaps cannot keep it for ever."""
+        """The value of `_waits_until` when each lease was first spared, so that later gaps cannot protect it
+        for ever."""
 
     def look(self, now: str) -> None:
         """Note the store's time. Call it about once a second."""
@@ -68,7 +72,10 @@ class Reclaiming:
             self._seen = now
 
     def spare(self, tx: Transaction, expired: Sequence[ExpiredLease]) -> Collection[str]:
-        """Renew those of the expired leases that are the pool's own. Returns the ids of all runs that must not be reclaimed now."""
+        """Renew the expired leases that belong to this pool.
+
+        Returns the ids of all runs that must not be reclaimed now.
+        """
         self.look(tx.now)
         tokens = [(task.run_id, task.claim_token) for task in self._held()] if self._held else []
         run_ids = {lease.run_id for lease in expired}

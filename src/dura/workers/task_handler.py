@@ -47,8 +47,9 @@ class TaskHandler:
 
 
 def wrap_handler(handler: Handler) -> TaskHandler:
-    """Return the `task_handler` that an application's handler declares, or else that of a plain function."""
-    # A mock has every attribute. An object that forwards attributes to a handler has to be called itself.
+    """Return the `TaskHandler` that an application's handler carries, or build one for a plain function."""
+    # The type is checked because a mock has every attribute. `call` is replaced because `handler` may be a
+    # wrapper that forwards attributes, and the wrapper itself must be called.
     if isinstance(declared := getattr(handler, "task_handler", None), TaskHandler):
         return replace(declared, call=handler)
     return TaskHandler(call=handler, function=getattr(handler, "func", handler))  # It may be a `partial`.

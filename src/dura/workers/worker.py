@@ -176,7 +176,10 @@ class WorkerOptions:
         return frozenset(filter(None, (each.package for each in self.task_handlers.values())))
 
     def handler_for(self, name: str) -> TaskHandler | None:
-        """Return the handler that a task has now, or None. Running a module again replaces its handlers."""
+        """Return the current handler for a task name, or None.
+
+        The handler can change while the pool runs, since running a module again replaces its handlers.
+        """
         if (handler := self.handlers.get(name)) is None:
             return None
         first = self.task_handlers.get(name)
@@ -522,7 +525,7 @@ def process_prefix(pid: int) -> str:
 def held_by(working: set[Worker] | list[Worker]) -> list[ClaimedTask]:
     """Return the runs that these workers execute, or have handed to their event loop."""
     workers = working.copy()  # Other threads may change it.
-    # The workers come first, since they hand their runs over to the event loop.
+    # The workers are read before the event loops, so that a run that is being handed over is not missed.
     tasks = [task for worker in workers if (task := worker.task) is not None]
     loops = {worker.async_runs for worker in workers}
     return tasks + [task for loop in loops if loop is not None for task in loop.tasks()]

@@ -27,11 +27,11 @@ class Action:
     title: ClassVar[str]
     """Heading of its dialog for one target. `{}` stands for the task."""
     verb: ClassVar[str]
-    """What `y` does in its dialog, in one word."""
+    """What the key `y` does in the action's dialog, in one word."""
     past: ClassVar[str] = ""
     """The verb for the report of many targets, as in `Requeued 6 tasks.`"""
     thing: ClassVar[str] = "task"
-    """The object of the verb."""
+    """What the action is done to, as in `6 tasks`."""
     command: ClassVar[str] = ""
     """The `dura` command that does the same, if it has another name."""
     many_options: ClassVar[tuple[str, ...] | None] = None
@@ -48,9 +48,9 @@ class Action:
     needs: ClassVar[str] = ""
     """What to say of a task in another state."""
     consequence: ClassVar[str] = ""
-    """Its `effect`, if that is the same for every target."""
+    """The text that `effect` returns, if it is the same for every target."""
     is_rare: ClassVar[bool] = False
-    """Whether only the views that list it in `OFFERED` have it in their key line."""
+    """If true, the action appears in a view's key line only if that view lists it in `OFFERED`."""
 
     @property
     def hint(self) -> tuple[str, str, str]:
@@ -78,7 +78,7 @@ class Action:
         return None
 
     def why_not_selection(self, selection: Selection) -> str | None:
-        """The same for many targets that are yet to be looked up."""
+        """Like `why_not_many`, for a selection whose targets have not been looked up yet."""
         return self.why_not_many(selection.state)
 
     def is_likely(self, target: Target) -> bool:  # noqa: ARG002
@@ -94,7 +94,7 @@ class Action:
         return self.title
 
     def thing_for(self, target: Target) -> str:  # noqa: ARG002
-        """The object of the verb for this target."""
+        """The noun for what the action is done to, for this target; see `thing`."""
         return self.thing
 
     def command_for(self, target: Target) -> str:  # noqa: ARG002
@@ -110,12 +110,15 @@ class Action:
         return outcome.text
 
     def arguments(self, request: Any) -> tuple[list[str], list[str]]:
-        """What its `dura` command takes: positional arguments after the path, and options. By default, only the run."""
+        """Return the positional arguments after the path, and the options, for the action's `dura` command.
+
+        By default, the only argument is the run.
+        """
         return [run_of(request)], []
 
 
 def run_of(request: Request) -> str:
-    """The run that was seen, or else the task, as a command names it."""
+    """Return the id that a command takes: that of the run on the screen, or else that of the task."""
     return request.target.run_id or request.target.task_id or ""
 
 

@@ -97,7 +97,7 @@ class Tally:
 
     @property
     def is_flawless(self) -> bool:
-        """Whether it has ended, and its line says all that there is to report."""
+        """Whether the bulk action has ended, with nothing to report beyond its summary line."""
         return self.ended and not (self.reasons or self.stopped or self.trouble)
 
 

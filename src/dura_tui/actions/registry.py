@@ -70,7 +70,7 @@ class _Answer(Action):
     thing = "question"
 
     def why_not_selection(self, selection: Selection) -> str | None:
-        """Only the question before undo means the same for every task."""
+        """Refuse unless some tasks ask before undo, the only question that means the same for every task."""
         return (
             "answer works on one at a time, except for tasks that ask before undo"
             if selection.asking == "none"
@@ -444,7 +444,10 @@ OFFERED: Final[dict[str, tuple[str, ...]]] = {
 
 
 def action_for(action: Action, subject: Target | Selection | None) -> Action:
-    """The action that the key of `action` begins. Tasks that ask before undo cannot be requeued, so they get their answer."""
+    """Return the action that starts when the operator presses the key of `action`.
+
+    A task that asks before undo cannot be requeued, so for such tasks the key of `requeue` starts `answer`.
+    """
     asks = subject.asking == "all" if isinstance(subject, Selection) else subject and subject.undo_question
     return ACTIONS["answer"] if asks and action.name == "requeue" else action
 

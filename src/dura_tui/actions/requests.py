@@ -22,7 +22,7 @@ class Target(request.Target):
     question: Question | None = None
     """What the task asks people there."""
     undo_question: str | None = None
-    """If the task asks before undo, the event of that question."""
+    """The name of the event that answers the question before undo, or None if the task does not ask it."""
     step: str | None = None
     """On a task's page, the step that can be given a result."""
     result_form: str | None = None

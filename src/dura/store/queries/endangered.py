@@ -1,8 +1,8 @@
-"""The leases that have expired, and those that nothing renews and of which less than a quarter is left.
+"""Finds the leases that have expired, or that nothing renews and that are in their last quarter.
 
-A pool of an application renews its leases in the background, and its registration says that it is one. Any
-other lease is renewed only by a finished step or by `extend_claim`. The store records when such a lease ends,
-but not when it began, so `LeaseWatch` works that out.
+A pool of an application renews its leases in the background, and its registration marks it as such a pool.
+Any other lease is renewed only by a finished step or by `extend_claim`. The store records when such a lease
+ends, but not when it began, so `LeaseWatch` works that out.
 """
 
 from __future__ import annotations
@@ -30,7 +30,8 @@ class LeaseWatch:
 
     def __init__(self) -> None:
         self._not_before: dict[tuple[str, str], datetime | None] = {}
-        """For each lease, by its run and its end, the time of the last snapshot that did not have it, if known."""
+        """The time of the last snapshot before each lease appeared, if known. The key is the lease's run and
+        end."""
         self._recorded: dict[tuple[str, str], datetime | None] = {}
         """What `_recorded_beginning` has found for these leases."""
         self._saw_all_at: datetime | None = None
@@ -64,7 +65,10 @@ class LeaseWatch:
         return tuple(each for each in leases(tx, _MOST) if each.run_id in run_ids) if run_ids else ()
 
     def _just_before(self, tx: ReadTransaction, row: Row) -> datetime | None:
-        """Return the time of the previous snapshot, unless that is so long ago that it would distort a new lease."""
+        """Return the time of the previous snapshot, as an estimate of when a new lease began.
+
+        Return None if that snapshot is so old that the lease would seem much longer than it is.
+        """
         end, before = moment_of(row["claim_expires_at"]), self._saw_all_at
         return before if end and before and tx.moment - before <= (end - tx.moment) / 2 else None
 
@@ -88,8 +92,9 @@ def _is_ending(tx: ReadTransaction, row: Row, began: datetime | None) -> bool:
 def _recorded_beginning(tx: ReadTransaction, row: Row) -> datetime | None:
     """Return the time of the claim or the step that began a lease, or None if something else began it.
 
-    Times are stored to the microsecond, and a lease ends whole seconds after the transaction that grants it.
-    So the lease of a handler that calls `extend_claim`, which records no time, matches none of these times.
+    Times are stored to the microsecond, and a lease lasts a whole number of seconds. So the beginning of a
+    lease has the same fraction of a second as its end. `extend_claim` records no time, so no stored time
+    matches a lease that it began.
     """
     steps = tx.rows(
         "SELECT updated_at FROM checkpoints WHERE task_id = ? AND updated_at >= ? ORDER BY updated_at DESC LIMIT ?",

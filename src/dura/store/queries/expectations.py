@@ -57,7 +57,10 @@ _NEWEST: Final = """
 def expectations(
     tx: ReadTransaction, counts: Sequence[CountRow], pools: Sequence[PoolRow]
 ) -> tuple[Expectation, ...]:
-    """Return each part of each declaration. A store without declarations costs one statement."""
+    """Return an `Expectation` for each argument of each declared `Expect`.
+
+    If the store has no declarations, this costs one statement.
+    """
     limits, arrivals, alive = [], [], living(pools)
     for name, declared in declarations_in(tx.rows(STORED) if tx.records_series else ()).items():
         for part, seconds in declared.seconds.items():
@@ -71,7 +74,10 @@ def expectations(
 
 
 def _lateness(tx: ReadTransaction, limits: Sequence[Expectation], live: set[str]) -> Iterator[Expectation]:
-    """Judge the live tasks, and those that have completed lately. Of very many, the oldest and the newest are read."""
+    """Compare the live and the recently completed tasks with their time limits.
+
+    If there are very many live tasks, only the oldest and the newest are read.
+    """
     lately = add_seconds(tx.now, -LATELY_SECONDS)
     completed = tx.rows(_COMPLETED, (lately, _MOST_RECENT, json.dumps([n for e in limits for n in e.names])))
     is_sample = bool(completed) and tx.count(_COMPLETIONS, (lately, _MOST_RECENT)) == _MOST_RECENT
@@ -100,7 +106,11 @@ def _lateness(tx: ReadTransaction, limits: Sequence[Expectation], live: set[str]
 
 
 def _silences(tx: ReadTransaction, arrivals: Sequence[tuple[Expectation, Any]]) -> Iterator[Expectation]:
-    """Find the latest arrival in the live tasks and the series, and else in the newest tasks, which the series may lack."""
+    """Check whether each name has gone without a new task for longer than expected.
+
+    The latest spawn is looked up in the live tasks and in the recorded history (`dura_series`). If neither
+    has a recent spawn, the newest tasks are read too, because the history may not include them yet.
+    """
     newest: dict[Any, Any] | None = None
     for each, since in arrivals:
         rows = tx.rows_for_each(_ARRIVED, [(name, name) for name in each.names])
@@ -110,7 +120,7 @@ def _silences(tx: ReadTransaction, arrivals: Sequence[tuple[Expectation, Any]]) 
             silence = min(
                 [silence, *(_seconds(newest[name], tx.now) for name in each.names if name in newest)]
             )
-        # A query that ran out of time proves no silence.
+        # A query that ran out of time may have missed a spawn, so the name is not reported as late.
         yield replace(each, late_seconds=silence) if silence > each.seconds and not tx.truncated else each
 
 

@@ -46,9 +46,11 @@ class _Part(NamedTuple):
 
 
 def failure_groups(tx: ReadTransaction, by: str, where: Sequence[Condition] = ()) -> FailureGroups:
-    """Group failed attempts by `error` or by `step`: groups with the most failed or asking tasks first, then those with the most attempts.
+    """Group failed attempts by `error` or by `step`.
 
-    `where` are conditions on their tasks; `error` is that of the attempt.
+    The groups are sorted by how many of their tasks have failed or ask before undo, and then by their number
+    of attempts, both descending. `where` has conditions on the tasks, but a condition on `error` applies to
+    the attempt.
     """
     asking = asking_attempts(tx, by, where)
     counted = _counted(tx) if by == "error" and not where and tx.counts_failures else None
@@ -99,7 +101,7 @@ def _counted(tx: ReadTransaction) -> FailureGroups | None:
 def _sampled(
     tx: ReadTransaction, by: str, where: Sequence[Condition], asking: Sequence[Row]
 ) -> FailureGroups:
-    """Group the latest attempts, and those after which tasks ask before undo."""
+    """Group the latest failed attempts, together with the attempts that made a task ask before undo."""
     attempts = list(attempts_with_tasks(tx, by, where, _SAMPLE))
     capped = len(attempts) == _SAMPLE or tx.truncated
     since = attempts[-1]["failed_at"] if attempts else None

@@ -1,7 +1,8 @@
-"""Attempts that failed lately, the failed tasks of a group of them, and the tasks that ask before undo after one.
+"""Reads recently failed attempts, the failed tasks of a failure group, and the tasks that ask before undo.
 
-The step that an attempt failed in is the one that its reason names. Without that it is the first declared step that had not
-finished when the attempt failed; if the task declares none, it is what followed the step that finished last.
+An attempt has failed in the step that its failure reason names. If the reason names no step, the attempt
+counts for the first declared step that had not finished then. If the task declares no steps, the attempt
+counts for whatever followed the step that finished last.
 """
 
 from __future__ import annotations
@@ -36,10 +37,11 @@ _MOST_SEEN: Final = 20_000
 """Maximum number of failed tasks that are returned for one group."""
 
 _MOST_QUESTIONS: Final = 10_000
-"""How many of the latest questions are searched for those before undo. No index tells them apart."""
+"""How many of the latest questions are searched for questions before undo, which have no index of their
+own."""
 
 _MOST_ASKING: Final = 2_000
-"""Maximum number of tasks that ask before undo and are read."""
+"""At most this many of the tasks that ask before undo are read."""
 
 _ROUND: Final = """
     COALESCE((
@@ -165,7 +167,10 @@ def attempts_with_tasks(
 
 
 def asking_attempts(tx: ReadTransaction, by: str, where: Sequence[Condition]) -> list[Row]:
-    """Return the failed attempts after which tasks ask before undo, the latest first, in the form of `attempts_with_tasks`."""
+    """Return the failed attempts that made a task ask before undo, the latest first.
+
+    The rows have the same form as those of `attempts_with_tasks`.
+    """
     matching, values = matches(tx, where, "r")
     limits = {"questions": tx.at_most(_MOST_QUESTIONS), "limit": tx.at_most(_MOST_ASKING)}
     rows = tx.rows(

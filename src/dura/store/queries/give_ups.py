@@ -1,4 +1,4 @@
-"""Which of the tasks that gave up are no more than the usual share of their name."""
+"""Finds the tasks that gave up while their name was failing no more often than it usually does."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ _SAMPLE: Final = 2_000
 """How many of the completed tasks are read that no pool has recorded yet."""
 
 _MOST_WHILE_LEARNING: Final = 0.05
-"""The share of a name whose history is shorter than `LEARNT_AFTER`. It may have been broken from the start."""
+"""The share of failed tasks that counts as usual while a name's history is shorter than `LEARNT_AFTER`.
+
+The name's own share is not trusted yet, because its tasks may have been broken from the start.
+"""
 
 
 def usual_give_ups(tx: ReadTransaction, tasks: Sequence[Row], since: str) -> set[str]:
@@ -44,7 +47,7 @@ def usual_give_ups(tx: ReadTransaction, tasks: Sequence[Row], since: str) -> set
 
 
 def _usual_share(history: Sequence[Period], now: float) -> float:
-    """Return 0 if too little is known."""
+    """Return the share of a name's tasks that usually fail for good, or 0 if too little is known."""
     usual = usual_of(history, learning_edge(history, now))
     if usual.completed >= ENOUGH and history[0].began <= now - LEARNT_AFTER:
         return usual.failed

@@ -11,13 +11,17 @@ from dura.store.queries.read_transaction import ReadTransaction
 
 
 class CodeComparison:
-    """Keeps its result until other pools take tasks, since definitions are large and never change."""
+    """Compares the code of the pools.
+
+    The result is cached until a different set of pools takes tasks, since a pool's definitions are large and
+    never change.
+    """
 
     _pool_ids: tuple[str, ...] = ()
     _found: tuple[MixedCode, ...] = ()
 
     def mixed(self, tx: ReadTransaction, pools: Sequence[PoolRow]) -> tuple[MixedCode, ...]:
-        """Return the disagreements among these pools, of which the newest comes first."""
+        """Return the disagreements among these pools. `pools` must have the newest pool first."""
         taking = taking_tasks(reversed(pools))
         if (ids := tuple(pool.pool_id for pool in taking)) != self._pool_ids:
             self._found = tuple(_compare(tx, taking)) if len(ids) > 1 else ()
@@ -26,7 +30,10 @@ class CodeComparison:
 
 
 def _compare(tx: ReadTransaction, pools: Sequence[PoolRow]) -> Iterator[MixedCode]:
-    """Compare each group of like pools with the later ones. What a pool has not registered never differs."""
+    """Group the pools by their definitions and queues, and compare each group with the later groups.
+
+    A fact that one of the pools has not registered never counts as a difference.
+    """
     sql = "SELECT pool_id, definitions FROM dura_pools WHERE pool_id = ?"
     stored = {row[0]: row[1] for row in tx.rows_for_each(sql, [(pool.pool_id,) for pool in pools])}
     like: defaultdict[tuple[str | None, object], tuple[PoolRow, ...]] = defaultdict(tuple)

@@ -61,7 +61,10 @@ def registered_tasks(tx: ReadTransaction) -> tuple[RegisteredTask, ...]:
 
 
 def task_origins(stored: str | None) -> dict[str, tuple[str, dict[str, Any]]]:
-    """Read from a pool's definitions each task's application, and the checksum of its code by compiler."""
+    """Return each task's application and code checksums from a pool's definitions.
+
+    The checksums are keyed by the name of the compiler that produced the code.
+    """
     tasks = ((name, _object(each)) for name, each in _object(json_of(stored)).items())
     return {name: (str(each.get("app_name") or ""), _object(each.get("code"))) for name, each in tasks}
 

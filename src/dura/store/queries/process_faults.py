@@ -21,7 +21,8 @@ from dura.system.processes import process_presence
 _SAMPLE: Final = 2_000
 _FAILURES: Final = 10
 _TASKS: Final = 5
-"""A process must fail `_FAILURES` attempts of so many tasks, while the others complete so many tasks."""
+"""A process is reported only if it has failed `_FAILURES` attempts of at least `_TASKS` different tasks,
+while the other processes have completed at least `_TASKS` tasks."""
 
 
 def failing_jobs(tx: ReadTransaction) -> tuple[FailingJob, ...]:
@@ -45,7 +46,7 @@ def failing_processes(
     """Compare the latest attempts of the living processes. Without recent failures, nothing is read."""
     pool_of: dict[str, PoolRow | None] = {}
     for each in living(pools):
-        # An id that the application has given to several pools names no process.
+        # If the application has given one worker id to several pools, the id does not identify a process.
         pool_of |= {worker: None if worker in pool_of else each for worker in each.worker_ids}
     failures = sum(each.failed for each in workers if each.worker_id in pool_of)
     if len(living(pools)) < 2 or failures < _FAILURES:
@@ -82,7 +83,10 @@ def failing_processes(
 
 
 def _latest_ends(tx: ReadTransaction) -> list[Row]:
-    """The failed attempts and completed tasks of the last hour, the latest first, as far as both were read."""
+    """Return the failed attempts and the completed tasks of the last hour, the latest first.
+
+    If either query reaches its limit, only the time that both queries cover is returned.
+    """
     of_run = "1 AS failed, r.failed_at AS at, r.run_id, r.task_id, r.queue, r.claimed_by AS worker"
     name = "(SELECT t.task_name FROM tasks t WHERE t.task_id = r.task_id) AS task_name"
     of_task = "0 AS failed, t.terminal_at AS at, t.queue, t.task_name"
@@ -96,7 +100,10 @@ def _latest_ends(tx: ReadTransaction) -> list[Row]:
 
 
 def _streak(ends: list[Row]) -> list[Row]:
-    """A process's latest ends, as far back as nine in ten are failures. Three completions end a streak."""
+    """Return the longest stretch of a process's latest results in which nine in ten are failures.
+
+    The search stops once the completions exceed that share by three.
+    """
     completed = length = 0
     for count, row in enumerate(ends, 1):
         completed += not row["failed"]

@@ -19,14 +19,18 @@ _MOST_READ: Final = 1_000
 """Maximum number of questions that are read."""
 
 _LAST: Final = f"{FOREVER}+"
-"""Sorts the questions before undo last. They come in large numbers, and would push all others out of a short list."""
+"""The sort key that puts questions before undo last. They come in large numbers, and would push all other
+questions out of a short list."""
 
 Wait = tuple[str, str]
 """The run that waits, and the event."""
 
 
 def open_questions(tx: ReadTransaction, part: str | None) -> dict[Wait, str]:
-    """Return when each question expires whose text contains `part`, as text by which the questions can be sorted."""
+    """Find the open questions whose text contains `part`.
+
+    Each value is the time at which the question expires, as text that serves as a sort key.
+    """
     has_part, values = containing("question", part, is_json=True)
     most = tx.at_most(_MOST_READ)
     rows = tx.rows(

@@ -37,7 +37,7 @@ LAST_ROWID: Final = 2**63 - 1
 """For queries that read the newest rows: `rowid < ?` shows in the query plan that they are not a full table scan."""
 
 LAST_CHARACTER: Final = chr(0x10FFFF)
-"""A prefix followed by this character ends the range of the names that begin with the prefix."""
+"""A prefix followed by this character is the upper bound of all names that begin with the prefix."""
 
 _LARGEST: Final = 1e15
 """Larger numbers are no progress. NaN is not smaller either."""

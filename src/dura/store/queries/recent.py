@@ -183,7 +183,10 @@ def _removed_by_hour(tx: ReadTransaction, edges: list[str]) -> list[tuple[int, s
 
 
 def _removed_lately(tx: ReadTransaction, edges: list[str]) -> list[tuple[int, str]]:
-    """Return those counts for buckets shorter than an hour. Each ten seconds count where they begin."""
+    """Like `_removed_by_hour`, but for buckets shorter than an hour.
+
+    A stored count covers ten seconds, and belongs to the bucket in which those seconds begin.
+    """
     rows = tx.rows(
         f"SELECT key, value FROM state WHERE namespace = '{StateNamespace.HISTORY_RECENT}' AND key > ? AND key <= ?",  # noqa: S608 - constants
         (edges[-1], edges[0]),

@@ -28,7 +28,7 @@ MOST_LEASES: Final = 2_000
 """How many `all_leases` reads."""
 
 _MOST_LOST: Final = 5_000
-"""How many of the latest runs that have lost a worker are searched for tasks that keep losing theirs."""
+"""How many runs `crashing_tasks` searches. It reads the runs that have lost a worker most recently."""
 
 _PERSISTENT_DEFERRALS: Final = 4
 """After so many, about ten seconds have passed."""
@@ -230,8 +230,9 @@ def lost_runs(tx: ReadTransaction, since: str, limit: int) -> tuple[LostRun, ...
 def crashing_tasks(tx: ReadTransaction, least: int) -> dict[str, Reason]:
     """Return the live tasks that have lost their process most often since they last stored an outcome, by id.
 
-    They must have lost it `least` times, however long ago. The other runs of a process die with the one that
-    kills it, but less often. A task that waits for something has got past the code in which it died.
+    A task must have lost its process at least `least` times, however long ago. When one run kills a process,
+    the other runs in that process die too, but they die less often than the culprit. A task that waits for
+    something is left out, because it has got past the code in which it died.
     """
     # An older version of dura has kept only the number of a run's expired leases.
     lost = "lost > '' ORDER BY lost DESC" if "runs_lost" in tx.indexes else "state = 'running'"

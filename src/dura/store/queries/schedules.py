@@ -47,7 +47,7 @@ _STATES: Final = f"""
 """  # noqa: S608 - a constant
 
 _MOST_FAILED: Final = 5_000
-"""How many of the latest failed tasks are searched for those of added schedules."""
+"""How many of the latest failed tasks are searched for tasks that an added schedule has spawned."""
 
 _FAILED_KEYS: Final = f"""
     SELECT t.idempotency_key FROM (

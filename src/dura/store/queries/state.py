@@ -59,7 +59,7 @@ def find_keys(tx: ReadTransaction, part: str, limit: int) -> tuple[StateRow, ...
     index.
     """
     if "\0" in part:
-        return ()  # PostgreSQL would refuse to look.
+        return ()  # PostgreSQL refuses text that contains a NUL character.
     has_part, values = containing("key", part)
     found: list[StateRow] = []
     for outside, edge in (("namespace < :edge", RESERVED), ("namespace >= :edge", RESERVED_END)):

@@ -168,7 +168,10 @@ def _family(tx: ReadTransaction, task_id: str, caches: Caches) -> Family:
 def _in_progress(
     tx: ReadTransaction, task: TaskRow, checkpoints: Sequence[CheckpointRow]
 ) -> tuple[StepInProgress, ...]:
-    """Pools report only once a second, so their last report may name a step that has finished since."""
+    """Return the steps that the task's pool reports as running, without those that have finished.
+
+    Pools report only once a second, so their last report may name a step that has finished since.
+    """
     if task.state != State.RUNNING:
         return ()
     row = tx.first("SELECT activity, claim_token FROM runs WHERE run_id = ?", (task.run_id,))

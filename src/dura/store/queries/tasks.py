@@ -103,7 +103,7 @@ class StepTotals:
 
 
 class Caches:
-    """A monitor keeps these from one snapshot to the next."""
+    """The caches that a monitor keeps from one snapshot to the next."""
 
     def __init__(self) -> None:
         self.step_totals = StepTotals()
@@ -235,7 +235,8 @@ def _with_key(tx: ReadTransaction, part: str, limit: int) -> list[Row]:
     exact = tx.rows("SELECT rowid FROM tasks WHERE idempotency_key = ?", (part,))
     sql = f"SELECT rowid FROM tasks WHERE idempotency_key > '' AND {has_part} LIMIT :limit"  # noqa: S608 - binds its values
     some = sorted(tx.rows(sql, values | {"limit": limit}), key=lambda row: -row[0])
-    # The index of the keys finds a few matches fastest. Of many matches, only the table has the latest first.
+    # The index on the keys is fastest if there are few matches. If there are many, the table is read instead,
+    # because only the table can return the latest tasks first.
     return [*exact, *(_latest(tx, "idempotency_key", part, limit) if len(some) == limit else ()), *some]
 
 

@@ -11,7 +11,8 @@ from dura.system.files import is_mounted_read_only, room
 
 _LOW_BYTES: Final = 2_000_000_000
 _LOW_SHARE: Final = 0.05
-"""A disk is nearly full if its free space is below both limits. One spares large disks, the other small ones."""
+"""A disk is nearly full if its free space is below both limits. The limit in bytes prevents false alarms on
+large disks, and the share prevents them on small disks."""
 
 
 def low_disk(path: str) -> LowDisk | None:

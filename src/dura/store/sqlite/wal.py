@@ -33,7 +33,8 @@ _CONTENDED_SECONDS: Final = 1.0
 every 1,000 pages costs four busy processes up to a fifth of their rate."""
 
 _SCARCE_PAGES: Final = 64
-"""The pages at which a checkpoint is due if the disk is almost full. Then every write checks the log's length (see `Reserve`)."""
+"""When the disk is almost full, a checkpoint is due at this many pages, and every write checks the log's
+length (see `Reserve`)."""
 
 _CHECK_SECONDS: Final = 0.02
 """The shortest time between two checks of the log's length. A check for every write would slow small writes down."""
@@ -49,7 +50,8 @@ _SCARCE_BYTES: Final = 64 * 1024 * 1024
 
 _MOST_BYTES: Final = 16 * 1024 * 1024
 _PARTS_OF_DISK: Final = 8
-"""The reserve takes an eighth of a disk, up to `_MOST_BYTES`. It is as large as the log if that is more."""
+"""The reserve takes an eighth of a disk, up to `_MOST_BYTES`. If the log is larger, the reserve matches the
+log."""
 
 _WORKING_BYTES: Final = 512 * 1024
 """The space that an open store needs for the log's index and a short log."""
@@ -140,12 +142,13 @@ class WriteAheadLog:
 
 
 class Reserve:
-    """Disk space that is set aside when a store's disk is almost full, so that a cleanup still works once it is full.
+    """Space that is set aside on an almost full disk, so that a cleanup still works once the disk is full.
 
     Removing tasks is a write, which needs room in the log. The log can only start again after a checkpoint,
-    which needs room in the store's file. On a full disk, each would wait for the other. So writers fill a file
-    beside the store, which a cleanup removes while it works. They also keep the log short then, so that its
-    checkpoint fits into that space. The store works without the file, so no method raises an error about it.
+    which needs room in the store's file. On a full disk, neither could go first. So writers fill a reserve
+    file beside the store, and a cleanup removes that file while it works. Writers also keep the log short, so
+    that its checkpoint fits into the freed space. The store works without the reserve file, so no method
+    raises an error about it.
     """
 
     def __init__(self, path: str) -> None:
@@ -153,9 +156,10 @@ class Reserve:
         self._folder, self._file = os.path.dirname(self._store), f"{self._store}-dura-reserve"
 
     def keep(self, *, at_any_cost: bool = False) -> bool:
-        """Make the reserve if it is missing and would take more than a quarter of the free space. Returns `is_needed()`.
+        """Create the reserve if it is missing and would take more than a quarter of the free space.
 
-        Unless `at_any_cost`, at least as much space stays free, because a cleanup may be using it.
+        Unless `at_any_cost` is set, at least the reserve's normal size is left free, because a cleanup may be
+        using that space. Returns `is_needed()`.
         """
         free, size = self._room()
         if not size or free >= _SCARCE_BYTES:
@@ -184,7 +188,10 @@ class Reserve:
         return size > 0 and free < _SCARCE_BYTES
 
     def make_room_to_open(self) -> None:
-        """Shrink the reserve if a closed store could not be opened otherwise, since SQLite has to create the log's index."""
+        """Shrink the reserve if the disk is too full to open a closed store.
+
+        SQLite needs space to create the log's index when it opens the store.
+        """
         if self._room()[0] < _BLOCK_BYTES and not os.path.exists(f"{self._store}-shm") and self.release():
             self.keep(at_any_cost=True)
 
@@ -197,9 +204,8 @@ class Reserve:
     def _fill(self, size: int) -> None:
         if size >= _BLOCK_BYTES:
             with open(self._file, "xb", buffering=0) as file:
-                file.writelines(
-                    os.urandom(_BLOCK_BYTES) for _ in range(size // _BLOCK_BYTES)
-                )  # A file system that compresses would store no zeros.
+                # The bytes are random, because a file system that compresses would use no space for zeros.
+                file.writelines(os.urandom(_BLOCK_BYTES) for _ in range(size // _BLOCK_BYTES))
 
 
 def _has_pages(log: int, pages: int) -> bool:

@@ -253,7 +253,8 @@ def _tell_schedules(tx: Transaction, chosen: str) -> None:
         WHERE +t.state = 'failed' AND t.scheduled_for IS NOT NULL AND {UNACKNOWLEDGED}
     """  # noqa: S608 - a constant
     if failed := fetch(tx.connection, sql, (chosen,)):
-        from dura.store.operations.schedules import note_removed_failures  # Most programs have no schedules.
+        # This is imported late, because most programs have no schedules.
+        from dura.store.operations.schedules import note_removed_failures
 
         note_removed_failures(tx, {str(task_id): str(at) for task_id, at in failed})
 

@@ -39,9 +39,9 @@ _LONGEST_TURN_SECONDS: Final = 0.25
 
 
 class DeadlineWatch:
-    """Ends the tasks that were already late at its previous turn. It only writes if there are any.
+    """Ends the tasks that were already late at the previous turn, and writes nothing if there are none.
 
-    It also shows the store's time to the pool's `reclaiming`.
+    Each turn also passes the store's time to the pool's `Reclaiming`.
     """
 
     def __init__(

@@ -1,4 +1,7 @@
-"""Tells the monitor which periodic jobs of a process keep failing. Without any, it never uses the store."""
+"""Tells the monitor which periodic jobs of a process keep failing.
+
+While no job fails, the store is not used.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from dura.store.operations.pools import HEARTBEAT_SECONDS
 
 
 class JobReport:
-    """Keeps the entry of one pool or supervisor. Only one thread may use it."""
+    """Maintains the stored report of one pool or supervisor. Only one thread may use this object."""
 
     def __init__(self, database: Backend) -> None:
         self._database, self._key = database, new_id()
@@ -25,7 +28,7 @@ class JobReport:
         self._stored_at = 0.0
 
     def renew(self, troubles: Sequence[JobTrouble]) -> None:
-        """Write the entry if other jobs are in trouble now, or if its heartbeat is due."""
+        """Write the entry if the list of jobs in trouble has changed, or if the entry's heartbeat is due."""
         database, jobs = self._database, [(each.name, each.error is not None) for each in troubles]
         is_due = bool(jobs) and abs(database.stopwatch() - self._stored_at) >= HEARTBEAT_SECONDS
         if is_due or jobs != self._stored:

@@ -47,7 +47,7 @@ class LeaseKeeper:
         self._lease_seconds = lease_seconds
         self._next = time.monotonic() + lease_seconds / _RENEWALS_PER_LEASE
         self._next_in_store = ""
-        """When the next renewal is due by the store's clock, which also counts a sleep of the machine."""
+        """When the next renewal is due by the store's clock, which keeps running while the machine sleeps."""
         self._seen: set[str] = set()
         """The async runs whose handlers were executing at the last look."""
 

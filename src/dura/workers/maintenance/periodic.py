@@ -37,10 +37,10 @@ TURN_SECONDS: Final = 1.0
 
 _FAILING_TURNS: Final = 3
 _FAILING_SECONDS: Final = 5.0
-"""A job is reported when so many turns in a row have failed, over at least so many seconds."""
+"""A job is reported when `_FAILING_TURNS` turns in a row have failed, over at least `_FAILING_SECONDS`."""
 
 _HUNG_SECONDS: Final = 3_600.0
-"""A job is also reported when its turn has shown no progress for so long."""
+"""A job is also reported when its turn has shown no progress for this many seconds."""
 
 _END_SECONDS: Final = 2.0
 """How long a pool that ends waits for the turns on its other threads."""

@@ -103,7 +103,8 @@ class Registration:
         self._briefly(partial(self._write, patience, stopped=True), patience)
 
     def _begin(self) -> None:
-        # The runs that dead pools have left show when they died, but only until this pool's workers take them.
+        # The runs that a dead pool has left behind show when it died. Prune now, before this pool's workers
+        # take those runs.
         prune_pools(self._database, self._database.now())
         self._write()
 
@@ -141,7 +142,7 @@ class Registration:
                 self._seen_at = now
             else:
                 self._write()
-            # A pool that dies while it is idle leaves nothing else by which the others would notice its death.
+            # Prune again, because that is the only way to notice a pool that has died while it was idle.
             self._has_pruned = False
         if not self._has_pruned:
             prune_pools(database, now)

@@ -46,7 +46,8 @@ class Judgement(NamedTuple):
     def stored(self) -> str:
         """As JSON."""
         held = [asdict(each.symptom) | {"better_since": each.better_since} for each in self.symptoms.values()]
-        # Pools of earlier versions need these further keys, and those of 2.2 refuse new ones in `usual`.
+        # Pools of earlier versions need these extra keys, and pools of version 2.2 refuse new keys in
+        # `usual`.
         usual = self.usual._asdict() | {"lingering": 0.0}
         lives = {"set_aside": {}, "timed_out_on": [], "timed_out": 0, "completed_at": self.usual.until}
         parts = {"usual": usual, "symptoms": held, "lives": lives | self.lives._asdict()}

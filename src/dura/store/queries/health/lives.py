@@ -15,11 +15,12 @@ from dura.store.upkeep.series import DAY, HOURS_KEPT, Durations
 
 _RECURRING: Final = 3
 _WEEK: Final = 7
-"""On how many days late tasks must end to become usual, and timeouts to become timers."""
+"""Late tasks count as usual once they have ended on `_RECURRING` days. Timeouts count as timers once they
+have occurred on `_WEEK` days."""
 
 _FIRST_LIVES: Final = 15
 _MOST_LIVES: Final = 10_000
-"""A histogram with more is halved, so that it follows a change."""
+"""When a histogram has more lives than `_MOST_LIVES`, its counts are halved, so that it adapts to changes."""
 
 
 class Lives(NamedTuple):
@@ -27,11 +28,12 @@ class Lives(NamedTuple):
 
     usual: Durations = Durations()
     late_on: Sequence[float] = ()
-    """A time of each recent day on which a life was left out."""
+    """One timestamp for each recent day on which a life was left out of the histogram."""
     known_at: float = 0.0
     """When the first lives were known; 0 before that."""
     plans_timeouts: bool = False
-    """Whether its waits have run into their timeouts from the beginning, or day after day. Such waits are timers."""
+    """Whether the name's waits have reached their timeouts from the beginning, or do so day after day. If so,
+    these waits count as timers."""
 
     def late_after(self) -> float:
         """The age from which a waiting task is late, in seconds."""
@@ -42,7 +44,10 @@ class Lives(NamedTuple):
         return not self.known_at or began < self.known_at
 
     def learnt(self, ends: Sequence[tuple[float, bool]], now: float, *, is_stuck: bool) -> Lives:
-        """Add the lives that have just ended, each with whether one of its waits has reached its timeout."""
+        """Return a copy that includes the tasks that have just ended.
+
+        `ends` has each task's life in seconds, and whether one of its waits reached its timeout.
+        """
         usual = Durations(self.usual)
         late_on = [at for at in self.late_on if 0 <= now - at < HOURS_KEPT]
         longest = patience(usual.percentile(0.9) or 0.0) if is_stuck else math.inf
@@ -54,12 +59,13 @@ class Lives(NamedTuple):
             if has_timed_out:
                 plans_timeouts |= len(late_on) >= _WEEK or self.is_early(now - life)
             elif len(late_on) >= _RECURRING or not is_stuck:
-                usual.add(life, _RECURRING if is_stuck else 1)  # It stands for the days that were left out.
+                # A life of stuck work counts several times, to make up for the days that were left out.
+                usual.add(life, _RECURRING if is_stuck else 1)
         if usual.total() > _MOST_LIVES:
             usual = Durations({bucket: count // 2 for bucket, count in usual.items() if count > 1})
         return Lives(usual, late_on, self.known_at or now * (usual.total() >= _FIRST_LIVES), plans_timeouts)
 
 
 def patience(usual_seconds: float) -> float:
-    """How long work may wait that usually waits for this long."""
+    """Return how many seconds work may wait before it is late, if it usually waits for `usual_seconds`."""
     return TIMES * usual_seconds + WINDOW

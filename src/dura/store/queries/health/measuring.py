@@ -63,7 +63,7 @@ class Present:
     """The longest wait for a worker or, in a line, for a key or to be read; in seconds."""
     waited_for: Behind = ""
     is_low_priority: bool = False
-    """Whether some of those that wait for a worker have a negative priority."""
+    """Whether any task that waits for a worker has a negative priority."""
     failing: FailingTasks | None = None
     absorbed: int = 0
     """Children that have failed for good lately. Their parents may have gone on, so that nothing else tells of them."""
@@ -73,11 +73,13 @@ class Present:
     arrivals: Sequence[tuple[float, int]] = ()
     """How many seconds ago how many tasks arrived. It is only read if there are waiters."""
     ends: list[tuple[float, bool]] = field(default_factory=list)
-    """The lives that have ended since the previous recording, each with whether it had a timeout."""
+    """For each task that has ended since the previous recording, its life in seconds and whether a wait timed
+    out."""
     ran: Durations = field(default_factory=Durations)
     took: Durations = field(default_factory=Durations)
     life: float = 0.0
-    """How long the completed ones among those took; see `Period`."""
+    """`ran`, `took` and `life` measure the tasks that have completed since the previous recording; see
+    `Period`."""
 
     @property
     def live(self) -> int:

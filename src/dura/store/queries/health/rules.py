@@ -38,8 +38,11 @@ _COMPARISONS: Final = (
     ("ran", SAMPLE, 0.9, 0.95, 2.5),
     ("took", ENOUGH, 0.5, 0.9, 1.3),
 )
-"""Which durations, how many of the latest, and their percentile. Since durations vary by chance, it must also
-exceed a higher percentile of the usual ones, times a factor.
+"""The comparisons that `_slower` makes.
+
+Each row has the kind of duration, how many of the latest durations are used, the percentile that is compared,
+a higher percentile, and a factor. Durations vary by chance, so the compared percentile must also exceed the
+higher percentile of the usual durations, multiplied by the factor.
 """
 
 _FAILED_SHARE: Final = 0.05
@@ -81,7 +84,10 @@ class Evidence(NamedTuple):
 
     @property
     def line_window(self) -> float:
-        """A negative priority says that tasks may wait, so their line gets an hour where others get ten minutes."""
+        """The window over which the line of waiting tasks is judged, in seconds.
+
+        A negative priority says that tasks may wait, so their line gets an hour instead of ten minutes.
+        """
         return self.window * (HOUR / WINDOW if self.present.is_low_priority else 1)
 
 
@@ -157,14 +163,17 @@ def _retried(evidence: Evidence) -> list[_Scored]:
         if each.failed_attempts:
             facts = {"failed": failed, "completed": completed, "seconds": evidence.now - each.began}
         if went_well * retried >= ENOUGH * (completed - went_well + 1):
-            return []  # The tasks that have completed since the last failure would have brought ten retries.
+            # At the earlier rate of retries, the tasks that have completed since the last failure would have
+            # had ten retries. They had none, so the trouble is over.
+            return []
         is_well = completed >= ENOUGH and retried <= _CLEARED * odds * completed
         if count > lately and (is_well or in_a_row >= ENOUGH):
-            break  # What came before so many tasks that went well is over.
+            break  # Enough tasks have gone well here that older failures no longer count.
         if count == lately or (count > lately and each.failed_attempts):
             least = ENOUGH if completed < ENOUGH else TIMES + 1
             found.append((retried / _beyond_chance(odds * (completed + 1), least), facts))
-    # Retries that are too few to begin a symptom keep one only while they go on.
+    # A score below 1 cannot begin a symptom. It may keep an existing symptom, but only while attempts still
+    # fail.
     goes_on = any(each.failed_attempts for each in evidence.since(evidence.window))
     return [each for each in found if goes_on or each[0] >= 1]
 
@@ -183,7 +192,7 @@ def _stuck(evidence: Evidence) -> Iterator[_Scored]:
         return
     score = present.waited / (TIMES * (usual.waited + sum(usual.ran[:1])) + window)
     first, second = evidence.at(window), evidence.at(window / 2)
-    # A line that has built up while no pool was recording gets the time to show that it shrinks.
+    # A line may have built up while no pool was recording. It first gets time to show that it shrinks.
     stands = second.waited_seconds >= window / TIMES and first.owed <= second.owed <= owed
     stands &= all(each.owed <= owed for each in lately)
     facts = present.line(present.waited_for) | {"seconds": present.waited, "completed": completed}
@@ -191,7 +200,11 @@ def _stuck(evidence: Evidence) -> Iterator[_Scored]:
 
 
 def _growing(evidence: Evidence) -> Iterator[_Scored]:
-    """The lowest length of the line has risen over three windows, beyond its usual peak, and takes minutes to work off."""
+    """The line keeps growing.
+
+    Its minimum length has risen over three windows. It is also longer than its usual peak, and would take
+    minutes to work off.
+    """
     present, usual, owed = evidence.present, evidence.usual, evidence.present.owed.total()
     completed = sum(each.completed for each in evidence.since(evidence.window))
     peak = max(TIMES / 2 * usual.owed, usual.owed + usual.most_arrived)
@@ -232,7 +245,8 @@ def _slower(evidence: Evidence) -> Iterator[_Scored]:
     periods = evidence.since(min(evidence.now - usual.until, DAY))
     for field, tasks, part, higher, factor in _COMPARISONS:
         limits = dict(zip(PARTS, getattr(usual, field), strict=False))
-        # A few earlier tasks show how long they run, but not how long they may wait, nor how slow the slowest are.
+        # A few earlier tasks are enough to know the median time to run. More are needed to know how long
+        # tasks may wait, and how slow the slowest tasks are.
         least = SAMPLE if field == "took" else 2 if part == PARTS[0] else ENOUGH * ENOUGH
         durations, used = _latest_durations(periods, field, tasks, lately)
         if not limits or usual.completed < least or durations.total() < tasks:
@@ -243,25 +257,29 @@ def _slower(evidence: Evidence) -> Iterator[_Scored]:
         if is_over or (field == "took" and peak >= LINE and evidence.present.owed.total() < peak):
             continue  # Long waits are expected while a line is being worked off.
         limit = max(_SLOWER_TIMES * limits[part], factor * limits[higher]) * (1 + TIMES / usual.completed)
-        # Nobody feels some more seconds in a task that waits for five minutes anyway.
+        # Nobody notices a few more seconds in a task that waits for five minutes anyway.
         unfelt = min(usual.least_life, WINDOW) / 2 if usual.least_life > WINDOW / 2 else 0.0
         limit = max(limit + _FELT_SECONDS[field], unfelt)
         seconds = durations.percentile(part) or 0.0
         facts = {"seconds": seconds, "usual_seconds": limits[part], "behind": "worker" * (field == "took")}
-        # Half of the limit is hardly slower than usual, so the symptom has to end before that. Waits are only
-        # named if the time to run does not explain it.
+        # Half of the limit is hardly slower than usual, so the score is 0 there and the symptom ends earlier.
+        # The score of `took` is capped at 1, so that waits are only blamed if the time to run does not
+        # explain the delay.
         score = min(2 * seconds / limit - 1, 1.0 if field == "took" else math.inf)
         yield score, facts | {"completed": durations.total() * (part > PARTS[0])}
 
 
 def _latest_durations(periods: Sequence[Period], field: str, tasks: int, least: int) -> tuple[Durations, int]:
-    """The durations of at least so many of the latest tasks and periods, and how many periods they come from."""
+    """Return the latest durations, and the number of periods that they come from.
+
+    Periods are added until there are at least `tasks` durations from at least `least` periods.
+    """
     found, used = Durations(), 0
     while used < len(periods) and (used < least or found.total() < tasks):
         if field == "ran":
             found.add_all(periods[used].ran)
         elif median := periods[used].took.percentile(0.5):
-            found.add(median)  # Tasks wait together, so each minute counts as one.
+            found.add(median)  # Tasks wait together, so each minute counts as a single duration.
         used += 1
     return found, used
 

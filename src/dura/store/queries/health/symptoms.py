@@ -1,4 +1,7 @@
-"""The symptoms for the monitor: those that a pool has recorded, or else those that the rows of the last minute show."""
+"""Finds the symptoms for the monitor.
+
+Normally a pool has recorded them. Otherwise they are worked out from the rows of the last minute.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,8 @@ _STARTED: Final = """
     SELECT t.task_name FROM (SELECT task_id, started_at FROM runs WHERE state = 'running' ORDER BY claim_expires_at DESC LIMIT ?) r
     CROSS JOIN tasks t ON t.task_id = r.task_id WHERE r.started_at > ?
 """
-"""Nothing tells whether a running task makes progress, so only its start is a sign of life."""
+"""Finds the running tasks that have started recently. Nothing shows whether a running task makes progress, so
+only its start counts as a sign of life."""
 
 
 def symptoms(
@@ -66,7 +70,10 @@ def recording_lags(tx: ReadTransaction, pools: Sequence[PoolRow]) -> bool:
 def _unrecorded(
     tx: ReadTransaction, counts: Sequence[CountRow], failing: Sequence[FailingTasks]
 ) -> Iterator[Symptom]:
-    """Judge the last minute by the same rules, with a minute for their window, since nothing is known of the time before."""
+    """Find symptoms when no pool has recorded any history.
+
+    The normal rules apply, but with a window of one minute, since nothing is known about the time before.
+    """
     found = presents(tx, counts, failing, SAMPLE)
     if not any(each.owed or each.failing for each in found.values()):
         return

@@ -1,8 +1,9 @@
-"""What the tasks of a name usually do, learnt from its series. No other module works that out.
+"""Learns what is usual for the tasks of a name from its series, which is its history in `dura_series`.
 
-The usual of a number is its worst hour on an ordinary day, or on the latest day if that was worse. So one bad
-day is forgotten a day later, and a lasting change becomes the usual after twelve hours. Lines and failed
-tasks are the exception: only what most days have had is usual for them.
+No other module works that out. The usual value of a measure is its value in the worst hour of an ordinary
+day, or of the latest day if that was worse. So one bad day is forgotten a day later, and a lasting change
+becomes usual after twelve hours. Lines of waiting tasks and failed tasks are the exception: for these, only a
+level that most days have reached counts as usual.
 """
 
 from __future__ import annotations
@@ -83,7 +84,7 @@ class Usual(NamedTuple):
 
 
 def name_usual(tx: ReadTransaction, name: str) -> Usual:
-    """Return what is usual for a name, by all of its recorded tasks. It takes one statement."""
+    """Return what is usual for a name, judging by all of its recorded tasks. This costs one statement."""
     return usual_of(series_of(tx, name), math.inf)
 
 
@@ -93,7 +94,10 @@ def series_of(tx: ReadTransaction, name: str) -> list[Period]:
 
 
 def learning_edge(periods: Sequence[Period], now: float) -> float:
-    """Return the time up to which a series shows what is usual, when the time after it is to be judged."""
+    """Return the time that splits a name's history in two.
+
+    The periods before this time show what is usual, and the periods after it are judged.
+    """
     return max((periods[0].began + now) / 2, now - LEARNT_AFTER)
 
 
@@ -111,11 +115,12 @@ def usual_of(periods: Sequence[Period], edge: float) -> Usual:
     days = [hours for hours in grouped if any(each.completed for each in hours)]
     totals = [merged(hours) for hours in days]
     total = merged(totals)
-    # A line that has not ended is not usual, however long it has stood.
+    # A line of waiting tasks that has not cleared yet never counts as usual, however long it has lasted.
     calm = (each for each in periods if each.waited_seconds < FELT_WAIT and each.owed < LINE + each.completed)
     calm_at = max((each.ended for each in calm), default=0.0)
     settled = [[each if each.ended <= calm_at else Period(0, 0) for each in hours] for hours in days]
-    # Of tasks that wait and have no steps, only the odd one that did not have to wait is measured.
+    # If tasks wait and have no steps, their time to run is only measured in the rare case that they did not
+    # have to wait. Those few durations are not typical.
     is_measured = total.ran.total() >= min(total.completed / 2, LINE)
     return Usual(
         completed=total.completed,
@@ -125,7 +130,7 @@ def usual_of(periods: Sequence[Period], edge: float) -> Usual:
         most_arrived=int(_ordinary([day.most_arrived for day in totals])),
         owed=median_low(max(each.owed for each in hours) for hours in settled),
         waited=_peak(settled, lambda hour: hour.waited_seconds),
-        # Failures count only for as long as a task that has completed could have had them.
+        # The usual time of failing cannot be longer than the longest life of a task that has completed.
         failing=min(_peak(days, lambda hour: hour.failing_seconds), total.life_seconds),
         life=total.life_seconds,
         least_life=min(each.life_seconds for hours in days for each in hours if each.completed),
@@ -156,7 +161,11 @@ def usual_throughput(tx: ReadTransaction, throughput: Throughput) -> tuple[float
 
 
 def fails_too_often(failed: int, completed: int, share: float) -> bool:
-    """Whether three times a usual share of tasks has failed, or halfway to all, beyond what chance explains."""
+    """Whether far more tasks have failed than the usual `share`.
+
+    The failed share must reach three times `share`, or the midpoint between `share` and 1 if that is lower.
+    It must also be more than chance can explain.
+    """
     tasks = failed + completed
     beyond_chance = share * tasks + TIMES * math.sqrt(share * tasks) + TIMES
     return failed >= max(min(TIMES * share, (1 + share) / 2) * tasks, beyond_chance)
@@ -170,7 +179,10 @@ def _failed_share(hours: Sequence[Period]) -> float:
 
 
 def _peak(days: Sequence[Sequence[Period]], of_hour: Callable[[Period], float]) -> float:
-    """The peak that most days have reached. A single day may have had an incident, so its worst hours are left out."""
+    """Return the peak that most days have reached.
+
+    If there is only one day, its worst hours are left out, because it may have had an incident.
+    """
     if len(days) > 1:
         return median_low(max(map(of_hour, hours)) for hours in days)
     return sorted(map(of_hour, days[0]))[int(0.9 * len(days[0]))]

@@ -57,7 +57,11 @@ def why(tx: ReadTransaction, task_id: str, around: Surroundings) -> tuple[Reason
 
 
 def holdups(tx: ReadTransaction, around: Surroundings) -> tuple[Holdup, ...]:
-    """Return the ends that need an operator, other lines, long steps, and tasks that wait to retry or will miss their turn."""
+    """Return the groups of tasks that are held up for the same reason.
+
+    They cover chains whose last reason needs an operator, other lines of waiting tasks, long steps, and tasks
+    that wait to retry or whose turn under a rate comes after their deadline.
+    """
     live = LiveTasks(tx, around, _CHILDREN_OF_EACH)
     due = dict(_add_due(live, around))
     lines, is_all = _read_suspects(tx, live)

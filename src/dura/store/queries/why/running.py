@@ -26,22 +26,24 @@ SLOW_SECONDS: Final = 60.0
 """No step hangs before this time."""
 
 _TIMES_THE_USUAL: Final = 3
-"""A steady step hangs after this many times what nine tenths of the same steps took."""
+"""If a step's durations hardly vary, it counts as hung once it has run this many times as long as its 90th
+percentile."""
 
 _ENOUGH: Final = 5
-"""How many durations show how widely those of a step vary."""
+"""How many durations of a step are needed to tell how widely they vary."""
 
 _MOST_TIMES: Final = 12
 _MOST_TIMES_IF_SHORT: Final = 30
-"""The largest multiples, for a step whose durations vary widely. The second applies within an hour."""
+"""If a step's durations vary widely, it may run `_MOST_TIMES` times as long as its 90th percentile. A short
+step may run `_MOST_TIMES_IF_SHORT` times as long, up to an hour."""
 
 _NOTICE_SECONDS: Final = 300.0
-"""A step without a history is mentioned after this long without progress. It alarms after an hour."""
+"""A step without a history is mentioned after this long without progress. It counts as hung after an hour."""
 
 _LONGEST_SLEEP: Final = 1e9
 
 _MANY_CRASHES: Final = 3
-"""After how many lost workers in a row a task is suspected of killing them."""
+"""A task that has lost this many workers in a row is suspected of killing them."""
 
 _LATEST_TASKS: Final = 2_000
 _TASKS_PER_NAME: Final = 20
@@ -64,7 +66,8 @@ class RunningTasks:
         self._present = presences(tx, {lease.worker_id for lease in leases})
         self._task_ids = {lease.task_id for lease in leases}
         self.crashing = crashing_tasks(tx, _MANY_CRASHES)
-        """The reasons of the tasks that keep losing their process, also of those that no worker holds now."""
+        """The reasons of the tasks that keep losing their process, including tasks that no worker holds
+        now."""
         self._completed: dict[str, list[Row]] | None = None
         self._usual: dict[str, Usual] = {}
         self._times: dict[str, dict[str, list[float]]] = {}
@@ -105,7 +108,10 @@ class RunningTasks:
         return pool.blocked is not None and self._tx.age(pool.blocked.since) >= BLOCKED_SECONDS
 
     def _judged(self, lease: Lease, reason: Reason) -> Reason:
-        """`HUNG` if the task has shown no progress for unusually long, with a note if it may only be slow."""
+        """Change the cause to `HUNG` if the task has shown no progress for unusually long.
+
+        The reason gets a note if the task may only be slow.
+        """
         if reason.since is None or self._tx.age(reason.since) < SLOW_SECONDS:
             return reason
         step = reason.step
@@ -125,12 +131,12 @@ class RunningTasks:
             reason = replace(reason, usual_seconds=times[len(times) // 2])
             notice = longest = max(_patience(times, len(times)), SLOW_SECONDS)
         else:
-            # The name's usual also knows rare tasks, which are not among the latest that have completed.
+            # The recorded history also covers rare names, which the latest completed tasks do not include.
             usual = self._usual.get(lease.name) or name_usual(self._tx, lease.name)
             self._usual[lease.name] = usual
             whole = _patience(usual.ran, usual.completed) if usual.ran else 0.0
             notice = max(whole, _NOTICE_SECONDS)
-            # What whole tasks took says nothing of a step that the latest tasks did not have.
+            # The duration of whole tasks says nothing about a step that the latest tasks did not have.
             longest = notice if whole and not (name and history) else max(whole, HOUR)
         row = self._tx.first(_SIGNS, {"task": lease.task_id}) if self._tx.age(quiet_since) >= notice else None
         if row is None:
@@ -138,7 +144,8 @@ class RunningTasks:
         quiet_since = max([quiet_since, *filter(None, map(moment_of, row[:3]))])
         if self._tx.age(quiet_since) < notice:
             return reason
-        # A run that a stopping pool has given back has no reclaims, but its step has begun late.
+        # A run that a stopping pool has given back has no reclaims. It is recognised by the late start of its
+        # step.
         moved_at = max(filter(None, (lease.started_at, moment_of(row[2]))), default=reason.since)
         note = "" if times else "no earlier duration is known"
         began_late = (
@@ -182,7 +189,10 @@ class RunningTasks:
 
 
 def _patience(times: Sequence[float], count: int) -> float:
-    """How long a step may take, by sorted times that stand for `count` durations. Varying times get more."""
+    """Return how many seconds a step may take before it counts as hung.
+
+    `times` are sorted, and summarise `count` durations. The more they vary, the longer the step may take.
+    """
     median, slow = times[(len(times) - 1) // 2], times[len(times) * 9 // 10]
     most = max(_MOST_TIMES * slow, min(_MOST_TIMES_IF_SHORT * slow, HOUR))
     if count < _ENOUGH or not median:
