@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from dura.testing import Sandbox
 
 _sessions: Final[list[tuple[pytest.Config, set[str]]]] = []
-"""Each run of pytest that is going on in this process, with the stores that it has warned of."""
+"""The pytest sessions of this process, each with the stores about which it has already warned."""
 
 
 @pytest.fixture
@@ -41,9 +41,10 @@ def pytest_unconfigure() -> None:
 
 
 def warning_for(store: str) -> Callable[[], None] | None:
-    """Return what each spawn into a store has to call, or None if the store is meant for tests.
+    """Return the function that warns of a spawn into a real store. Each spawn has to call it.
 
-    An application calls this when it opens its own path, so an engine that was given to `app.use` never warns.
+    Returns None outside of pytest, or if the store is meant for tests. An application only calls this when it
+    opens its own path, so an engine that was given to `app.use` never warns.
     """
     if not _sessions or _is_for_tests(store, _sessions[-1][0]):
         return None
@@ -58,7 +59,7 @@ def _is_for_tests(store: str, config: pytest.Config) -> bool:
         if "test" in store.lower():
             return True
         store = parse_qs(store.partition("?")[2]).get("host", [""])[0]
-        if not os.path.isabs(store):  # Otherwise, it is the folder of the server's socket.
+        if not os.path.isabs(store):  # An absolute path is the folder of the server's socket.
             return False
     path, project = Path(store).resolve(), config.rootpath.resolve()
     given = config.getoption("basetemp", None) or os.environ.get("PYTEST_DEBUG_TEMPROOT")

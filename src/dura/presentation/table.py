@@ -102,7 +102,10 @@ class Column:
     named: bool = False
     """Whether the first piece of each cell is a name. A name that is cut keeps the part that differs from the others."""
     usual: Cell | None = None
-    """A cell that says nothing of note. The screen hides the column while every row has this cell."""
+    """The column's default cell, which tells the reader nothing.
+
+    The screen hides the column while every row has this cell.
+    """
     fills: bool = False
     """Whether it takes all the space that the others leave, for what is drawn to its width."""
     sort: str = ""

@@ -6,7 +6,10 @@ from dataclasses import dataclass
 from typing import Final
 
 LATELY_SECONDS: Final = 300.0
-"""How long a late start or completion counts, so that a check every few minutes sees steady lateness."""
+"""For how long a late start or completion is still reported.
+
+This lets a check that runs every few minutes notice tasks that are always a little late.
+"""
 
 MOST_IDS: Final = 10
 """How many late tasks are listed by their ids."""

@@ -44,8 +44,10 @@ class Symptom:
     for_good: bool = False
     """True if `failed` counts tasks that failed for good, instead of attempts."""
     completed: int = 0
-    """How many tasks have completed in the same time. For `slower`, it is 0 unless the durations are
-    those of the slowest tenth of these tasks.
+    """How many tasks have completed in the same time.
+
+    For the symptom `slower`, this is 0 unless `seconds` and `usual_seconds` describe the slowest tenth of the
+    tasks. In that case, it is the number of tasks that were measured.
     """
     fading: bool = False
     """True if the latest minutes were better. The symptom ends if they stay so."""

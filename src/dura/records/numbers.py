@@ -97,4 +97,7 @@ class FailureGroup:
     burst: FailureBurst
     """The group's latest series of failures."""
     asking: int = 0
-    """How many tasks ask before undo after an attempt in this group. They have not ended, so `tasks` does not count them."""
+    """How many tasks ask whether to undo their steps, after an attempt that failed in this group.
+
+    These tasks have not ended, so `tasks` does not count them.
+    """

@@ -35,14 +35,21 @@ from dura.records.outcomes import History
 
 
 class Source(Enum):
-    """A record that shows that a call has begun. A step is known by its first name, except in `WAITS` and `OWED`."""
+    """A place in the store that shows that a call has begun.
+
+    `WAITS` and `OWED` list a step by its current name. The other sources list a renamed step by its first
+    name.
+    """
 
     WAITS = auto()
-    """The table `waits` has the calls that wait. It loses them when the task ends."""
+    """The table `waits` lists the calls that are waiting. A task's rows are deleted when the task ends."""
     ATTEMPTS = auto()
     """The table `step_attempts` has the steps that have failed, paused, been abandoned or begun with `once`."""
     FAILED_CALLS = auto()
-    """The table `dura_failed_calls` has the steps that have failed. Unlike their attempts, it outlasts a requeue."""
+    """The table `dura_failed_calls` lists the steps that have failed.
+
+    A requeue keeps these rows, while it deletes the steps' attempts.
+    """
     ACTIVITY = auto()
     """The column `runs.activity` has the slow steps that a worker was executing. It outlasts a crash."""
     OWED = auto()
@@ -70,7 +77,7 @@ class _HasKind(Protocol):
 
 
 class Outcomes(Protocol):
-    """A dictionary of a task's outcomes by their steps, in their order."""
+    """A task's outcomes by step name, in the order in which they were stored."""
 
     def __getitem__(self, step: str, /) -> _HasKind: ...
     def __contains__(self, step: object, /) -> bool: ...
@@ -79,22 +86,26 @@ class Outcomes(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenCalls:
-    """The calls of a task that have begun, by the sources that were read. Asking for another source raises KeyError."""
+    """The calls that a task has begun, listed by source.
+
+    Asking for a source that was not read raises KeyError.
+    """
 
     outcomes: Outcomes
     by_source: Mapping[Source, Collection[str]]
     left_behind: Mapping[Source, Container[str]]
-    """The calls of each source that the task is known to have got past."""
+    """For each source, the calls that the task is known to have moved past."""
     waits: Mapping[str, OpenWait] = field(default_factory=dict)
-    """The rows of the calls in `WAITS`. A history does not have them."""
+    """The `waits` row of each call in `WAITS`. This is empty if the object was made by `in_history`."""
     failed_in: Mapping[str, Collection[str]] = field(default_factory=dict)
     """The calls in `FAILED_CALLS`, by the id of the run in which they have failed."""
 
     @classmethod
     def in_history(cls, history: History) -> OpenCalls:
-        """Return what a replay knows without another read: all sources but `FAILED_CALLS`.
+        """Return the open calls that a replay knows from its history, without reading the store again.
 
-        The result includes the attempts that the run adds to its history later.
+        The result has all sources except `FAILED_CALLS`. It also shows the attempts that the run adds to the
+        history later.
         """
         by_source: dict[Source, Collection[str]] = {
             Source.WAITS: history.waits,
@@ -131,11 +142,14 @@ class OpenCalls:
 
 
 def finished_calls(outcomes: Outcomes, undo_steps: Container[str] = ()) -> Iterator[str]:
-    """Yield the calls that show how far a function has come, the latest first. A failure finishes a call too.
+    """Yield the calls that show how far a function has come, the latest first.
+
+    A failed call counts as finished.
 
     Args:
         outcomes: The task's outcomes, in their order.
-        undo_steps: The steps to leave out because they are not on the function's way. Only a replay knows them all.
+        undo_steps: The task's undo steps, which are left out because they do not show the function's
+            progress. Only a replay knows all of them.
     """
     for step in reversed(outcomes):
         if outcomes[step].kind not in NOT_STEPS and step not in undo_steps:

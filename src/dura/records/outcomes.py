@@ -114,9 +114,9 @@ class History:
 
 
 class Ending(NamedTuple):
-    """How a task will end once its steps are undone, or has ended then.
+    """How a task ends after it has undone its steps. The value remains stored once the task has ended.
 
-    This is the column `tasks.ending`. Only this class and `SQL_ENDING_CLAIM` spell the keys of its JSON.
+    This is the column `tasks.ending`. Only this class and `SQL_ENDING_CLAIM` know the keys of its JSON.
     """
 
     is_cancelled: bool
@@ -127,11 +127,11 @@ class Ending(NamedTuple):
     is_undone: bool = False
     """This is true once the undoing is over, so that a requeue has to spawn a new task."""
     is_intact: bool = False
-    """Whether it is certain that no undo step was called. Versions before 18 have not recorded that."""
+    """Whether it is certain that no undo step was called. Schema versions before 18 did not record this."""
     undo_steps: Sequence[str] = ()
     """The undo steps that have run, once the undoing is over. Versions before 16 have not recorded them."""
     only_exits: bool = False
-    """Whether all of those belong to `on_exit`."""
+    """Whether all of `undo_steps` belong to `on_exit` blocks."""
     replaced_by: str | None = None
     """The id of the task that a requeue has spawned in this task's place."""
 
@@ -148,7 +148,7 @@ class Ending(NamedTuple):
 
     @classmethod
     def if_readable(cls, text: str | None) -> Ending | None:
-        """Parse the column for a reader that damage must not stop. Returns None unless it holds a JSON object."""
+        """Parse the column, and tolerate damage. Returns None unless it is a JSON object."""
         try:
             found = decode(text)
         except raised_by_dura(*UNREADABLE):
@@ -157,12 +157,12 @@ class Ending(NamedTuple):
 
     @staticmethod
     def first_text(state: State, reason: str, claim: int | None) -> str:
-        """Return the column of a task that is about to undo its steps.
+        """Return the first value of the column, for a task that is about to undo its steps.
 
         Args:
             state: The state in which the task ends.
-            reason: Why it fails, as JSON, which is stored as it is.
-            claim: The fencing token of the claim during which it is cancelled, if that claim goes on.
+            reason: Why the task fails, as JSON text, which is stored unchanged.
+            claim: If the task is cancelled during a claim that continues, the fencing token of that claim.
         """
         return f'{{"state":"{state}","reason":{reason},"claim":{json.dumps(claim)},"intact":true}}'
 
@@ -202,7 +202,7 @@ _ENDING_KEYS: Final = {
     "only_exits": "only_exits",
     "replaced_by": "replaced_by",
 }
-"""The keys of the fields of `Ending` that can change."""
+"""The JSON key for each field of `Ending` that can change."""
 
 SQL_ENDING_CLAIM: Final = "CAST(json_extract(ending, '$.claim') AS INTEGER)"
 """The SQL that reads the `claim` of `Ending.first_text` from a row of `tasks`."""

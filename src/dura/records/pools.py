@@ -97,8 +97,9 @@ class PoolRow:
     left_names: tuple[str, ...] = ()
     """The names of the tasks that it leaves to other pools until the hook opens."""
     lost_at: datetime | None = None
-    """If its process ended without being asked to stop, the time of its death, as nearly as another pool could tell. For a
-    pool without a lock, it is the time of the last heartbeat. Otherwise None.
+    """When the pool's process died, or None unless it ended without being asked to stop.
+
+    The time is another pool's best estimate. For a pool without a lock, it is the time of the last heartbeat.
     """
     draining_at: datetime | None = None
     """When the pool stopped taking tasks, or was asked to."""
@@ -119,7 +120,10 @@ def taking_tasks(pools: Iterable[PoolRow]) -> list[PoolRow]:
 
 
 def last_to_end(pools: Iterable[PoolRow]) -> PoolRow | None:
-    """The pool that took tasks last. A pool that still takes them counts as later, as does a death without a date."""
+    """Return the pool that was the last to take tasks.
+
+    A pool that still takes tasks counts as the latest, and so does a pool that died at an unknown time.
+    """
     never = datetime.max.replace(tzinfo=UTC)
     return max(
         pools, key=lambda pool: pool.stopped_at or pool.lost_at or pool.draining_at or never, default=None
@@ -142,7 +146,7 @@ class MixedCode:
 
     task_names: tuple[str, ...]
     earlier: tuple[PoolRow, ...]
-    """The pools of the group that started first, the oldest first. Their code need not be the older one."""
+    """The pools of the group that started first, the oldest first. Their code may be the newer one."""
     later: tuple[PoolRow, ...]
     """The pools of the other group, the oldest first."""
     apps: tuple[str, str] | None

@@ -33,6 +33,6 @@ class FailingProcess:
     completed: int
     """How many tasks the process has completed."""
     completed_by_others: int
-    """How many tasks of the same names and queues the sound processes have completed."""
+    """How many tasks of the same names and queues were completed by processes that are not failing."""
     error: str
     """The type and message of its latest error."""

@@ -151,7 +151,7 @@ class ScheduleRow:
 
     @property
     def failed(self) -> ScheduledTask | None:
-        """Its latest task that has completed or failed, if that task has failed and nobody has dealt with it."""
+        """The schedule's latest failed task, unless the failure was dealt with or a later task completed."""
         # A task that cleanup has removed may have completed.
         ended = next((each for each in self.recent if each.state in (None, "completed", "failed")), None)
         return ended if ended is not None and ended.failed_at is not None else None
@@ -179,4 +179,4 @@ class AddedSchedules:
     """How many of the schedules skip their due times because a task takes unusually long."""
     stuck_capped: bool = False
     failed: tuple[ScheduledTask, ...] = ()
-    """The tasks that are `ScheduleRow.failed` of some of the schedules, as far as they were found."""
+    """The `ScheduleRow.failed` tasks of these schedules. Some of those tasks may be missing here."""

@@ -143,7 +143,8 @@ class Holdup:
 class OpenFailures:
     """Tasks that failed with the same type of error in the last day, and that nobody has dealt with.
 
-    In `Snapshot.asking`, they are the tasks that ask before undo after that type of error, however long ago it was.
+    In `Snapshot.asking`, the record instead describes the tasks that ask whether to undo their steps after
+    that type of error. Those tasks are included however long ago they failed.
     """
 
     error_type: str
@@ -162,6 +163,6 @@ class OpenFailures:
     usual: bool = False
     """True if the tasks gave up, and are no more than the share that usually does so. They raise no alarm."""
     namesake: bool = False
-    """True if the error is the application's own, and only has the name of one of dura's, such as `UndoFailed`."""
+    """True if the error is the application's own, but is named like one of dura's, such as `UndoFailed`."""
     latest_reason: str | None = None
     """For tasks that ask before undo, the reason of the latest failure with its traceback, as JSON text. Otherwise None."""

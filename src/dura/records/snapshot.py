@@ -142,8 +142,10 @@ class Snapshot:
     copy, and `arriving` for the target of an unfinished copy.
     """
     endangered: tuple[Lease, ...] = ()
-    """The leases that have expired, or that nothing renews and of which less than a quarter is left. They are among the 100 leases
-    that end next, and in that order.
+    """The leases that have expired or are about to expire, sorted by their end.
+
+    A lease is about to expire if nothing renews it and less than a quarter of it is left. Only the 100 leases
+    that end next are considered.
     """
     leases: tuple[Lease, ...] = ()
     sleepers: tuple[Sleeper, ...] = ()
@@ -194,7 +196,9 @@ class Snapshot:
     write_faults: tuple[WriteFault, ...] = ()
     """What keeps the store from being written. It is filled if you ask for `holdups`."""
     low_disk: LowDisk | None = None
-    """The space on a file's disk if that is nearly full, and otherwise None. It is filled if you ask for `holdups`."""
+    """The space on the disk of a SQLite store if that disk is nearly full, and otherwise None. It is filled
+    if you ask for `holdups`.
+    """
     failing_jobs: tuple[FailingJob, ...] = ()
     """The periodic jobs of pools that keep failing. It is filled if you ask for `holdups`."""
     failing_processes: tuple[FailingProcess, ...] = ()

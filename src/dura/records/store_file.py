@@ -48,7 +48,7 @@ class StoreFile:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class LowDisk:
-    """The disk of a file, while it is nearly full."""
+    """The space on the disk that holds a SQLite store, reported while that disk is nearly full."""
 
     free: int
     """How many bytes are left for users other than root."""

@@ -205,7 +205,10 @@ def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
 
 
 def blocked_loop(since: datetime | None, stack: Sequence[StackFrame], now: datetime) -> str:
-    """The sentence about a worker whose loop no running task blocks, since the task was cancelled or released."""
+    """The sentence about a worker whose event loop is blocked by a task that is no longer running.
+
+    Such a task was cancelled or released, but its code still blocks the loop.
+    """
     return f"has had its event loop blocked for {ago(since, now)}{_at(stack)}"
 
 

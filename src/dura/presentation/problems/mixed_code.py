@@ -1,4 +1,4 @@
-"""Pools that take the same tasks with different code, or for different applications, as problems."""
+"""Finds the problem that pools take the same tasks with different code, or for different applications."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dura.records import PoolRow, Snapshot
 from dura.text.display import plural, printable
 
 _DEPLOY_SECONDS: Final = 3_600.0
-"""How long such pools may run side by side before that is a warning."""
+"""How long pools with different code may run side by side before the notice about them becomes a warning."""
 
 
 def mixed_code(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:

@@ -1,6 +1,7 @@
-"""All that follows from the lack of a worker: due tasks, interrupted runs and schedules.
+"""Reports what follows from a missing worker: due tasks, interrupted runs and unserved schedules.
 
-It is one line for people, and only a notice while a deploy or a first start may still bring a worker.
+People see all of this as one problem. That problem is only a notice while a deploy or a first start may still
+bring a worker.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from dura.text.display import plural
 _CONSEQUENCES: Final = (Kind.WORKER_DIED, Kind.LEASE_EXPIRED, Kind.SCHEDULE_UNSERVED)
 
 _PATIENCE_SECONDS: Final = 120.0
-"""How long a worker may be missing after a clean stop, or before the first pool of a store."""
+"""How long a worker may be missing without an alarm, after a clean stop or before a store's first pool."""
 
 
 def no_worker(snapshot: Snapshot, now: datetime) -> Problem:
@@ -39,7 +40,7 @@ def no_worker(snapshot: Snapshot, now: datetime) -> Problem:
 
 
 def with_patience(found: Sequence[Problem], snapshot: Snapshot, now: datetime) -> list[Problem]:
-    """Make notices of the alarms about a worker that is still expected."""
+    """Lower the alarms about a missing worker to notices, as long as a worker is still expected to start."""
     return [
         replace(each, severity=Severity.NOTICE, is_early=True)
         if each.kind in (Kind.NO_POOL, Kind.CANNOT_RUN, Kind.SCHEDULE_UNSERVED)
@@ -65,7 +66,11 @@ def with_consequences_merged(found: Sequence[Problem], snapshot: Snapshot, now: 
 
 
 def _is_expected(problem: Problem, snapshot: Snapshot, now: datetime) -> bool:
-    """Whether the last pool that did this work has only just stopped, or a new store has only just needed one."""
+    """Whether a worker is probably about to start.
+
+    That is so if the last pool that did this work has only just stopped, or if the first work of a new store
+    has only just become due.
+    """
     if last := last_to_end(pool for pool in snapshot.pools if _has_served(pool, problem)):
         since = None if last.presence == "gone" else last.stopped_at or last.draining_at
     elif snapshot.pools or snapshot.workers:

@@ -93,7 +93,10 @@ class Problem:
     subject: str = ""
     """The queue, schedule, process, type of error or task name that it is about, if any."""
     is_early: bool = False
-    """Whether it is a notice only because a worker is still expected. People see it first, and with its advice."""
+    """Whether the problem is a notice only because a worker is still expected to start.
+
+    Such a notice is shown first, together with its advice.
+    """
 
     @property
     def text(self) -> Cell:

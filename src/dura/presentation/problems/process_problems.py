@@ -1,4 +1,4 @@
-"""Periodic jobs that keep failing, and processes in which nearly every attempt fails, as problems."""
+"""Finds periodic jobs that keep failing, and processes in which nearly every attempt fails."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from dura.text.display import number, plural, printable
 
 
 def process_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """A warning for each failing process, and one for each failing job in however many processes."""
+    """Yield a warning for each failing process and for each failing job.
+
+    A job that fails in several processes gets only one warning.
+    """
     for each in snapshot.failing_processes:
         process = f"{each.host}:{each.pid}"
         yield Problem(

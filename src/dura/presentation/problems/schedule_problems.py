@@ -1,4 +1,4 @@
-"""Schedules that will not run, or whose tasks do not complete, as problems."""
+"""Finds the problems of schedules that will not run, or whose tasks do not complete."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ _DEPLOY_SECONDS: Final = 300.0
 """How long after the start of a pool those with other code are expected to be replaced."""
 
 _DAY: Final = 86_400.0
-"""For how many seconds a failed task that is still in the store has a warning of its own."""
+"""For how many seconds a failed task is reported as an open failure, if it is still in the store.
+
+After that time, the failure is reported as a problem of its schedule.
+"""
 
 
 def schedule_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
@@ -41,7 +44,10 @@ def schedule_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
 
 
 def _unserved(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """A line for each schedule of the code that is overdue or has no worker, and one per task for added ones."""
+    """Yield a problem for each schedule that is overdue or has no worker.
+
+    Schedules that were added at run time share one problem per task name.
+    """
     pools, kind = living(snapshot.pools), Kind.SCHEDULE_UNSERVED
     is_known = bool(snapshot.pools) and not strangers(snapshot.workers, snapshot.pools)
     for row in (row for row in snapshot.schedules if not row.added and row.paused_at is None):
@@ -72,7 +78,7 @@ def _unserved(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
 
 
 def _paused(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """A notice for each schedule of the code that is paused, and one per task for added ones."""
+    """Yield a notice for each paused schedule. Schedules added at run time share one notice per task name."""
     notice = partial(_problem, Kind.SCHEDULE_PAUSED, severity=Severity.NOTICE, actions=("resume",))
     for row in (row for row in snapshot.schedules if not row.added and row.paused_at is not None):
         what = f"has been paused for {ago(row.paused_at, now)}"
@@ -104,7 +110,10 @@ def _removed(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
 
 
 def _stuck(snapshot: Snapshot) -> Iterator[Problem]:
-    """A line for each schedule of the code that skips for an unusually long task, and one per task for added ones."""
+    """Yield a problem for each schedule that skips its due times because its task takes unusually long.
+
+    Schedules that were added at run time share one problem per task name.
+    """
     advice = "see with `dura why` what holds it up, and cancel only a task that has got stuck"
     warning = partial(_problem, Kind.SCHEDULE_STUCK, advice=advice, actions=("cancel",))
     for row in snapshot.schedules:
@@ -142,9 +151,10 @@ def _failed(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
 
 
 def _problem(kind: Kind, name: str, what: str, count: str = "", **fields: Any) -> Problem:
-    """A line that says `what` about a schedule, or with a `count` about so many added schedules of a task.
+    """Return a problem that says `what` about the schedule `name`.
 
-    It is a warning that opens the list of schedules, unless `fields` say otherwise.
+    With a `count`, the problem is about that many added schedules, and `name` is the name of their task. The
+    problem is a warning that opens the list of schedules, unless `fields` say otherwise.
     """
     label = f"{count} {'schedule' if count in ('1', 'a') else 'schedules'}" if count else f"schedule {name}"
     problem = Problem(

@@ -59,7 +59,7 @@ def with_symptoms(others: Sequence[Problem], snapshot: Snapshot, now: datetime) 
     } & found.keys():
         if found[name].kind in (Kind.RETRYING, Kind.FAILED) and found[name].tasks < MANY_RETRIES:
             found[name] = replace(found[name], severity=Severity.NOTICE)
-    # The failed attempts of tasks that ask before undo have their warning already.
+    # A task that asks before it undoes its steps has a warning already, so its failed attempts need none.
     for name in {name for each in snapshot.asking for name in each.names} & found.keys():
         if found[name].kind is Kind.RETRYING and all(each.name != name for each in snapshot.failing):
             del found[name]

@@ -141,7 +141,11 @@ def alarms(found: Sequence[Problem]) -> list[Problem]:
 
 
 def as_shown(found: Sequence[Problem]) -> list[Problem]:
-    """The problems in the order for people: a worker that is still expected comes first, since it may have been forgotten."""
+    """Sort the problems for display.
+
+    A notice about a worker that is still expected comes first, since somebody may have forgotten to start
+    that worker.
+    """
     return sorted(found, key=lambda problem: not problem.is_early)
 
 
@@ -247,7 +251,7 @@ def _retries(snapshot: Snapshot) -> Iterator[Problem]:
 
 
 def _questions(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """A notice for the open questions, except for those before undo, which have a warning."""
+    """Yield a notice for the open questions. Questions about undoing a task get a warning elsewhere."""
     asked = [each for each in snapshot.questions if not (each.question and each.question.before_undo)]
     if not asked:
         return

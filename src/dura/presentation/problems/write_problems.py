@@ -1,4 +1,4 @@
-"""What keeps a store from being written, or soon will, as problems."""
+"""Finds the problems that prevent writes to a store, or soon will."""
 
 from __future__ import annotations
 

@@ -293,7 +293,11 @@ def _unfinished(name: str, failed: Sequence[FailedCall]) -> Fact:
 
 
 def why_lines(detail: TaskDetail, now: datetime, path: str) -> list[Cell]:
-    """The chain of a task, the line of code at its end, and what helps, or the advice of its failure. Empty if the summary says it all."""
+    """Return the lines that explain a task: its chain, the line of code at the chain's end, and advice.
+
+    If the chain adds nothing to the summary, only the advice of the task's failure is returned, if it has
+    any.
+    """
     if detail.can_skip_undo:
         return [cell(f"→ {why.task_advice(detail, path)}", FAINT)]
     if why.is_plain(detail.why):

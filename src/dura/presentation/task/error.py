@@ -97,7 +97,11 @@ def _errors(traceback: str) -> list[_Raised]:
 
 
 def failed_attempt(detail: TaskDetail) -> AttemptRow | None:
-    """The attempt whose error is shown first in a task's detail: the last one, if the task has failed, asks before undo or will be tried again."""
+    """Return the attempt whose error is shown first in a task's detail, or None.
+
+    This is the last failed attempt, provided that the task has failed, asks whether to undo its steps, or
+    will be tried again.
+    """
     task = detail.task
     # A run that has begun sleeps for a reason of its own, whatever failed before it.
     has_begun = bool(detail.attempts and detail.attempts[-1].started_at)
@@ -131,7 +135,7 @@ def error_lines(detail: TaskDetail, now: datetime) -> list[Cell]:
 
 
 def failure_advice(detail: TaskDetail) -> str:
-    """What the reason of the task's failure says about avoiding such a failure; empty if it has no advice."""
+    """Return the advice that is stored with the task's failure on how to avoid it, or an empty string."""
     attempt, [key] = failed_attempt(detail), of_advice("")
     parts = jsontext.parts(attempt.failure_reason or "") if attempt else ()
     text = next((part.text for part in parts if part.name == key and part.text.startswith('"')), None)

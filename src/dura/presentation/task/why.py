@@ -92,7 +92,7 @@ def is_plain(chain: Sequence[Reason]) -> bool:
 
 
 def asks_before_undo(reason: Reason) -> bool:
-    """Whether the task has failed by accident, and waits for the answer whether to resume or to undo its steps."""
+    """Whether the task has failed by accident, and is asking whether to resume or to undo its steps."""
     return reason.cause is Cause.QUESTION and reason.subject == UNDO_QUESTION
 
 
@@ -139,7 +139,7 @@ def actions(reason: Reason) -> tuple[str, ...]:
 
 
 def _may_be_slow(reason: Reason) -> bool:
-    """Whether a step has long shown no progress, but an interruption might only make it start over."""
+    """Whether a step that has long shown no progress may only be slow, so an interruption may not help."""
     return reason.cause in (Cause.RUNNING, Cause.HUNG) and bool(reason.note)
 
 

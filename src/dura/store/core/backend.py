@@ -49,7 +49,10 @@ class RefusedError(StoreError):
 
 
 class TooSlow:
-    """Marks an error that is the caller's fault and no outage: its transaction was idle or open for too long."""
+    """Marks an error that means that the caller's transaction was idle or open for too long.
+
+    Such an error is the caller's fault, and does not indicate an outage.
+    """
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -50,13 +50,15 @@ class RetryIndividually(Exception):  # noqa: N818 - not an error of the caller's
 
 
 class DueCheckTimer:
-    """When to check expired leases and sleeping runs again; not at every claim while the pool is busy.
+    """Decides when to check for expired leases and due sleepers.
 
-    The interval begins when a check has ended. Otherwise each claim would find the next check due, for as long
-    as checks take longer than the interval, and workers would do little else.
+    A busy pool does not check at every claim. The interval begins when a check has ended. If it began earlier
+    and checks took longer than the interval, every claim would find the next check due, and workers would do
+    little else.
 
     Args:
-        stopwatch: Returns seconds, to measure how long a check takes. By default a check takes no time.
+        stopwatch: Returns a time in seconds, and is used to measure how long a check takes. With the default,
+            a check seems to take no time.
     """
 
     def __init__(self, stopwatch: Callable[[], float] = float) -> None:
@@ -74,7 +76,7 @@ class DueCheckTimer:
         self._next = ""
 
     def restart(self, now: str, took: float = 0.0) -> None:
-        """Note that a check began at `now`, and took so many seconds."""
+        """Note that a check began at `now` and lasted `took` seconds."""
         self._last, self._next = now, add_seconds(now, took + _DUE_CHECK_SECONDS)
 
 

@@ -25,7 +25,7 @@ _HANDLED: Final = "handled"
 _ADVICE: Final = "advice"
 _ORIGIN: Final = "origin"
 _ON_PURPOSE: Final = "on_purpose"
-"""A key of the stored exception, since the failure of a step has one too."""
+"""This key is in the stored exception instead of the reason, so that the failure of a step has it too."""
 
 _EXCEPTION: Final = "exception"
 """The class, attributes and arguments from which a replay rebuilds an exception."""
@@ -40,7 +40,10 @@ Text = TypeVar("Text", str, str | None)
 
 
 class Origin(StrEnum):
-    """Where the error of a failed run comes from. Its name does not tell, since a library may use the same names."""
+    """Where the error of a failed run comes from.
+
+    The name of the error's type does not tell, since a library may use the same names as dura.
+    """
 
     APPLICATION = "application"
     """The error is none of those below."""
@@ -60,13 +63,14 @@ _ORIGINS_BY_NAME: Final = {
     "TaskFailed": Origin.OTHER_TASK,
     "UndoFailed": Origin.UNDOING,
 }
-"""The types that dura's own errors have in reasons. Earlier releases have not stored an origin."""
+"""The origins of dura's own errors by type name. Reasons from earlier releases have no stored origin."""
 
 
 def of_origin(origin: Origin, error_type: str) -> dict[str, Any]:
     """The facts that say where an error of this type comes from.
 
-    They are empty for an error of the application, unless its type is also that of one of dura's errors.
+    An error of the application needs no such facts, unless its type has the same name as one of dura's
+    errors.
     """
     is_plain = origin is Origin.APPLICATION and error_type not in _ORIGINS_BY_NAME
     return {} if is_plain else {_ORIGIN: origin.value}
@@ -116,7 +120,7 @@ def of_advice(text: str) -> dict[str, Any]:
 
 
 def of_purpose(*, on_purpose: bool) -> dict[str, Any]:
-    """What a stored exception says about whether the application has chosen the failure."""
+    """The facts that record, in a stored exception, whether the application has failed on purpose."""
     return {_ON_PURPOSE: on_purpose}
 
 
@@ -133,10 +137,10 @@ def of_class(kind: type[Exception], *, on_purpose: bool) -> dict[str, Any]:
 
 
 def origin_in(reason: Any) -> Origin:
-    """Where the run's error comes from.
+    """Return where the run's error comes from.
 
-    If the reason has no origin, its class decides whether the error is dura's own. The type alone only counts if the
-    class is missing too.
+    If the reason has no stored origin, the error's full class path decides whether the error is dura's own.
+    If the class path is missing too, the name of the type decides.
     """
     if (recorded := _fact(reason, _ORIGIN)) in tuple(Origin):
         return Origin(recorded)
@@ -196,7 +200,10 @@ def is_failed_undoing(reason: Any) -> bool:
 
 
 def is_on_purpose(exception: Any) -> bool:
-    """See `of_purpose`. Earlier releases have only stored the classes."""
+    """Whether a stored exception is a failure on purpose (see `of_purpose`).
+
+    Earlier releases did not store this fact, so for their exceptions the classes decide.
+    """
     if isinstance(recorded := _fact(exception, _ON_PURPOSE), bool):
         return recorded
     return is_give_up(exception) or any(each in steps_under(exception, "classes") for each in _TOO_LATE)

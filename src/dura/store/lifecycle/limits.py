@@ -36,7 +36,7 @@ _FRONT: Final = 2**63 - 1
 
 _IS_PAUSED: Final = f"""(t.limit_only_running IS NOT NULL AND (
     SELECT 1 FROM state WHERE namespace = '{StateNamespace.PAUSED}' AND key = t.queue) IS NOT NULL)"""  # noqa: S608 - a constant
-"""Whether the task `t` has to leave slots to others."""
+"""SQL for whether the task `t` has `limit_only_running` and a paused queue, so it must yield its slot."""
 
 _FIRST_OF_QUEUE: Final = f"""
     SELECT {_IS_PAUSED}, -1 - w.line_priority, w.rowid, w.line_queue, t.task_id, t.limit_count, w.run_id, t.queue, t.task_name
@@ -62,7 +62,10 @@ _LINES_OF_QUEUE: Final = f"""
          WHERE t.limit_key = substr(names.name, {len(LIMIT_EVENT) + 1}) AND t.has_place = 1 AND t.terminal_at IS NULL
          AND t.queue = :queue AND t.limit_only_running IS NOT NULL LIMIT 1)) IS NOT NULL
 """  # noqa: S608 - a constant
-"""The events of the lines in which a task of a queue with `limit_only_running` waits, or for whose slot others wait."""
+"""Selects the events of the lines that a pause of `:queue` affects.
+
+These are the lines for the keys for which a `limit_only_running` task of that queue holds or awaits a slot.
+"""
 
 SLOT_TO_GIVE_UP: Final = "CASE WHEN limit_only_running = 1 AND has_place = 1 THEN limit_key END"
 """The key whose slot a task frees when it stops running, as SQL about a row of `tasks`."""
@@ -72,7 +75,10 @@ IS_SLOT_WANTED: Final = f"""(t.limit_only_running IS NOT NULL AND (
 """`is_slot_wanted` as SQL about the task `t`."""
 
 HELD_FOR_KEY: Final = f"namespace = '{StateNamespace.SLOTS}' AND CASE WHEN json_valid(value) THEN json_extract(value, '$.limit_key') END"
-"""The rows of `state` that hold slots of a key, as SQL. A comparison with the key has to follow."""
+"""The start of a SQL condition that finds the rows of `state` which hold a key's slots.
+
+The caller has to append the comparison with the key, such as `= ?`.
+"""
 
 
 class _Waiting(NamedTuple):
@@ -118,7 +124,10 @@ def free_slot(tx: Transaction, task_id: str, key: str) -> None:
 
 
 def fill_slots(tx: Transaction, key: str) -> None:
-    """Give the free slots of a key, and those in paused queues, to the first tasks in its line."""
+    """Give the free slots of a key to the first tasks in its line.
+
+    A pending `limit_only_running` task in a paused queue loses its slot to a waiting task that is not paused.
+    """
     tx.lock_name(event := f"{LIMIT_EVENT}{key}")
     while first := min(_first_of_each_queue(tx, event), default=None):
         if _taken(tx, key) < first.limit_count:
@@ -130,18 +139,20 @@ def fill_slots(tx: Transaction, key: str) -> None:
 
 
 def yield_slots(tx: Transaction, queue: str) -> None:
-    """Let the tasks of a queue that has just been paused leave their slots to others.
+    """Pass the slots of a queue that has just been paused to tasks of other queues.
 
-    A key that is locked is left to its next spawn or end, since a pause must not wait.
+    A pause must not wait, so a key that another transaction has locked is skipped. That key's slots are
+    passed on when one of its tasks is next spawned or ends.
     """
     for (event,) in tx.execute(_LINES_OF_QUEUE, {"queue": queue}).fetchall():
         tx.unless_locked(partial(fill_slots, tx, event.removeprefix(LIMIT_EVENT)))
 
 
 def lower_count(tx: Transaction, task_id: str, key: str, count: int) -> bool:
-    """Lower the count of a task that has a slot. Returns whether the slot is within the new count; if not, call `step_back`.
+    """Lower the `limit_count` of a task that has a slot, and return whether the task may keep the slot.
 
-    Tasks that have slots under the old count and were never claimed do not count, since they come here later.
+    If it may not, the caller has to call `step_back`. Tasks that got slots under the old count and were never
+    claimed are not counted, since this function checks each of them when it is claimed.
     """
     tx.lock_name(f"{LIMIT_EVENT}{key}")
     (later,) = tx.execute(
@@ -157,13 +168,16 @@ def lower_count(tx: Transaction, task_id: str, key: str, count: int) -> bool:
 
 
 def step_back(tx: Transaction, task_id: str, key: str) -> None:
-    """Take the slot from a pending task. Under a limit that keeps the order, it stays ahead of those that never had one."""
+    """Take the slot from a pending task, and put the task back in the line.
+
+    Unless the task has `limit_only_running`, it goes ahead of the tasks that have never had a slot.
+    """
     _line_up(tx, task_id, priority=_FRONT)
     fill_slots(tx, key)
 
 
 def change_key(tx: Transaction, task_id: str, key: str) -> None:
-    """Give a task the key that its new arguments name. If that is another one, it frees its slot."""
+    """Give a task the limit key of its new arguments. If the key changes, the task frees its old slot."""
     (before,) = tx.execute("SELECT limit_key FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
     if before not in (None, key):
         free_slot(tx, task_id, before)
@@ -180,7 +194,11 @@ def is_slot_wanted(connection: Connection, task_id: str) -> bool:
 
 
 def _line_up(tx: Transaction, task_id: str, priority: int = 0) -> None:
-    """Let a pending task sleep until it gets a slot. With `limit_only_running`, it has its run's priority instead of this one."""
+    """Let a pending task sleep until it gets a slot.
+
+    `priority` is the task's priority in the line. A task with `limit_only_running` gets its run's priority
+    instead.
+    """
     key, only_running, deadline, run_id, queue, name, of_run = tx.execute(
         "SELECT t.limit_key, t.limit_only_running, t.deadline_at, r.run_id, t.queue, t.task_name, r.priority "
         "FROM tasks t CROSS JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?",

@@ -157,7 +157,10 @@ def group_members(
 
 
 def replaced_by(ending: str | None) -> str | None:
-    """Return the id of the task that a requeue has spawned in place of one with this `ending` (JSON), or None."""
+    """Return the id of the task that a requeue has spawned to replace the task with this `ending` (JSON).
+
+    Returns None if the task was not replaced.
+    """
     found = None if ending is None else Ending.if_readable(ending)
     return None if found is None else found.replaced_by
 

@@ -1,7 +1,8 @@
-"""The question of a task with `ask_before_undo` that has failed by accident. `operations/undo_answer.py` carries out the answer.
+"""Asks whether to resume or undo a task with `ask_before_undo` that has failed by accident.
 
-The failed run is followed by another attempt, which sleeps on an ordinary question. So the task has not ended: it
-keeps its key, its slot and its deadline, its parent waits, and no cleanup removes it.
+The failed run is followed by another attempt, which sleeps on an ordinary question. So the task has not
+ended: it keeps its key, its slot and its deadline, its parent waits, and no cleanup removes it.
+`operations/undo_answer.py` carries out the answer.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from dura.stored_json.codec import decode, encode
 
 AGAIN: Final = "again"
 FAIL: Final = "fail"
-"""The answers to the questions that dura asks itself: this one, and that about a step in doubt."""
+"""The answers to dura's own two questions, which are about undoing a task and about a step in doubt."""
 
 _FAILED_RUN: Final = "failed_run"
 
@@ -27,7 +28,10 @@ _LONGEST_MESSAGE: Final = 500
 
 
 def ask(tx: Transaction, failed: Run, run_id: str, reason: str) -> None:
-    """Let the new run `run_id` wait for the answer. `failed` is the run before it, and `reason` (JSON) is why that has failed."""
+    """Store the question, and let the new run `run_id` wait for the answer.
+
+    `failed` is the previous run, and `reason` (JSON) is why that run has failed.
+    """
     event, why = f"{ANSWER}{new_id()}", decode(reason)
     tx.execute(
         "UPDATE runs SET sleep_cause = ?, wake_event = ? WHERE run_id = ? AND sleep_cause IS NOT NULL",

@@ -28,7 +28,7 @@ BATCH: Final = 500
 """Tasks that one transaction spawns. That takes about five milliseconds."""
 
 _PAGE_SIZE: Final = 8_000_000
-"""A read of results or failures ends with the one that brings their JSON to this length."""
+"""A read of results or failures stops once their JSON texts together have reached this length."""
 
 
 class Group(NamedTuple):
@@ -150,7 +150,7 @@ def first_params(connection: Connection, group: Group) -> list[str]:
 
 
 def results(connection: Connection, task_ids: Sequence[str]) -> list[str]:
-    """The results (JSON) of completed tasks; only of the first ones if they are large."""
+    """Return the results (JSON) of completed tasks. If they are large, only the first few are returned."""
     return [result for *_, result in _page(connection, task_ids, "t.completed_payload")]
 
 
@@ -166,9 +166,13 @@ def failures(connection: Connection, task_ids: Sequence[str]) -> list[tuple[str,
 
 
 def _page(connection: Connection, task_ids: Sequence[str], text: str) -> list[tuple[str, str, str]]:
-    """The name, the state and a text (SQL) of each task `t` in turn, until the texts fill a page."""
+    """Return the name, the state and a text for each task in order, until the texts reach `_PAGE_SIZE`.
+
+    `text` is the SQL expression that selects the text for the task `t`.
+    """
     tasks = "json_each(?) one CROSS JOIN tasks t ON t.task_id = one.value"
-    # A file yields one row at a time, in the order of a CROSS JOIN. A server sends all rows at once, so it has to count.
+    # SQLite yields one row at a time in the order of the CROSS JOIN, so the loop below can stop early.
+    # PostgreSQL sends all rows at once, so its query has to add up the sizes itself.
     statement = Statement(
         sqlite=f"SELECT t.task_name, t.state, {text} FROM {tasks}",  # noqa: S608 - constants
         postgres=f"""

@@ -45,7 +45,10 @@ _TAKE_BACK: Final = """
 
 
 Spare = Callable[[Transaction, Sequence[ExpiredLease]], Collection[str]]
-"""Is given expired leases before they are reclaimed, and returns the ids of the runs to leave alone (see `workers/reclaiming.py`)."""
+"""A function that receives expired leases before they are reclaimed.
+
+It returns the ids of the runs to leave alone (see `workers/reclaiming.py`).
+"""
 
 
 def make_due(tx: Transaction, spares: Iterable[Spare] = ()) -> bool:

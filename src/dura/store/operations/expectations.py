@@ -1,7 +1,8 @@
-"""The expectations that applications have declared, by task name. They are stored so that the verdict needs no code.
+"""Stores the expectations of applications, so that the monitor can check them without the code.
 
-A pool that lacks a task does not remove its expectation, since other pools of the application may import more modules. It
-marks the task as missing, and arrivals are then only expected while a living pool has the task.
+A pool that lacks a task does not remove the task's expectation, since other pools of the application may
+import more modules. The pool marks the task as missing instead. From then on, `every` expects new tasks of
+that name only while a living pool has the task.
 """
 
 from __future__ import annotations
@@ -46,7 +47,10 @@ def declarations_in(rows: Iterable[Any]) -> dict[str, Declaration]:
 def changes(
     connection: Connection, app: str, declared: Mapping[str, Declaration | None], now: str
 ) -> dict[str, Declaration | None]:
-    """Return the rows to write, or None for those to remove. `declared` has all task names of the application."""
+    """Return the declarations that have to change, by task name. None means that the row has to be removed.
+
+    `declared` has all task names of the application, with None for a task that declares no expectation.
+    """
     stored = declarations_in(fetch(connection, STORED))
     wanted = {
         name: None if name in declared else old._replace(missing=True)

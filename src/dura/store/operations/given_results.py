@@ -150,7 +150,8 @@ def _task_objection(task: Task, asking: Asking | None) -> str | None:
 def _steps(tx: Transaction, task: Task) -> list[_Step]:
     """All steps of a task that the store knows."""
     ids = (task.run.task_id,)
-    # The other sources name calls without telling whether they are steps. `_interrupted` adds the slow steps.
+    # The sources that are left out here do not tell whether a call is a step. `_interrupted` adds the slow
+    # steps.
     sources = (Source.FAILED_CALLS, Source.WAITS)
     calls = read_open_calls(tx.connection, task.run.task_id, task.run.run_id, {}, sources)
     steps = {name: _Step(name, name) for name in calls.names(Source.FAILED_CALLS)}

@@ -1,7 +1,7 @@
-"""Whether a task that was to undo its steps has called none of its undo steps, so that it can resume instead.
+"""Tracks whether a task has called any of its undo steps. If it has not, it can still resume instead.
 
-A task's `ending` begins as intact. The run that undoes its steps commits the end of that before it calls the first
-one, so neither a crash nor a stop can hide a call.
+`Ending.is_intact` is true at first. The run that undoes the task's steps sets it to false, and commits that
+before it calls the first undo step. So neither a crash nor a stop can hide a call.
 """
 
 from __future__ import annotations
@@ -55,9 +55,12 @@ def objection_to_resuming(connection: Connection, task_id: str, *, goes_back: bo
 
 
 def _has_called(connection: Connection, task_id: str, run_id: str, undo_steps: Sequence[str]) -> bool:
-    """Whether one of the undo steps has left a trace. The step of an `on_exit` can run before its task fails."""
+    """Whether the store shows a call of one of these undo steps.
+
+    `is_intact` alone does not tell, since the step of an `on_exit` block can run before its task fails.
+    """
     outcomes = Past.read(connection, task_id, run_id, takes_context=True).by_step()
-    # The other sources also name calls that the function has only reached.
+    # The remaining sources are left out, since they also list calls that were reached but never executed.
     sources = (*TRIES, Source.ACTIVITY)
     calls = read_open_calls(connection, task_id, run_id, outcomes, sources)
     return any(step in outcomes or calls.includes(step, *sources) for step in undo_steps)

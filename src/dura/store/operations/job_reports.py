@@ -1,7 +1,7 @@
 """The state namespace `dura.jobs`: the periodic jobs that keep failing, in one entry for each pool.
 
-A supervisor has neither a row in `dura_pools` nor a lock. So a process renews its entry like a heartbeat, and
-an entry that is not renewed does not count.
+A supervisor has neither a row in `dura_pools` nor a lock that would show whether it lives. So each process
+renews its entry like a heartbeat, and an entry that is not renewed is ignored.
 """
 
 from __future__ import annotations
@@ -18,7 +18,10 @@ from dura.store.operations.pools import SILENT_SECONDS
 
 
 class JobTrouble(NamedTuple):
-    """A job that has failed for so many seconds, or that has shown no progress if there is no `error`."""
+    """A job that has been failing for `seconds`.
+
+    If `error` is None, the job has instead shown no progress for that long.
+    """
 
     name: str
     seconds: float
@@ -26,7 +29,10 @@ class JobTrouble(NamedTuple):
 
 
 def report(tx: Transaction, key: str, host: str, pid: int, troubles: Sequence[JobTrouble]) -> None:
-    """Replace a pool's entry, or remove it if there are no troubles. Also remove those of silent pools."""
+    """Replace a pool's entry, or remove it if there are no troubles.
+
+    This also removes the entries that other pools have not renewed for `SILENT_SECONDS`.
+    """
     state.lock_key(tx, StateNamespace.JOBS)
     tx.execute(
         "DELETE FROM state WHERE namespace = ? AND (key = ? OR updated_at < ?)",

@@ -25,7 +25,7 @@ from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.stored_json.codec import decode
 
 TRIES: Final = (Source.ATTEMPTS, Source.FAILED_CALLS)
-"""The sources that know the steps which have been tried. After a requeue, only the second one does."""
+"""The sources that list the steps which were tried. After a requeue, only `FAILED_CALLS` lists them."""
 
 _COLUMNS: Final = (Source.ACTIVITY, Source.OWED, Source.REQUEUE)
 
@@ -41,7 +41,7 @@ _IS_LEFT_BEHIND: Final = f"""
         c.checkpoint_name = a.step_name OR c.was = a.step_name
         OR (c.updated_at > {{at}} AND COALESCE(c.kind, '') != '{OutcomeKind.WRITE}')))
 """  # noqa: S608 - a constant
-"""Whether the step in the row `a` has an outcome, or another call has one that is later than the time `at`."""
+"""SQL for whether the step in the row `a` has an outcome, or any call has stored one after `at`."""
 
 _TRIES: Final = f"""
     SELECT 0, a.step_name, NULL, {_IS_LEFT_BEHIND.format(at="COALESCE(a.begun_at, a.due_at, a.abandoned_at)")}
@@ -156,9 +156,10 @@ def place_in(stored: str | None) -> Place | None:
 
 
 def _waits(connection: Connection, task_id: str) -> tuple[dict[str, OpenWait], set[str]]:
-    """Return the waits of a task's function, and the names of those that its last run has not reached.
+    """Return the waits of a task's function, and the names of the waits that its last run has not reached.
 
-    The wait for the task's own rate and the question before its undo steps are no calls of the function.
+    Two waits are left out because the function did not call them: the wait for the task's own rate, and the
+    question whether to undo its steps.
     """
     waits, unreached = {}, set()
     for step, is_unreached, *row in connection.execute(_WAITS, (task_id,)).fetchall():

@@ -168,7 +168,8 @@ def traces(connection: Connection) -> list[Trace]:
 def renews_leases(definitions: Mapping[str, object]) -> bool:
     """Return whether a pool that has registered these definitions renews its leases in the background.
 
-    The pools of applications do that, and only they register the forms of their tasks' parameters.
+    Only the pools of applications renew leases that way. They can be recognized because no other pool
+    registers the forms of its tasks' parameters.
     """
     return any(isinstance(each, dict) and each.get("form") is not None for each in definitions.values())
 
@@ -259,7 +260,11 @@ def outdated(pools: Sequence[Trace], locks: Mapping[str, bool], now: str) -> tup
 def prune(
     tx: Transaction, missed: Sequence[str], removed: Sequence[str], *, were_watched: bool = True
 ) -> None:
-    """Store what `outdated` has found. `were_watched` says whether another pool lived when the `missed` ones died."""
+    """Mark the `missed` pools as dead and delete the `removed` ones, as `outdated` has returned them.
+
+    `were_watched` says whether another pool was alive when the `missed` pools died. If none was, the time of
+    each death is estimated.
+    """
     tx.lock_name("dura_pools")
     tx.executemany(
         "UPDATE dura_pools SET missed_at = ? WHERE pool_id = ? AND missed_at IS NULL",
@@ -296,7 +301,8 @@ def has_dead_holder(database: Backend, run_id: str) -> bool:
 def _dead_by(tx: Transaction, pool_id: str) -> str:
     """Return the earliest time at which a pool is known to have been dead, or else the present.
 
-    A living pool renews its leases. If it holds none, it is idle and takes a task as soon as that is due.
+    A living pool renews its leases, so the pool was dead when one of its leases expired. A living pool
+    without leases is idle and takes a task at once, so such a pool was dead when one of its tasks became due.
     """
     pool = "SELECT workers, queues, tasks, seen_at FROM dura_pools WHERE pool_id = ?"
     for *stored, seen_at in fetch(tx.connection, pool, (pool_id,)):

@@ -96,8 +96,8 @@ def read_position(connection: Connection, task_id: str) -> Position | None:
     has_children = any(
         each.kind in (OutcomeKind.SPAWN, OutcomeKind.GROUP) for each in history.outcomes.values()
     )
-    # A dry run reads many tasks, so the sources that must be empty are not read. `OWED` and `REQUEUE` are only
-    # needed by the replay, which has them in its history.
+    # A dry run reads many tasks, so it skips the sources that are known to be empty. It also skips `OWED` and
+    # `REQUEUE`: only the replay needs them, and the replay finds them in its history.
     is_needed = dict.fromkeys(TRIES, bool(history.attempts or has_failed))
     is_needed |= {Source.WAITS: bool(history.waits), Source.ACTIVITY: bool(history.in_progress)}
     sources = [source for source, needed in is_needed.items() if needed]

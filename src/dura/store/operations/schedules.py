@@ -132,7 +132,11 @@ def spawn_due(tx: Transaction, name: str) -> None:
 
 
 def note_removed_failures(tx: Transaction, failed_at: Mapping[str, str]) -> None:
-    """Let the schedules of the code remember when tasks failed that are about to be removed, given by their ids."""
+    """Record in the schedules when their failed tasks have failed, before those tasks are removed.
+
+    `failed_at` has the time of each failure by task id. Schedules that were added at run time are not
+    updated.
+    """
     for name, text in state.items(tx.connection, StateNamespace.SCHEDULES):
         if any(task_id in str(text) for task_id in failed_at):
             state.lock_key(tx, StateNamespace.SCHEDULES, name)

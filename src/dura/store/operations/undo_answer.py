@@ -34,7 +34,7 @@ class Asking(NamedTuple):
 
 
 def find(connection: Connection, task_id: str) -> Asking | None:
-    """Return the task's question, or None if it does not ask this one."""
+    """Return the task's question whether to undo its steps, or None if the task is not asking that."""
     row = doubts.wait_of(connection, task_id, UNDO_QUESTION)
     if row is None or (failed_run := failed_run_in(row[1])) is None:
         return None
@@ -43,16 +43,20 @@ def find(connection: Connection, task_id: str) -> Asking | None:
 
 
 def bring_back(tx: Transaction, holder: Holder, seen: Asking, members: Sequence[TaskPlan]) -> None:
-    """Requeue descendants of the caller's task, unless its answer `again` no longer counts.
+    """Requeue descendants of the caller's task, unless the answer `again` no longer applies to the task.
 
-    A cancellation only reaches live children. One that returned after it would do its work for a task that is undone.
+    The task may have been cancelled since the answer, and a cancellation only reaches live children. A child
+    that was requeued after the cancellation would do its work for a task that is being undone.
     """
     if _stands(tx, require_held(tx, holder.run_id, holder.token).task_id, seen):
         requeue_members(tx, members, Actor(actor=seen.by))
 
 
 def follow(tx: Transaction, holder: Holder, seen: Asking) -> None:
-    """End the caller's claim. The next one resumes the task or undoes it. Without an answer, the run sleeps again."""
+    """Act on the answer, and end the caller's claim.
+
+    The next claim resumes the task or undoes its steps. If there is no answer yet, the run sleeps again.
+    """
     run = require_held(tx, holder.run_id, holder.token)
     if not _stands(tx, run.task_id, seen):
         make_pending(tx, run, State.RUNNING, available_at=tx.now)
@@ -71,7 +75,10 @@ def follow(tx: Transaction, holder: Holder, seen: Asking) -> None:
 
 
 def resume(tx: Transaction, task_id: str, asking: Asking, rewind: Rewind) -> None:
-    """Withdraw the question, and do to the task's history what a requeue does. The caller makes its run due."""
+    """Withdraw the question, and change the task's history as a requeue would.
+
+    The caller has to make the task's run due.
+    """
     doubts.withdraw_question(tx, task_id, UNDO_QUESTION)
     kept_times.resume(tx, task_id, anew=False)
     past = Past.read(tx.connection, task_id, asking.failed_run, takes_context=True)
@@ -80,6 +87,6 @@ def resume(tx: Transaction, task_id: str, asking: Asking, rewind: Rewind) -> Non
 
 
 def _stands(tx: Transaction, task_id: str, seen: Asking) -> bool:
-    """Whether neither a cancellation nor an answer has come since the caller has read the question."""
+    """Whether `seen` is still current: no cancellation and no answer has arrived since the caller read it."""
     (ending,) = tx.execute("SELECT ending FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
     return ending is None and find(tx.connection, task_id) == seen

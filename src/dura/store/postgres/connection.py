@@ -224,7 +224,10 @@ class ServerConnection:
             self.driver.close()
 
     def why_closed(self, error: Exception) -> tuple[str, str]:
-        """The message and the SQLSTATE, if any, with which the session has ended during a call of psycopg."""
+        """Return the message and the SQLSTATE with which the session ended during a call of psycopg.
+
+        The SQLSTATE is empty if there is none.
+        """
         code, message = self._fatal[0] if self._fatal else (getattr(error, "sqlstate", None), str(error))
         return message, code or ""
 

@@ -36,7 +36,7 @@ class TransactionTimeout(Unreachable, TooSlow):
 
 
 class CommitUnknownAfterTimeout(CommitUnknown, TooSlow):
-    """The server has ended such a session during its commit."""
+    """The server has ended the session during a commit, as the transaction was idle or open too long."""
 
 
 class AllInUse(StoreBusy):
@@ -110,8 +110,9 @@ def check_indexable(name: str, what: str) -> None:
 def unreachable(path: str, why: str, code: str = "") -> Unreachable:
     """The error for a connection that cannot be made, or that broke before a commit was sent.
 
-    `code` is the SQLSTATE, which libpq does not give for a failed attempt to connect. `why` may be translated,
-    so its words choose only the advice.
+    `code` is the SQLSTATE, which libpq does not give for a failed attempt to connect. The message `why` may
+    be in another language, so its words only choose the advice, except for PgBouncer's timeout (see
+    `_is_timeout`).
     """
     advice = "the password, in PGPASSWORD or ~/.pgpass" if "password" in why else "that the server runs"
     advice = f"Check the address, and {advice}"
@@ -165,5 +166,5 @@ def commit_unknown(path: str, why: str, code: str) -> CommitUnknown:
 
 def _is_timeout(code: str, message: str) -> bool:
     """Whether a session was ended because its transaction was idle or open for too long."""
-    # PgBouncer sends the code 08P01 with each of its errors, and never translates them.
+    # PgBouncer sends 08P01 with all its errors, so the message has to decide. It never translates messages.
     return code in ("25P03", "25P04") or (code == "08P01" and "transaction timeout" in message)

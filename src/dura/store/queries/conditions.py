@@ -93,7 +93,7 @@ ASKS_BEFORE_UNDO: Final = f"""
         SELECT 1 FROM waits u WHERE u.run_id = t.last_attempt_run AND u.step_name = '{UNDO_QUESTION}'
         AND u.question IS NOT NULL) IS NOT NULL)
 """  # noqa: S608 - a constant
-"""Whether the task `t` waits for the answer whether to resume or to undo its steps."""
+"""SQL for whether the task `t` is waiting to be told whether to resume or to undo its steps."""
 
 _STEP: Final = f"""
     CASE WHEN t.state IN ('completed', 'cancelled') THEN NULL
