@@ -18,7 +18,7 @@ from typing import Any, Literal
 
 import dura
 from dura import EventTimeout, GiveUp, Question, RetryAfter, StepFailed, TaskFailed
-from released.program import HAS_2_1, HAS_2_2, HAS_2_3, Calls, Case
+from released.program import HAS_2_1, HAS_2_2, HAS_2_3, HAS_2_4, Calls, Case
 from released.world import HOUR, MIDNIGHT, VALUE, until
 
 CASES: dict[str, Case] = {}
@@ -39,6 +39,7 @@ def case(
 case_of_2_1 = partial(case, possible=HAS_2_1)
 case_of_2_2 = partial(case, possible=HAS_2_2)
 case_of_2_3 = partial(case, possible=HAS_2_3)
+case_of_2_4 = partial(case, possible=HAS_2_4)
 
 
 @dataclass
@@ -742,3 +743,80 @@ async def urgent_task_gets_the_next_slot(c: Calls) -> None:
     for name, priority in {"first": 9, "plain": 0, "urgent": 5}.items():
         await c.spawn(c.tasks["in_line"].options(priority=priority), c.case, name)
     await c.step("hang", c.world.hang, c.case)
+
+
+# --- questions before undo steps, first claims and expectations of 2.4 ----------------------------------------------------
+
+case_that_asks = partial(case_of_2_4, options={"attempts": 1, "ask_before_undo": True})
+
+
+async def _charge_and_slip(c: Calls) -> None:
+    """Only the release has the bug."""
+    await c.do("charge")
+    await c.undo("refund")
+    if c.world.recording:
+        raise NameError("numbr")
+    await c.do("ship")
+
+
+@case_that_asks("charge", "ship", actions={"go": "decide again"})
+async def asking_and_resumed(c: Calls) -> None:
+    await _charge_and_slip(c)
+
+
+@case_that_asks("charge", "ship", actions={"unseen": "decide again"})
+async def resumed_under_the_release(c: Calls) -> None:
+    await _charge_and_slip(c)
+
+
+@case_that_asks("charge", "refund", state="failed", result="NameError", actions={"go": "decide fail"})
+async def asking_and_undone(c: Calls) -> None:
+    await _charge_and_slip(c)
+
+
+@case_that_asks("charge", "refund", state="cancelled", actions={"go": "cancel"})
+async def asking_and_cancelled(c: Calls) -> None:
+    await _charge_and_slip(c)
+
+
+@case_that_asks("charge", "ship stop", actions={"go": "decide again"})
+async def asking_in_a_block(c: Calls) -> None:
+    await c.in_block("stop", partial(_charge_and_slip, c))
+
+
+@case_that_asks("charge card", "refund", state="failed", result="GiveUp")
+async def failure_on_purpose_asks_nobody(c: Calls) -> None:
+    await c.do("charge")
+    await c.undo("refund")
+    try:
+        await c.do("card", GiveUp("declined"))
+    except StepFailed:
+        await c.upgrade()
+        raise
+
+
+@case_of_2_4(
+    "charge",
+    "ship",
+    actions={"go": "resume"},
+    options={"retry": dura.RetryStrategy(kind="fixed", base_seconds=0)},
+)
+async def resumed_without_its_undo_steps(c: Calls) -> None:
+    """The bug is above `on_failure`, so the release fails the task with `UndoFailed`."""
+    await c.do("charge")
+    if c.world.recording and c.world.now() > MIDNIGHT:
+        raise NameError("numbr")
+    await c.undo("refund")
+    await c.wait_for_event("early")
+    await c.do("ship")
+
+
+@case_of_2_4("charge", "refund", state="cancelled", spawned="killed", actions={"unseen": "cancel"})
+async def cancelled_in_its_first_step(c: Calls) -> None:
+    await c.undo("refund")
+    await c.step("charge", c.hang, "charge")
+
+
+@case_of_2_4("", "a", spawned="last", options={"expect": dura.Expect(start_within="1m")} if HAS_2_4 else {})
+async def expected(c: Calls) -> None:
+    await c.do("a")

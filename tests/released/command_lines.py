@@ -219,7 +219,20 @@ _SCRIPT_2_3 = f"""
     {_SCRIPT_2_2.strip()}
 """
 
+_SCRIPT_2_4 = f"""
+    dura task STORE @asking_and_resumed --json
+    dura why STORE @asking_and_resumed --json
+    dura answer STORE --filter step:dura.undo
+    dura answer STORE --filter name:async_asking_and_resumed again --yes --json
+    dura answer STORE --filter name:unknown again --yes --json
+    dura answer STORE @asking_and_undone fail --json
+    dura requeue STORE @resumed_without_its_undo_steps --no-undo --yes --json
+    dura requeue STORE @failed_undo --no-undo --yes --json
+    {_SCRIPT_2_3.strip()}
+"""
+
 _EARLIER_SCRIPTS = {
+    "2a0f60b4": _SCRIPT_2_3,
     "ce679442": _SCRIPT_2_2,
     "80f67b9": _SCRIPT_2_1,
     "11dd368": _SCRIPT_11DD368,
@@ -257,7 +270,7 @@ def outputs(folder: Path, release: str) -> dict[str, list[str]]:
         patch.dict(os.environ, XDG_CONFIG_HOME=str(folder)),
         patch.object(sys, "path", list(sys.path)),  # `dura replay` adds the working folder.
     ):
-        for line in map(str.strip, _EARLIER_SCRIPTS.get(release, _SCRIPT_2_3).strip().splitlines()):
+        for line in map(str.strip, _EARLIER_SCRIPTS.get(release, _SCRIPT_2_4).strip().splitlines()):
             code, printed = run(*(meanings.get(word, word) for word in line.split()))
             fields = _fields(json.loads(printed), "") if printed and "--json" in line else ()
             found[line] = [f"exit {code}", *sorted(set(fields))]

@@ -19,6 +19,9 @@ HAS_2_2 = hasattr(Context, "patched")
 HAS_2_3 = hasattr(getattr(dura, "FullTaskInfo", None), "replaced_by")
 """Whether it has those of dura 2.3."""
 
+HAS_2_4 = hasattr(dura, "Expect")
+"""Whether it has those of dura 2.4."""
+
 QUEUES = ("default", "killed", "crashing")
 
 
@@ -221,10 +224,14 @@ def act(app: Dura, world: World, cases: dict[str, Case], event: str) -> None:
                 app.engine.requeue_task(world.ids[name])
             case ["replace"]:
                 world.ids[name] = app.engine.requeue_task(world.ids[name]).task_id
+            case ["resume"]:
+                app.engine.requeue_task(world.ids[name], undo=False)
             case ["requeue", *step]:
                 app.engine.requeue_task(world.ids[name], from_step=step[0] if step else None)
             case ["answer", question]:
                 app.answer(world.ids[name], f"{question} at {event}", question=question, by="ada")
+            case ["decide", answer]:
+                app.answer(world.ids[name], answer, by="ada")
             case ["resolve"]:
                 app.answer(world.ids[name], {"result": f"found at {event}"}, by="ada")
             case ["give", step]:
