@@ -219,7 +219,7 @@ class Sandbox:
         return runs
 
     def _drain_unasked(self) -> int:
-        """Drain in immediate mode, unless an open transaction of dura holds the write lock."""
+        """Run the due tasks for `Sandbox(immediate=True)`, unless a transaction of dura is still open."""
         engines = list(self._engines.values())
         if any(each.database.in_transaction() for each in engines):
             return 0

@@ -57,7 +57,8 @@ def objection_to_resuming(connection: Connection, task_id: str, *, goes_back: bo
 def _has_called(connection: Connection, task_id: str, run_id: str, undo_steps: Sequence[str]) -> bool:
     """Whether the store shows a call of one of these undo steps.
 
-    `is_intact` alone does not tell, since the step of an `on_exit` block can run before its task fails.
+    `Ending.is_intact` only knows of calls after the task's failure. The step of an `on_exit` block can have run
+    before that failure, so this looks at the steps themselves.
     """
     outcomes = Past.read(connection, task_id, run_id, takes_context=True).by_step()
     # The remaining sources are left out, since they also list calls that were reached but never executed.

@@ -27,6 +27,7 @@ from dura.workers.maintenance.job_report import JobReport
 logger = logger_of("dura.workers")
 
 Turn = Callable[[], float | None]
+"""One execution of a periodic job. It may return the seconds until the next one is due."""
 
 Thread = Literal["leases", "scheduler", "upkeep", "cleanup"]
 """`leases` is the pool's main thread, whose jobs must be brief. `scheduler` has to be punctual. `upkeep` may take seconds.
@@ -91,7 +92,7 @@ JOBS: Final = (
 
 
 class _Failures(NamedTuple):
-    """The turns of a job that have failed in a row. The times are by the monotonic clock."""
+    """How often a job has failed in a row. The times are by the monotonic clock."""
 
     turns: int
     first_at: float

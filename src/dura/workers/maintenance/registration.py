@@ -103,8 +103,8 @@ class Registration:
         self._briefly(partial(self._write, patience, stopped=True), patience)
 
     def _begin(self) -> None:
-        # The runs that a dead pool has left behind show when it died. Prune now, before this pool's workers
-        # take those runs.
+        # A dead pool's time of death is read from the runs that it has left behind. Record that time now,
+        # because it is lost once this pool's workers take those runs.
         prune_pools(self._database, self._database.now())
         self._write()
 

@@ -172,8 +172,8 @@ def _retried(evidence: Evidence) -> list[_Scored]:
         if count == lately or (count > lately and each.failed_attempts):
             least = ENOUGH if completed < ENOUGH else TIMES + 1
             found.append((retried / _beyond_chance(odds * (completed + 1), least), facts))
-    # A score below 1 cannot begin a symptom. It may keep an existing symptom, but only while attempts still
-    # fail.
+    # A score below 1 is under the threshold for a new alarm. It may keep an existing alarm from ending, but
+    # only while attempts still fail.
     goes_on = any(each.failed_attempts for each in evidence.since(evidence.window))
     return [each for each in found if goes_on or each[0] >= 1]
 

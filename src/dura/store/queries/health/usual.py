@@ -89,7 +89,7 @@ def name_usual(tx: ReadTransaction, name: str) -> Usual:
 
 
 def series_of(tx: ReadTransaction, name: str) -> list[Period]:
-    """Return all periods of a name, the oldest first."""
+    """Return the recorded statistics of a task name, with one `Period` for each span of time, oldest first."""
     return series.periods_of(tx.rows(series.LATEST, (name, "", _ALL_PERIODS))) if tx.records_series else []
 
 
@@ -119,8 +119,8 @@ def usual_of(periods: Sequence[Period], edge: float) -> Usual:
     calm = (each for each in periods if each.waited_seconds < FELT_WAIT and each.owed < LINE + each.completed)
     calm_at = max((each.ended for each in calm), default=0.0)
     settled = [[each if each.ended <= calm_at else Period(0, 0) for each in hours] for hours in days]
-    # If tasks wait and have no steps, their time to run is only measured in the rare case that they did not
-    # have to wait. Those few durations are not typical.
+    # The store cannot tell how long every task has executed (see `TimedTask.is_measured`). If it can tell for
+    # only a few, their durations are not typical of the name.
     is_measured = total.ran.total() >= min(total.completed / 2, LINE)
     return Usual(
         completed=total.completed,
