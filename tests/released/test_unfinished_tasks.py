@@ -11,6 +11,10 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from dura import DurableEngine, Finding, Item
+from dura.monitor import Monitor
+from dura.presentation.problems.problem import Kind
+from dura.presentation.problems.verdict import problems, with_verdict
+from dura.records import Want
 from released import handlers
 from released.cases import CASES
 from released.dumps import restore
@@ -23,6 +27,7 @@ if TYPE_CHECKING:
     from postgres.server import LocalServer
 
 SINCE_2_2 = RELEASES[RELEASES.index("ce679442") :]
+SINCE_2_4 = RELEASES[RELEASES.index("2a0f60b4") + 1 :]
 
 
 @dataclass(frozen=True)
@@ -224,6 +229,21 @@ def test_a_stored_retention_holds_before_any_pool_has_started(
             engine.cleanup(timedelta(days=1))
             kept = rows(path, "SELECT task_name FROM tasks WHERE task_id IN (?, ?)", *ids.values())
             assert [name for (name,) in kept] == expected
+
+
+@pytest.mark.parametrize("release", SINCE_2_4)
+def test_a_stored_expectation_holds_before_any_pool_has_started(
+    path: Address, server: LocalServer | None, release: str
+) -> None:
+    restore(store_of(release, server), path)
+    world = World.load(store_of(release, server))
+    DurableEngine(path, clock=world.now).close()
+    for seconds, cases in ((30, []), (90, ["async_expected", "expected"])):
+        world.seconds = seconds
+        with Monitor(path, clock=world.now) as monitor:
+            found = problems(monitor.snapshot(with_verdict(Want(complete=True))), world.now())
+        late = {each.task_id for each in found if each.kind is Kind.UNMET_EXPECTATION}
+        assert late == {world.ids[case] for case in cases}
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -12,7 +12,7 @@ from typing import Any
 
 FIXTURES = Path(__file__).parents[1] / "fixtures"
 
-RELEASES = ("11dd368", "80f67b9", "9799747f", "ce679442", "2a0f60b4")
+RELEASES = ("11dd368", "80f67b9", "9799747f", "ce679442", "2a0f60b4", "a8cc78ec")
 """The commits whose stores have the tasks of cases.py, on both databases."""
 
 HOUR = 3600
