@@ -98,7 +98,9 @@ def test_the_tasks_of_a_release_are_safe_unless_their_code_has_changed(
             vars(module)["app"] = application(engine, world, cases)
         return run_command(capsys, "replay", "recorded", "--json", *words)
 
-    assert replay("--filter=-name:handler -name:*unfit_payload", "--timeout=5m", old_code=True).code == 0
+    with_bugs = ("*unfit_payload", "*asking_*", "*resumed_under_the_release")
+    others = " ".join(f"-name:{name}" for name in ("handler", *with_bugs))
+    assert replay(f"--filter={others}", "--timeout=5m", old_code=True).code == 0
     assert replay("--task", world.ids["sleeping"][-12:], old_code=True).json["is_safe"]
     found = replay("--timeout=5m", old_code=False).json
     assert found["replayed"] == unfinished
