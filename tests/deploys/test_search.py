@@ -48,6 +48,7 @@ QUICK_SEEDS: Final = (
     734817,
     735021,
     868818,
+    494517061,
 )
 """The last ones have rare histories."""
 SERVER_PROGRAMS: Final = 20 if SOAK else 4

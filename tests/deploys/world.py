@@ -133,8 +133,9 @@ class Run:
         """Its latest calls, without those that have lost a race before them."""
         self.registered: set[Place] = set()
         self.has_crashed = False
-        self.has_called_a_step = False
-        """Since the last call that an earlier run had finished."""
+        self.finished_before = frozenset(life.finished)
+        self.new_step: Place | None = None
+        """The latest step that it has called since the last call that an earlier run had finished."""
 
     @contextmanager
     def __call__(self, node: int, *rounds: int) -> Iterator[Call]:
@@ -147,7 +148,7 @@ class Run:
             self.life.finished.add(place)
             raise
         finally:
-            self.has_called_a_step &= is_new
+            self.new_step = self.new_step if is_new else None
         if self.life.is_cancelled:
             return  # The call may have been skipped.
         self.life.finished.add(place)
@@ -168,7 +169,7 @@ class Run:
             return answer
         life, place = self.life, Place(node, rounds)
         is_first = place not in life.patches
-        self.has_called_a_step &= is_first
+        self.new_step = self.new_step if is_first else None
         expected = self._model(place) if is_first else life.patches[place]
         if expected is not None:
             self.world.patches_checked[expected] += is_first
@@ -182,7 +183,7 @@ class Run:
     def _model(self, patch: Place) -> bool | None:
         """True right after a new step, or if all that the task has done comes before this place. False if it has been beyond it."""
         life, program = self.life, self.program
-        if self.has_called_a_step and not program.is_in_branch(patch.node):
+        if self._follows_new_step(patch) and not program.is_in_branch(patch.node):
             return True
         if not self.world.has_only_safe_edits:
             return None
@@ -197,6 +198,14 @@ class Run:
         if beside or later_patches or begun or life.is_cancelled or ends_with_removed(program, past):
             return None
         return True
+
+    def _follows_new_step(self, patch: Place) -> bool:
+        """The step of an `on_exit` is replayed outside of `at`, so its stored outcome is looked for here."""
+        program, new = self.program, self.new_step
+        exits = self.registered & self.finished_before
+        return new is not None and not any(
+            program.precedes(each, patch) and not program.precedes(each, new) for each in exits
+        )
 
     def interrupt(self) -> None:
         """Let the test stop the pool. After a crash, the run writes nothing more, and stays `running`."""
@@ -271,7 +280,7 @@ class Call:
         run = self.run
         if run.is_dry:
             run.world.faults.append(f"the dry run has called the step at {self.place}")
-        run.has_called_a_step = True
+        run.new_step = self.place
         run.life.called.add(current_context().current_step.name)
         run.life.tries[self.place] += 1
         return run.life.tries[self.place]
