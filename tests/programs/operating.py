@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import Context as Variables
 from datetime import timedelta
@@ -24,7 +24,7 @@ from dura.actions.request import Target
 from dura.actions.tasks import Cancel, PlannedRequest, Requeue, SetResult
 from dura.errors import ActionRefused
 from dura.records import OpenQuestion
-from dura.records.plans import Plan
+from dura.records.plans import Plan, TaskPlan
 from dura.states import TERMINAL
 from dura.testing import Sandbox
 from programs.families import generate
@@ -216,12 +216,17 @@ class World:
             if (plan := self.act(_requeue(task_id))) is None:
                 self.finish_undoing()
             self.settle()
-            for each in () if plan is None else (*plan.family, plan.task):
-                if each.remedy is not None and each.task_id in self.having("failed"):
-                    if self.act(_requeue(each.task_id, *each.remedy), is_advice=True) is None:
-                        self.finish_undoing()
-                    self.settle()
+            self.follow_advice(() if plan is None else (*plan.family, plan.task))
         self.write("end", job=task_id)
+
+    def follow_advice(self, plans: Iterable[TaskPlan]) -> None:
+        """Apply the remedies of tasks that have failed again, and those that the new plans give for descendants."""
+        for each in plans:
+            if each.remedy is not None and each.task_id in self.having("failed"):
+                if (plan := self.act(_requeue(each.task_id, *each.remedy), is_advice=True)) is None:
+                    self.finish_undoing()
+                self.settle()
+                self.follow_advice(() if plan is None else plan.family)
 
     def finish_undoing(self) -> None:
         """Follow the advice of a refusal, which names the task to requeue first."""
