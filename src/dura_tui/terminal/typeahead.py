@@ -108,11 +108,7 @@ class Typeahead(App[None]):
         await self._take_next()
 
     def drop_rest_of_text(self) -> None:
-        """Wait a moment, and tell whether the key that is being handled is held down or begins a longer text.
-
-        Call this only from a widget. The app itself must not wait, since it has to queue the following keys
-        meanwhile.
-        """
+        """If the key that is being handled is a character of a pasted text, ignore the rest of that text."""
         self._drops_rest = True
 
     async def text_goes_on(self) -> bool:
