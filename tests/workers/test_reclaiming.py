@@ -67,8 +67,9 @@ def test_the_claim_of_an_idle_worker_renews_the_leases_of_its_pool(
             pinged = ping.spawn()
             state = partial(rows, path, "SELECT 1 FROM tasks WHERE state = 'completed'")
             wait_until(state)
-            [(end,)] = rows(path, "SELECT claim_expires_at FROM runs WHERE state = 'running'")
-            assert end > app.engine.database.now()
+            # On a server, a check skips a run that another thread has locked, and a later claim renews the lease.
+            renewed = "SELECT 1 FROM runs WHERE state = 'running' AND claim_expires_at > ?"
+            wait_until(partial(rows, path, renewed, app.engine.database.now()))
         finally:
             over.set()
         handle.result(timeout=60), pinged.result(timeout=60)
