@@ -22,7 +22,7 @@ ANNOUNCE = '    ctx.step("announce", app.emit, f"placed:{order_id}")\n'
 
 
 @pytest.mark.parametrize("first_step", ["", ANNOUNCE], ids=["as printed", "with emit as a step"])
-@pytest.mark.parametrize("release", ["11dd368", "d42fff8", "3d700cba", "d281aee7"])
+@pytest.mark.parametrize("release", ["11dd368", "d42fff8", "3d700cba", "d281aee7", "7d50e732"])
 def test_waiting_orders_finish_and_no_effect_is_repeated(
     release: str, first_step: str, path: Address, tmp_path: Path
 ) -> None:

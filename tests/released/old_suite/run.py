@@ -19,7 +19,7 @@ from released import history
 from released.old_suite.pruning import fingerprints, prune
 from released.world import FIXTURES
 
-RELEASES = {"d281aee7": "2a0f60b4", "3d700cba": "ce679442", "d42fff8": "80f67b9"}
+RELEASES = {"7d50e732": "a8cc78ec", "d281aee7": "2a0f60b4", "3d700cba": "ce679442", "d42fff8": "80f67b9"}
 """The newest first, each with the commit at which its interface was recorded."""
 
 REPEATED = "a later release has the same test"
