@@ -254,7 +254,7 @@ class StoreNeedsUpgrade(StoreError):
 class StoreTooNew(StoreError):
     """A newer version of dura has written or upgraded the store. The call has written nothing.
 
-    Upgrade dura, and restart the program.
+    A pool stops with this error. Upgrade dura, and restart the program.
     """
 
 

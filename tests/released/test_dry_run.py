@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 import shutil
 import sys
 from contextlib import closing
@@ -12,7 +14,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from cli.shop import Done, run_command
-from dura import DurableEngine
+from dura import Dura, DurableEngine
 from dura.app.dry_run.isolation import read_only_engine, task_ids
 from dura.records.outcomes import History
 from dura.store.operations.history import read_history
@@ -75,6 +77,28 @@ def test_an_old_store_is_read_as_its_upgrade_would_be(
         assert ids == sorted(task_ids(reader)[1]) != []
         assert seen == (histories(upgraded, ids), upgraded.task_counts_by_state())
         assert seen == (histories(reader, ids), reader.task_counts_by_state())
+
+
+@pytest.mark.parametrize(("upgrade", "effect"), [(True, "upgrades it"), (False, "cannot open it")])
+def test_the_command_asks_for_an_upgrade_until_its_advice_is_followed(
+    path, server, upgrade, effect, capsys, monkeypatch
+):
+    restore(store_of("11dd368", server), path)
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    monkeypatch.setitem(sys.modules, "recorded", module := ModuleType("recorded"))
+
+    def replay():
+        module.app = Dura(path, upgrade=upgrade)
+        return run_command(capsys, "replay", "recorded", "--json", "--filter=name:none")
+
+    before = replay()
+    assert (before.code, before.json["needs_upgrade"]) == (0, True)
+    assert effect in before.err
+    [advice] = re.findall(r"`dura (upgrade .+)`", before.err)
+    assert run_command(capsys, *shlex.split(advice)).code == 0
+    after = replay()
+    assert (after.code, after.json["needs_upgrade"]) == (0, False)
+    assert "older format" not in after.err
 
 
 @pytest.mark.parametrize("release", RELEASES)

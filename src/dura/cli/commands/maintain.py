@@ -246,7 +246,8 @@ def _upgrade_arguments(parser: ArgumentParser) -> None:
     name="upgrade",
     about=(
         "Upgrades a store of an older version in one transaction, and reports what it has changed. Stop all "
-        "programs that use the store first.\n\n"
+        "programs that use the store first, because they cannot write afterwards. The report names the pools "
+        "that were still running. A store of dura 2.4.0 or later needs no upgrade.\n\n"
         "A store that was upgraded from 1.3.0, or restored from a .dump, reuses free space, but does not "
         "shrink until you have used --compact once."
     ),

@@ -19,7 +19,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 
 from dura.address import without_password
 from dura.clock import Clock, microseconds, present, system_clock
-from dura.errors import StoreError, StoreMoved
+from dura.errors import StoreError, StoreMoved, StoreTooNew
 from dura.log import logger_of
 from dura.records import Finding
 from dura.records.write_faults import WriteCause
@@ -255,8 +255,10 @@ class Backend(ABC):
         return isinstance(error, StoreError) and error.disconnected and error.path == self.path
 
     def was_unavailable(self, error: BaseException) -> bool:
-        """Whether the error comes from a broken connection to this store, or from a copy that has closed it."""
-        return self.was_disconnected(error) or (isinstance(error, StoreMoved) and error.path == self.path)
+        """Whether the error comes from a broken connection to this store, or from a copy or an upgrade that has closed it."""
+        return self.was_disconnected(error) or (
+            isinstance(error, StoreMoved | StoreTooNew) and error.path == self.path
+        )
 
     @abstractmethod
     def watcher(self) -> AbstractContextManager[Watcher]:

@@ -58,7 +58,7 @@ def is_outage(database: Backend, error: BaseException, run_id: str, progress: ob
     """
     if not database.was_unavailable(error):
         return False
-    if type(error) is StoreBusy or isinstance(error, StoreMoved):
+    if type(error) is StoreBusy or isinstance(error, StoreMoved | StoreTooNew):
         return True  # The call has waited for the store in vain.
     if isinstance(error, TooSlow):
         return False
