@@ -2,18 +2,34 @@
 
 from __future__ import annotations
 
+import io
+import os
+import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from dura import DurableEngine
-from dura.store.sqlite import schema
-from dura.system.files import shared_mount
+from dura.store.sqlite import schema, wal
+from dura.system.files import shared_file_system, shared_mount
 from support.waiting import with_own_disks
 
 
 def test_every_kind_of_cleanup_works_on_a_full_disk(tmp_path: Path) -> None:
     with_own_disks(Path(__file__).with_name("filled_disk.py"), tmp_path, within=120)
+
+
+@pytest.mark.posix(reason="permissions on Windows are not modes")
+@pytest.mark.parametrize("mode", [0o600, 0o660])
+def test_the_reserve_has_the_mode_of_its_store(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: int
+) -> None:
+    path = tmp_path / "shop.db"
+    DurableEngine(path, mode=mode).close()
+    monkeypatch.setattr(wal, "room", lambda _: (3 << 20, wal._PARTS_OF_DISK << 20))
+    wal.Reserve(str(path)).keep()
+    assert (tmp_path / "shop.db-dura-reserve").stat().st_mode & 0o777 == mode
 
 
 @pytest.mark.parametrize(
@@ -31,6 +47,21 @@ def test_a_mount_is_found_by_its_device(kind: str, is_shared: bool) -> None:
     )
     assert shared_mount(mounts, "0:42") == (kind if is_shared else None)
     assert shared_mount(mounts, "0:4") is None
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has this table of mounts")
+@pytest.mark.parametrize(
+    ("kind", "major", "is_shared"), [("fuse.prl_fsd", 0, True), ("lustre", 1273, True), ("ext4", 8, False)]
+)
+def test_the_type_of_a_mount_decides_whatever_its_device_number(
+    kind: str, major: int, is_shared: bool
+) -> None:
+    mounts = io.StringIO(f"31 30 {major}:42 / /data rw - {kind} source rw\n")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dura.system.files.open", lambda *_, **__: mounts, raising=False)
+        patch.setattr(os, "stat", lambda _: SimpleNamespace(st_dev=os.makedev(major, 42)))
+        found = shared_file_system("/data")
+    assert found == (kind if is_shared else None)
 
 
 def test_a_store_in_a_shared_folder_works_and_is_warned_of_once(

@@ -20,7 +20,7 @@ _SHARED: Final = frozenset({
     # Docker Desktop, OrbStack, Podman, Colima and WSL.
     "virtiofs", "9p", "fakeowner", "grpcfuse", "osxfs", "drvfs",
     # The shared folders of VirtualBox, VMware and Parallels.
-    "vboxsf", "vmhgfs", "vmhgfs-fuse", "prl_fs",
+    "vboxsf", "vmhgfs", "vmhgfs-fuse", "prl_fs", "prl_fsd",
     # Network file systems.
     "nfs", "nfs4", "cifs", "smb3", "smbfs", "afs", "ceph", "glusterfs", "lustre", "gpfs", "sshfs", "davfs", "rclone", "s3fs", "gcsfuse",
 })  # fmt: skip
@@ -104,10 +104,8 @@ def shared_file_system(folder: str) -> str | None:
         return _shared_on_macos(folder)
     else:
         device = os.stat(folder).st_dev
-        if os.major(device):
-            return None  # The file system is on a block device.
         with open("/proc/self/mountinfo", encoding="utf-8", errors="replace") as mounts:
-            return shared_mount(mounts.read(), f"0:{os.minor(device)}")
+            return shared_mount(mounts.read(), f"{os.major(device)}:{os.minor(device)}")
 
 
 def shared_mount(mounts: str, device: str) -> str | None:

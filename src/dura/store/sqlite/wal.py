@@ -22,7 +22,7 @@ from typing import Final
 
 from dura.errors import StoreError, raised_by_dura
 from dura.store.sqlite.connections import Connections, execute_when_free
-from dura.system.files import READ_BYTES, read_at, room
+from dura.system.files import READ_BYTES, read_at, room, set_mode
 
 _FULL_PAGES: Final = 1000
 """Pages in the log at which a checkpoint is due; SQLite's own default."""
@@ -206,6 +206,7 @@ class Reserve:
             with open(self._file, "xb", buffering=0) as file:
                 # The bytes are random, because a file system that compresses would use no space for zeros.
                 file.writelines(os.urandom(_BLOCK_BYTES) for _ in range(size // _BLOCK_BYTES))
+                set_mode(file.fileno(), os.stat(self._store).st_mode & 0o777)
 
 
 def _has_pages(log: int, pages: int) -> bool:
