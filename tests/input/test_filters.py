@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from dura.errors import InvalidFilter
 from dura.filters import FIELDS, TASK_FIELDS, parse, to_line
+from dura.filters.writing import marked
 from dura.records import Condition
 
 READ: tuple[tuple[str, tuple[Condition, ...]], ...] = (
@@ -88,6 +89,19 @@ def test_a_line_that_means_nothing_is_refused_at_the_very_token(line: str, token
     with pytest.raises(InvalidFilter, match=words) as refused:
         parse(line)
     assert line[refused.value.start : refused.value.end] == token
+
+
+@pytest.mark.parametrize(
+    ("line", "wrong"),
+    [("x" * 4000 + "y" * 56_000, "y" * 100), ("a " * 400 + "age>soon" + " b" * 400, "soon")],
+    ids=["too long", "wrong in the middle"],
+)
+def test_an_error_shows_only_the_wrong_part_of_a_long_filter(line: str, wrong: str) -> None:
+    with pytest.raises(InvalidFilter) as refused:
+        parse(line)
+    _, shown, marks = marked(line, refused.value).splitlines()
+    assert shown[marks.index("^") : len(marks)] == wrong
+    assert (shown[:5], shown[-3:], len(shown)) == ("  ...", "...", 208)
 
 
 def test_a_list_without_fields_has_free_text_alone() -> None:

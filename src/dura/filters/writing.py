@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from typing import Final
 
 from dura.errors import InvalidFilter
 from dura.filters.fields import (
@@ -19,6 +20,9 @@ from dura.filters.reading import LATER_FIELDS, LIKE_A_TERM, Parser, in_quotes, p
 from dura.records import Condition
 from dura.text.durations import exact_duration
 from dura.text.shown_time import in_zone
+
+_CONTEXT: Final = 100
+"""The characters of a filter that an error shows on each side of the mistake."""
 
 
 def to_line(conditions: Iterable[Condition], fields: Sequence[str] = TASK_FIELDS) -> str:
@@ -63,11 +67,17 @@ def why_nothing(conditions: Iterable[Condition], fields: Sequence[str] = TASK_FI
 
 
 def marked(line: str, error: InvalidFilter) -> str:
-    """Return the error in three lines: its message, the filter, and a mark below the part that is wrong."""
+    """Return the error in three lines: its message, the filter, and a mark below the part that is wrong.
+
+    Of a long filter, only the surroundings of the first wrong character are shown.
+    """
+    first, last = max(error.start - _CONTEXT, 0), error.start + _CONTEXT
+    before = ("..." if first else "") + line[first : error.start]
+    rest = line[error.start : last] + ("..." if len(line) > last else "")
     shown = "".join(
-        character if character.isprintable() else "\N{REPLACEMENT CHARACTER}" for character in line
+        character if character.isprintable() else "\N{REPLACEMENT CHARACTER}" for character in before + rest
     )
-    return f"{error}\n  {shown}\n  {' ' * error.start}{'^' * max(error.end - error.start, 1)}"
+    return f"{error}\n  {shown}\n  {' ' * len(before)}{'^' * max(min(error.end, last) - error.start, 1)}"
 
 
 def texts(conditions: Iterable[Condition]) -> list[str]:
