@@ -10,7 +10,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import islice
-from os.path import commonprefix
 from typing import Final, NamedTuple, Protocol
 
 from dura.presentation.cells import FAINT, Cell
@@ -18,7 +17,7 @@ from dura.presentation.table import CellContext
 from dura.records import Snapshot
 from dura.redaction import MARK
 from dura.stored_json.notes import text_without_notes
-from dura.text.display import printable
+from dura.text.display import common_prefix, printable
 
 _Path = tuple[str | int, ...]
 """The keys that lead to a value; a number for a place in a list."""
@@ -92,7 +91,7 @@ class Differences:
                     continue
                 if parameter is None:
                     parameter = known[path] = _Parameter(texts[0], max(map(len, texts)) > _SHORT)
-                parameter.prefix = commonprefix([parameter.prefix, *texts])  # noqa: RUF071 - not paths
+                parameter.prefix = common_prefix([parameter.prefix, *texts])
                 parameter.spread = max(parameter.spread, (len(values) - 1).bit_length())
 
     def tell_apart(self, task: Listed) -> bool:

@@ -92,6 +92,12 @@ def _escape(character: str) -> str:
     return f"\\u{code:04x}" if code < 0x10000 else f"\\U{code:08x}"
 
 
+def common_prefix(texts: list[str]) -> str:
+    """Return the longest text with which all of these begin. There must be at least one."""
+    first, last = min(texts), max(texts)
+    return next((first[:index] for index, each in enumerate(first) if each != last[index]), first)
+
+
 def short_id(identifier: str) -> str:
     """Return the last eight characters of an id, which are random; the first ones depend on the time."""
     return printable(identifier[-8:])

@@ -167,9 +167,8 @@ def _schema_of_fields(cls: type, fields: list[Field]) -> Schema:
     found: Schema = {"type": "object", "title": cls.__name__, "properties": properties}
     found["required"] = [field.name for field in fields if field.required]
     text = vars(cls).get("__doc__")
-    if text and not text.startswith(
-        f"{cls.__name__}("
-    ):  # The generated docstring of a dataclass that has none.
+    # A dataclass without a docstring gets its signature, or since Python 3.15 a descriptor that makes it.
+    if isinstance(text, str) and text and not text.startswith(f"{cls.__name__}("):
         found["description"] = inspect.cleandoc(text)
     return found
 
