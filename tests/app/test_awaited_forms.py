@@ -13,6 +13,7 @@ EXPRESSIONS = [
     "{}", "({} or no)", "(no or {})", "({} and yes)", "(yes and {})", "(yes and {} or no)", "({} if yes else no)",
     "(no if no else {})", "(yes if {} else no)", "(y := {})", "[{}, not no][0]", "({}, 1 == yes)[0]", "(not {})",
     "({} == 1)", "({} in (1, 2))", "(taker == {})", "[z for z in [{}] if z][0]", "(lambda z: z)({})",
+    "({} is False)",
 ]  # fmt: skip
 
 STATEMENTS = [
@@ -20,7 +21,7 @@ STATEMENTS = [
     "x = {}\nx and await x", "x = {}\nif x:\n    await locals()['x']", "x = w = {}\nif x:\n    await w",
     "x, w = {}, no\nawait (w or x or w)", "if x := {}:\n    await x",
     "match {}:\n    case 1:\n        pass\n    case x if x:\n        await x",
-    "x = {}\ntry:\n    assert x\nfinally:\n    await x",
+    "x = {}\ntry:\n    assert x\nfinally:\n    await x", "x = {}\nif x is not False:\n    await x",
 ]  # fmt: skip
 
 
@@ -70,7 +71,14 @@ def test_a_coroutine_that_runs_is_never_blamed(statement):
     [
         "ctx.step()", "return ctx.step() and yes", "return not ctx.step()", "return ctx.step() == 1",
         "if no or ctx.step() or no:\n    return 1", "x = ctx.step()\nreturn x and yes", "assert ctx.step()",
+        "return ctx.step() == False", "return ctx.step() != ''", "return ctx.step() == -1", "return ctx.step() is False",
+        "if ctx.step() is not True:\n    return 1", "x = ctx.step()\nreturn x is True",
     ],
 )  # fmt: skip
 def test_a_coroutine_that_is_certainly_lost_is_blamed(body):
     assert judged(body).is_blamed
+
+
+@pytest.mark.parametrize("body", ["return ctx.step() is None", "x = ctx.step()\nreturn x is not None"])
+def test_a_test_for_none_is_not_blamed(body):
+    assert not judged(body).is_blamed

@@ -58,6 +58,11 @@ async def compared(ctx, pay):
         pay()
 
 
+async def compared_by_identity(ctx, pay):
+    if ctx.ask("ok", "Pay?") is not False:
+        pay()
+
+
 async def kept_for_a_condition(ctx, pay):
     approved = ctx.ask("ok", "Pay?")
     if approved:
@@ -79,7 +84,7 @@ async def in_a_branch(ctx, pay):
     [
         (dropped, "sleep"), (dropped_in_a_scope, "step"), (in_a_condition, "ask"), (negated, "poll"),
         (in_a_chain, "wait_for_event"), (compared, "receive"), (kept_for_a_condition, "ask"), (caught, "restart"),
-        (in_a_branch, "sleep"),
+        (in_a_branch, "sleep"), (compared_by_identity, "ask"),
     ],
 )  # fmt: skip
 def test_a_call_that_is_dropped_or_tested_fails_before_the_next_line(sandbox, app, done, body, method):

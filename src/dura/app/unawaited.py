@@ -1,7 +1,8 @@
 """Finds the calls whose coroutine is dropped or tested, and so can never be awaited.
 
 Python only warns of such a coroutine, and too late to stop the next line. So the caller's bytecode is read, once per
-function. A coroutine that is passed on, closed, or put into a variable that is never read is left alone.
+function. A coroutine that is passed on, closed, or put into a variable that is never read is left alone, and so is all
+code on a Python whose instructions may have other meanings.
 """
 
 from __future__ import annotations
@@ -15,10 +16,12 @@ from types import CodeType, FrameType, FunctionType
 from typing import Any, Final, NamedTuple, TypeVar, cast
 from weakref import ref
 
+from dura.system.interpreter import is_known_python
+
 M = TypeVar("M", bound=Callable[..., Any])
 
 _TESTS: Final = ("_IF_FALSE", "_IF_TRUE", "_IF_FALSE_OR_POP", "TO_BOOL", "UNARY_NOT")
-"""The suffixes of the instructions that test a value's truth, in Python 3.11 to 3.14.
+"""The suffixes of the instructions that test a value's truth, in Python 3.11 to 3.15.
 
 Tests for `is None` are left out, because the coroutine may still be awaited after such a test.
 """
@@ -69,6 +72,8 @@ def _wasted_calls(code: CodeType) -> dict[int, set[Any]]:
     Each has the names in the expression that is called. They tell a method's own call from a call of code in C that
     calls the method, as in `calls.extend(map(ctx.sleep, ...))`.
     """
+    if not is_known_python():
+        return {}
     instructions = list(_instructions(code))
     names: dict[object, set[Any]] = {}
     only_tested: dict[str, bool] = {}
@@ -98,7 +103,9 @@ def _is_test(following: list[_Instruction]) -> bool:
     match [each.name for each in following]:
         case ["COPY", "TO_BOOL", jump] | ["COPY", jump, *_]:
             return jump.endswith("_IF_FALSE")
-        case ["LOAD_CONST" | "LOAD_SMALL_INT", operation, *_]:
+        case ["LOAD_CONST" | "LOAD_COMMON_CONSTANT", "IS_OP", *_]:
+            return type(following[0].argument) is bool
+        case ["LOAD_CONST" | "LOAD_COMMON_CONSTANT" | "LOAD_SMALL_INT", operation, *_]:
             return operation in ("COMPARE_OP", "CONTAINS_OP")
         case _:
             return following[0].name.endswith(_TESTS)

@@ -13,6 +13,8 @@ from dis import opname
 from types import FrameType
 from typing import Any, Final
 
+from dura.system.interpreter import is_known_python
+
 _MOST_ARGUMENTS: Final = {
     "time": 0, "time_ns": 0, "localtime": 0, "gmtime": 0, "ctime": 0, "asctime": 0, "strftime": 1,
 }  # fmt: skip
@@ -58,6 +60,8 @@ def _is_frozen_clock(frame: FrameType) -> bool:
 
 
 def _arguments(frame: FrameType) -> int | None:
-    """How many arguments the frame's present call has; None if it unpacks them. A profiler is not given them."""
+    """How many arguments the frame's present call has; None if that is unknown. A profiler is not given them."""
+    if not is_known_python():
+        return None
     instruction, argument = frame.f_code.co_code[frame.f_lasti : frame.f_lasti + 2]
     return argument if opname[instruction] == "CALL" else None

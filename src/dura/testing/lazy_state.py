@@ -12,6 +12,7 @@ from inspect import unwrap
 from types import CellType, CodeType, FunctionType
 from typing import NamedTuple
 
+from dura.system.interpreter import is_known_python
 from dura.testing.object_graph import UNSET, Parts, Reached
 
 
@@ -51,6 +52,8 @@ def lazily_filled(reached: Reached, now: Parts, around: Iterable[Reached]) -> se
     dicts = {
         name for name, label in labels.items() if type(now[label]) is dict and now[label] is before.get(label)
     }
+    if not is_known_python():
+        return {labels[name] for name in filled | dicts}  # Any of them may be lazy.
     functions = [*_methods(kind), *(each.value for each in around)]
     uses = [(each.__name__, _uses(each.__code__)) for each in functions if type(each) is FunctionType]
     for _, tester in uses:

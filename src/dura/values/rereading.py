@@ -7,15 +7,18 @@ it raises for a value that it has accepted before, the instance is made from its
 
 from __future__ import annotations
 
+import ast
 import dataclasses
 import dis
+import inspect
 from collections.abc import Callable
 from contextvars import ContextVar, copy_context
 from itertools import pairwise
 from types import CodeType
 from typing import Any, Final, NamedTuple, TypeVar
 
-from dura.errors import Unfit
+from dura.errors import Unfit, raised_by_dura
+from dura.system.interpreter import is_known_python
 
 R = TypeVar("R")
 
@@ -107,6 +110,8 @@ def _only_uses(code: CodeType, names: set[str]) -> bool:
     """Whether one of `names` follows every use of `self`, as in `self.size` or `setattr(self, "size", 0)`."""
     if not code.co_argcount or (own := code.co_varnames[0]) in code.co_cellvars:
         return False
+    if not is_known_python():
+        return _source_only_uses(code, own, names)
     for this, after in pairwise(dis.get_instructions(code)):
         # Since Python 3.13, one instruction may load two variables.
         loaded = this.argval if type(this.argval) is tuple else (this.argval,)
@@ -115,3 +120,20 @@ def _only_uses(code: CodeType, names: set[str]) -> bool:
             if own in loaded[:-1] or not is_name:
                 return False
     return True
+
+
+def _source_only_uses(code: CodeType, own: str, names: set[str]) -> bool:
+    """Read the same from the source. A guess would either fail a correct task or give it an incomplete value."""
+    try:
+        nodes = list(ast.walk(ast.parse(f"if True:\n{inspect.getsource(code)}")))  # A method is indented.
+    except raised_by_dura(OSError, SyntaxError):
+        return False
+    uses: set[ast.AST] = {each for each in nodes if isinstance(each, ast.Name) and each.id == own}
+    for each in nodes:
+        match each:
+            case ast.Attribute(owner, name) | ast.Call(args=[owner, ast.Constant(str(name)), *_]):
+                if name in names:
+                    uses.discard(owner)
+            case _:
+                pass
+    return not uses

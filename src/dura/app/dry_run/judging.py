@@ -228,7 +228,7 @@ class _Judging:
             last = last.tb_next
         if last is None or not self._trace.own.has(last.tb_frame):
             return False
-        return last.tb_frame.f_code.co_code[last.tb_lasti] == opmap["RAISE_VARARGS"]
+        return last.tb_frame.f_code.co_code[last.tb_lasti] == opmap.get("RAISE_VARARGS")
 
     def _in_order(self) -> list[str]:
         """The unreached calls; the open ones last."""

@@ -1,0 +1,87 @@
+"""On a Python that dura does not know yet, no correct task fails for its bytecode."""
+
+import dis
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from dura import AsyncContext, Context
+from dura.errors import Unfit
+from dura.system import interpreter
+from dura.testing import clock_reads
+from dura.values import codec_of
+from dura.values.rereading import reread
+
+OTHER_MEANINGS = {"GET_AWAITABLE": "POP_TOP", "LOAD_CONST": "LOAD_LITERAL", "STORE_ATTR": "SET_MEMBER"}
+
+
+@pytest.fixture(autouse=True)
+def later_python(monkeypatch):
+    read = dis.get_instructions
+
+    def renamed(code):
+        return (each._replace(opname=OTHER_MEANINGS.get(each.opname, each.opname)) for each in read(code))
+
+    monkeypatch.setattr(interpreter, "_NEWEST", (3, 0))
+    monkeypatch.setattr(dis, "get_instructions", renamed)
+    monkeypatch.setattr(clock_reads, "opname", [])
+
+
+def test_an_awaited_call_is_not_taken_for_a_dropped_one(app, sandbox):
+    @app.task
+    async def job(ctx: AsyncContext) -> int:
+        return await ctx.step("count", int, "3")
+
+    assert sandbox.check_replay(job).result() == 3
+
+
+def test_a_client_may_log_in_at_its_first_use(app, sandbox):
+    class Client:
+        def __init__(self):
+            self.token, self.headers = None, {}
+
+        def send(self):
+            if not self.token:
+                self.token = self.headers["Authorization"] = "secret"
+
+    @app.task
+    def job(ctx: Context) -> None:
+        client = Client()
+        ctx.step("first", client.send)
+        ctx.step("second", client.send)
+
+    assert sandbox.check_replay(job).status() == "completed"
+
+
+def test_a_task_may_convert_a_given_time(app, sandbox):
+    @app.task
+    def job(ctx: Context) -> int:
+        return ctx.step("year", int, time.gmtime(0).tm_year)
+
+    assert sandbox.check_replay(job).result() == 1970
+
+
+@dataclass(frozen=True)
+class Upload:
+    path: str
+    size: int
+
+    def __post_init__(self):
+        object.__setattr__(self, "size", Path(self.path).stat().st_size)
+
+
+@dataclass
+class Letter:
+    path: str
+
+    def __post_init__(self):
+        self.content = Path(self.path).read_bytes()
+
+
+def test_a_value_whose_file_is_gone_is_read_only_if_it_lacks_no_attribute(tmp_path):
+    gone = str(tmp_path / "gone")
+    assert reread(codec_of(Upload).load, {"path": gone, "size": 3}, "it").size == 3
+    with pytest.raises(Unfit, match="runs whenever the value is read"):
+        reread(codec_of(Letter).load, {"path": gone}, "it")
