@@ -88,9 +88,20 @@ exiting.wait_for_threads = poll_for_threads
 runpy.run_path("hanging.py", run_name="__main__")
 """
 
+_ON_A_LATER_PYTHON = """
+import runpy
+from dura.system import interpreter
+from dura.workers import exiting
+interpreter._NEWEST = (3, 0)
+{}
+runpy.run_path("hanging.py", run_name="__main__")
+"""
+
 
 @pytest.mark.parametrize(
-    "program", [["hanging.py"], ["-c", _WITHOUT_TIMER]], ids=["as it is", "as on Windows"]
+    "program",
+    [["hanging.py"], ["-c", _WITHOUT_TIMER], ["-c", _ON_A_LATER_PYTHON.format("")]],
+    ids=["as it is", "as on Windows", "on a later Python"],
 )
 def test_a_program_keeps_its_own_threads_exit_handlers_and_exit_code(
     tmp_path: Path, program: list[str]
@@ -100,6 +111,16 @@ def test_a_program_keeps_its_own_threads_exit_handlers_and_exit_code(
         code, output, log = end_of(process)
     assert (code, output) == (7, ["returned", "thread", "atexit"])
     assert "forgotten" in log.partition("threads that tasks have left")[2]
+
+
+def test_a_worker_exits_on_a_python_whose_wait_for_threads_cannot_be_wrapped(tmp_path: Path) -> None:
+    program = _ON_A_LATER_PYTHON.format("exiting._threading, exiting._WATCHDOG_SECONDS = {}, 0")
+    with working(tmp_path, ["joined_thread"], "-c", program, "run beside a thread", "0") as process:
+        ask_to_stop(process.pid)
+        code, output, log = end_of(process)
+    assert (code, output) == (1, ["returned", "thread"])
+    assert "ends by force" in log
+    assert runs(tmp_path) == [("running", 1)]
 
 
 def test_a_thread_of_a_finished_task_may_use_the_grace_period(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 _FIRST_CHECK_SECONDS: Final = 0.3
 _CHECK_SECONDS: Final = 0.05
@@ -59,6 +59,15 @@ def poll_for_threads(shutdown: Callable[[], object], is_overdue: Callable[[], bo
     own = threading.current_thread()
     while any(not each.daemon and each is not own for each in threading.enumerate()) and not is_overdue():
         time.sleep(_CHECK_SECONDS)
+
+
+def give_up_on_threads() -> NoReturn:
+    """End the interpreter's own call of `threading._shutdown` with an exception that is not printed.
+
+    Python 3.15 repeats that call while any thread lives that is not a daemon, unless the call raises.
+    """
+    sys.unraisablehook = partial(_report_others, sys.unraisablehook)
+    raise _Overdue
 
 
 def _report_others(report: Callable[[Any], object], unraisable: Any) -> None:

@@ -3,7 +3,8 @@
 Before Python runs the `atexit` handlers, it waits without a bound for all threads that are not daemons, and for those of all
 executors. It has no public way to limit that, and `os._exit` would lose the exit code and the program's own cleanup. So
 `threading._shutdown`, where it waits, is wrapped: executors join their threads with a timeout, and the wait for the others is
-cut short (`system/thread_exit.py`). The exit then continues as usual.
+cut short (`system/thread_exit.py`). The exit then continues as usual. A later Python may exit in another way, so there a watchdog
+ends the process as a last resort.
 
 Nothing is interrupted unless an abandoned thread outlives the grace period. The program's own threads are waited for in any case.
 """
@@ -11,25 +12,32 @@ Nothing is interrupted unless an abandoned thread outlives the grace period. The
 from __future__ import annotations
 
 import atexit
+import os
 import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from dura.log import logger_of
-from dura.system.thread_exit import wait_for_threads
+from dura.system.interpreter import is_known_python
+from dura.system.thread_exit import give_up_on_threads, wait_for_threads
 
 logger = logger_of("dura.workers")
 
 _LEAST_SECONDS: Final = 0.3
 """How long the exit waits for abandoned threads even after the grace period, so that idle executors can end."""
 
+_WATCHDOG: Final = "dura-exit-watchdog"
+_WATCHDOG_SECONDS: Final = 30.0
+"""How long the watchdog leaves to the usual exit, with its `atexit` handlers."""
+
 _threading: Final[dict[str, Any]] = vars(threading)
 _python_shutdown: Final[Callable[[], None]] = _threading.get("_shutdown", lambda: None)
-"""In a Python without it, nothing calls the wrapper either, and the exit waits for all threads."""
+"""In a Python without it, nothing calls the wrapper either."""
 
 _deadlines: Final[WeakKeyDictionary[threading.Thread, float]] = WeakKeyDictionary()
 """Until when the exit waits for each abandoned thread, by `time.monotonic`."""
@@ -58,6 +66,9 @@ def abandon_threads(earlier: set[threading.Thread], deadline: float, *, unfinish
         # It must run before the handler of multiprocessing, which waits for those processes.
         atexit.unregister(_kill_executor_processes)
         atexit.register(_kill_executor_processes)
+        if not is_known_python() and all(thread.name != _WATCHDOG for thread in alive):
+            with suppress(RuntimeError):  # No thread can be started.
+                threading.Thread(target=_watch_exit, name=_WATCHDOG, daemon=True).start()
 
 
 def begin_exit() -> None:
@@ -83,7 +94,7 @@ def _shutdown() -> None:
     if not _abandoned():
         _python_shutdown()
         return
-    _threading["_shutdown"] = lambda: None  # A child of multiprocessing calls it more than once.
+    _threading["_shutdown"] = _shutdown_again
     for thread in _abandoned():
         _deadlines[thread] = max(_deadlines[thread], time.monotonic() + _LEAST_SECONDS)
         vars(thread)["join"] = partial(_join, thread)
@@ -96,9 +107,39 @@ def _shutdown() -> None:
     if left := _abandoned():
         names = ", ".join(thread.name for thread in left)
         logger.warning("the process does not wait any longer for threads that tasks have left: %s", names)
-    for thread in set(threading.enumerate()) - {threading.current_thread(), *left}:
+    _join_own_threads()
+
+
+def _shutdown_again() -> None:
+    """Take the further calls, which come from a child of multiprocessing, or from the interpreter."""
+    if sys._getframe().f_back is None:  # noqa: SLF001 - only the interpreter calls without a frame
+        give_up_on_threads()
+
+
+def _join_own_threads() -> None:
+    for thread in set(threading.enumerate()) - {threading.current_thread(), *_abandoned()}:
         if not thread.daemon and thread.is_alive():
             thread.join()
+
+
+def _watch_exit() -> None:
+    """End the process if only abandoned threads are left, and Python keeps waiting for them.
+
+    Exit handlers need the main thread, so unfinished runs are reclaimed as after a crash.
+    """
+    threading.main_thread().join()
+    while _abandoned() and not _is_overdue():
+        time.sleep(_LEAST_SECONDS)
+    _join_own_threads()
+    time.sleep(_WATCHDOG_SECONDS)
+    if _abandoned():
+        try:
+            logger.error(
+                "the process ends by force, since Python still waits for threads that tasks have left"
+            )
+            sys.stdout.flush()
+        finally:
+            os._exit(1)
 
 
 def _join(thread: threading.Thread, timeout: float | None = None) -> None:
