@@ -15,6 +15,7 @@ from typing import Any, Final
 from zlib import crc32
 
 from dura.app.declaring.fingerprints import enclosed, names_in, through_modules, with_nested
+from dura.app.declaring.lazy_imports import are_all_lazy, eager_values
 
 _PYTHON: Final = f"{sys.implementation.name}-{sys.hexversion:x}-{sys.flags.optimize}"
 """Identifies the Python compiler. Another compiler makes different bytecode from the same source."""
@@ -34,12 +35,13 @@ def code_checksum(function: Callable[..., Any]) -> dict[str, str]:
         if type(value) is FunctionType and _is_own(value, package):
             checksum, names = _compiled(value.__code__)
             checksums.add(checksum)
-            reached += through_modules(map(value.__globals__.get, names), names)
+            reached += through_modules(eager_values(value.__globals__, names), names)
         for each in reached:
             if id(each) not in seen:
                 seen.add(id(each))
                 left.append(each)
-    return {_PYTHON: f"{crc32(ascii(sorted(checksums)).encode()):08x}"}
+    compiler = f"{_PYTHON}-lazy" if are_all_lazy() else _PYTHON
+    return {compiler: f"{crc32(ascii(sorted(checksums)).encode()):08x}"}
 
 
 def _package(function: Callable[..., Any]) -> str:

@@ -14,6 +14,7 @@ from types import CodeType, FunctionType, MethodType, ModuleType, UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 from zlib import crc32
 
+from dura.app.declaring.lazy_imports import eager_values
 from dura.errors import InvalidValue
 from dura.values import codec_of
 
@@ -94,7 +95,7 @@ def through_modules(values: Iterable[Any], names: Collection[str]) -> list[Any]:
     for each in found:  # The list grows.
         if type(each) is ModuleType and each not in modules:
             modules.add(each)
-            found += map(vars(each).get, names)
+            found += eager_values(vars(each), names)
     return found
 
 
@@ -114,7 +115,7 @@ def _reached_from(value: Any) -> list[Any]:
     kind = type(value)
     if kind is FunctionType:
         names = names_in(value.__code__)
-        found = through_modules([*map(value.__globals__.get, names), *enclosed(value)], names)
+        found = through_modules([*eager_values(value.__globals__, names), *enclosed(value)], names)
         return [each for each in found if each is not None and type(each) is not ModuleType]
     if kind in (MethodType, classmethod, staticmethod):
         return [value.__func__, getattr(value, "__self__", None)]
