@@ -20,11 +20,13 @@ from cli.shop import stock
 from dura import DurableEngine
 from hostile.entry_points import engine, feed, once, once_as_json, reading_command, snapshot, writing_command
 from hostile.mutations import age, trace
+from support.sidecars import remove_kept_logs
 
 
 def main(folder: Path) -> None:
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", str(folder)], check=True)
     shop = stock(folder / "store.db")
+    remove_kept_logs(folder)
     os.environ["TMPDIR"] = tempfile.tempdir = str(folder)
     ends: dict[str, dict[str, str]] = {}
 
@@ -56,6 +58,7 @@ def main(folder: Path) -> None:
     opened.spawn_task(name="last", params="x" * 1000)
     kept = {file.name: file.read_bytes() for file in folder.iterdir() if not file.name.endswith("-shm")}
     opened.close()
+    remove_kept_logs(folder)
     for name, content in kept.items():
         (folder / name).write_bytes(content)
     age(folder)

@@ -28,6 +28,7 @@ from hostile.entry_points import (
     writing_command,
 )
 from hostile.mutations import age, trace
+from support.sidecars import remove_kept_logs
 from support.stores import plain
 from support.waiting import with_own_disks
 
@@ -84,6 +85,7 @@ def test_a_foreign_write_lock_does_not_block_readers(shop: Shop) -> None:
 
 
 def test_an_exclusive_lock_is_reported_after_a_bounded_wait(shop: Shop) -> None:
+    remove_kept_logs(shop.path.parent)
     with closing(sqlite3.connect(shop.path, isolation_level=None)) as writer:
         writer.execute("PRAGMA locking_mode=EXCLUSIVE")
         writer.execute("DELETE FROM events WHERE 0")
@@ -147,6 +149,7 @@ def test_a_stale_log_is_not_taken_for_the_stores(killed: Shop) -> None:
 
 @pytest.mark.parametrize("what", ["empty log", "log of zeros", "log of another store", "folder for a log"])
 def test_a_log_that_is_none_is_ignored_or_named(shop: Shop, tmp_path: Path, what: str) -> None:
+    remove_kept_logs(shop.path.parent)
     log = shop.path.with_name("store.db-wal")
     match what:
         case "empty log":

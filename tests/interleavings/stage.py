@@ -33,6 +33,7 @@ from dura.store.upkeep import invariants
 from interleavings.scheduler import Gate, Scheduler
 from support import contents
 from support.clocks import ManualClock
+from support.sidecars import files_in
 from support.stores import Address, plain
 
 
@@ -84,7 +85,7 @@ class Stage:
         close()
         self._opened.close()
         if isinstance(self.path, Path):
-            assert [file.name for file in self.path.parent.iterdir()] == [self.path.name]
+            assert files_in(self.path.parent) == [self.path.name]
 
     def clear(self) -> None:
         """Empty the store, on the first day."""

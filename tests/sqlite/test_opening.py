@@ -28,6 +28,7 @@ from dura.monitor import Monitor
 from dura.store.core.schema_version import VERSION
 from sqlite.openers import open_at
 from support.claims import started
+from support.sidecars import files_in
 from support.stores import plain, rows
 
 pytestmark = pytest.mark.core
@@ -99,10 +100,10 @@ def test_a_closed_store_is_one_file(path: Path, tmp_path: Path) -> None:
     started(engine)
     assert engine.db_path == str(path)
     engine.close()
-    assert [each.name for each in tmp_path.iterdir()] == ["store.db"]
+    assert files_in(tmp_path) == ["store.db"]
     assert engine.task_counts_by_state() == {"running": 1}
     engine.close()
-    assert [each.name for each in tmp_path.iterdir()] == ["store.db"]
+    assert files_in(tmp_path) == ["store.db"]
 
 
 def test_opening_a_store_again_changes_nothing(path: Path) -> None:
@@ -135,7 +136,7 @@ def test_any_file_name_is_taken_as_it_is(tmp_path: Path, name: str, as_text: boo
     engine = DurableEngine(str(path) if as_text else path)
     started(engine)
     engine.close()
-    assert [each.name for each in tmp_path.iterdir()] == [name]
+    assert files_in(tmp_path) == [name]
 
 
 @pytest.mark.posix(reason="Wine 8 makes no symbolic links")
@@ -145,7 +146,7 @@ def test_a_link_leads_to_its_file(tmp_path: Path) -> None:
     engine = DurableEngine(link)
     started(engine)
     engine.close()
-    assert sorted(each.name for each in tmp_path.iterdir()) == ["link.db", "target.db"]
+    assert files_in(tmp_path) == ["link.db", "target.db"]
     engine = DurableEngine(target, create=False)
     assert engine.task_counts_by_state() == {"running": 1}
     engine.close()
@@ -163,7 +164,7 @@ def test_a_relative_path_stays_with_its_file(tmp_path: Path, monkeypatch: pytest
     engine = DurableEngine("store.db")
     started(engine)
     engine.close()
-    assert [each.name for each in tmp_path.iterdir()] == ["store.db"]
+    assert files_in(tmp_path) == ["store.db"]
 
 
 def test_an_empty_file_becomes_a_store_only_if_one_may_be_made(path: Path) -> None:
@@ -263,7 +264,7 @@ def test_another_programs_database_is_left_as_it_is(
         error = refused(path, NotADuraStore, **options)
         assert because in str(error)
     assert path.read_bytes() == before
-    assert [each.name for each in tmp_path.iterdir()] == ["store.db"]
+    assert files_in(tmp_path) == ["store.db"]
 
 
 def test_a_newer_store_is_left_as_it_is(path: Path) -> None:

@@ -14,6 +14,7 @@ from dura.address import is_server
 from dura.store.core.write_queue import WriteQueue, WriteRequest
 from dura.store.sqlite.database import Database
 from support.searching import SOAK
+from support.sidecars import files_in
 
 Address = Path | str
 """A store's file, or with `--postgres` its URL."""
@@ -97,7 +98,7 @@ def queueing(engine: DurableEngine) -> Iterator[WriteQueue]:
 
 def files_beside(path: Address) -> list[str]:
     """The other files in the folder of a store; none for a server."""
-    return [file.name for file in path.parent.iterdir() if file != path] if isinstance(path, Path) else []
+    return [name for name in files_in(path.parent) if name != path.name] if isinstance(path, Path) else []
 
 
 def _briefly(path: Address) -> AbstractContextManager[sqlite3.Connection]:

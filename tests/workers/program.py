@@ -134,6 +134,9 @@ def exists(pid: int) -> bool:
         from dura.system.windows import process_presence
 
         return process_presence(pid) == "alive"
+    if sys.platform == "darwin":
+        state = subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True, check=False).stdout
+        return state.strip()[:1] not in (b"", b"Z")
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except FileNotFoundError:

@@ -6,7 +6,6 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -18,6 +17,7 @@ from dura.clock import FOREVER
 from dura.monitor import Monitor
 from dura.records import Want
 from dura.store.lifecycle.holders import LeaseHolder
+from dura.system import lock_files
 from dura.workers.maintenance import takeover
 from support.clocks import ManualClock
 from support.stores import Address, commits, plain, rows
@@ -36,9 +36,10 @@ DEAD = "elsewhere:1:worker_0~00000f"
 
 
 @pytest.fixture(autouse=True)
-def dead_in_the_form_of_windows(monkeypatch: pytest.MonkeyPatch, path: Address) -> None:
-    if sys.platform == "win32" and not is_server(str(path)):
-        monkeypatch.setitem(globals(), "DEAD", DEAD.replace("~", "~w1-"))
+def dead_in_the_form_of_lock_files(monkeypatch: pytest.MonkeyPatch, path: Address) -> None:
+    if lock_files.KIND and not is_server(str(path)):
+        # A missing file proves nothing on macOS while its process lives, so this id is too high for any process.
+        monkeypatch.setitem(globals(), "DEAD", DEAD.replace("~", f"~{lock_files.KIND}9999999-"))
 
 
 @pytest.fixture(autouse=True)
@@ -231,7 +232,8 @@ def test_a_pool_of_this_process_that_lives_keeps_its_lease(engine: DurableEngine
     lock.release()
     wait_until(lambda: not any(engine.database.living([lock.suffix[1:]]).values()))
     takeover.end_leases_of_dead_pools(engine)
-    assert left(engine) == 0
+    # On macOS, anyone could have removed the file of a living process.
+    assert left(engine) == (HOUR if lock.suffix.startswith("~m") else 0)
 
 
 def test_a_run_that_was_claimed_again_since_the_look_keeps_its_lease(
