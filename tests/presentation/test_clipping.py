@@ -41,3 +41,12 @@ def test_a_dotted_name_keeps_its_end_and_twins_keep_the_word_that_differs() -> N
 @pytest.mark.parametrize("width", range(4))
 def test_names_fit_where_there_is_no_room_to_tell_them_apart(width: int) -> None:
     assert all(cell_len(text) <= width for text in told_apart(NAMES, width).values())
+
+
+def test_a_name_is_not_measured_once_for_each_of_its_dots(monkeypatch: pytest.MonkeyPatch) -> None:
+    name, measured = "a." * 1000 + "end", []
+    monkeypatch.setattr(
+        "dura.presentation.clipping.cell_len", lambda text: measured.append(text) or cell_len(text)
+    )
+    assert told_apart([name], 9) == {name: "…a.a.end"}
+    assert len(measured) < 20

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable
-from os.path import commonprefix
 
 from rich.cells import cell_len, set_cell_size
+
+from dura.text.display import common_prefix
 
 
 def clip(text: str, width: int) -> str:
@@ -29,9 +31,11 @@ def told_apart(names: Iterable[str], width: int) -> dict[str, str]:
 def _shortened(name: str, width: int) -> str:
     if cell_len(name) <= width or "." not in name.strip("."):
         return clip(name, width)
-    ends = (f"…{name[dot.end() :]}" for dot in re.finditer(r"\.(?=[^.])", name))
-    last = f"…{name.rstrip('.').rpartition('.')[2]}"
-    return next((end for end in ends if cell_len(end) <= width), clip(last, width))
+    starts = [dot.end() for dot in re.finditer(r"\.(?=[^.])", name)]
+    first_fit = bisect_left(starts, True, key=lambda start: cell_len(f"…{name[start:]}") <= width)
+    if first_fit < len(starts):
+        return f"…{name[starts[first_fit] :]}"
+    return clip(f"…{name.rstrip('.').rpartition('.')[2]}", width)
 
 
 def _without_twins(shown: dict[str, str], width: int) -> dict[str, str]:
@@ -39,7 +43,7 @@ def _without_twins(shown: dict[str, str], width: int) -> dict[str, str]:
     for name, text in shown.items():
         alike[text].append(name)
     for twins in (names for names in alike.values() if len(names) > 1):
-        common = commonprefix(twins)  # noqa: RUF071 - the names are no paths
+        common = common_prefix(twins)
         # The whole word in which they differ is easier to read, if there is room for it.
         for start in (len(re.sub(r"[^\W_]{1,40}$", "", common)), len(common)):
             cut = {name: _from(name, start, width) for name in twins}
