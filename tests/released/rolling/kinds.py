@@ -1,0 +1,161 @@
+"""The kinds of tasks that one release begins and the other continues. Each runs as an ordinary and as an async task."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from itertools import count
+from typing import Any
+
+from dura import Expect, GiveUp, Limit, StepFailed
+
+
+@dataclass(frozen=True, kw_only=True)
+class Kind:
+    body: Callable[[Any], Any]
+    """The task's code, which gets the `Calls` of shop.py."""
+    script: str
+    """The task's effects in their order, with `|` where the other release takes over.
+
+    `!name` is one of the `ACTIONS` of shop.py, which a client takes when the task waits there. Without `!spawn`, that action comes first.
+    Nothing but an action or another stage may let the task get past `|`.
+    """
+    state: str = "completed"
+    left: str = "sleeping"
+    """How the first release leaves the task: `sleeping`, `failed`, `running` when its worker is asked to stop, or `killed` with it."""
+    options: dict[str, Any] = field(default_factory=dict)
+    """Arguments of `app.task`."""
+    new_options: Callable[[], dict[str, Any]] = dict
+    """Returns further arguments of `app.task`. Only the checkout calls it, so it can use names that the release lacks."""
+
+
+KINDS: dict[str, Kind] = {}
+
+
+def kind(name: str, script: str, **more: Any) -> Callable[[Any], Any]:
+    def add(body):
+        KINDS[name] = KINDS[f"async_{name}"] = Kind(body=body, script=script, **more)
+        return body
+
+    return add
+
+
+@kind("pending", "| !spawn charge")
+async def charge(c):
+    await c.do("charge")
+    await c.undo("refund")
+
+
+@kind("handed_back", "charge | ship", left="running")
+async def busy(c):
+    def work(number):
+        c.tick(f"{c.key}/{number}")
+        time.sleep(0.2)
+        return c.is_held()
+
+    await charge(c)
+    for number in count():
+        if not await c.step(f"work {number}", work, number):
+            break
+    await c.do("ship")
+
+
+@kind("killed", "charge pack | pack ship", left="killed")
+async def hanging(c):
+    await charge(c)
+    await c.step("pack", c.hang, "pack")
+    await c.do("ship")
+
+
+@kind("retried", "charge pack | !wake pack ship")
+async def retrying(c):
+    await charge(c)
+    await c.do("pack", failures=1)
+    await c.do("ship")
+
+
+@kind("caught", "pack | !emit ship")
+async def catching(c):
+    try:
+        await c.do("pack", failures=1, attempts=1)
+    except StepFailed:
+        await c.wait_for_event(c.key)
+        await c.do("ship")
+
+
+@kind("requeued", "charge pack | !requeue pack ship", left="failed")
+async def failing(c):
+    await c.do("charge")
+    await c.do("pack", failures=1, attempts=1)
+    await c.do("ship")
+
+
+@kind("slept", "charge | ship")
+async def sleeping(c):
+    await charge(c)
+    # No single sleep is sure to outlast a worker. The test pauses the queue during one of these.
+    for number in count():
+        await c.sleep(f"rest {number}", 1)
+        if not await c.step(f"look {number}", c.is_held):
+            break
+    await c.do("ship")
+
+
+@kind("approved", "charge | !yes ship", options={"deadline": "1d", "expect": Expect(finish_within="1d")})
+@kind("refused", "charge | !no refund", state="failed", options={"limit": Limit("order:{key}", 1)})
+@kind("cancelled", "charge | !cancel refund", state="cancelled")
+async def asking(c):
+    await charge(c)
+    if not await c.ask("approve", "Ship it?", details={"order": c.key}, to="sales", timeout="1d"):
+        raise GiveUp("refused")
+    await c.do("ship")
+
+
+@kind("resumed", "charge pack | !again pack ship", options={"ask_before_undo": True})
+@kind("abandoned", "charge pack | !fail refund", state="failed", options={"ask_before_undo": True})
+async def asking_before_undo(c):
+    await charge(c)
+    await c.do("pack", failures=1, attempts=1)
+    await c.do("ship")
+
+
+@kind("messaged", "charge !send pack | !send ship")
+async def receiving(c):
+    await charge(c)
+    for effect in ("pack", "ship"):
+        assert await c.receive(f"may {effect}", str) == c.key
+        await c.do(effect)
+
+
+@kind("parent", "charge label | !emit stick ship")
+@kind("cancelled_parent", "charge label | !cancel refund", state="cancelled")
+async def spawning(c):
+    await charge(c)
+    assert await c.result(await c.spawn(c.child, [c.key, 1])) == 1
+    await c.do("ship")
+
+
+@kind("mapped", "charge label label | !emit stick stick ship")
+async def mapping(c):
+    await charge(c)
+    assert list(await c.map("labels", c.child, [[c.key, 1], [c.key, 2]])) == [1, 2]
+    await c.do("ship")
+
+
+@kind("half_undone", "charge !emit unpack release | !wake release refund", state="failed")
+@kind("half_cancelled", "charge !cancel unpack release | !wake release refund", state="cancelled")
+async def undoing(c):
+    await charge(c)
+    await c.undo("release", failures=1)
+    await c.undo("unpack")
+    await c.wait_for_event(c.key)
+    raise GiveUp("out of stock")
+
+
+@kind("killed_in_undo", "charge unpack release | release refund", state="failed", left="killed")
+async def hanging_in_undo(c):
+    await charge(c)
+    await c.on_failure("release", c.hang, "release")
+    await c.undo("unpack")
+    raise GiveUp("out of stock")
