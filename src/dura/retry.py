@@ -9,13 +9,17 @@ from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass
 from typing import Any, Final
 
-from dura.errors import InvalidValue, raised_by_dura, shown
+from dura.errors import UNREADABLE, InvalidValue, raised_by_dura, shown
+from dura.stored_json.codec import decode, record_of, unknown_word
 
 MOST_CRASHES: Final = 100
 """How often the process may die during one attempt of a function before the task fails. Deployments that kill the process count too."""
 
 LONGEST_DEFERRAL: Final = 30.0
 """Seconds for which a run is left to other workers, at most."""
+
+UNREADABLE_STRATEGY_DELAY: Final = 30.0
+"""Seconds before the next attempt of a task whose stored strategy cannot be read."""
 
 _KINDS: Final = ("none", "fixed", "exponential")
 
@@ -105,7 +109,7 @@ def delay_seconds(
     if strategy is None:
         return 0.0
     try:
-        checked = RetryStrategy(**strategy)
+        checked = record_of(RetryStrategy, strategy)
     except raised_by_dura(TypeError) as error:
         raise InvalidValue(f"the stored retry strategy {strategy!r} cannot be read: {error}") from error
     if checked.kind == "none":
@@ -117,6 +121,14 @@ def delay_seconds(
             ceiling = delay * _DEFAULT_CEILING
         delay = min(delay * _power(checked.factor, failed_attempt - 1), ceiling)
     return min(delay + spread(0.0, min(checked.jitter_factor * delay, sys.float_info.max)), ceiling)
+
+
+def unknown_strategy(stored: str | bytes | None) -> str | None:
+    """Return the note about a stored strategy (JSON) of a kind that this release does not know, or else None."""
+    try:
+        return unknown_word(decode(stored)["kind"], _KINDS, "the kind of its retry strategy")
+    except raised_by_dura(*UNREADABLE):
+        return None
 
 
 def _power(factor: float, exponent: int) -> float:

@@ -116,7 +116,7 @@ UNREADABLE: dict[str, Any] = {
     "list": [1, 2],
     "number": 7,
     "true": True,
-    "unknown field": {"kind": "fixed", "colour": "red"},
+    "no known field": {"colour": "red"},
     "unknown kind": {"kind": "fibonacci"},
     "no number": {"kind": "fixed", "base_seconds": "soon"},
 }

@@ -16,7 +16,7 @@ from dura.app.declaring.hooks import StepInfo
 from dura.app.declaring.metadata import meta_in
 from dura.app.declaring.steps import NO_RESULT, NO_TYPE, Step, StepCall, Undo, demand_of, undo_options
 from dura.app.offers import offered
-from dura.app.questions import NO_DEFAULT, Question, new_question, read_answer
+from dura.app.questions import NO_DEFAULT, Question, leave_unknown_form, new_question, read_answer
 from dura.app.receiving import read_message
 from dura.app.replay.placeholders import read_value
 from dura.app.replay.state import RUN, SKIPPED, WORKING
@@ -380,6 +380,7 @@ class BaseContext:
         """The wait for the answer to a question."""
         step = self._name(asked.name)
         event, stored = new_question(step, asked.question, asked.kind, asked.details, asked.to)
+        leave_unknown_form(self._run, step, stored)
         return self._run.waits.wanted(step, event, timeout_of(timeout), question=stored, together=together)
 
     def _answer(self, asked: Question, asking: Wait, stored: Stored) -> Any:

@@ -15,7 +15,14 @@ from dura.ids import new_id
 from dura.records.discrepancy_kinds import DiscrepancyKind
 from dura.reserved import ANSWER
 from dura.store.lifecycle.discrepancies import NewDiscrepancy
-from dura.store.operations.asked import asked_again, checksum, checksum_of_content, content
+from dura.store.operations.asked import (
+    asked_again,
+    checksum,
+    checksum_of_content,
+    content,
+    is_same_question,
+    unknown_form,
+)
 from dura.store.operations.events import Wait
 from dura.stored_json.codec import encode
 from dura.values import Codec, as_json, codec_of
@@ -50,6 +57,16 @@ def new_question(step: str, question: str, kind: Any, details: Any, to: str | No
     return f"{ANSWER}{new_id()}", encode(document, f"the details of question {step!r}")
 
 
+def leave_unknown_form(run: TaskRun, step: str, question: str) -> None:
+    """End the run if a newer release has asked this question with a new kind of form. Asking again would lose the answer."""
+    asked = run.replay.history.questions.get(step, question)
+    if asked != question and not run.collects_undos and (unknown := unknown_form(step, asked, question)):
+        stop = run.end.leave_to_others(Unfit(unknown))
+        if run.loop is not None:
+            run.loop.give_up()
+        raise stop
+
+
 def read_answer(run: TaskRun, asking: Wait, kind: Any, payload: Any) -> Any:
     """The answer in an event's payload, as the type that was asked for.
 
@@ -60,11 +77,12 @@ def read_answer(run: TaskRun, asking: Wait, kind: Any, payload: Any) -> Any:
     try:
         answer = codec_of(kind).load_payload(payload["answer"])
     except Unfit as error:
-        if (
-            run.collects_undos
-            or payload.get("form") != checksum(form_of(kind))
-            or run.replay.has_gone_past(asking.step)
-        ):
+        asked = run.replay.history.questions.get(asking.step)
+        # The checksum also covers the keys that a newer release has added to the form.
+        has_same_form = payload.get("form") == checksum(form_of(kind)) or (
+            asked is not None and is_same_question(asked, asking.question)
+        )
+        if run.collects_undos or not has_same_form or run.replay.has_gone_past(asking.step):
             raise
         why = error.about("it")
         run.store.ask_again(replace(asking, question=asked_again(asking.question, why)))

@@ -15,7 +15,7 @@ from dura.records.places import Place
 from dura.reserved import FAILURE_KEY, GROUP_KEY
 from dura.states import OutcomeKind, State
 from dura.stored_json import jsontext
-from dura.stored_json.codec import decode, encode
+from dura.stored_json.codec import decode, encode, unknown_word
 
 SPAWNS: Final = (OutcomeKind.SPAWN, OutcomeKind.STEP_SPAWN)
 FAILURES: Final = (OutcomeKind.FAILURE, OutcomeKind.UNDO_FAILURE)
@@ -111,6 +111,10 @@ class History:
     requeued_from: Place | None = None
     published: int | None = None
     """How many items the function has published between its steps; None if the task has no items at all."""
+    questions: dict[str, str] = field(default_factory=dict)
+    """What the steps that wait have asked (JSON)."""
+    unknown: str | None = None
+    """The note about a value that only a newer release understands. Such a history must not be replayed."""
 
 
 class Ending(NamedTuple):
@@ -134,6 +138,8 @@ class Ending(NamedTuple):
     """Whether all of `undo_steps` belong to `on_exit` blocks."""
     replaced_by: str | None = None
     """The id of the task that a requeue has spawned in this task's place."""
+    unknown: str | None = None
+    """The note about a state that only a newer release understands."""
 
     @property
     def state(self) -> State:
@@ -191,6 +197,7 @@ class Ending(NamedTuple):
             undo_steps=_names_in(stored["undo_steps"]),
             only_exits=bool(stored["only_exits"]),
             replaced_by=str(stored["replaced_by"]) if stored["replaced_by"] else None,
+            unknown=unknown_word(state, (State.FAILED, State.CANCELLED), "the state in which it ends"),
         )
 
 

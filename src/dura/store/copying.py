@@ -77,7 +77,7 @@ class Copy:
             lambda store: state.get(store, StateNamespace.AUDIT, copy_id)
         ):
             return None
-        if arriving is None or arriving[:2] != (copy_id, "arriving") or mark.stage == "arriving":
+        if arriving is None or arriving[:2] != (copy_id, "arriving") or not mark.is_of_source:
             raise mark.refusal(source.path)
         sizes = {table.name: _read(source, table.count) for table in self._tables}
         if mark.stage == "leaving":
@@ -194,7 +194,7 @@ def abort(source: Backend) -> str | None:
     source.ignores_mark = True
     if (mark := source.read(mark_of)) is None:
         return None
-    if mark.stage == "arriving":
+    if not mark.is_of_source:
         raise mark.refusal(source.path)
     if mark.stage == "moved":
         raise ActionRefused(

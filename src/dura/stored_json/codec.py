@@ -7,9 +7,10 @@ engine also returns the decoded text when it has just computed a value, so that 
 from __future__ import annotations
 
 import json
+from collections.abc import Collection, Mapping
 from inspect import iscoroutine
 from json.encoder import encode_basestring
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from dura.errors import NotStorable, raised_by_dura
 from dura.stored_json.bounds import (
@@ -114,3 +115,39 @@ def decode(text: str | bytes | None) -> Any:
         return json.loads(text)
     except raised_by_dura(RecursionError):
         return with_deep_stack(json.loads, text)
+
+
+# --- what a newer release may have stored -------------------------------------------------------------------------------
+
+R = TypeVar("R")
+
+NEEDS_NEWER: Final = "a newer release of dura has stored"
+"""Begins the note of a task or a schedule that is left to other workers because of an unknown value."""
+
+_LONGEST_WORD: Final = 40
+
+
+def record_of(kind: type[R], stored: Any) -> R:
+    """Make a dataclass or a named tuple from a JSON object, without the keys for which it has no field.
+
+    Raises:
+        TypeError: The value is damaged: it is not an object, lacks a required key, or has only unknown keys.
+    """
+    try:
+        return kind(**stored)
+    except TypeError:
+        fields = getattr(kind, "_fields", None) or vars(kind)["__dataclass_fields__"]
+        known = {key: stored[key] for key in fields if key in stored} if isinstance(stored, Mapping) else {}
+        if not known or len(known) == len(stored):
+            raise
+    return kind(**known)
+
+
+def unknown_word(word: object, known: Collection[str], what: str) -> str | None:
+    """Return the note about a stored word of dura's own that is not among the `known` ones, or else None.
+
+    `what` names its place, such as `the kind of its retry strategy`. A value that is not a word is damaged, not unknown.
+    """
+    if not isinstance(word, str) or not word or word in known:
+        return None
+    return f"{NEEDS_NEWER} {word[:_LONGEST_WORD]!r} as {what}"

@@ -7,6 +7,7 @@ from typing import Final
 
 from dura.app.dry_run.judging import CUT_SHORT, Observation
 from dura.records.dry_run import FindingKind, Judgement
+from dura.stored_json.codec import NEEDS_NEWER
 
 _WOULD: Final = {
     "task": "spawn",
@@ -142,6 +143,8 @@ def _sentences(seen: Observation, task_name: str, is_one: bool, source: str) -> 
                 f"If you renamed it, give the task the option `was={_quoted(task_name)}`. If you removed it, keep it until "
                 f"{these} {have} ended. If another application runs it, or if you are rolling back and {these} can wait, {allow}.",
             )
+        case FindingKind.UNFIT if detail.startswith(NEEDS_NEWER):
+            return f"would be stuck: {detail}", f"Keep a worker with that release until {these} {have} ended."
         case FindingKind.UNFIT:
             unused = "" if step is None else f" If the function never reads it, {allow}."
             return (

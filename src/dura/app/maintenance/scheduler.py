@@ -109,6 +109,8 @@ class Scheduler:
                 "an operator or another version of the application has removed it, or it cannot be read. If it should run, "
                 "restart this worker."
             )
+        if schedule.unknown:
+            raise EngineError(schedule.unknown)
         return None if schedule.paused else schedule.next_at
 
     def _serve_added(self, task_name: str, earliest: str) -> datetime | None:

@@ -16,6 +16,7 @@ from dura.app.running.suspects import admit_suspect
 from dura.errors import InvalidValue, Unfit
 from dura.log import logger_of
 from dura.reserved import UNDO_QUESTION
+from dura.store.lifecycle.lookup import unknown_retry
 from dura.store.lifecycle.new_task import Rules
 from dura.store.operations.definitions import apply_limit, lacks_limit
 from dura.store.operations.rates import Demand
@@ -30,7 +31,7 @@ _ONLY_UNDOES: Final = Rules(undoes=1)
 class Admission:
     """The checks of one run, and what they have found out."""
 
-    __slots__ = ("_args", "_checks", "_demand", "_kwargs", "_rules", "_run")
+    __slots__ = ("_args", "_checks", "_demand", "_kwargs", "_rules", "_run", "_unknown")
 
     # `_read_arguments` sets these.
     _args: list[Any]
@@ -42,6 +43,7 @@ class Admission:
         self._run = run
         task, notes, history = run.definition, run.claim.notes, run.replay.history
         crashes, works = run.claim.task.reclaims, run.replay.ending is None
+        self._unknown = history.unknown or (run.replay.ending and run.replay.ending.unknown)
         # A task that was spawned by name lacks its options. If the function takes no context and has no rules
         # of its own, only the limit on crashes is missing. That limit is not worth a write until the task has
         # crashed once.
@@ -49,6 +51,8 @@ class Admission:
             not notes.undoes if task.takes_context else notes.by_name and (task.has_own_rules or crashes)
         )
         self._checks: tuple[tuple[object, Callable[[Admission], None], bool], ...] = (
+            (self._unknown, Admission._leave_unknown, False),
+            (notes.fresh and run.claim.task.attempt > 1, Admission._check_retry, True),
             (history.patched_by, Admission._leave_to_newer, True),
             (UNDO_QUESTION in history.waits, Admission._follow_answer, True),
             # This check comes before the arguments are read, since reading them may kill the process.
@@ -81,6 +85,14 @@ class Admission:
             if applies:
                 check(self)
         return self._args, self._kwargs
+
+    def _leave_unknown(self) -> None:
+        raise self._run.end.leave_to_others(Unfit(self._unknown))
+
+    def _check_retry(self) -> None:
+        """Read the retry strategy of a task that has no history, with which the strategy is otherwise read."""
+        if unknown := self._run.store.read(partial(unknown_retry, task_id=self._run.task_id)):
+            raise self._run.end.leave_to_others(Unfit(unknown))
 
     def _leave_to_newer(self) -> None:
         if (left := leave_to_newer(self._run.store, self._run.definition)) is not None:

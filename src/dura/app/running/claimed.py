@@ -36,6 +36,9 @@ class Owner(Protocol):
     def pause(self, until: str | None = None) -> Stop:
         """End the run, and let the next one begin at a time or as soon as possible."""
 
+    def leave_to_others(self, why: Exception) -> Stop:
+        """End the run, and leave it to workers that can read its stored values."""
+
 
 class ClaimedStore:
     """Reads and writes for one claim. `owner` is a weak reference, so that a run does not wait for the garbage collector."""

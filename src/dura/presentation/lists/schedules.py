@@ -13,6 +13,7 @@ from dura.records import ScheduleRow, Want
 from dura.states import TERMINAL
 from dura.text.display import number, plural, printable
 from dura.text.shown_time import in_zone, zone
+from dura.timing.kinds import unknown_rule
 
 
 def facts(row: ScheduleRow) -> list[str]:
@@ -23,7 +24,7 @@ def facts(row: ScheduleRow) -> list[str]:
         for name, alike in by_zone
     )
     lines = (row.description, row.cron and f"cron {when(row)}", times and f"due {times}", *_skips(row))
-    return [printable(line) for line in lines if line]
+    return [printable(line) for line in (*lines, unknown_rule(row.missed, row.overlap)) if line]
 
 
 def when(row: ScheduleRow) -> str:

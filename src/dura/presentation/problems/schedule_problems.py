@@ -23,6 +23,7 @@ from dura.records.pools import living
 from dura.records.queues import OVERDUE_SECONDS
 from dura.records.rows import strangers
 from dura.text.display import plural, printable
+from dura.timing.kinds import unknown_rule
 
 _DEPLOY_SECONDS: Final = 300.0
 """How long after the start of a pool those with other code are expected to be replaced."""
@@ -55,6 +56,8 @@ def _unserved(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         if is_served := any(row.name in pool.schedules for pool in pools):
             cause = "its worker does not spawn it"
             advice = "restart the worker, and check who holds the write lock"
+        if unknown := unknown_rule(row.missed, row.overlap):
+            cause, advice = unknown, "start a worker with that release"
         if seconds_since(row.next_at, snapshot.taken_at) > OVERDUE_SECONDS:
             what = f"is overdue by {ago(row.next_at, now)}: {cause}"
             yield _problem(kind, row.name, what, severity=Severity.CRITICAL, advice=advice, subject=row.name)

@@ -15,6 +15,7 @@ from dura.records import Cause, Reason, ResultForm, StackFrame, TaskDetail
 from dura.records.constants import MOST_UNREAD, UNFIT_PAYLOAD
 from dura.reserved import UNDO_QUESTION
 from dura.states import State
+from dura.stored_json.codec import NEEDS_NEWER
 from dura.text.display import number, plural, printable, short_id
 from dura.text.durations import duration
 from dura.text.shell import quoted, quoted_path
@@ -112,6 +113,8 @@ def advice(reason: Reason) -> str:
         return "start a worker with code that fits"  # Cancelling changes nothing while it is undone.
     if _has_unfit_payload(reason):
         return "replace the payload with the command that `dura why` prints for that task, or start a worker with code that fits"
+    if _needs_newer(reason):
+        return "start a worker with that release"
     if reason.cause is Cause.CANNOT_RUN and "whose __post_init__ raised" in reason.note:
         return "start a worker whose `__post_init__` accepts the stored value, or cancel only the tasks that do not fit"
     if reason.cause is Cause.CANNOT_RUN and reason.note:
@@ -133,7 +136,13 @@ def advice(reason: Reason) -> str:
 def actions(reason: Reason) -> tuple[str, ...]:
     """The monitor's actions on the task at the end of a chain that follow its `advice`."""
     is_full = reason.cause is Cause.MESSAGE and (reason.count or 0) >= MOST_UNREAD
-    if is_full or _may_be_slow(reason) or _lacks_undo_step(reason) or _has_unfit_payload(reason):
+    if (
+        is_full
+        or _may_be_slow(reason)
+        or _lacks_undo_step(reason)
+        or _has_unfit_payload(reason)
+        or _needs_newer(reason)
+    ):
         return ()
     return _ACTIONS.get(reason.cause, ())
 
@@ -145,6 +154,11 @@ def _may_be_slow(reason: Reason) -> bool:
 
 def _lacks_undo_step(reason: Reason) -> bool:
     return reason.cause is Cause.CANNOT_RUN and reason.note.startswith("the undo step")
+
+
+def _needs_newer(reason: Reason) -> bool:
+    note = reason.note.removeprefix("for example, ")
+    return reason.cause is Cause.CANNOT_RUN and note.startswith(NEEDS_NEWER)
 
 
 def _has_unfit_payload(reason: Reason) -> bool:
@@ -165,7 +179,13 @@ def task_advice(detail: TaskDetail, path: str) -> str:
     if steps and detail.task.state == State.FAILED:
         return printable(f"requeue it, or give step {steps[0]!r} its result with `dura set-result`")
     is_given = any(step.given_by and step.name in steps for step in detail.checkpoints)
-    if is_given and chain and chain[0].cause is Cause.CANNOT_RUN and chain[0].note:
+    if (
+        is_given
+        and chain
+        and chain[0].cause is Cause.CANNOT_RUN
+        and chain[0].note
+        and not _needs_newer(chain[0])
+    ):
         return "correct the result with `dura set-result`, or start a worker with code that fits"
     return advice(chain[-1]) if chain else ""
 

@@ -10,6 +10,7 @@ from dura.reserved import StateNamespace
 from dura.store.core import state
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
+from dura.stored_json.codec import record_of
 from dura.text.shell import quoted_path
 
 
@@ -24,7 +25,12 @@ class Mark(NamedTuple):
     @classmethod
     def parse(cls, stored: str) -> Mark:
         """Read it from JSON."""
-        return cls(**json.loads(stored))
+        return record_of(cls, json.loads(stored))
+
+    @property
+    def is_of_source(self) -> bool:
+        """Whether the store is the source of its copy. That is unknown in a stage that a newer release has added."""
+        return self.stage in ("leaving", "moved")
 
     @property
     def what(self) -> str:
@@ -34,7 +40,7 @@ class Mark(NamedTuple):
             "moved": "has moved to",
             "arriving": "is an unfinished copy of",
         }
-        return f"{words[self.stage]} {self.other}"
+        return f"{words.get(self.stage, 'takes part in a copy with')} {self.other}"
 
     def refusal(self, path: str) -> StoreMoved:
         """The error for a write to the store that has this mark."""
@@ -45,8 +51,9 @@ class Mark(NamedTuple):
             "moved": "Use that address.",
             "arriving": f"If the copy was interrupted, `dura copy {other} {this}` finishes it.",
         }
+        newer = "Finish the copy with the release of dura that has begun it."
         return StoreMoved(
-            f"{path} {self.what}. Nothing was written. {advice[self.stage]}",
+            f"{path} {self.what}. Nothing was written. {advice.get(self.stage, newer)}",
             path=path,
             for_good=self.stage == "moved",
         )

@@ -12,7 +12,7 @@ from dura.errors import UNREADABLE, StoreMoved, TaskCancelledError, TaskNotFound
 from dura.records import FailureInfo, TaskInfo
 from dura.records.outcomes import Ending, Stored, of_group_end, of_task
 from dura.reserved import StateNamespace
-from dura.retry import delay_seconds
+from dura.retry import UNREADABLE_STRATEGY_DELAY, delay_seconds, unknown_strategy
 from dura.states import State
 from dura.store.core.connection import Connection
 from dura.store.core.counts import counts
@@ -198,10 +198,21 @@ def restarts(connection: Connection, task_id: str) -> int:
     return 0 if row is None else int(row[0])
 
 
+def unknown_retry(connection: Connection, task_id: str) -> str | None:
+    """The note about a task's retry strategy, if only a newer release knows its kind."""
+    row = connection.execute(
+        with_fragments("SELECT @strategy_bytes FROM tasks WHERE task_id = ?"), (task_id,)
+    ).fetchone()
+    return None if row is None or row[0] is None else unknown_strategy(row[0])
+
+
 def own_retry_delay(connection: Connection, task_id: str, failures: int) -> float | None:
     """Seconds until the next attempt, if the task was spawned with a retry strategy."""
     row = connection.execute("SELECT retry_strategy FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
-    return None if row is None or row[0] is None else delay_seconds(decode(row[0]), failures)
+    if row is None or row[0] is None:
+        return None
+    # A first run does not read the strategy before it fails. The next run is left to a worker that knows its kind.
+    return UNREADABLE_STRATEGY_DELAY if unknown_strategy(row[0]) else delay_seconds(decode(row[0]), failures)
 
 
 def is_restricted(connection: Connection, queue: str) -> bool:

@@ -18,6 +18,7 @@ from dura.clock import add_seconds
 from dura.errors import UNREADABLE, raised_by_dura
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
+from dura.stored_json.codec import record_of
 
 KEPT_MESSAGES: Final = 1_000
 """How far back the messages that were read are kept when a task restarts. Their keys go with them."""
@@ -205,4 +206,4 @@ def hand_over(tx: Transaction, task_id: str, successor: str) -> None:
 
 @lru_cache(64)  # One receive may have refused a thousand messages, and each run reads them.
 def _refuser(stored: str) -> Refuser:
-    return Refuser(**json.loads(stored))
+    return record_of(Refuser, json.loads(stored))

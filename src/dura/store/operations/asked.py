@@ -4,23 +4,47 @@ from __future__ import annotations
 
 import json
 from functools import partial
-from typing import Any
+from typing import Any, Final
 from zlib import crc32
 
+from dura.errors import UNREADABLE, raised_by_dura
 from dura.stored_json.bounds import with_deep_stack
 from dura.stored_json.codec import decode, encode
 from dura.stored_json.notes import without_notes
 
+_OF_OWN_QUESTIONS: Final = ("doubted_call", "failed_run")
+"""The keys that only dura's own questions have."""
+
 
 def is_same_question(asked: str, wanted: str) -> bool:
-    """Whether a stored question is the one that is wanted. It may have been asked again, or by a dura that stored no names of choices."""
+    """Whether a stored question is the one that is wanted.
+
+    It may have been asked again, by a dura that stored no names of choices, or by one that stores further keys.
+    """
     if asked == wanted:
         return True
-    stored = decode(asked)
-    if isinstance(stored, dict) and "first_asked" in stored:
-        stored["question"] = stored.pop("first_asked")
+    from dura.forms.unknown import without_unknown  # A spawn needs no forms.
+
+    stored, own = decode(asked), decode(wanted)
+    if isinstance(stored, dict):
+        if "first_asked" in stored:
+            stored["question"] = stored.pop("first_asked")
+        stored = {key: value for key, value in stored.items() if key in own or key in _OF_OWN_QUESTIONS}
+        if "form" in stored:
+            stored["form"] = without_unknown(stored["form"], own["form"])
     nameless = json.loads(wanted, object_hook=_without_names)
-    return json.dumps(stored) in (json.dumps(decode(wanted)), json.dumps(nameless))
+    return json.dumps(stored) in (json.dumps(own), json.dumps(nameless))
+
+
+def unknown_form(step: str, asked: str, wanted: str) -> str | None:
+    """The note about a stored question that cannot be compared with the wanted one, because of a new kind of form."""
+    from dura.forms.unknown import unknown_type
+
+    try:
+        stored = decode(asked)["form"]
+    except raised_by_dura(*UNREADABLE):
+        return None
+    return unknown_type(stored, decode(wanted)["form"], f"a type in the form of question {step!r}")
 
 
 def asked_again(question: str, why: str) -> str:

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any
+from typing import Any, Final
 
 from dura.errors import LeaseLost, TaskNotFound
 from dura.records.outcomes import CANCELLED, Attempts, Entry, History, Owed, Stored
+from dura.retry import unknown_strategy
 from dura.states import OutcomeKind, SleepCause, State
 from dura.store.core.connection import Connection
+from dura.store.core.damage import fetch
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import kept_times, mailbox
@@ -23,25 +25,30 @@ from dura.store.operations.cancelling import find_task
 from dura.store.operations.checkpoints import Holder, check_holder
 from dura.store.operations.open_calls import place_in, slow_steps_in
 from dura.store.operations.streams import published_between_steps
-from dura.stored_json.codec import decode
+from dura.stored_json.codec import decode, record_of, unknown_word
+
+_KINDS: Final = frozenset(OutcomeKind)
+
+_RUN: Final = with_fragments(
+    "SELECT r.unreached, t.owed, t.has_items, r.activity, t.requeued_from, @strategy_bytes FROM runs r "
+    "JOIN tasks t ON t.task_id = r.task_id WHERE r.run_id = ?"
+)
 
 
 def read_history(connection: Connection, task_id: str, run_id: str) -> History:
     """Read the history of the task whose run the caller holds."""
-    row = connection.execute(
-        "SELECT r.unreached, t.owed, t.has_items, r.activity, t.requeued_from FROM runs r "
-        "JOIN tasks t ON t.task_id = r.task_id WHERE r.run_id = ?",
-        (run_id,),
-    ).fetchone()
+    row = connection.execute(_RUN, (run_id,)).fetchone()
     if row is None:
         raise TaskNotFound.of(task_id)
-    history = History(unreached=decode(row[0]) or (), owed=row[1] and Owed(**decode(row[1])))
+    history = History(unreached=decode(row[0]) or (), owed=row[1] and record_of(Owed, decode(row[1])))
     if row[2]:
         history.published = published_between_steps(connection, task_id)
     if row[3]:
         history.in_progress = [each.first_name for each in slow_steps_in(row[3])]
     if row[4]:
         history.requeued_from = place_in(row[4])
+    if row[5]:
+        history.unknown = unknown_strategy(row[5])
     outcomes = connection.execute(
         with_fragments("""
         SELECT checkpoint_name, state, kind, was, owner_run_id, patched_by, failure_path,
@@ -53,6 +60,8 @@ def read_history(connection: Connection, task_id: str, run_id: str) -> History:
     apart = {OutcomeKind.STEP_SPAWN: history.step_spawns, OutcomeKind.WRITE: history.writes}
     for step, value, kind, was, owner, code, failure_path, params in outcomes.fetchall():
         apart.get(kind, history.outcomes)[step] = Stored(value, "", kind)
+        if kind is not None and kind not in _KINDS and history.unknown is None:
+            history.unknown = unknown_word(kind, _KINDS, f"the kind of outcome of step {step!r}")
         if failure_path is not None:
             history.failure_path[step] = failure_path
         if kind == OutcomeKind.WRITE:
@@ -73,11 +82,15 @@ def read_history(connection: Connection, task_id: str, run_id: str) -> History:
         (task_id,),
     )
     history.attempts = {step: Attempts(*rest) for step, *rest in attempts.fetchall()}
-    waits = connection.execute(
-        f"SELECT step_name, unreached FROM waits WHERE task_id = ? AND {IS_STEP_WAIT}",  # noqa: S608 - constants
+    waits = fetch(
+        connection,
+        f"SELECT step_name, unreached, question FROM waits WHERE task_id = ? AND {IS_STEP_WAIT}",  # noqa: S608 - constants
         (task_id,),
     )
-    history.waits = {step: bool(unreached) for step, unreached in waits.fetchall()}
+    for step, unreached, question in waits:
+        history.waits[step] = bool(unreached)
+        if question is not None:
+            history.questions[step] = question
     return history
 
 

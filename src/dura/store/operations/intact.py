@@ -40,6 +40,8 @@ def objection_to_resuming(connection: Connection, task_id: str, *, goes_back: bo
         return None
     text, owed, state, cancellation, run_id = row
     ending = Ending.if_readable(text) or Ending(is_cancelled=False, reason={})
+    if ending.unknown:
+        return f"{ending.unknown}. Use that release"
     instead = "A plain requeue lets it undo its steps"
     if ending.is_undone:
         return "its steps were undone. A plain requeue begins it from scratch"

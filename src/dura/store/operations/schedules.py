@@ -15,6 +15,7 @@ import os
 import socket
 from collections.abc import Collection, Mapping
 from contextlib import suppress
+from copy import copy
 from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime
 from functools import cache, lru_cache
@@ -34,8 +35,9 @@ from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import held_slots
 from dura.store.lifecycle.lookup import replaced_by
 from dura.store.lifecycle.spawn import NewTask, spawn
-from dura.stored_json.codec import decode, encode
+from dura.stored_json.codec import decode, encode, record_of
 from dura.timing import Cron, Every, Missed, Overlap, times_to_run
+from dura.timing.kinds import unknown_rule
 
 _RECENT: Final = 10
 """How many of its tasks a schedule remembers."""
@@ -91,6 +93,10 @@ class Schedule:
     added: bool = False
     """Whether it was added at run time."""
     skipped: Skipped | None = None
+    unknown: str | None = None
+    """The note about a rule that only a newer release understands. The due times are then left to its pools."""
+    stored: Mapping[str, Any] = field(default_factory=dict, compare=False)
+    """The JSON that was read, whose unknown keys are written back."""
 
 
 def read(connection: Connection, name: str) -> Schedule | None:
@@ -127,7 +133,7 @@ def spawn_due(tx: Transaction, name: str) -> None:
     """If a schedule is due, spawn its tasks and store its next due time."""
     state.lock_key(tx, StateNamespace.SCHEDULES, name)
     schedule, now = read(tx.connection, name), from_text(tx.now)
-    if schedule is not None and not schedule.paused and schedule.next_at <= now:
+    if schedule is not None and not (schedule.paused or schedule.unknown) and schedule.next_at <= now:
         _serve(tx, {name: schedule}, now)
 
 
@@ -213,7 +219,7 @@ def spawn_batch(tx: Transaction, names: Collection[str]) -> None:
     """`spawn_due` for added schedules. Some may be left for another call.
 
     Raises:
-        ActionRefused: One of them cannot be read.
+        ActionRefused: One of them cannot be read, or needs a newer release.
     """
     # All pools lock in the same order.
     for name in sorted(names):
@@ -229,6 +235,8 @@ def spawn_batch(tx: Transaction, names: Collection[str]) -> None:
             schedule = _readable(text, added=True)
             if schedule is None or schedule.paused or to_text(schedule.next_at) != due_at:
                 raise _missing(tx, name)
+            if schedule.unknown:
+                raise ActionRefused(schedule.unknown)
             due[name] = schedule
     _serve(tx, due, from_text(now))
 
@@ -397,9 +405,10 @@ def _spawn(tx: Transaction, schedule: Schedule, key: str, due: str) -> tuple[Sch
 
 
 def _write(tx: Transaction, name: str, schedule: Schedule) -> None:
-    timing = schedule.timing
+    timing, stored = schedule.timing, schedule.stored
     task = {column: value for column, value in schedule.task._asdict().items() if column not in _OF_ONE_TASK}
     row = {
+        **stored,
         "app": schedule.app,
         **(
             {"cron": timing.expression, "tz": timing.tz}
@@ -411,13 +420,13 @@ def _write(tx: Transaction, name: str, schedule: Schedule) -> None:
         "paused": schedule.paused,
         "recent": schedule.recent,
         # Not as text, so that the monitor finds secrets in the params by their names.
-        "task": task | {"params": decode(schedule.task.params)},
+        "task": stored.get("task", {}) | task | {"params": decode(schedule.task.params)},
     }
     skipped, skips = schedule.skipped, timing.overlap == "skip"
-    if skips:
+    if timing.overlap != "allow":
         row["overlap"] = timing.overlap
     if skipped is not None:
-        row["skipped"] = asdict(skipped)
+        row["skipped"] = stored.get("skipped", {}) | asdict(skipped)
     if not schedule.added:
         state.put(tx, StateNamespace.SCHEDULES, [(name, json.dumps(row))])
         return
@@ -466,18 +475,31 @@ def _decoded(text: str, *, added: bool) -> Schedule:
     task |= {
         name: task.get(name) or None for name in ("parent_id", "parent_step", "limit_key", "limit_count")
     }
+    if unknown := unknown_rule(missed, overlap):
+        # The constructors refuse such a rule, but the schedule is listed and written back as it is.
+        timing = copy(_timing(row, "once", "allow"))
+        object.__setattr__(timing, "missed", missed)
+        object.__setattr__(timing, "overlap", overlap)
+    else:
+        timing = _timing(row, missed, overlap)
     return Schedule(
         app=row["app"],
-        timing=_cron(row["cron"], row["tz"], missed, overlap)
-        if "cron" in row
-        else Every(row["every"], missed=missed, overlap=overlap),
+        timing=timing,
         task=NewTask(**task),
         next_at=from_text(row["next_at"]).astimezone(UTC),
         paused=row["paused"],
         recent=list(row["recent"]),
         added=added,
-        skipped=Skipped(**row["skipped"]) if "skipped" in row else None,
+        skipped=record_of(Skipped, row["skipped"]) if "skipped" in row else None,
+        unknown=unknown,
+        stored=row,
     )
+
+
+def _timing(row: Mapping[str, Any], missed: Missed, overlap: Overlap) -> Cron | Every:
+    if "cron" in row:
+        return _cron(row["cron"], row["tz"], missed, overlap)
+    return Every(row["every"], missed=missed, overlap=overlap)
 
 
 @lru_cache(maxsize=1024)
