@@ -11,6 +11,7 @@ import os
 import subprocess
 import sys
 import sysconfig
+from functools import cached_property
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -19,17 +20,20 @@ ROOT = Path(__file__).resolve().parent
 TESTS = "@tests/windows/quick.txt" if sys.platform == "win32" else "--suite=core"
 COMMANDS = {"demo": ["dura_tui", "--demo"], "test": ["pytest", "-n", "2", TESTS]}
 
-UV = "uv==0.14.0"
+# The dependency groups of each set-up. A later set-up has all that an earlier one has.
+GROUPS = {"demo": [], "test": ["--group", "core"], "dev": ["--group", "dev"]}
+CONSTRAINTS = "constraints.txt"
+# Without compiling, which would take most of the time: only a small part of the packages is ever imported.
+PIP_OPTIONS = ["--quiet", "--disable-pip-version-check", "--no-compile", "--constraint", CONSTRAINTS]
 # pip can take over, so uv is not to wait long for a server that it cannot reach.
 UV_PATIENCE = {"UV_HTTP_RETRIES": "0", "UV_HTTP_CONNECT_TIMEOUT": "3", "UV_HTTP_TIMEOUT": "10"}
-PIP_WITH_GROUPS = "pip>=25.1"
 ANOTHER_PYTHON = "To use another Python, run `make PYTHON=python3.13 demo` or `python3.13 make.py demo`."
 
 
 def main() -> int:
     """Run the command, and return its exit code."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("command", choices=COMMANDS)
+    parser.add_argument("command", choices=GROUPS, help="`dev` only installs the packages of all checks")
     parser.add_argument("--venv", default=".venv", help="the folder of the virtual environment")
     parser.add_argument("--set-up-only", action="store_true", help="install what the command needs, and stop")
     options = parser.parse_args()
@@ -42,7 +46,7 @@ def main() -> int:
         environment.set_up(options.command)
     except KeyboardInterrupt:
         return 130
-    if options.set_up_only:
+    if options.set_up_only or options.command not in COMMANDS:
         return 0
     with subprocess.Popen([environment.python, "-m", *COMMANDS[options.command]], cwd=ROOT) as process:
         while True:
@@ -59,27 +63,31 @@ class Environment:
         self.folder = folder
         self.scripts = Path(sysconfig.get_path("scripts", "venv", {"base": str(folder)}))
         self.python = str(self.scripts / "python")
-        # Without compiling, which would take most of the time: only a small part of the packages is ever imported.
-        self.pip = [self.python, "-m", "pip", "install", "-q", "--disable-pip-version-check", "--no-compile"]
+        self.pip = [self.python, "-m", "pip", "install", *PIP_OPTIONS]
 
     def set_up(self, command: str) -> None:
-        """Install what a command needs, unless that has been done since `pyproject.toml` last changed."""
+        """Install what a command needs, unless that has been done since the dependencies last changed."""
         stamp = self.folder / f".ready-for-{command}"
-        if stamp.exists() and stamp.stat().st_mtime >= (ROOT / "pyproject.toml").stat().st_mtime:
+        changed = max((ROOT / name).stat().st_mtime for name in ("pyproject.toml", CONSTRAINTS))
+        if stamp.exists() and stamp.stat().st_mtime >= changed:
             return
         print(f"Setting up {self.folder.name} for `{command}` (once; about 15 seconds) ...", flush=True)
-        if not _succeeds([self.python, "-c", "import pip"], stderr=subprocess.DEVNULL):
-            self._create()
+        self.create()
+        packages = ["--build-constraint", CONSTRAINTS, "--editable", ".", *GROUPS[command]]
         if command == "demo":
-            _require([*self.pip, "--editable", "."])
-        elif not self._install_with_uv(["--editable", ".", "--group", "dev", PIP_WITH_GROUPS]):
-            print("uv cannot install the packages here, so pip does (about a minute) ...", flush=True)
-            _require([*self.pip, PIP_WITH_GROUPS])
-            _require([*self.pip, "--editable", ".", "--group", "dev"])
-        (self.folder / ".ready-for-demo").touch()
-        stamp.touch()
+            self._install_with_pip(packages)
+        elif not self.uv_pip(["install", *packages, "--constraint", CONSTRAINTS, "pip"]):
+            print("uv cannot install the packages here, so pip does (up to a minute) ...", flush=True)
+            self._install_with_pip(packages)
+        for included in GROUPS:
+            (self.folder / f".ready-for-{included}").touch()
+            if included == command:
+                break
 
-    def _create(self) -> None:
+    def create(self) -> None:
+        """Create the environment, unless it exists and works."""
+        if _succeeds([self.python, "-c", "import pip"], stderr=subprocess.DEVNULL):
+            return
         if find_spec("ensurepip") is None:
             sys.exit(
                 f"{sys.executable} cannot make a virtual environment. On Debian and Ubuntu, run "
@@ -88,17 +96,28 @@ class Environment:
         is_broken = (self.folder / "pyvenv.cfg").exists()
         _require([sys.executable, "-m", "venv", *(["--clear"] if is_broken else []), str(self.folder)])
 
-    def _install_with_uv(self, packages: list[str]) -> bool:
-        """Return whether it has worked. For the many packages of the tests, uv needs a fifth of pip's time."""
-        settings = self._settings_of_pip()
-        if "no-index" in settings or not _succeeds([*self.pip, "--only-binary", "uv", UV]):
+    def uv_pip(self, arguments: list[str], **options: object) -> bool:
+        """Run `uv pip`, and return whether it has worked. For many packages, uv needs a fifth of pip's time."""
+        if self._variables_of_uv is None:
             return False
-        # uv does not read pip's settings, and must not go around a mirror.
-        index = {"UV_DEFAULT_INDEX": settings["index-url"]} if "index-url" in settings else {}
         # The home folder may be read-only, and from a cache on the same disk, uv links the files.
         places = ["--python", self.python, "--cache-dir", str(self.folder / "uv-cache")]
-        command = [str(self.scripts / "uv"), "pip", "install", "--quiet", *places, *packages]
-        return _succeeds(command, env={**os.environ, **UV_PATIENCE, **index})
+        command = [str(self.scripts / "uv"), "pip", *arguments, "--quiet", *places]
+        return _succeeds(command, env=self._variables_of_uv, **options)
+
+    @cached_property
+    def _variables_of_uv(self) -> dict[str, str] | None:
+        """Install uv and return its environment variables, or None if it cannot be used."""
+        settings = self._settings_of_pip()
+        if "no-index" in settings or not _succeeds([*self.pip, "--only-binary", "uv", "uv"]):
+            return None
+        # uv does not read pip's settings, and must not go around a mirror.
+        index = {"UV_DEFAULT_INDEX": settings["index-url"]} if "index-url" in settings else {}
+        return {**UV_PATIENCE, **os.environ, **index}
+
+    def _install_with_pip(self, packages: list[str]) -> None:
+        _require([*self.pip, "pip"])  # An older pip knows neither groups nor build constraints.
+        _require([*self.pip, *packages])
 
     def _settings_of_pip(self) -> dict[str, str]:
         command = [self.python, "-m", "pip", "config", "list"]

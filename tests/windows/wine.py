@@ -14,17 +14,20 @@ import threading
 import tomllib
 from pathlib import Path
 
+from packaging.requirements import Requirement
+
 ROOT = Path(__file__).parents[2]
+CONSTRAINTS = ROOT / "constraints.txt"
 PYTHON = "3.12"
 SECONDS = 900
 ADDR_NO_RANDOMIZE = 0x40000
 
 # pip reads the markers of dependencies as on Linux, so it has to be told of those that only Windows has.
 ONLY_ON_WINDOWS = ["colorama", "tzdata"]
-OF_THE_TESTS = {
-    "pytest", "pytest-asyncio", "pytest-xdist", "hypothesis", "textual", "rich", "psycopg", "pydantic",
-    "sqlalchemy", "watchfiles", "prometheus-client",
-}  # fmt: skip
+OF_THE_TESTS = [
+    "pytest", "pytest-asyncio", "pytest-xdist", "hypothesis", "textual", "rich", "psycopg[binary]", "pydantic",
+    "anyio", "sqlalchemy", "watchfiles", "prometheus-client",
+]  # fmt: skip
 ADVICE = {
     "wine": "apt install --no-install-recommends wine wine64, on Debian and Ubuntu",
     "micromamba": "see https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html",
@@ -77,7 +80,7 @@ class Wine:
     def install_wheel(self):
         """Windows' own pip installs it, and so makes `dura.exe` and `dura-tui.exe`."""
         with tempfile.TemporaryDirectory() as built:
-            self._pip("wheel", "--no-deps", "--wheel-dir", built, ROOT)
+            self._pip("wheel", "--no-deps", "--build-constraint", CONSTRAINTS, "--wheel-dir", built, ROOT)
             [wheel] = Path(built).glob("*.whl")
             self._call(
                 *self.python, "-m", "pip", "--isolated", "install", "--quiet", "--disable-pip-version-check",
@@ -99,8 +102,10 @@ class Wine:
 
     def _set_up(self):
         packages = _packages()
+        pins = _pins()
+        wanted = f"{PYTHON} {packages}\n{pins}"
         stamp = self.folder / "installed"
-        if stamp.exists() and stamp.read_text() == f"{PYTHON} {packages}":
+        if stamp.exists() and stamp.read_text() == wanted:
             self._start()
             return
         print(f"Setting up Windows' Python in {self.folder} (once; about a minute) ...", flush=True)
@@ -119,11 +124,13 @@ class Wine:
         self._start()
         self._call("wine", "winecfg", "-v", "win10")
         self._add_source_of_randomness()
+        constraints = self.folder / CONSTRAINTS.name
+        constraints.write_text(pins)
         self._pip(
             "install", "--no-compile", "--target", site, "--platform", "win_amd64", "--python-version", PYTHON,
-            "--only-binary", ":all:", "--no-warn-conflicts", *packages,
+            "--only-binary", ":all:", "--no-warn-conflicts", "--constraint", constraints, *packages,
         )  # fmt: skip
-        stamp.write_text(f"{PYTHON} {packages}")
+        stamp.write_text(wanted)
 
     def _start(self):
         """Wine's server and services are started first, since they would keep the pipes of a later command open."""
@@ -180,6 +187,13 @@ def _require(*programs):
 
 def _packages():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
-    pinned = project["dependency-groups"]["test"]
-    of_tests = [each for each in pinned if each.partition("==")[0].partition("[")[0] in OF_THE_TESTS]
-    return [*project["project"]["dependencies"], *of_tests, *ONLY_ON_WINDOWS]
+    return [*project["project"]["dependencies"], *OF_THE_TESTS, *ONLY_ON_WINDOWS]
+
+
+def _pins():
+    """The constraints that apply to Windows' Python, without their markers."""
+    windows = {"sys_platform": "win32", "os_name": "nt", "python_full_version": f"{PYTHON}.0"}
+    pins = [Requirement(line) for line in CONSTRAINTS.read_text("utf-8").splitlines() if line[0] != "#"]
+    return "\n".join(
+        f"{pin.name}{pin.specifier}" for pin in pins if not pin.marker or pin.marker.evaluate(windows)
+    )
