@@ -162,7 +162,7 @@ test-released: test-rolling ## Run the public tests of the last releases against
 
 # This cannot use the set-up, which fails while the constraints contradict pyproject.toml.
 constraints: ## Update constraints.txt, and check that the core has wheels everywhere. UPGRADE=1 takes the newest versions
-	@$(PYTHON) -m tests.support.constraints $(VENV) $(if $(UPGRADE),--upgrade)
+	@PYTHONPATH=tests $(PYTHON) -m support.constraints $(VENV) $(if $(UPGRADE),--upgrade)
 
 site: $(STAMP) ## Build the manual as a searchable site in build/site; a broken link fails
 	@$(INSTALL) --group site
