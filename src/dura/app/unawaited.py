@@ -16,8 +16,6 @@ from types import CodeType, FrameType, FunctionType
 from typing import Any, Final, NamedTuple, TypeVar, cast
 from weakref import ref
 
-from dura.system.interpreter import is_known_python
-
 M = TypeVar("M", bound=Callable[..., Any])
 
 _TESTS: Final = ("_IF_FALSE", "_IF_TRUE", "_IF_FALSE_OR_POP", "TO_BOOL", "UNARY_NOT")
@@ -72,6 +70,8 @@ def _wasted_calls(code: CodeType) -> dict[int, set[Any]]:
     Each has the names in the expression that is called. They tell a method's own call from a call of code in C that
     calls the method, as in `calls.extend(map(ctx.sleep, ...))`.
     """
+    from dura.system.interpreter import is_known_python  # A spawn does not need it.
+
     if not is_known_python():
         return {}
     instructions = list(_instructions(code))

@@ -18,7 +18,6 @@ from types import CodeType
 from typing import Any, Final, NamedTuple, TypeVar
 
 from dura.errors import Unfit, raised_by_dura
-from dura.system.interpreter import is_known_python
 
 R = TypeVar("R")
 
@@ -108,6 +107,8 @@ def is_generated(code: CodeType) -> bool:
 
 def _only_uses(code: CodeType, names: set[str]) -> bool:
     """Whether one of `names` follows every use of `self`, as in `self.size` or `setattr(self, "size", 0)`."""
+    from dura.system.interpreter import is_known_python  # A spawn does not need it.
+
     if not code.co_argcount or (own := code.co_varnames[0]) in code.co_cellvars:
         return False
     if not is_known_python():

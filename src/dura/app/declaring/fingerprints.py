@@ -14,7 +14,6 @@ from types import CodeType, FunctionType, MethodType, ModuleType, UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 from zlib import crc32
 
-from dura.app.declaring.lazy_imports import eager_values
 from dura.errors import InvalidValue
 from dura.values import codec_of
 
@@ -91,6 +90,8 @@ def through_modules(values: Iterable[Any], names: Collection[str]) -> list[Any]:
 
     Nested modules are searched too, so that `package.module.function` is found.
     """
+    from dura.app.declaring.lazy_imports import eager_values  # A spawn does not need it.
+
     found, modules = list(values), set()
     for each in found:  # The list grows.
         if type(each) is ModuleType and each not in modules:
@@ -112,6 +113,8 @@ def _checksum(value: Any) -> int:
 
 def _reached_from(value: Any) -> list[Any]:
     """The values through which a call of this one may get to more code. No code of the application runs for that."""
+    from dura.app.declaring.lazy_imports import eager_values  # A spawn does not need it.
+
     kind = type(value)
     if kind is FunctionType:
         names = names_in(value.__code__)
