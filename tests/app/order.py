@@ -1,4 +1,4 @@
-"""The order of the README, which kills its own process after a chosen call of the context. Run as a program.
+"""An order with an approval and a refund, which kills its own process after a chosen call of the context. Run as a program.
 
     order.py FOLDER sync|async ANSWER STORE
 

@@ -1,4 +1,4 @@
-"""The program of the README is killed after every call: it charges once, and refunds if the answer is no."""
+"""An order is killed after every call: it charges once, and refunds if the answer is no."""
 
 from __future__ import annotations
 

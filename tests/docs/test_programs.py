@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -174,11 +175,11 @@ def run_pytest(folder: Path) -> None:
 
 @pytest.mark.sampled(every=2)
 @pytest.mark.crash
-@pytest.mark.parametrize(("answer", "printed"), [("yes", ""), ("no", "refunding ch_o1\n")])
+@pytest.mark.parametrize(("answer", "printed"), [("yes", "shipping o1\n"), ("no", "refunding o1\n")])
 def test_readme_example_survives_a_kill_and_takes_an_answer(
     answer: str, printed: str, tmp_path: Path, path: Address
 ) -> None:
-    [_, program, _] = blocks(README, "python")
+    [program] = blocks(README, "python")
     assert program.saved_as == "shop.py"
     engine, text = DurableEngine(path), program.text.replace("shop.db", str(path))
 
@@ -188,20 +189,25 @@ def test_readme_example_survives_a_kill_and_takes_an_answer(
         return [task_id for (task_id,) in ids if engine.open_questions(task_id)]
 
     first = Program(text, tmp_path, "shop.py")
-    wait_until(lambda: first.printed() == "charging o1\n" and asked() != [])
-    first.process.kill()
-    first.process.wait()
+    try:
+        wait_until(lambda: asked() and engine.task_counts_by_state() == {"sleeping": 1})
+    finally:
+        first.process.kill()
+        first.process.wait()
+    [task_id] = asked()
+    assert first.printed() == f"order o1 is pending, and has the ID {task_id}\ncharging o1\n"
 
     second = Program(text, tmp_path, "shop.py")
     try:
-        [task_id] = asked()
-        subprocess.run(
-            ["dura", "answer", path, task_id, answer], cwd=tmp_path, env=ENVIRONMENT, check=True, capture_output=True
-        )  # fmt: skip
-        ended = {"yes": {"sleeping": 1}, "no": {"failed": 1}}[answer]
+        wait_until(second.printed)
+        real = {"shop.db": str(path), "ID": task_id, "no": answer}
+        for line in blocks(README, "sh")[1].text.splitlines():
+            command = [real.get(word, word) for word in shlex.split(line, comments=True)]
+            subprocess.run(command, cwd=tmp_path, env=ENVIRONMENT, check=True, capture_output=True)
+        ended = {"yes": {"completed": 1}, "no": {"failed": 1}}[answer]
         wait_until(lambda: not asked() and engine.task_counts_by_state() == ended)
         second.end()
-        assert second.printed() == printed
+        assert second.printed() == f"order o1 is sleeping, and has the ID {task_id}\n{printed}"
         assert "Traceback" not in second.complaints()
         assert engine.check() == ()
     finally:
@@ -210,36 +216,26 @@ def test_readme_example_survives_a_kill_and_takes_an_answer(
         engine.close()
 
 
-def test_readme_s_first_task_runs_as_printed(tmp_path: Path) -> None:
-    text = blocks(README, "python")[0].text
-    program = Program(text, tmp_path)
-    try:
-        wait_until(lambda: program.printed() == "welcome, ada\n")
-        program.end()
-        assert "Traceback" not in program.complaints()
-    finally:
-        program.process.kill()
-        program.process.wait()
+@pytest.mark.parametrize(("answer", "effect"), [("again", "shipping"), ("fail", "refunding")])
+def test_readme_example_asks_after_five_attempts_in_an_outage(answer: str, effect: str) -> None:
+    calls: list[str] = []
 
+    def call_service(what: str, number: str) -> None:
+        calls.append(what)
+        if what == "shipping" and calls.count(what) <= 5:
+            raise ConnectionError(number)
 
-def test_readme_s_first_task_asks_after_two_weeks(capsys: pytest.CaptureFixture[str]) -> None:
-    definitions, _ = blocks(README, "python")[0].text.split("trial.spawn")
-    names: dict[str, Any] = {"__name__": "trials"}
-    exec(definitions, names)
+    names: dict[str, Any] = {"__name__": "shop", "print": call_service}
+    exec(blocks(README, "python")[0].text, names)
     with Sandbox() as sandbox:
-        started = names["trial"].spawn("ada")
-        sandbox.advance(days=14)
-        names["app"].answer(started, True)
+        placed = names["order"].spawn("o1")
         sandbox.drain()
-        assert started.status() == "completed"
-    assert capsys.readouterr().out == "welcome, ada\n10% off for ada\n"
-
-
-def test_readme_s_test_passes(tmp_path: Path) -> None:
-    _, program, test = blocks(README, "python")
-    (tmp_path / "shop.py").write_text(program.text)
-    (tmp_path / "test_shop.py").write_text(test.text)
-    run_pytest(tmp_path)
+        names["app"].answer(placed, True)
+        sandbox.advance(days=1)
+        assert calls == ["charging", *["shipping"] * 5]
+        names["app"].answer(placed, answer)
+        sandbox.drain()
+    assert calls[6:] == [effect]
 
 
 @pytest.mark.parametrize("block", PYTHON, ids=lambda block: block.name)

@@ -32,7 +32,8 @@ def finish() -> None:
 
 def spawn(order: str):
     """For an order that exists, the key gives its handle."""
-    return shop.order.options(key=order).spawn(order, ["a", "b"])
+    items = [["a", "b"]] if hasattr(shop, "send_receipt") else []  # Up to 2.4.0, an order has items.
+    return shop.order.options(key=order).spawn(order, *items)
 
 
 def print_line(*words: str) -> None:

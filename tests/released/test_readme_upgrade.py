@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import dura
+from docs.pages import blocks
 from dura import DurableEngine
 from released import history
 from support.stores import Address, rows
@@ -48,6 +49,24 @@ def test_waiting_orders_finish_and_no_effect_is_repeated(
     }
     with closing(DurableEngine(path)) as engine:
         assert engine.check() == ()
+
+
+def test_today_s_example_finishes_the_orders_that_it_began_under_2_4_0(path: Address, tmp_path: Path) -> None:
+    if problem := history.missing("7d50e732"):
+        pytest.skip(problem)
+    history.extract("7d50e732", tmp_path, "src")
+    [program] = blocks(history.ROOT / "README.md", "python")
+    (tmp_path / "shop.py").write_text(program.text, "utf-8")
+
+    assert effects_of("begin", tmp_path / "src", tmp_path, path) == [
+        *(f"charging {order}" for order in ("approved", "cancelled", "refused", "sleeping", "unanswered")),
+        "shipping sleeping",
+    ]
+    assert effects_of("finish", Path(dura.__file__).parents[1], tmp_path, path) == [
+        "charging pending",
+        *(f"refunding {order}" for order in ("cancelled", "refused")),
+        *(f"shipping {order}" for order in ("approved", "pending")),
+    ]
 
 
 def effects_of(phase: str, source: Path, folder: Path, store: Address) -> list[str]:
