@@ -9,8 +9,8 @@ import time
 
 from dura import AlreadyAnswered, Context, Dura, GiveUp, TaskFailed
 
-# A bug or an outage refunds nothing: the order is retried for a day, and then asks a person.
-app = Dura("approval.db", attempts=300, ask_before_undo=True)  # `__main__` replaces the path.
+# A bug or an outage refunds nothing: the order is tried five times, and then asks a person.
+app = Dura("approval.db", ask_before_undo=True)  # `__main__` replaces the path.
 
 
 @app.task

@@ -7,10 +7,10 @@ import logging
 import sys
 import tempfile
 
-from dura import Context, Dura, GiveUp, Step, StepFailed, TaskFailed
+from dura import Context, Dura, GiveUp, StepFailed, TaskFailed
 
-# A bug or an outage cancels nothing: the trip is retried for a day, and then asks a person.
-app = Dura("booking.db", attempts=300, ask_before_undo=True)  # `__main__` replaces the path.
+# A bug or an outage cancels nothing: the trip is tried five times, and then asks a person.
+app = Dura("booking.db", ask_before_undo=True)  # `__main__` replaces the path.
 
 
 @app.task
@@ -20,8 +20,7 @@ def trip(ctx: Context, who: str, *, camping: bool = False) -> str:
     car = ctx.step("car", book, "car", who)
     ctx.on_failure("cancel car", cancel, car)
     try:
-        # With fewer attempts, the tent does not have to wait for a day.
-        return ctx.step(Step("hotel", attempts=5), book, "hotel", who)
+        return ctx.step("hotel", book, "hotel", who)
     except StepFailed:
         if camping:
             return ctx.step("tent", book, "tent", who)

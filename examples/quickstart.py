@@ -8,8 +8,7 @@ import tempfile
 
 from dura import Context, Dura
 
-# With 300 attempts, a step outlasts an outage of a day.
-app = Dura("quickstart.db", attempts=300)  # `__main__` replaces the path.
+app = Dura("quickstart.db")  # `__main__` replaces the path.
 
 
 @app.task

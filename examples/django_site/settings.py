@@ -10,7 +10,7 @@ INSTALLED_APPS = ["dura.contrib.django", "expenses"]
 TASKS = {
     "default": {
         "BACKEND": "dura.contrib.django.DuraBackend",
-        "OPTIONS": {"attempts": 300, "ask_before_undo": True},
+        "OPTIONS": {"ask_before_undo": True},
     }
 }
 DATABASES = {
