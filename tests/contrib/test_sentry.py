@@ -272,3 +272,21 @@ def test_a_task_that_misses_its_deadline_in_a_paused_queue_sends_one_event(
     [event] = events
     assert summary(event)[0] == "DeadlineExceeded"
     assert (event["tags"]["dura.task.id"], event["tags"]["tenant"]) == (handle.task_id, "acme")
+
+
+@both_kinds
+@pytest.mark.parametrize("in_step", [True, False])
+def test_events_of_warnings_show_no_secret_of_a_first_failure(app, sandbox, events, kind, in_step):
+    sentry_sdk.get_client().integrations["logging"] = LoggingIntegration(None, logging.WARNING)
+
+    def charge(password):
+        raise ConnectionError("away")
+
+    @task_of(app, kind, attempts=2)
+    async def order(ctx: AsyncContext):
+        await ctx.step(Step("charge", attempts=2), charge, SECRET) if in_step else charge(SECRET)
+
+    order.spawn()
+    sandbox.advance(seconds=10)
+    assert [event["level"] for event in events] == ["warning", "error"]
+    assert SECRET not in json.dumps(events)

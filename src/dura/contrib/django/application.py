@@ -77,15 +77,20 @@ class ProjectApp(AppWithProjectStore):
             raise InvalidTask(
                 f"{name} takes a context of dura, so it cannot take Django's. Remove takes_context=True."
             )
-        function, options = self._wrap(task, arguments), {"attempts": 1} | from_settings | options
+        function, options = self._wrap(task, arguments), from_settings | options
         try:
-            self.task(name=name, queue=task.queue_name, priority=int(task.priority), **options)(function)
+            own = self.task(
+                name=name, queue=task.queue_name, priority=int(task.priority), **{"attempts": 1} | options
+            )(function)
         except InvalidValue as error:
             if from_settings:
                 raise InvalidValue(
                     f"{error} (the OPTIONS of DuraBackend give this task: {', '.join(from_settings)})"
                 ) from None
             raise
+        if "attempts" not in options or "attempts" in self._followed:
+            # The single attempt is only Django's default, or the settings have chosen the attempts of steps.
+            own.definition.warns_of_step_retry = False
         self._defined[name] = Defined(task, arguments, from_settings)
 
     def defined(self, name: str) -> Defined | None:
