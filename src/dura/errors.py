@@ -40,7 +40,7 @@ def from_callers_code(error: BaseException) -> bool:
 
 
 ON_PURPOSE: Final = "__on_purpose__"
-"""The name of the attribute by which one of dura's errors says whether the failure is on purpose.
+"""The name of the attribute by which an error says whether the failure is on purpose.
 
 The attribute is needed where the error's class alone does not tell.
 """
@@ -49,7 +49,7 @@ _Error = TypeVar("_Error", bound=BaseException)
 
 
 def mark(error: _Error, *, on_purpose: bool) -> _Error:
-    """Record on one of dura's own errors whether the failure is on purpose. Returns the error."""
+    """Record on an error that dura raises or makes final whether the failure is on purpose. Returns the error."""
     vars(error)[ON_PURPOSE] = on_purpose
     return error
 

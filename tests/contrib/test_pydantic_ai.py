@@ -35,7 +35,7 @@ from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.function import DeltaToolCall, FunctionModel
 from pydantic_ai.workspaces import WorkspaceTimeoutError
 
-from dura import AsyncContext, Context, Dura, InvalidValue, Rate, RetryStrategy, TaskFailed
+from dura import AsyncContext, Context, Dura, GiveUp, InvalidValue, Rate, RetryStrategy, TaskFailed
 from dura.contrib.pydantic_ai import _PRIVATE_TRAITS, Approvals, Durability, tool_context
 from dura.contrib.pydantic_ai_errors import AgentError, _load
 from dura.testing import Sandbox
@@ -326,6 +326,41 @@ def test_an_accident_in_an_agent_asks_before_the_undo_steps(sandbox: Sandbox, br
     sandbox.advance(hours=1)
     app.answer(handle, "again")
     assert (handle.result(), done) == ("done", ["ship o0"])
+
+
+@pytest.mark.parametrize(
+    ("outcome", "give_up_on", "asks"),
+    [
+        (object, (), True),
+        (lambda: WorkspaceTimeoutError("slow"), (), True),
+        (lambda: ExceptionGroup("all", [WorkspaceTimeoutError("slow")]), (), True),
+        (lambda: UserError("wrong"), (), True),
+        (lambda: WorkspaceTimeoutError("slow"), WorkspaceTimeoutError, False),
+        (lambda: GiveUp("sold out"), (), False),
+        (lambda: ExceptionGroup("all", [GiveUp("sold out")]), (), False),
+    ],
+)
+def test_a_final_error_of_a_tool_asks_unless_the_application_chose_it(sandbox, outcome, give_up_on, asks):
+    app, outcomes = Dura("agents.db", ask_before_undo=True), ["shipped", outcome()]
+    agent, done = support(Script(["ship"], "done"), tool_step={"give_up_on": give_up_on})
+
+    @agent.tool_plain
+    def ship(order: str) -> Any:
+        if isinstance(found := outcomes.pop(), Exception):
+            raise found
+        return found
+
+    @app.task
+    async def sell(ctx: AsyncContext) -> str:
+        ctx.on_failure("refund", done.append, "refund")
+        return (await agent.run("sell")).output
+
+    handle = sell.spawn()
+    sandbox.advance(hours=1)
+    assert (done, outcomes) == ([] if asks else ["refund"], ["shipped"])
+    if asks:
+        app.answer(handle, "again")
+        assert (handle.result(), done, outcomes) == ("done", [], [])
 
 
 def test_usage_of_an_agent_in_a_tool_counts_in_replays(app: Dura, sandbox: Sandbox) -> None:
