@@ -1,0 +1,254 @@
+"""Finds an undo step that an exception has kept a function from registering.
+
+If no run has got past a bug, the store cannot know what lies behind it. So this follows the function's bytecode from the
+exception onwards, through all branches and into helpers. It stops where a replay would: at the first call without an outcome.
+No code of the application runs for that.
+"""
+
+from __future__ import annotations
+
+import dis
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from difflib import get_close_matches
+from inspect import getattr_static
+from types import CodeType, FunctionType, MethodType, ModuleType, TracebackType
+from typing import Any, Final
+
+from dura.app.declaring.fingerprints import names_in, with_nested
+from dura.app.declaring.own_code import is_library
+from dura.app.replay.failures import members
+from dura.app.replay.state import Replay
+from dura.errors import EventTimeout, StepFailed, TaskFailed
+from dura.system.interpreter import is_known_python
+from dura.workers.exception_chain import chain_of
+
+_REGISTERING: Final = ("on_failure", "on_exit")
+_STOPPING: Final = (
+    "ask", "ask_all", "gather", "map", "poll", "receive", "restart", "sleep", "step", "transaction", "try_map",
+    "wait_for_event",
+)  # fmt: skip
+"""The calls of a context at which a replay stops if they have no outcome."""
+
+_ATTRIBUTES: Final = ("LOAD_ATTR", "LOAD_METHOD")
+_CALLS: Final = ("CALL", "CALL_KW", "CALL_FUNCTION_EX")
+_NO_NEXT: Final = ("JUMP_FORWARD", "JUMP_BACKWARD", "JUMP_BACKWARD_NO_INTERRUPT", "RAISE_VARARGS", "RERAISE")
+
+_DEEPEST: Final = 5
+"""How many helpers, attributes or decorators are followed in a row."""
+
+_Scope = Mapping[str, Any]
+
+
+def undo_ahead(error: BaseException, replay: Replay, module: str, *, is_final: bool) -> str | None:
+    """Describe the `on_failure` or `on_exit` that the function could have reached without this exception, if there is one.
+
+    Args:
+        error: What the function has raised by accident.
+        replay: How far the function has come.
+        module: The function's module. Its package counts as the application, even if it is installed like a library.
+        is_final: Whether the task fails with this exception. A `raise` of the application then counts as the end of
+            the function, since programs refuse a declined payment in that way.
+    """
+    if not is_known_python():
+        return None
+    search = _Search(replay, module.partition(".")[0])
+    for each in members(error) if is_final else chain_of(error):
+        # These are stored outcomes, so corrected code gets them too.
+        if not isinstance(each, StepFailed | TaskFailed | EventTimeout):
+            search.follow_exception(each, is_final=is_final)
+    return search.found
+
+
+class _Search:
+    """Walks through code. In its methods, `passes` is the number of finished calls that a replay has yet to pass."""
+
+    def __init__(self, replay: Replay, package: str) -> None:
+        self.found: str | None = None
+        self._replay, self._package = replay, package
+        self._followed: dict[tuple[CodeType, int], int] = {}
+        self._unimported: dict[str, CodeType] = {}
+        """The functions of modules whose import has failed."""
+
+    def follow_exception(self, error: BaseException, *, is_final: bool) -> None:
+        """Go on in each frame of a traceback, from the innermost one."""
+        passes, has_callee = len(self._replay.unreached()), False
+        for entry in reversed(list(_entries(error.__traceback__))):
+            frame, code = entry.tb_frame, entry.tb_frame.f_code
+            if not self._is_own(code, frame.f_globals):
+                continue
+            if code.co_name == "<module>":
+                self._unimported |= {each.co_name: each for each in with_nested(code)}
+                continue
+            body = _instructions(code)
+            at = sum(each.offset <= entry.tb_lasti for each in body) - 1
+            if is_final and entry.tb_next is None and body[at].opname == "RAISE_VARARGS":
+                return
+            if _is_misspelled(error):
+                self._note(code, body[at])
+            scope = {
+                **self._unimported,
+                **_meant(error, frame.f_globals),
+                **frame.f_globals,
+                **frame.f_locals,
+            }
+            helpers = self._helpers(code, scope)
+            for index in (*_pending(body, at + has_callee), at):
+                if (passes := self._pass(code, body, index, scope, helpers, passes, 0)) < 0:
+                    return
+            if (passes := self._follow(code, scope, at + 1, passes, 0)) < 0:
+                return
+            has_callee = True
+
+    def _follow(self, code: CodeType, scope: _Scope, start: int, passes: int, depth: int) -> int:
+        """Follow all branches from an instruction. Returns the passes that are left at a `return`, or -1 if the replay stops before."""
+        body, helpers = _instructions(code), self._helpers(code, scope)
+        left, ends = [(start, passes)], []
+        seen: dict[int, int] = {}
+        while left and self.found is None:
+            index, before = left.pop()
+            if index >= len(body) or seen.get(index, -1) >= before:
+                continue
+            seen[index], instruction = before, body[index]
+            after = self._pass(code, body, index, scope, helpers, before, depth)
+            if after < 0 or instruction.opname in ("RETURN_VALUE", "RETURN_CONST"):
+                ends.append(after)
+                continue
+            if instruction.opname not in _NO_NEXT:
+                left.append((index + 1, after))
+            if instruction.opcode in dis.hasjrel:
+                left.append((sum(each.offset < instruction.argval for each in body), after))
+        return max(ends, default=passes)
+
+    def _pass(
+        self, code: CodeType, body: Sequence[dis.Instruction], index: int, scope: _Scope,
+        helpers: Mapping[str, tuple[CodeType, _Scope]], passes: int, depth: int,
+    ) -> int:  # fmt: skip
+        """Look at one instruction. Returns the passes that are left after it."""
+        instruction = body[index]
+        name = _loaded_name(instruction)
+        if name is None:
+            return passes
+        if name in helpers and depth < _DEEPEST:
+            key = helpers[name][0], passes
+            if key not in self._followed:
+                self._followed[key] = self._follow(*helpers[name], 0, passes, depth + 1)
+            return self._followed[key]
+        if instruction.opname not in _ATTRIBUTES:
+            return passes
+        of_context = _may_be_context(body[index - 1], scope)
+        if of_context and name in _REGISTERING:
+            # A `finally` block has registered its undo step despite the exception.
+            step = body[index + 1]
+            if not (step.opcode in dis.hasconst and self._replay.has_asked(step.argval)):
+                self._note(code, instruction)
+        return passes - (name == "spawn" or (of_context and name in _STOPPING))
+
+    def _helpers(self, code: CodeType, scope: _Scope) -> dict[str, tuple[CodeType, _Scope]]:
+        """The application's functions that the names in some code may stand for."""
+        names = sorted({*names_in(code), *code.co_varnames, *code.co_freevars, *code.co_cellvars})
+        helpers = {each.co_name: (each, scope) for each in code.co_consts if type(each) is CodeType}
+        level = [(name, scope.get(name, sys.modules.get(name))) for name in names]
+        seen = {id(None)}
+        for _ in range(_DEEPEST):
+            owners = []
+            for name, value in level:
+                if type(value) is CodeType:
+                    helpers.setdefault(name, (value, scope))
+                elif (function := _function_in(value)) is not None:
+                    if self._is_own(function.__code__, function.__globals__):
+                        helpers.setdefault(name, (function.__code__, _scope_of(function)))
+                elif id(value) not in seen:
+                    seen.add(id(value))
+                    owners.append(value)
+            level = [(name, getattr_static(each, name, None)) for each in owners for name in code.co_names]
+        return helpers
+
+    def _is_own(self, code: CodeType, variables: _Scope) -> bool:
+        package = str(variables.get("__name__")).partition(".")[0]
+        return package != "dura" and (package == self._package or not is_library(code.co_filename))
+
+    def _note(self, code: CodeType, instruction: dis.Instruction) -> None:
+        line = instruction.positions and instruction.positions.lineno
+        self.found = self.found or f"the {instruction.argval} in {code.co_name}(), line {line}"
+
+
+def _entries(entry: TracebackType | None) -> Iterator[TracebackType]:
+    while entry is not None:
+        yield entry
+        entry = entry.tb_next
+
+
+def _instructions(code: CodeType) -> list[dis.Instruction]:
+    return [each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"]
+
+
+def _loaded_name(instruction: dis.Instruction) -> str | None:
+    """The variable or attribute that an instruction loads. Some load two, and then this is the second."""
+    if "LOAD_" not in instruction.opname or instruction.opcode in dis.hasconst:
+        return None
+    name = instruction.argval[-1] if type(instruction.argval) is tuple else instruction.argval
+    return name if type(name) is str else None
+
+
+def _may_be_context(instruction: dis.Instruction, scope: _Scope) -> bool:
+    """False if an instruction loads a variable that is known to be something else, like the `time` of `time.sleep`."""
+    value = None if instruction.opname in _ATTRIBUTES else scope.get(_loaded_name(instruction) or "")
+    return value is None or any(
+        getattr_static(type(value), name, None) for name in ("step_key", "__getattr__")
+    )
+
+
+def _meant(error: BaseException, variables: _Scope) -> _Scope:
+    """A misspelled name with the value that was probably meant, which may be a helper."""
+    if isinstance(error, AttributeError):
+        variables = vars(error.obj if type(error.obj) is ModuleType else type(error.obj))
+    elif not isinstance(error, NameError):
+        return {}
+    name = error.name or ""
+    return {name: variables[each] for each in get_close_matches(name, list(variables), n=1, cutoff=0.8)}
+
+
+def _is_misspelled(error: BaseException) -> bool:
+    """Whether the typo is in the name `on_failure` or `on_exit` itself."""
+    return (
+        isinstance(error, AttributeError)
+        and all(getattr_static(error.obj, name, None) for name in _REGISTERING)
+        and bool(get_close_matches(error.name or "", _REGISTERING, cutoff=0.7))
+    )
+
+
+def _pending(body: Sequence[dis.Instruction], at: int) -> list[int]:
+    """The instructions before `at` that prepare a call which has not been made, as when one of its arguments has raised."""
+    made, unmade = ([each for each in part if each.opname in _CALLS] for part in (body[:at], body[at:]))
+    return [index for index in range(at) if _is_in(body[index], unmade) and not _is_in(body[index], made)]
+
+
+def _is_in(instruction: dis.Instruction, calls: Iterable[dis.Instruction]) -> bool:
+    start, end = _span(instruction)
+    return any(first <= start and end <= last for first, last in map(_span, calls))
+
+
+def _span(instruction: dis.Instruction) -> tuple[tuple[int, int], tuple[int, int]]:
+    line, end_line, column, end_column = instruction.positions or dis.Positions()
+    return (line or 0, column or 0), (end_line or 0, end_column or 0)
+
+
+def _function_in(value: Any) -> FunctionType | None:
+    """The function behind a method or a decorator. `isinstance` would evaluate a lazy object of the application."""
+    for _ in range(_DEEPEST):
+        if type(value) in (MethodType, classmethod, staticmethod):
+            value = value.__func__
+        if type(value) is FunctionType:
+            value = vars(value).get("__wrapped__", value)
+    return value if type(value) is FunctionType else None
+
+
+def _scope_of(function: FunctionType) -> _Scope:
+    scope = function.__globals__ | dict.fromkeys(function.__code__.co_varnames)
+    scope["self"] = scope["cls"] = scope.get(function.__qualname__.partition(".")[0])
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        with suppress(ValueError):  # The cell is empty.
+            scope[name] = cell.cell_contents
+    return scope
