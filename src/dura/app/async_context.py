@@ -365,7 +365,8 @@ class AsyncContext(BaseContext):
         ends = dict(zip(events, await asyncio.gather(*waits), strict=True))
         steps = [handle.awaited(run)[0] for handle in handles]
         return tuple(
-            handle.read_in(run, step, ends[step], None) for handle, step in zip(handles, steps, strict=True)
+            handle.read_in(run, step, ends[step], None, ends)
+            for handle, step in zip(handles, steps, strict=True)
         )
 
     @needs_await

@@ -18,6 +18,7 @@ from dura.app.declaring.steps import NO_RESULT, NO_TYPE, Step, StepCall, Undo, d
 from dura.app.offers import offered
 from dura.app.questions import NO_DEFAULT, Question, leave_unknown_form, new_question, read_answer
 from dura.app.receiving import read_message
+from dura.app.replay.passed_on import raised_by
 from dura.app.replay.placeholders import read_value
 from dura.app.replay.state import RUN, SKIPPED, WORKING
 from dura.app.running.calling_code import attempt_in
@@ -351,7 +352,8 @@ class BaseContext:
         if stored is SKIPPED:
             return self._run.placeholder(name)
         if default is NO_DEFAULT:
-            raise EventTimeout(f"{name!r} did not come in time. Pass default=..., or catch EventTimeout.")
+            text = f"{name!r} did not come in time. Pass default=..., or catch EventTimeout."
+            raise raised_by(EventTimeout(text), (name,))
         return default
 
     def _load_payload(self, name: str, load: Callable[[Any], Any], payload: Any) -> Any:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from dura.app.declaring.hooks import AroundSpawn
 from dura.app.replay.failures import is_on_purpose
 from dura.app.replay.matching import match_items, plain
+from dura.app.replay.passed_on import calls_of, raised_by
 from dura.app.replay.placeholders import read_value
 from dura.app.replay.state import SKIPPED
 from dura.app.running.calling_code import meta_of
@@ -70,6 +71,7 @@ class Outcomes(Generic[R]):
             f"{count} of the {total} tasks of {name!r} did not complete. The first one: {cause}.{_ADVICE}",
             task_id=first.task_id, kind=first.kind, message=first.message, index=first.index,
         )  # fmt: skip
+        raised_by(error, calls_of(first))
         raise mark(
             error, on_purpose=any(is_on_purpose(each, ()) for each in self.failures)
         ) from first.__cause__
@@ -147,7 +149,7 @@ class Children(Generic[R]):
         if end is SKIPPED:
             return run.placeholder(self.wait.step)  # type: ignore[no-any-return]
         returns, missing = self._task.definition.returns, partial(run.missing, f"task {self._task.name}")
-        failed = set(failed_in(end))
+        failed, calls = set(failed_in(end)), (self.wait.step,)
         spawned = run.store.members(self._group, failed)
         members = [spawned[position] for position in self._positions]
         places = {task_id: index for index, task_id in enumerate(members) if task_id in failed}
@@ -159,7 +161,9 @@ class Children(Generic[R]):
         def failures(task_ids: Sequence[str]) -> list[TaskFailed]:
             found = run.store.failures(task_ids)
             return [
-                failure_of(name, task_id, state, json.loads(reason), places[task_id], missing)
+                raised_by(
+                    failure_of(name, task_id, state, json.loads(reason), places[task_id], missing), calls
+                )
                 for task_id, (name, state, reason) in zip(task_ids, found, strict=False)
             ]
 

@@ -498,7 +498,8 @@ class Context(BaseContext):
             waits[name] = run.waits.wanted(name, event, None, together="results")
         ends = dict(zip(waits, run.waits.wait_for_all(list(waits.values())), strict=True))
         return tuple(
-            handle.read_in(run, (name := handle.awaited(run)[0]), ends[name], None) for handle in handles
+            handle.read_in(run, (name := handle.awaited(run)[0]), ends[name], None, ends)
+            for handle in handles
         )
 
     def spawn(self, task: Task[F, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:

@@ -1,4 +1,4 @@
-"""The plan of a requeue or a cancellation in words, for the dialogs, the commands and `dura replay`."""
+"""The plan of a requeue, the answer `again` or a cancellation in words, for the dialogs, the commands and `dura replay`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _MOST_STEPS: Final = 8
 _MOST_SENTENCES: Final = 12
 """Of the warnings, and of the other sentences."""
 
-_MOST_PARENTS: Final = 20
+_MOST_IDS: Final = 20
 
 _CANCELLED: Final = "will be cancelled"
 
@@ -62,6 +62,11 @@ def sentences(
         if is_done and text.startswith(_CANCELLED):  # All else is yet to happen.
             text = text.replace("will be", "were" if len(tasks) > 1 else "was", 1)
         found.append(Sentence(printable(f"{subject} {text}."), phrase.is_warning))
+    found += [
+        Sentence(printable(f"No child comes back, since dura {plan.obstacle}"), is_warning=True)
+        for plan in plans
+        if plan.obstacle
+    ]
     advice = [advice_for(task, store) for task in (named | family).values() if task.remedy is not None]
     found += [Sentence(each, is_warning=True) for each in advice[:1]]
     if len(advice) > 1:
@@ -100,9 +105,25 @@ def phrases(task: TaskPlan, now: datetime) -> Iterator[Sentence]:
 
 def advice_for(task: TaskPlan, store: str) -> str:
     """The command that gets a task past a failure which its requeue keeps."""
+    if task.asks:
+        return printable(_advice_while_asking(task, quoted_path(store)))
     line = f"dura requeue {quoted_path(store)} {command(task.task_id, *task.remedy or ())}"
     return printable(
         f"A failure that is not retried may fail {task.name} {short_id(task.task_id)} again. To retry it then, run `{line}`."
+    )
+
+
+def _advice_while_asking(task: TaskPlan, store: str) -> str:
+    who, answer = f"{task.name} {short_id(task.task_id)}", f"dura answer {store} {command(task.task_id)}"
+    if children := task.failed_children:
+        which = "the first of them" if len(children) > _MOST_IDS else "them"
+        return (
+            f"Children that stay failed may make {who} ask again. To retry {which} then, run "
+            f"`dura requeue {store} {command(*children[:_MOST_IDS])}`, and then `{answer} again`."
+        )
+    return (
+        f"A failure that is not retried may make {who} ask again. If it keeps asking because of that failure, let the "
+        f"code use `raise ... from` on it, or undo the task with `{answer} fail`."
     )
 
 
@@ -153,8 +174,8 @@ def _subject(tasks: Sequence[TaskPlan], *, is_named: bool) -> str:
 
 
 def _missed(parents: Sequence[str], store: str) -> str:
-    line = command(f"--filter=parent:{','.join(parents[:_MOST_PARENTS])}")
-    which = "the first of them" if len(parents) > _MOST_PARENTS else "them"
+    line = command(f"--filter=parent:{','.join(parents[:_MOST_IDS])}")
+    which = "the first of them" if len(parents) > _MOST_IDS else "them"
     return printable(
         "The descendants of a child that has ended, or is undoing its steps, are not cancelled. "
         f"To cancel {which}, run `dura cancel {quoted_path(store)} {line}`."

@@ -1,4 +1,4 @@
-"""What a requeue or a cancellation will do to a task and its family.
+"""What a requeue, the answer `again` or a cancellation will do to a task and its family.
 
 `store/operations/plans.py` works a plan out, `presentation/plans.py` words it, and `actions/tasks.py` carries it out.
 """
@@ -53,6 +53,10 @@ class TaskPlan:
     """The steps whose failures stay, so that the function gets them again."""
     remedy: tuple[str, ...] | None = None
     """The options of a further `dura requeue` that gets past a failure which stays; None if there is no reason to expect one."""
+    asks: bool = False
+    """Whether it asks before undo, so that no requeue applies to it."""
+    failed_children: tuple[str, ...] = ()
+    """The ids of the children that stay failed although it reads their ends again."""
     undo_steps: tuple[str, ...] = ()
     """The undo steps that a replaced task has run, or that a cancelled task is known to owe."""
     runs_first: str | None = None
@@ -73,6 +77,8 @@ class Plan:
     """Its descendants, except for those that have completed. In a requeue, each comes after its own children."""
     missed_parents: tuple[str, ...] = ()
     """The ids of the tasks whose children go on although a cancellation was to take the whole family."""
+    obstacle: str | None = None
+    """Why the answer `again` brings no child back. A requeue is refused for this reason."""
 
     @property
     def changed(self) -> tuple[TaskPlan, ...]:

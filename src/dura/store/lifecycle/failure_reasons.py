@@ -22,6 +22,7 @@ _UNHANDLED: Final = "unhandled"
 _RAISED_FROM: Final = "raised_from"
 _HANDLERS: Final = "handlers"
 _HANDLED: Final = "handled"
+_PASSES_ON: Final = "passes_on"
 _ADVICE: Final = "advice"
 _ORIGIN: Final = "origin"
 _ON_PURPOSE: Final = "on_purpose"
@@ -114,6 +115,11 @@ def of_handled(handled: Mapping[str, str]) -> dict[str, Any]:
     return {_HANDLED: dict(handled)} if handled else {}
 
 
+def of_passed_on(calls: Sequence[str]) -> dict[str, Any]:
+    """The facts of a task that asks before undo: the calls whose failures its error passes on."""
+    return {_PASSES_ON: list(calls)} if calls else {}
+
+
 def of_advice(text: str) -> dict[str, Any]:
     """The facts that tell people how such a failure can be avoided."""
     return {_ADVICE: text}
@@ -176,6 +182,12 @@ def handled_in(reason: Any) -> dict[str, str]:
     """See `of_handled`."""
     found = _fact(reason, _HANDLED)
     return {call: of for call, of in found.items() if isinstance(of, str)} if isinstance(found, dict) else {}
+
+
+def fatal_in(reason: Any) -> set[str]:
+    """The calls whose failures are known to have ended the run. See `of_step` and `of_passed_on`."""
+    step = step_in(reason)
+    return {*(() if step is None else (step,)), *steps_under(reason, _PASSES_ON)}
 
 
 def steps_under(facts: Any, key: str) -> tuple[str, ...]:

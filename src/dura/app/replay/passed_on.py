@@ -1,0 +1,51 @@
+"""Which stored failures a task's error passes on. The answer `again` retries those, even if a handler has made calls since."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Container
+from typing import Final, TypeVar
+
+from dura.errors import ON_PURPOSE, StepFailed
+
+_Error = TypeVar("_Error", bound=BaseException)
+
+_CALLS: Final = "__calls__"
+
+
+def raised_by(error: _Error, calls: Collection[str]) -> _Error:
+    """Record on an error which calls it reports the failure of. Returns the error."""
+    vars(error)[_CALLS] = tuple(calls)
+    return error
+
+
+def calls_of(error: BaseException) -> tuple[str, ...]:
+    """Return the calls that have raised this very error."""
+    return (error.step,) if isinstance(error, StepFailed) else vars(error).get(_CALLS, ())
+
+
+def passed_on(error: BaseException, handled: Container[str]) -> list[str]:
+    """Return the calls whose errors the function has raised again, wrapped, unwrapped or grouped.
+
+    An error that merely occurs in an `except` block may be a bug that follows a fallback. So it only passes on an
+    accident that is not among `handled`, the failures whose handlers have made calls.
+    """
+    found: set[str] = set()
+    left, seen = [(error, True)], set()
+    while left:
+        each, is_explicit = left.pop()
+        if (id(each), is_explicit) in seen:
+            continue
+        seen.add((id(each), is_explicit))
+        context = each.__context__
+        if context is not None and context.__cause__ is each and calls_of(context):
+            each = context
+        if calls := calls_of(each):
+            if is_explicit or not (vars(each).get(ON_PURPOSE, True) or any(one in handled for one in calls)):
+                found.update(calls)
+        elif isinstance(each, BaseExceptionGroup):
+            left += [(member, is_explicit) for member in each.exceptions]
+        elif each.__cause__ is not None:
+            left.append((each.__cause__, is_explicit))
+        elif context is not None:
+            left.append((context, is_explicit and each.__suppress_context__))
+    return sorted(found)
