@@ -48,6 +48,11 @@ class Case:
     cancelled: frozenset[str]
     """Those that are cancelled right after the last deploy."""
 
+    @property
+    def is_careful(self) -> bool:
+        """Whether the application has `ask_before_undo` and `undo_cancels_children`."""
+        return self.seed % 3 != 2
+
 
 def case_of(seed: int) -> Case:
     random = Random(seed)

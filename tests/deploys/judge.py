@@ -106,6 +106,7 @@ class _Trial:
         production.finish()
         for life in production.lives:
             self._compare(life)
+            verdict.faults += (f"{life.who} {each}" for each in self._wrong_undoing(life))
         assert production.engine.check() == ()
         verdict.faults += dict.fromkeys(self._world.faults)
         verdict.seen.update({f"patched: {answer}": n for answer, n in self._world.patches_checked.items()})
@@ -214,6 +215,25 @@ class _Trial:
                 if finding.step not in life.called and not self._fails_before(life, finding.step):
                     verdict.faults.append(f"{life.who} never runs {finding.step}: {finding.message}")
 
+    def _wrong_undoing(self, life: Life) -> Iterator[str]:
+        """Breaches of `ask_before_undo` and `undo_cancels_children`, which no edit excuses."""
+        self._verdict.seen.update(f"answer: {each}" for each in life.decisions)
+        if life.is_cancelled:
+            return
+        is_careful, nodes = self._case.is_careful, self._old.nodes | self._world.program.nodes
+        if is_careful and life.has_undone and not (life.is_refused or "fail" in life.decisions):
+            yield "is undone after an accident, without the answer fail"
+        awaited = {
+            str(each._replace(node=nodes[each.node].needs or each.node))
+            for each in life.waited - life.finished
+            if each.node in nodes and nodes[each.node].kind in ("result", "map")
+        }
+        if is_careful and (late := awaited & life.late_children):
+            yield f"is undone, and its awaited children {_listed(late)} go on"
+        has_cancelled = any(row.state == "cancelled" for row in self._production.rows(life))
+        if has_cancelled and not (is_careful and life.owed and awaited):
+            yield "has cancelled a child that was to go on"
+
     def _fails_before(self, life: Life, step: str) -> bool:
         """Whether a doomed task ends before it comes to a step. No dry run knows that."""
         program, name = self._world.program, step.rpartition("/")[2].partition(" ")[0]
@@ -239,6 +259,8 @@ class _Trial:
             yield "repeated effect", _listed(twice)
         if twice := [question for question, times in life.answers.items() if times > 1]:
             yield "repeated question", _listed(twice)
+        if life.decisions:
+            yield "broken task", "(it asks before undo)"
         rows = production.rows(life)
         if live := [row for row in rows if row.state not in TERMINAL]:
             yield (

@@ -16,6 +16,7 @@ from deploys.program import LOOPS, Place, Program
 from deploys.source import source_of
 from deploys.world import Life, World, number_of
 from dura import ActionRefused, Dura, DurableEngine, InvalidValue
+from dura.reserved import UNDO_QUESTION
 from dura.states import TERMINAL
 from support.clocks import ManualClock
 from support.stores import Address
@@ -60,6 +61,7 @@ class Production:
         self.world = World(case.program, self.lives)
         self._randoms = {life.who: Random(f"{case.seed} {life.who}") for life in self.lives}
         self._versions = 0
+        self._options = dict.fromkeys(("ask_before_undo", "undo_cancels_children"), case.is_careful)
         self.deploy(case.program)
         # The tasks run one after the other. The earlier ones sleep longer, so that not all their sleeps end meanwhile.
         for number, life in enumerate(self.lives):
@@ -68,7 +70,7 @@ class Production:
 
     def deploy(self, program: Program) -> None:
         self._versions += 1
-        self.world.program, self.app = program, Dura(self.address, name="shop")
+        self.world.program, self.app = program, Dura(self.address, name="shop", **self._options)
         self.app.use(self.engine)
         file = self._folder / f"shop_{self._seed}_{self._versions}.py"
         file.write_text(source := source_of(program))
@@ -182,7 +184,10 @@ class Production:
         return sorted(self.engine.open_questions(life.task_id), key=lambda question: question.step)
 
     def _answer(self, life: Life, question: Any) -> None:
-        """People answer whatever they are shown, in the form that they are shown."""
+        """People answer whatever they are shown, in the form that they are shown. A broken task gets one more try."""
+        if question.step == UNDO_QUESTION:
+            life.decisions.append("fail" if life.decisions else "again")
+            return self.app.answer(life.task_id, life.decisions[-1], question=question)
         life.answers[question.details] += 1
         for value in _values(question.details).values():
             with suppress(InvalidValue):

@@ -123,7 +123,7 @@ def test_the_quick_seeds_meet_every_harm_and_every_situation(verdict_of: Callabl
     expected = [
         *(f"harm: {harm}" for harm in HARMS),
         *(f"left: {situation}" for situation in SITUATIONS),
-        *("patched: True", "patched: False", "steps that would run"),
+        *("patched: True", "patched: False", "steps that would run", "answer: again", "answer: fail"),
     ]
     assert [each for each in expected if not seen[each]] == []
 

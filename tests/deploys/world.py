@@ -67,6 +67,14 @@ class Life:
     """By their places; those of a map's children also have the item."""
     answers: Counter[str] = field(default_factory=Counter)
     """How often a person has answered each question."""
+    decisions: list[str] = field(default_factory=list)
+    """The answers to the question whether to undo its steps."""
+    is_refused: bool = False
+    """Whether it has failed on purpose."""
+    has_undone: bool = False
+    """Whether a step of `on_failure` was called."""
+    late_children: set[str] = field(default_factory=set)
+    """The places of the spawns and maps whose children have had their effects after that."""
     happened: set[Place] = field(default_factory=set)
     """The waits whose event or message the world has sent. It does that once."""
     tries: Counter[Place] = field(default_factory=Counter)
@@ -121,7 +129,10 @@ class World:
         who, _, effect = key.partition(" ")
         if self.is_dry:
             self.faults.append(f"the dry run has called the child {key}")
-        self.lives[who].effects[effect] += 1
+        life = self.lives[who]
+        life.effects[effect] += 1
+        if life.has_undone:
+            life.late_children.add(effect.partition(" ")[0])
 
 
 class Run:
@@ -250,6 +261,7 @@ class Call:
 
     def undo(self) -> None:
         life = self.run.life
+        life.has_undone |= self.run.program.nodes[self.place.node].kind == "on_failure"
         if self._try() == 1 and number_of(self) == 1:
             if self._is_in_order():
                 life.waited.add(self.place)
@@ -270,6 +282,7 @@ class Call:
     def decline_if_doomed(self) -> None:
         self._try()
         if self.run.life.is_doomed:
+            self.run.life.is_refused = True
             raise GiveUp("declined")
 
     def _is_in_order(self) -> bool:

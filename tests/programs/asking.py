@@ -1,10 +1,13 @@
 """Runs a generated family whose tasks have `ask_before_undo`, and judges its ledger without reading the store.
 
+With every third seed, they also have `undo_cancels_children`, and some give up waiting for their children.
+
 Most broken steps raise by accident. The operator answers, cancels and requeues at random. In the end no step fails any
 more, and the operator answers `again` wherever that can help. The ledger has the entries of `plan_judge.py`, and these:
 
 | Kind | Name | Value | Meaning |
 | --- | --- | --- | --- |
+| option | | true or false | Whether the tasks have `undo_cancels_children`. |
 | raise | step | error | A step fails, which it does on purpose if the error is `GiveUp`. |
 | question | | | The operator sees that the task asks whether to undo its steps. |
 | decision | `again` or `fail` | | The operator answers that question. |
@@ -30,12 +33,14 @@ from support.sandboxes import sandbox_on
 if TYPE_CHECKING:
     from postgres.server import LocalServer
 
+_ON_PURPOSE: Final = ("GiveUp", "EventTimeout")
+
 _MOST_AGAIN: Final = 6
 """How often the operator lets one task resume after the repair. A failure that a task has handled stays stored."""
 
 
 def source_of(seed: int) -> str:
-    return generate(seed, undoing=0.85)
+    return generate(seed, undoing=0.85, has_timeouts=_cancels_children(seed))
 
 
 def operate(seed: int, server: LocalServer | None = None) -> list[Entry]:
@@ -43,12 +48,22 @@ def operate(seed: int, server: LocalServer | None = None) -> list[Entry]:
     with sandbox_on(server) as sandbox:
         sandbox.run_schedules = False
         world = _AskingWorld(
-            source_of(seed), sandbox, Random(f"asking {seed}"), ask_before_undo=True, attempts=1
+            source_of(seed),
+            sandbox,
+            Random(f"asking {seed}"),
+            ask_before_undo=True,
+            undo_cancels_children=_cancels_children(seed),
+            attempts=1,
         )
+        world.write("option", value=_cancels_children(seed))
         world.disturb()
         world.repair()
         assert world.app.engine.check() == ()
         return world.ledger
+
+
+def _cancels_children(seed: int) -> bool:
+    return seed % 3 == 0
 
 
 class _AskingWorld(World):
@@ -113,12 +128,19 @@ class _Task:
     """Those whose results the present run has not seen, and may not have stored."""
     owed: set[str] = field(default_factory=set)
     has_undone: bool = False
+    awaited: set[_Task] = field(default_factory=set)
+    """The children that it has waited for."""
+    waits_for: set[str] = field(default_factory=set)
+    """The calls of its present run that have not returned."""
+    must_stop: bool = False
+    """Whether its parent has waited for it, and has then begun to undo its own steps."""
 
 
 class _Court:
     def __init__(self) -> None:
         self.faults: list[str] = []
         self.tasks: dict[str, _Task] = {}
+        self.cancels_children = False
 
     def check(self, holds: object, rule: str, task: _Task, what: str) -> None:
         if not holds:
@@ -133,20 +155,36 @@ class _Court:
             self.cancel(child)
 
     def may_be_on_purpose(self, task: _Task) -> bool:
-        """Whether a `GiveUp` or a cancellation is among the causes of the task's last exception."""
+        """Whether a `GiveUp`, a timeout or a cancellation is among the causes of the task's last exception."""
         if task.is_cancelled or task.error is None:
             return task.is_cancelled
-        return task.error.name == "GiveUp" or any(
+        return task.error.name in _ON_PURPOSE or any(
             task.refusals.get(cause)
             or any(self.may_be_on_purpose(each) for each in self.children_of(task) if each.name == cause)
             for cause in task.error.value
         )
+
+    def stop_children(self, task: _Task) -> None:
+        """Note what `undo_cancels_children` does. After a cancellation, its plan decides instead."""
+        for child in task.awaited:
+            if child.state == "live":
+                self.cancel(child)
+                child.must_stop = not task.is_cancelled
+
+    def on_option(self, _: None, entry: Entry) -> None:
+        self.cancels_children = entry.value
+
+    def on_asks(self, task: _Task, entry: Entry) -> None:
+        task.waits_for.add(entry.name)
+        task.awaited.update(each for each in self.children_of(task) if each.name == entry.name)
 
     def on_born(self, _: None, entry: Entry) -> None:
         parent = self.tasks.get(entry.value.parent)
         self.tasks[entry.job] = task = _Task(entry.name, parent)
         if parent is not None:
             task.is_cancelled, task.skips_undoing = parent.is_cancelled, parent.skips_undoing
+            if task.name in parent.waits_for:
+                parent.awaited.add(task)
 
     def on_drops(self, _: _Task, entry: Entry) -> None:
         if (child := self.tasks.get(entry.name)) is not None:
@@ -168,20 +206,26 @@ class _Court:
         if task.state == "live":
             return
         self.check(task.is_cancelled or not task.must_resume, "again", task, "has ended without resuming")
+        self.check(
+            task.is_cancelled or task.state != "cancelled", "spared", task, "is cancelled without a reason"
+        )
         if task.state == "completed":
+            self.check(not task.must_stop, "child", task, "has completed after its parent's undo step")
             self.check(not (task.is_told_to_fail or task.has_undone), "fail", task, "has completed")
         if not task.skips_undoing and not any(each.startswith(("undo", "exit")) for each in task.refusals):
             owed = {each for each in task.owed if task.state != "completed" or each.startswith("exit")}
             self.check(owed <= task.effects, "missing", task, f"has ended without {owed - task.effects}")
         task.owed.clear()
-        task.is_told_to_fail = False
+        task.is_told_to_fail = task.must_stop = False
 
     def on_run(self, task: _Task, entry: Entry) -> None:
         task.must_resume = False
         task.unseen.clear()
+        task.waits_for.clear()
 
     def on_sees(self, task: _Task, entry: Entry) -> None:
         task.unseen.discard(entry.name)
+        task.waits_for.discard(entry.name)
 
     def on_fails(self, task: _Task, entry: Entry) -> None:
         task.error = entry
@@ -196,7 +240,10 @@ class _Court:
             may_undo = task.has_undone or task.is_told_to_fail or self.may_be_on_purpose(task)
             self.check(may_undo, "unasked", task, f"calls {step} after an accident")
             task.has_undone = True
+            if self.cancels_children:
+                self.stop_children(task)
         elif step.startswith("step"):
+            self.check(not task.must_stop, "child", task, f"calls {step} after its parent's undo step")
             self.check(not task.has_undone, "undone", task, f"calls {step} after an undo step")
             self.check(not task.is_told_to_fail, "fail", task, f"calls {step} after that answer")
 
@@ -217,8 +264,8 @@ class _Court:
         error = task.error
         self.check(error is not None, "question", task, "asks, although it has not failed")
         if error is not None:
-            is_refused = error.name == "GiveUp" or any(map(task.refusals.get, error.value))
-            self.check(not is_refused, "question", task, "asks after a GiveUp")
+            is_refused = error.name in _ON_PURPOSE or any(map(task.refusals.get, error.value))
+            self.check(not is_refused, "question", task, "asks after failing on purpose")
 
     def on_decision(self, task: _Task, entry: Entry) -> None:
         task.must_resume, task.is_told_to_fail = entry.name == "again", entry.name == "fail"

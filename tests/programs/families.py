@@ -17,9 +17,9 @@ _DEEPEST: Final = 2
 _MOST_FUNCTIONS: Final = 5
 
 
-def generate(seed: int, undoing: float = 0.35) -> str:
+def generate(seed: int, undoing: float = 0.35, *, has_timeouts: bool = False) -> str:
     """Return the source of a family, in which this share of the functions may have undo steps."""
-    writer = _Writer(Random(seed), undoing)
+    writer = _Writer(Random(seed), undoing, has_timeouts)
     writer.function("main")
     return "\n\n".join(reversed(writer.functions.values()))
 
@@ -32,6 +32,8 @@ def _under(head: str, lines: Lines) -> Lines:
 class _Writer:
     random: Random
     undoing: float
+    has_timeouts: bool
+    """Whether a task may give up waiting for a child."""
     is_async: bool = False
     undoes: bool = False
     """A task that has undone steps never resumes, so most functions have no undo steps."""
@@ -70,6 +72,7 @@ class _Writer:
             choices += [self.parallel] * 2
         if self.may_spawn():
             choices += [self.child, self.child, self.map, self.spawning_step]
+            choices += [self.late_child] * 3 * (self.has_timeouts and self.undoes)
         return self.random.choice(choices)()
 
     def may_spawn(self) -> bool:
@@ -160,6 +163,12 @@ class _Writer:
         drop = [f"run.drops({name})", f"{self.wait}{name}.{prefix}cancel()"]
         join = self.joined(name, f"{name}.{prefix}result()")
         return lines + self.random.choice(([], drop, join, join))
+
+    def late_child(self) -> Lines:
+        name = self.function(self.name("child"))
+        spawn = f"{name} = {self.wait}ctx.spawn(*run.child({name!r}, delay={self.delay()}))"
+        join = self.seen(name, f"{name}.{'a' * self.is_async}result(timeout=run.patience)")
+        return [*self.on_failure(), spawn, *join]
 
     def map(self) -> Lines:
         name, step = self.function(self.name("child")), self.name("map")

@@ -295,6 +295,11 @@ class Run:
         yield
         self._write("wakes", name)
 
+    @property
+    def patience(self) -> int | None:
+        """How many seconds the task waits for a child."""
+        return None if self._world.is_repaired else 300
+
     def owes(self, name: str) -> None:
         self._write("owes", name)
 

@@ -10,10 +10,11 @@ import os
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import cache
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
+from dura import Dura
 from programs.asking import judge, operate, source_of
 from programs.ledger import Entry
 from support.counts import Count
@@ -79,6 +80,16 @@ def test_the_judge_finds_wrong_questions_and_wrong_effects() -> None:
         "a refusal asks": ("question", changing("raise", value="GiveUp")),
         "a task goes on after the answer fail": ("fail", changing("decision", name="fail")),
         "a task does not resume": ("again", lambda entry: None if entry.kind == "run" else entry),
+        "a child is cancelled without the option": ("spared", changing("option", value=False)),
+        "a child is cancelled that was not awaited": ("spared", changing("asks", name="")),
         "an undo step is left out": ("missing", changing("effect", name="step")),
     }
     assert [what for what, (rule, falsify) in cases.items() if rule not in rules_broken_by(falsify)] == []
+
+
+def test_the_judge_finds_a_child_that_outlives_the_undoing(monkeypatch: pytest.MonkeyPatch) -> None:
+    def without_the_option(path: str, **options: Any) -> Dura:
+        return Dura(path, **options | {"undo_cancels_children": False})
+
+    monkeypatch.setattr("programs.operating.Dura", without_the_option)
+    assert any(fault.startswith("child") for seed in range(0, SEEDS, 3) for fault in judge(operate(seed)))
