@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from dura import DurableEngine
+from dura import Context, DurableEngine
 from support.asking_orders import Orders
 from support.clocks import ManualClock
 from support.stores import Address
@@ -84,6 +84,29 @@ async def test_the_page_of_an_asking_task_explains_it_and_takes_the_requeue_key(
         await says(pilot, "answered order")
     orders.drain()
     assert orders.ledger == {"charge": 1, "ship": 1}
+
+
+async def test_the_dialog_warns_of_what_again_would_repeat(
+    orders: Orders, path: Address, clock: ManualClock
+) -> None:
+    @orders.app.task(name="parent", ask_before_undo=True)
+    def parent(ctx: Context, number: int) -> None:
+        ctx.on_failure("give back", orders.ledger.update, ["give back"])
+        orders.tasks["hasty"].spawn(number).result()
+
+    orders.tasks["parent"] = parent
+    [task_id] = orders.run(1, TYPO, "parent")
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        await says(pilot, "resume or undo?")
+        await pilot.press("R")
+        await until(pilot, lambda: "with new idempotency keys" in in_dialog(pilot))
+        await pilot.press("down")
+        await until(pilot, lambda: "idempotency" not in in_dialog(pilot))
+        await pilot.press("y")
+        await says(pilot, "answered parent")
+    orders.drain()
+    assert orders.ledger == {"charge": 1, "refund": 1, "give back": 1}
 
 
 async def test_requeue_offers_to_undo_nothing_after_undo_failed(

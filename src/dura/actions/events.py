@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from dura.actions.request import By, Outcome, Request, Status, person
+from dura.actions.tasks import PlannedRequest, with_plan
 from dura.checks import check_unreserved_name
+from dura.errors import ActionRefused, StoreError
+from dura.reserved import UNDO_QUESTION
 from dura.store.operations.payloads import expected_forms
 from dura.text.display import plural
 
 if TYPE_CHECKING:
     from dura.engine import DurableEngine
+    from dura.records.plans import Plan
+    from dura.store.core.backend import Backend
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,7 +59,7 @@ class Emit(Request):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Answer(Request):
+class Answer(PlannedRequest):
     """Answer a question that the target's task asks."""
 
     name = "answer"
@@ -64,17 +70,32 @@ class Answer(Request):
     seen_event: str | None = None
     """The event of the question that was seen."""
 
+    def plan(self, database: Backend) -> Plan | None:
+        """Only the answer `again` to the question before undo has a plan."""
+        from dura.store.lifecycle.undo_question import AGAIN
+        from dura.store.operations.plans import plan_again
+
+        resumes = self.value == AGAIN and self.step in (None, UNDO_QUESTION)
+        return plan_again(database, self.task_id) if resumes else None
+
+    def has_moved_on(self, refusal: ActionRefused) -> bool:
+        """A task may ask something else in the same state."""
+        return refusal.superseded or refusal.present is not None
+
     def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
         """The first answer counts. It is skipped if the task asks something else by now."""
+        plan = None
+        with suppress(StoreError):  # A worker carries the answer out, and does not need this plan.
+            plan = self.confirmed_plan(engine)
         engine.answer_question(
-            task_id=self.target.task_id or "",
+            task_id=self.task_id,
             answer=self.value,
             step=self.step,
             actor=actor,
             reason=reason,
             seen_event=self.seen_event,
         )
-        return Outcome(f"answered {self.target.title}")
+        return with_plan(Outcome(f"answered {self.target.title}"), plan, engine, only_warnings=True)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

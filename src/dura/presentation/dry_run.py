@@ -29,18 +29,19 @@ def report_cells(report: DeployReport, width: int | None = None) -> list[Cell]:
     """The same lines with their styles. Messages and advice are wrapped at `width`, if it is given."""
     return [
         *(line for finding in report.findings for line in (*_finding(finding, width), ())),
-        *_requeue(report, width),
+        *_plan("REQUEUE", "`dura requeue`", report.requeue, width, warns=bool(report.risky_requeues)),
+        *_plan("AGAIN", "the answer `again`", report.again_warnings, width, warns=True),
         _verdict(report),
         *_failed(report),
     ]
 
 
-def _requeue(report: DeployReport, width: int | None) -> list[Cell]:
-    if not report.requeue:
+def _plan(title: str, action: str, told: tuple[str, ...], width: int | None, *, warns: bool) -> list[Cell]:
+    if not told:
         return []
-    heading = "REQUEUE", _STYLES[Judgement.UNDECIDED if report.risky_requeues else Judgement.SAFE]
-    lines: list[Cell] = [(heading, ("  This is what `dura requeue` would do:", ""))]
-    for sentence in report.requeue:
+    heading = title, _STYLES[Judgement.UNDECIDED if warns else Judgement.SAFE]
+    lines: list[Cell] = [(heading, (f"  This is what {action} would do:", ""))]
+    for sentence in told:
         # A shell cannot join the lines of a command.
         lines += [
             ((line, ""),) for line in _wrapped(f"  {sentence}", None if "`" in sentence else width, indent=4)
@@ -94,6 +95,9 @@ def _verdict(report: DeployReport) -> Cell:
         judgement, text = Judgement.UNDECIDED, f"{number(report.undecided)} of {tasks} could not be judged"
     elif report.risky_requeues:
         text = f"{tasks} replayed. The code fits, but a requeue of {number(report.risky_requeues)} may repeat or skip an effect"
+        return (("Warning:", _STYLES[Judgement.UNDECIDED]), (f" {text}.", ""))
+    elif report.again_warnings:
+        text = f"{tasks} replayed. The code fits, but read the warnings before you answer `again`"
         return (("Warning:", _STYLES[Judgement.UNDECIDED]), (f" {text}.", ""))
     elif any(each.judgement is Judgement.ALLOWED for each in report.findings):
         judgement, text = Judgement.SAFE, f"{tasks} replayed, with no problems but those that you allowed"

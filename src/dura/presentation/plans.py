@@ -98,6 +98,10 @@ def phrases(task: TaskPlan, now: datetime) -> Iterator[Sentence]:
     if task.handlers:
         text = f"will go on past the failure of {task.passed_failure!r}, although {_steps(task.handlers)} ran after that failure"
         yield Sentence(text, is_warning=True)
+    if task.undone_parent is not None:
+        yield Sentence(
+            "will do work for a parent that was undone, and that may no longer want it", is_warning=True
+        )
     if task.kept_failures:
         noun = "failures" if len(task.kept_failures) > 1 else "failure"
         yield Sentence(f"will keep the {noun} of {_listed(task.kept_failures)}")

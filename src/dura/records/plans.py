@@ -57,6 +57,8 @@ class TaskPlan:
     """Whether it asks before undo, so that no requeue applies to it."""
     failed_children: tuple[str, ...] = ()
     """The ids of the children that stay failed although it reads their ends again."""
+    undone_parent: str | None = None
+    """The id of an ancestor that has undone its steps, and may no longer want this task's work."""
     undo_steps: tuple[str, ...] = ()
     """The undo steps that a replaced task has run, or that a cancelled task is known to owe."""
     runs_first: str | None = None
@@ -88,7 +90,9 @@ class Plan:
     @property
     def risks(self) -> frozenset[tuple[str, str]]:
         """The steps, with the ids of their tasks, whose effects may repeat or be passed over. People confirm a plan that has any."""
-        return frozenset(
+        # The whole task is at stake, and not one of its steps.
+        unwanted = [(self.task.task_id, "")] if self.task.asks and self.task.undone_parent else []
+        return frozenset(unwanted).union(
             (each.task_id, step)
             for each in (self.task, *self.family)
             for step in (*each.repeated, *each.handlers)

@@ -1,4 +1,4 @@
-"""What the dialogs of requeue, cancel and set-result share: they show the action's plan for the options that are chosen.
+"""What the dialogs of requeue, cancel, set-result and `again` share: they show the action's plan for the options that are chosen.
 
 The plan stays above the bottom border while the fields scroll, and its warnings come first.
 """
@@ -218,7 +218,12 @@ class PlanDialog(TaskDialog):
         return notes
 
     def prompt(self) -> str:
-        return "" if self._was_early or self._confirmed_at is not None else super().prompt()
+        return "" if self.holds_key else super().prompt()
+
+    @property
+    def holds_key(self) -> bool:
+        """Whether a `y` has come before the plan could be read. A note then takes the place of the prompt."""
+        return self._was_early or self._confirmed_at is not None
 
     @property
     def _is_cut(self) -> bool:

@@ -12,8 +12,8 @@ from dura.presentation.cells import Cell, cell
 from dura.reserved import UNDO_QUESTION
 from dura_tui import format as fmt
 from dura_tui.actions.requests import Target
-from dura_tui.dialogs.action import ActionDialog
 from dura_tui.dialogs.menu import Menu
+from dura_tui.dialogs.plan import PlanDialog
 
 _ANSWERS: Final = {
     "again": ("resume", "resume, and keep the finished steps"),
@@ -22,8 +22,8 @@ _ANSWERS: Final = {
 """For each answer, the verb that the hint for `y` shows, and a description of what the answer does."""
 
 
-class UndoQuestionDialog(ActionDialog):
-    """Offers both answers. It begins on `again`, which undoes nothing and repeats no finished step."""
+class UndoQuestionDialog(PlanDialog):
+    """Offers both answers. It begins on `again`, and shows the plan of that answer."""
 
     field_keys = "↓ ↑ choose"
 
@@ -41,18 +41,24 @@ class UndoQuestionDialog(ActionDialog):
     def _answer(self) -> str:
         return list(_ANSWERS)[self._ways.highlighted or 0]
 
+    @property
+    def has_plan(self) -> bool:
+        return self._answer == "again"
+
     def facts(self) -> list[Cell]:
         which = "The task has" if self.selection is None else "These tasks have"
-        return [*super().facts(), cell(f"{which} failed by accident, and nothing was undone.")]
+        return [*super().facts(), cell(f"{which} failed by accident, and no undo step has run.")]
 
     @property
     def verb(self) -> str:
         return _ANSWERS[self._answer][0]
 
     def prompt(self) -> str:
+        if self.holds_key:
+            return ""
         return (
             f"Press y to {self.verb} {fmt.plural(len(self.targets), 'task') if self.counted else 'the task'}."
         )
 
-    def request(self, target: Target) -> Answer:
+    def choose(self, target: Target) -> Answer:
         return Answer(target=target, value=self._answer, step=UNDO_QUESTION, seen_event=target.undo_question)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from argparse import ArgumentParser, Namespace
+from contextlib import closing
 from datetime import datetime
 from functools import partial
 from typing import Any, Final
@@ -20,7 +21,7 @@ from dura.cli.json_output import JSON_WIDTH, for_terminal, say_json
 from dura.cli.opening import open_engine, open_monitor
 from dura.cli.output import note, say
 from dura.cli.showing import show_list
-from dura.errors import InvalidValue
+from dura.errors import InvalidValue, StoreError
 from dura.filters import to_line
 from dura.forms import read_answer
 from dura.presentation.cells import plain
@@ -78,6 +79,8 @@ def _answer_arguments(parser: ArgumentParser) -> None:
         "--filter gives the same answer to many tasks. The filter step:dura.undo selects the tasks that have "
         "failed by accident and ask before undo. The answer `again` resumes them with their finished steps, "
         "and `fail` undoes their steps.\n\n"
+        "`again` has the warnings of a requeue, for example about a refund in an `except` block. They do not stop "
+        "the answer, so read them first: leave out ANSWER, or use `dura replay` for many tasks.\n\n"
         "With --filter, a task is skipped and reported if the answer does not fit its question, or if it asks "
         "several. So is a step in doubt, unless --step names it, because repeating that step may repeat its "
         "effect. The exit code is 1 if a task was skipped, or if nothing matches."
@@ -128,6 +131,8 @@ def answer(args: Namespace) -> Exit:
         say_json(document(task_id=task_id, answer=value, by=args.actor))
     else:
         say(printable(f"answered {found.task.name} {task_id}: {args.answer}"))
+    if outcome.warning:
+        note(f"warning: {outcome.warning}")
     return Exit.DONE
 
 
@@ -196,8 +201,27 @@ def _say_question(args: Namespace, found: Found, question: Question, now: dateti
     say(f"  {printable(found.task.name)} {found.task.task_id}, {plain(heading(question, now))}")
     for line in for_terminal(json_lines(question.details, JSON_WIDTH)) if details(question) else ():
         say(f"  {line}")
+    if question.before_undo:
+        _say_plan(args, found.task.task_id, now)
     option = "--step=" if question.step_name.startswith("-") else "--step "
     step = f" {option}{quoted(question.step_name)}" if several else ""
     command = f"dura answer {quoted_path(args.path)} {short_id(found.task.task_id)}"
     say(f"answer: {wanted(question)}")
     say(printable(f"  {command} ANSWER{step}"))
+
+
+def _say_plan(args: Namespace, task_id: str, now: datetime) -> None:
+    from dura.presentation.plans import sentences
+    from dura.store.operations.plans import plan_again
+    from dura.store.read_only import ReadOnlyDatabase
+
+    try:
+        with closing(ReadOnlyDatabase(args.address, lambda: now)) as database:
+            plan = plan_again(database, task_id)
+    except StoreError as error:
+        note(f"warning: the plan of `again` cannot be read: {error}")
+        return
+    if plan is not None:
+        say("after `again`:")
+        for each in sentences([plan], database.path, now):
+            say(f"  {'warning: ' * each.is_warning}{each.text}")

@@ -1,0 +1,95 @@
+"""The answer `again` has the warnings of a requeue, and advice that works for a task that asks."""
+
+from __future__ import annotations
+
+import re
+import shlex
+
+import pytest
+
+from dura import Context, GiveUp, TaskFailed
+from dura.testing import check_deploy
+from support.asking_orders import Orders
+
+
+@pytest.fixture
+def orders(path, store):
+    return Orders(path, store)
+
+
+def parent_of(orders, child, join, **options):
+    """Run a paid task that calls `join` with a child which meets an outage, and return its id."""
+
+    @orders.app.task(name="parent", ask_before_undo=True, **options)
+    def parent(ctx: Context, number: int) -> None:
+        ctx.on_failure("give back", orders.ledger.update, ["give back"])
+        join(ctx, orders.tasks[child])
+
+    orders.tasks["parent"] = parent
+    return orders.run(1, OSError("503"), "parent")[0]
+
+
+def wait(ctx, child):
+    child.spawn(1).result()
+
+
+def pay_back(ctx, child):
+    try:
+        wait(ctx, child)
+    except TaskFailed:
+        ctx.step("pay back", int)
+        raise
+
+
+def count_failures(ctx, child):
+    if ctx.try_map("parts", child, [1, 2]).failures:
+        raise RuntimeError
+
+
+def forget_the_cause(ctx, child):
+    try:
+        wait(ctx, child)
+    except TaskFailed:
+        ctx.step("alert", int)
+    raise RuntimeError
+
+
+@pytest.mark.parametrize("by_filter", [False, True])
+def test_the_warnings_are_shown_before_and_with_the_answer(dura, orders, path, by_filter):
+    task_id = parent_of(orders, "hasty", pay_back)
+    shown, report = dura("answer", path, task_id), check_deploy(orders.app, store=path)
+    done = dura("answer", path, "--filter=step:dura.undo" if by_filter else task_id, "again")
+    for text in (shown.out, " ".join(report.again_warnings), done.err):
+        assert "although step 'pay back' ran after that failure" in text
+        assert "again, with new idempotency keys" in text
+    orders.drain()
+    assert (done.code, orders.ledger) == (0, {"charge": 2, "refund": 1, "ship": 1})
+
+
+def test_the_answer_fail_has_no_warning(dura, orders, path):
+    done = dura("answer", path, parent_of(orders, "hasty", pay_back), "fail")
+    assert (done.code, done.err) == (0, "")
+
+
+@pytest.mark.parametrize(("join", "end"), [(count_failures, "completed"), (forget_the_cause, "failed")])
+def test_the_advice_ends_a_task_that_would_keep_asking(dura, orders, path, join, end):
+    task_id = parent_of(orders, "hasty", join)
+    for line in re.findall(r"`dura ([^`]+)`", dura("answer", path, task_id, "again").err):
+        orders.drain()
+        command, _, *rest = shlex.split(line)
+        assert dura(command, path, *rest).code == 0
+    orders.drain()
+    assert (orders.engine.get_task(task_id).state, orders.ledger["give back"]) == (end, end == "failed")
+
+
+@pytest.mark.parametrize(("child", "command"), [("order", ["answer", "again"]), ("hasty", ["requeue"])])
+def test_resuming_the_child_of_an_undone_parent_warns(dura, orders, path, child, command):
+    children = []
+
+    def give_up(ctx, task):
+        children.append(task.spawn(1).task_id)
+        raise GiveUp("too late")
+
+    parent_of(orders, child, give_up)
+    done = dura(command[0], path, children[0], *command[1:])
+    assert (done.code, "a parent that was undone" in done.err) == (0, True)
