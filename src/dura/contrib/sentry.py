@@ -141,13 +141,15 @@ def _ignore_logged_failures() -> None:
         message = str(event.get("logentry", {}).get("formatted"))
         return None if event.get("logger") == "dura.app" and " failed for good: " in message else event
 
-    def without_traceback_of_retry(event: Event, _: Any) -> Event:
-        # With `event_level=WARNING`, its variables would be sent without the redaction of a task's scope.
+    def without_variables_of_retry(event: Event, _: Any) -> Event:
+        # With `event_level=WARNING`, a first failure is an event too, and may be outside the scope that redacts.
         if event.get("logger") == "dura.app" and event.get("level") == "warning":
-            event.pop("exception", None)
+            for exception in event.get("exception", {}).get("values", []):
+                for frame in exception.get("stacktrace", {}).get("frames", []):
+                    frame.pop("vars", None)
         return event
 
-    sentry_sdk.get_global_scope().add_error_processor(without_traceback_of_retry)
+    sentry_sdk.get_global_scope().add_error_processor(without_variables_of_retry)
     # An error processor runs before Sentry notes an exception as sent, but only for records that have one.
     sentry_sdk.get_global_scope().add_error_processor(unless_logged_failure)
     sentry_sdk.get_global_scope().add_event_processor(unless_logged_failure)
