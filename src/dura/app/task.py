@@ -22,7 +22,7 @@ from dura.clock import seconds_between
 from dura.errors import EngineError, InvalidValue, shown
 from dura.ids import new_ids
 from dura.reserved import result_step
-from dura.store.lifecycle.spawn import NewTask, spawn
+from dura.store.lifecycle.spawn import NewTask, params_differ, spawn
 from dura.stored_json.codec import encode
 from dura.text.durations import Duration
 
@@ -234,7 +234,13 @@ class Task(Generic[F, P, R]):
             run.allow(name, "task", [*args, *kwargs.values()])
         # A function that is replayed for its undo steps spawns nothing.
         prepare = None if run.collects_undos and not spawns.scope else hooks.begin
-        return run.request(spawns, self.new(args, kwargs), self.definition.was, prepare)
+        new = self.new(args, kwargs)
+        requested = run.request(spawns, new, self.definition.was, prepare)
+        # A key that this run has used before does not reach the store, which notices all other reused keys.
+        if requested.new.params != new.params and params_differ(requested.new.params, new.params):
+            run.engine.database.note_reused_keys({self.name: requested.task_id})
+            run.engine.database.log_warnings()
+        return requested
 
     def _step_name(self) -> str:
         """The name of the step that spawns it."""

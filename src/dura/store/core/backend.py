@@ -113,6 +113,7 @@ class Backend(ABC):
         """Whether it writes to a store that `dura copy` has marked. Only that command does."""
         self._queue = WriteQueue()
         self._warnings: deque[str] = deque()
+        self._reused_keys: dict[str, str] = {}
         self._clock = clock
         self._busy_timeout_ms = busy_timeout_ms
         self._synchronous = synchronous
@@ -149,7 +150,7 @@ class Backend(ABC):
         request.give_up_at = monotonic() + patience
         result = self._serve(request)
         if self._warnings:
-            self._log_warnings()
+            self.log_warnings()
         return result
 
     def write_together(
@@ -168,7 +169,7 @@ class Backend(ABC):
         """
         result: R = self._serve(WriteRequest(operation, argument, undo))
         if self._warnings:
-            self._log_warnings()
+            self.log_warnings()
         return result
 
     def try_writes(self, requests: Sequence[WriteRequest[Any]], meanwhile: Callable[[], object]) -> None:
@@ -190,6 +191,8 @@ class Backend(ABC):
 
     def _after_commit(self, transaction: Transaction) -> None:
         self._warnings += transaction.warnings
+        if transaction.reused_keys:
+            self.note_reused_keys(transaction.reused_keys)
         if transaction.invalidates_claims:
             claims_version.value += 1
         if transaction.checked_due:
@@ -199,7 +202,15 @@ class Backend(ABC):
             for signal in self.work_signals:
                 signal.notify(transaction.workers_to_wake)
 
-    def _log_warnings(self) -> None:
+    def note_reused_keys(self, task_ids: dict[str, str]) -> None:
+        """Leave the warnings of `Transaction.reused_keys` for `log_warnings`, once per task name."""
+        for name, task_id in task_ids.items():
+            warning = _reused_key_warning(name, task_id)
+            # Only one thread gets its own text back.
+            if self._reused_keys.setdefault(name, warning) is warning:
+                self._warnings.append(warning)
+
+    def log_warnings(self) -> None:
         """Log the warnings of commits, once the write queue is free: a log handler may be slow, or write to the store."""
         with suppress(IndexError):  # Another thread has taken the last one.
             while self._warnings:
@@ -333,4 +344,13 @@ def forked_inside_update(path: str) -> StoreError:
         f"{path}: this process was forked inside the function of update_state, and the update is its "
         "parent's to finish. Nothing was written here; end the child with os._exit.",
         path=path,
+    )
+
+
+def _reused_key_warning(name: str, task_id: str) -> str:
+    """The text for the log. It leaves out the key, which is often made of arguments."""
+    task = f"task {task_id}" if task_id else "an earlier task"
+    return (
+        f"{name}: a spawn's key has returned {task}, which has other arguments. Nothing was spawned, and the new arguments "
+        "are ignored. If this is another job, put everything that identifies it into the key. This is logged once per task name."
     )

@@ -85,7 +85,7 @@ class Transaction:
 
     __slots__ = (
         "checked_due", "connection", "counted_by_triggers", "counters", "due_timer", "ends_waits", "execute",
-        "executemany", "invalidates_claims", "now", "warnings", "workers_to_wake",
+        "executemany", "invalidates_claims", "now", "reused_keys", "warnings", "workers_to_wake",
     )  # fmt: skip
 
     def __init__(
@@ -103,6 +103,8 @@ class Transaction:
         """Whether the commit changes the claims version."""
         self.warnings: tuple[str, ...] = ()
         """What is logged after the commit. An operation cannot log, since it may be rolled back and run again."""
+        self.reused_keys: dict[str, str] = {}
+        """By task name, the id of a task that a key has returned to a spawn with other arguments."""
         self.due_timer = due_timer
         self.checked_due = False
         """Whether expired leases and sleeping runs were checked; the timer restarts after the commit."""

@@ -8,14 +8,17 @@ from operator import itemgetter
 from typing import Final
 
 from dura.clock import add_seconds
-from dura.errors import KeyConflict
+from dura.errors import UNREADABLE, DamagedValue, KeyConflict, raised_by_dura
 from dura.records import TaskRef
 from dura.states import SleepCause, State
+from dura.store.core.statement import Statement
 from dura.store.core.transaction import Insert, Transaction
 from dura.store.lifecycle import debouncing, kept_times
 from dura.store.lifecycle.limits import take_slot
 from dura.store.lifecycle.new_task import USES
 from dura.store.lifecycle.new_task import NewTask as NewTask
+from dura.stored_json.codec import decode
+from dura.stored_json.notes import without_notes
 
 _PENDING: Final = State.PENDING.value, None
 _DELAYED: Final = State.SLEEPING.value, SleepCause.DELAY.value
@@ -32,6 +35,18 @@ _RUNS: Final = Insert(
     "(?, ?, 1, ?, ?, ?, ?, ?)",
 )
 
+_WITH_KEY: Final = """
+    SELECT task_name, task_id, last_attempt_run, attempts, kept_for,
+           CASE WHEN scheduled_for IS NULL AND COALESCE(debounce_spawns, 0) <= 1 AND (restarts = 0 OR first_params IS NOT NULL)
+                THEN CAST(COALESCE(first_params, params) AS {}) END
+    FROM tasks WHERE idempotency_key = ?
+"""
+_EXISTING: Final = Statement(sqlite=_WITH_KEY.format("BLOB"), postgres=_WITH_KEY.format("TEXT"))
+"""The last column has the params of the spawn that chose the key, unless debouncing or a restart has replaced them.
+
+A file gives them as bytes, since damaged text would fail the query.
+"""
+
 
 def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[TaskRef]]:
     """Insert each task with its first run, pending or sleeping until its delay has passed.
@@ -46,7 +61,7 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
     Raises:
         KeyConflict: An idempotency key belongs to a task of another name.
     """
-    made: dict[str, tuple[str, TaskRef]] = {}
+    made: dict[str, tuple[str, str, TaskRef]] = {}
     tasks: list[object] = []
     runs: list[object] = []
     limited: list[str] = []
@@ -57,7 +72,7 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
         refs.append(spawned := [])
         for new in call:
             name, key = new.task_name, new.idempotency_key
-            ref = None if key is None else _existing(tx, made, key, name)
+            ref = None if key is None else _existing(tx, made, key, new)
             if ref is None and new.debounce_key is not None:
                 ref = debouncing.join(tx, new) or _spawn_debounced(tx, new)
             if ref is None:
@@ -82,7 +97,7 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
                     rare.append((new.kept_for or None, new.meta, new.task_id))
                 ref = TaskRef(task_id=new.task_id, run_id=run_id, attempt=1, created=True)
                 if key is not None:
-                    made[key] = name, replace(ref, created=False)
+                    made[key] = name, new.params, replace(ref, created=False)
             spawned.append(ref)
     _TASKS.execute(tx, tasks)
     _RUNS.execute(tx, runs)
@@ -95,6 +110,20 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[Task
     return refs
 
 
+def params_differ(earlier: str | bytes, params: str) -> bool:
+    """Whether two params (JSON) hold other values. It is false if they cannot be read, since a warning must not fail a spawn."""
+    try:
+        text = earlier.decode() if isinstance(earlier, bytes) else earlier
+        return text != params and _arguments(text) != _arguments(params)
+    except raised_by_dura(DamagedValue, RecursionError, *UNREADABLE):
+        return False
+
+
+def _arguments(params: str) -> object:
+    value = without_notes(decode(params))
+    return {} if value is None else value
+
+
 def _spawn_debounced(tx: Transaction, new: NewTask) -> TaskRef:
     """Insert the first task of a burst at once, since the next spawn of this transaction may join it."""
     [[ref]] = spawn(tx, [[debouncing.as_first(tx, new)]])
@@ -102,22 +131,25 @@ def _spawn_debounced(tx: Transaction, new: NewTask) -> TaskRef:
     return ref
 
 
-def _existing(tx: Transaction, made: dict[str, tuple[str, TaskRef]], key: str, name: str) -> TaskRef | None:
+def _existing(
+    tx: Transaction, made: dict[str, tuple[str, str, TaskRef]], key: str, new: NewTask
+) -> TaskRef | None:
     """The task that has the key already, in the store or among those just made."""
+    name, is_replay = new.task_name, False
     if key in made:
-        existing_name, existing = made[key]
+        existing_name, params, existing = made[key]
     else:
-        row = tx.execute(
-            "SELECT task_name, task_id, last_attempt_run, attempts FROM tasks WHERE idempotency_key = ?",
-            (key,),
-        ).fetchone()
+        row = tx.execute(_EXISTING, (key,)).fetchone()
         if row is None:
             return None
-        existing_name, task_id, run_id, attempt = row
+        existing_name, task_id, run_id, attempt, kept_for, params = row
+        is_replay = kept_for == new.kept_for
         existing = TaskRef(task_id=task_id, run_id=run_id, attempt=attempt, created=False)
     if existing_name != name:
         raise KeyConflict(
             f"the idempotency key {key!r} already belongs to task {existing.task_id}, which is named {existing_name!r}, "
             f"not {name!r}. Nothing was spawned; put the task's name into the key, for example {f'{name}:{key}'!r}."
         )
+    if params and not is_replay and name not in tx.reused_keys and params_differ(params, new.params):
+        tx.reused_keys[name] = existing.task_id
     return existing
