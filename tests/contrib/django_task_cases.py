@@ -371,6 +371,25 @@ def test_the_settings_let_a_task_ask_before_it_undoes(
         assert (result.status, "refund" in ledger) == ("FAILED", True)
 
 
+@pytest.mark.parametrize(
+    ("options", "cancels"),
+    [
+        ({}, False),
+        ({"undo_cancels_children": True}, True),
+        ({"defaults": {"undo_cancels_children": True}}, True),
+        (
+            {"undo_cancels_children": True, "tasks": {"site_tests.order": {"undo_cancels_children": False}}},
+            False,
+        ),
+    ],
+)
+def test_the_settings_let_a_task_cancel_its_children_before_it_undoes(
+    configure: Callable[..., None], options: dict[str, Any], cancels: bool
+) -> None:
+    configure(**options)
+    assert order.dura.definition.undo_cancels_children is cancels
+
+
 def test_tasks_of_the_application_itself_take_the_backends_options(configure: Callable[..., None]) -> None:
     configure(attempts=9, ask_before_undo=True)
     assert (get_app().attempts, get_app().ask_before_undo) == (9, True)

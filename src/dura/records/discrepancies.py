@@ -14,11 +14,13 @@ class Discrepancy:
     """A case in which a task has dropped or repeated work, or has got an outcome for other input. dura has let the task go on."""
 
     kind: str
-    """One of `spawn`, `map`, `answer`, `shared_key`, `started_again` and `unread_message`. Later releases may add kinds."""
+    """One of `spawn`, `map`, `answer`, `shared_key`, `started_again`, `unread_message` and `child_not_undone`. Later releases
+    may add kinds.
+    """
     step_name: str
     """The name of the spawn, the map or the question, or the former name that steps share. It is empty for the other kinds."""
     child_id: str | None
-    """The id of the task that a spawn got, or that the first changed item of a map got."""
+    """The id of the task that a spawn or the first changed item of a map got, or of the first child that was not undone."""
     used: str | None
     """The arguments with which that task was spawned, as JSON text. It is None if the task has been removed."""
     unused: str | None

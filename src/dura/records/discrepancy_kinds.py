@@ -18,6 +18,7 @@ class DiscrepancyKind(StrEnum):
     SHARED_KEY = "shared_key"
     STARTED_AGAIN = "started_again"
     UNREAD_MESSAGE = "unread_message"
+    CHILD_NOT_UNDONE = "child_not_undone"
 
 
 class Words(NamedTuple):
@@ -43,6 +44,10 @@ _WORDS: Final[dict[str, Words]] = {
     ),
     DiscrepancyKind.UNREAD_MESSAGE: Words(
         "ended with an unread message", "send the message to another task if it is still needed"
+    ),
+    DiscrepancyKind.CHILD_NOT_UNDONE: Words(
+        "was undone without the work of a child",
+        "if that work is not wanted, cancel the children that still run, and take back by hand what they have done",
     ),
 }
 

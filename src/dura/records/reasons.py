@@ -113,6 +113,8 @@ class Reason:
     """If the task waits because it is debounced, the spawns that it has merged."""
     is_late: bool = False
     """True if the task has missed its deadline, and only waits to undo its steps."""
+    undone_parent: str | None = None
+    """If the task asks before undo, the id of its parent or a further ancestor that has undone its steps."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -166,3 +168,5 @@ class OpenFailures:
     """True if the error is the application's own, but is named like one of dura's, such as `UndoFailed`."""
     latest_reason: str | None = None
     """For tasks that ask before undo, the reason of the latest failure with its traceback, as JSON text. Otherwise None."""
+    with_undone_parent: tuple[str, ...] = ()
+    """The ids of those tasks whose parent, or a further ancestor, has undone its steps."""

@@ -337,6 +337,8 @@ class TaskDetail:
     """
     can_skip_undo: bool = False
     """True if the task has failed with `UndoFailed` before it called any undo step, so `dura requeue --no-undo` resumes it."""
+    undone_parent: str | None = None
+    """The id of the task's parent, or of a further ancestor, if that task has undone its steps."""
 
     @property
     def undo_question(self) -> Question | None:

@@ -6,9 +6,11 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import count
+from pathlib import Path
 from typing import Any
 
-from dura import Expect, GiveUp, Limit, StepFailed
+from dura import AsyncContext, Expect, GiveUp, Limit, StepFailed
+from released.rolling import ledger
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -159,3 +161,27 @@ async def hanging_in_undo(c):
     await c.on_failure("release", c.hang, "release")
     await c.undo("unpack")
     raise GiveUp("out of stock")
+
+
+@kind(
+    "undone_parent",
+    "charge release | !wake release refund",
+    state="failed",
+    new_options=lambda: {"undo_cancels_children": True},
+)
+async def cancelling_its_child(c):
+    """The checkout cancels the child that is awaited, and records a discrepancy for the other one."""
+
+    def look():
+        must_be_cancelled = c.is_checkout or c.key.split(":")[1] == "new"
+        if other.status() == "cancelled" or (must_be_cancelled and awaited.status() != "cancelled"):
+            ledger.write(Path(), c.key, ledger.Entry("wrong_child", "any"))
+
+    await charge(c)
+    awaited, other = [await c.spawn(c.child.options(delay="1d"), [c.key, number]) for number in (1, 2)]
+    await c.on_failure("look", look)
+    await c.undo("release", failures=1)
+    if isinstance(c.ctx, AsyncContext):
+        await awaited.aresult(0.01)
+    else:
+        awaited.result(0.01)

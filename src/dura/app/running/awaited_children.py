@@ -1,34 +1,101 @@
-"""What becomes of the children of a failed task before its undo steps run: `undo_cancels_children`."""
+"""What becomes of the children of a failed task before its undo steps run: `undo_cancels_children`, and the warning."""
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
+from functools import partial
+from typing import Final
 
 from dura.app.declaring.steps import Undo
-from dura.app.replay.failures import is_for_good
+from dura.app.replay.failures import is_for_good, is_on_purpose
 from dura.app.running.run import TaskRun
 from dura.log import logger_of
 from dura.records.outcomes import Ending
+from dura.store.operations.awaited_children import Child, cancel, note_not_undone, open_children
+from dura.store.operations.cancelling import continue_cancelling
 
 logger = logger_of("dura.app")
+
+_BATCH: Final = 200
+"""How many children one transaction cancels."""
+
+_GOES_ON: Final = "goes on. Stop it with `dura cancel`; undo_cancels_children=True does that for later tasks."
+_SHARED: Final = (
+    "goes on, since other tasks may share its key. Stop it with `dura cancel` if none needs it; "
+    "undo_cancels_children=True does that only if the key contains ctx.task_id."
+)
+_NOT_AWAITED: Final = (
+    "goes on, since the task has not waited for it. Stop it with `dura cancel` if its work is not wanted."
+)
+_COMPLETED: Final = "has already completed. Take back its work by hand if it is not wanted."
+_TOO_LATE: Final = (
+    "was cancelled after its work had begun. A step that is executing may still finish, "
+    "so take back by hand what the child's own undo steps leave."
+)
 
 
 def times_out_beside_children(run: TaskRun, raised: BaseException) -> bool:
     """Whether further attempts would only replay a timeout, while the children that are to be cancelled do their work."""
     cancels = run.definition.undo_cancels_children and run.replay.takes_back_steps()
-    return cancels and is_for_good(raised, ()) and any(run.store.awaited_children().values())
+    return cancels and is_for_good(raised, ()) and any(each.may_be_cancelled for each in _children(run))
 
 
 def stop_children(run: TaskRun, ending: Ending, undos: Sequence[Undo]) -> None:
-    """Cancel the children that a task has waited for, as far as it may, and warn of the others."""
-    if ending.is_cancelled or all(run.replay.is_exit(undo.step) for undo in undos):
+    """Cancel the children that a task has waited for, as far as it may, and warn once of the work that stays.
+
+    Each run that undoes steps calls this, so the next one finishes what a crash has interrupted.
+    """
+    if all(run.replay.is_exit(undo.step) for undo in undos):
         return
-    cancels, children = run.definition.undo_cancels_children, run.store.awaited_children()
-    run.store.cancel_children([child for child, is_own in children.items() if cancels and is_own])
-    left = [child for child, is_own in children.items() if not (cancels and is_own)]
-    if left and ending.is_intact:
+    store, cancels = run.store, run.definition.undo_cancels_children
+    unwanted: list[str] = []
+    left: defaultdict[str, list[str]] = defaultdict(list)
+    for child in _children(run):
+        if ending.is_cancelled and not child.is_completed:
+            continue  # The cancellation has decided about it.
+        if cancels and child.may_be_cancelled:
+            unwanted.append(child.task_id)
+        elif cancels or child.is_awaited:
+            left[_fate(child)].append(child.task_id)
+    if left:
+        first = next(iter(left.values()))[0]
+        if not store.write(partial(note_not_undone, holder=store.holder, child_id=first)):
+            left.clear()
+    for start in range(0, len(unwanted), _BATCH):
+        if late := store.write(
+            partial(cancel, holder=store.holder, children=unwanted[start : start + _BATCH])
+        ):
+            left[_TOO_LATE] += late
+        while store.write(continue_cancelling):
+            pass
+    if left:
         logger.warning(
-            "%s: task %s undoes its steps, but its child %s%s, which it has waited for, goes on. Stop it with `dura cancel`. "
-            "undo_cancels_children=True does that for children that have no key, or ctx.task_id in their key.",
-            *(run.claim.task.name, run.task_id, left[0], f" (one of {len(left)})" if left[1:] else ""),
+            "%s: task %s undoes its steps, but not the work of its children. %s",
+            *(run.claim.task.name, run.task_id, " ".join(_sentence(*each) for each in left.items())),
         )
+
+
+def _children(run: TaskRun) -> list[Child]:
+    if (policy := run.claim.policy) is not None and policy.is_dry:
+        return []
+    error = run.end.error
+    # A function in `give_up_on` is the application's code, and is not called again for a warning.
+    classes = give_up_on if isinstance(give_up_on := run.definition.give_up_on, type | tuple) else ()
+    has_decided = error is not None and is_on_purpose(error, classes)
+    return run.store.read(
+        partial(open_children, task_id=run.task_id, run_id=run.store.holder.run_id, has_decided=has_decided)
+    )
+
+
+def _fate(child: Child) -> str:
+    if child.is_completed:
+        return _COMPLETED
+    if not child.is_awaited:
+        return _NOT_AWAITED
+    return _SHARED if child.is_shared else _GOES_ON
+
+
+def _sentence(fate: str, children: Sequence[str]) -> str:
+    others = f" (one of {len(children)})" if len(children) > 1 else ""
+    return f"Its child {children[0]}{others} {fate}"

@@ -8,6 +8,7 @@ from typing import Final
 from dura.filters import to_line
 from dura.presentation.cells import plain
 from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter
+from dura.presentation.problems.undone_parents import with_undone_parents
 from dura.presentation.task.error import raised_at
 from dura.presentation.task.why import where
 from dura.records import Condition, OpenFailures, Snapshot, StackFrame
@@ -26,7 +27,7 @@ def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
         error = Condition(field="error", values=(f"{group.error_type}: *",))
         first, *others = group.names
         them = "it" if group.tasks == 1 else "them"
-        yield Problem(
+        problem = Problem(
             kind=Kind.ASKS_BEFORE_UNDO,
             severity=Severity.WARNING,
             weight=640,
@@ -41,6 +42,7 @@ def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
             actions=("requeue",),
             subject=group.error_type,
         )
+        yield with_undone_parents(problem, [group], snapshot.file.path)
 
 
 def resuming_command(path: str, conditions: Sequence[Condition]) -> str:

@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Final
 
 from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter, seconds_since
+from dura.presentation.problems.undone_parents import with_undone_parents
 from dura.presentation.text import ago
 from dura.records import OpenFailures, Snapshot
 from dura.text.display import printable
@@ -31,12 +32,12 @@ def failure_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     for each in (each for each in snapshot.open_failures if not each.usual):
         is_recent = seconds_since(each.latest_at, now) < _RECENT_SECONDS
         if each.error_type not in seen and (is_recent or _is_own(each, "UndoFailed")):
-            yield _failure(each, snapshot, now)
+            yield with_undone_parents(_failure(each, snapshot, now), [each], snapshot.file.path)
         else:
             earlier.append(each)
         seen.add(each.error_type)
     if earlier:
-        yield _failed_earlier(earlier, now)
+        yield with_undone_parents(_failed_earlier(earlier, now), earlier, snapshot.file.path)
 
 
 def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime) -> Problem:

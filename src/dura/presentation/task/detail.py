@@ -298,7 +298,9 @@ def why_lines(detail: TaskDetail, now: datetime, path: str) -> list[Cell]:
     If the chain adds nothing to the summary, only the advice of the task's failure is returned, if it has
     any.
     """
-    if detail.can_skip_undo:
+    if detail.can_skip_undo or (
+        detail.undone_parent and detail.task.state in (State.FAILED, State.CANCELLED)
+    ):
         return [cell(f"→ {why.task_advice(detail, path)}", FAINT)]
     if why.is_plain(detail.why):
         advice = failure_advice(detail)

@@ -119,6 +119,8 @@ def advice(reason: Reason) -> str:
         return "start a worker whose `__post_init__` accepts the stored value, or cancel only the tasks that do not fit"
     if reason.cause is Cause.CANNOT_RUN and reason.note:
         return "start a worker with code that fits, or cancel only the tasks that do not fit"
+    if reason.undone_parent is not None:
+        return f"{_parent_was_undone(reason.undone_parent)}; the answer `fail` undoes it too"
     if asks_before_undo(reason):
         return f"answer its question: {_ANSWERS}"
     if reason.cause is Cause.BLOCKED_LOOP and reason.note:
@@ -171,6 +173,13 @@ def task_advice(detail: TaskDetail, path: str) -> str:
     if detail.unfit_payload is not None:
         return _replacing_advice(detail.task.task_id, detail.unfit_payload, path)
     chain, steps = detail.why, givable_steps(detail)
+    if chain and chain[-1].undone_parent is not None:
+        return f"{advice(chain[-1])}: `dura answer {quoted_path(path)} {short_id(chain[-1].task_id)} fail`"
+    if detail.undone_parent is not None and detail.task.state in (State.FAILED, State.CANCELLED):
+        return (
+            _parent_was_undone(detail.undone_parent)
+            + "; a plain requeue undoes its steps" * detail.can_skip_undo
+        )
     if chain and asks_before_undo(chain[-1]):
         return f"{_ANSWERS}: `dura answer {quoted_path(path)} {short_id(chain[-1].task_id)} again`"
     if detail.can_skip_undo:
@@ -188,6 +197,10 @@ def task_advice(detail: TaskDetail, path: str) -> str:
     ):
         return "correct the result with `dura set-result`, or start a worker with code that fits"
     return advice(chain[-1]) if chain else ""
+
+
+def _parent_was_undone(parent_id: str) -> str:
+    return f"its parent was undone (task {printable(short_id(parent_id))}), so resuming may do work that is no longer wanted"
 
 
 def _replacing_advice(task_id: str, payload: ResultForm, path: str) -> str:

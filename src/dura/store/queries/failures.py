@@ -17,6 +17,7 @@ from dura.reserved import ANSWER, UNDO_QUESTION
 from dura.store.core.connection import Row
 from dura.store.core.counts import ERROR, FAILED_AT, IS_LAST, MESSAGE, PERIOD
 from dura.store.lifecycle.failure_reasons import sql_step, without_exception
+from dura.store.lifecycle.undone_parents import undone_parents
 from dura.store.queries.conditions import ASKS_BEFORE_UNDO, IS_STEP, IS_UNDO_STEP, matches
 from dura.store.queries.list_params import ParamsCache
 from dura.store.queries.read_transaction import (
@@ -101,7 +102,7 @@ def asking_tasks(tx: ReadTransaction) -> tuple[OpenFailures, ...]:
     groups: defaultdict[str, list[Row]] = defaultdict(list)
     for row in rows:
         groups[group_key(row, "error")].append(row)
-    found = []
+    found, undone = [], undone_parents(tx.rows, (str(row["task_id"]) for row in rows))
     for kind, alike in groups.items():
         latest = alike[0]
         run = tx.first("SELECT failure_reason FROM runs WHERE run_id = ?", (latest["run_id"],))
@@ -118,6 +119,7 @@ def asking_tasks(tx: ReadTransaction) -> tuple[OpenFailures, ...]:
                 latest_error=": ".join(str(part) for part in (latest["type"], latest["message"]) if part),
                 alike=len({row["message"] for row in alike}) == 1,
                 latest_reason=without_exception(str(run[0])) if run else None,
+                with_undone_parent=tuple(row["task_id"] for row in alike if row["task_id"] in undone),
             )
         )
     return tuple(found)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import Final
 
@@ -27,6 +27,7 @@ from dura.store.lifecycle.failure_reasons import (
     sql_possible_give_up,
 )
 from dura.store.lifecycle.lookup import UNACKNOWLEDGED
+from dura.store.lifecycle.undone_parents import undone_parents
 from dura.store.queries.failures import NO_TYPE
 from dura.store.queries.give_ups import usual_give_ups
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
@@ -82,10 +83,12 @@ def open_failures(tx: ReadTransaction) -> tuple[OpenFailures, ...]:
     groups: defaultdict[tuple[str, bool], list[Row]] = defaultdict(list)
     for row in sorted(rows.values(), key=lambda row: str(row["terminal_at"]), reverse=True):
         groups[str(row["type"] or NO_TYPE), row["task_id"] in usual].append(row)
+    undone = undone_parents(tx.rows, (str(task_id) for task_id, row in rows.items() if row["parent_id"]))
     return tuple(
         _summary(
             kind,
             part,
+            undone,
             capped=tx.truncated or (len(alike) >= _MOST if kind == _UNDO_FAILED else is_full),
             usual=is_usual,
         )
@@ -106,9 +109,9 @@ def _failed(tx: ReadTransaction, since: str, condition: str = "TRUE", **values: 
         order = "t.terminal_at IS NOT NULL ORDER BY t.rowid"
     return tx.rows(
         with_fragments(f"""
-        SELECT t.task_id, t.task_name, t.terminal_at, t.failed_parent, {ERROR} AS type, {MESSAGE} AS message,
+        SELECT t.task_id, t.task_name, t.terminal_at, t.parent_id, t.failed_parent, {ERROR} AS type, {MESSAGE} AS message,
                {sql_possible_give_up("r.failure_reason")} AS exception, {sql_origin_facts("r.failure_reason")}
-        FROM (SELECT t.task_id, t.task_name, t.terminal_at, t.last_attempt_run,
+        FROM (SELECT t.task_id, t.task_name, t.terminal_at, t.last_attempt_run, t.parent_id,
                      CASE WHEN {_FAILED_WITH_IT} THEN p.task_id END AS failed_parent FROM {_WITH_PARENT}
               WHERE t.state = 'failed' AND {UNACKNOWLEDGED} AND {condition}
               AND NOT ({_PARENT_ACKNOWLEDGED}) AND NOT ({_HANDLED if tx.records_steps else "FALSE"}) AND {order} DESC LIMIT :most) t
@@ -157,7 +160,9 @@ def _split(rows: Sequence[Row]) -> Iterator[Sequence[Row]]:
     yield rows
 
 
-def _summary(kind: str, rows: Sequence[Row], *, capped: bool, usual: bool) -> OpenFailures:
+def _summary(
+    kind: str, rows: Sequence[Row], undone: Container[str], *, capped: bool, usual: bool
+) -> OpenFailures:
     return OpenFailures(
         error_type=kind,
         names=tuple(name for name, _ in Counter(str(row["task_name"]) for row in rows).most_common()),
@@ -168,6 +173,7 @@ def _summary(kind: str, rows: Sequence[Row], *, capped: bool, usual: bool) -> Op
         latest_error=": ".join(str(part) for part in (rows[0]["type"], rows[0]["message"]) if part),
         alike=len({row["message"] for row in rows}) == 1,
         usual=usual,
+        with_undone_parent=tuple(row["task_id"] for row in rows if row["task_id"] in undone),
         namesake=origin_in({"type": kind})
         not in {Origin.APPLICATION, *(origin_in(dict(row)) for row in rows)},
     )

@@ -27,6 +27,7 @@ from dura.store.core.connection import Row
 from dura.store.core.statement import with_fragments
 from dura.store.lifecycle.failure_reasons import steps_under, without_exception
 from dura.store.lifecycle.transitions import LONGEST_LOG
+from dura.store.lifecycle.undone_parents import undone_parents
 from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.queries import families
 from dura.store.queries.conditions import PARKED
@@ -137,6 +138,7 @@ def task_detail(tx: ReadTransaction, task_id: str, caches: Caches) -> TaskDetail
         result_forms=result_forms(tx, task_id),
         unfit_payload=unfit_payload(tx, tasks[0]),
         can_skip_undo=tasks[0].state == State.FAILED and _can_skip_undo(row, checkpoints),
+        undone_parent=undone_parents(tx.rows, [task_id]).get(task_id) if parents else None,
         app=next((each.app for each in registered_tasks(tx) if each.name == tasks[0].name), None),
     )
 

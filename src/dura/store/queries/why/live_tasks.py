@@ -13,6 +13,7 @@ from dura.records import Cause, Condition, Reason
 from dura.reserved import ALL_EVENTS, LIMIT_STEP, WaitKind, wait_target
 from dura.states import SleepCause, State
 from dura.store.core.connection import Row
+from dura.store.lifecycle.undone_parents import undone_parents
 from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.queries.limits import cancelled_holders
 from dura.store.queries.pacing import DEBOUNCE, RATE, debounce_in, rate_in
@@ -73,6 +74,7 @@ class LiveTasks:
         self.nodes = {task_id: Node([Wait(reason)]) for task_id, reason in self._running.crashing.items()}
         self.nodes |= {lease.task_id: Node([wait]) for lease, wait in waits}
         self._asked: set[str] = {_UNREAD}
+        self._undone: dict[tuple[str, str], str | None] = {}
         self._holders: dict[str, tuple[list[str], str]] = {}
         self._members: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
         """The live children that were read, by parent and step."""
@@ -206,7 +208,16 @@ class LiveTasks:
             reason = replace(reason, subject=str(wait["step_name"]))
         if wait is not None and (question := question_in(wait)) is not None:
             reason = replace(reason, note=question.text, since=question.asked_at)
+            if question.before_undo and task["parent_id"] is not None:
+                reason = replace(reason, undone_parent=self._undone_parent(task))
         return Wait(reason)
+
+    def _undone_parent(self, task: Row) -> str | None:
+        """Look this up once for all tasks of a spawn, since the children of a large map may all ask."""
+        task_id, spawn = str(task["task_id"]), (task["parent_id"], task["parent_step"])
+        if spawn not in self._undone:
+            self._undone[spawn] = undone_parents(self._tx.rows, [task_id]).get(task_id)
+        return self._undone[spawn]
 
     def _holders_of(self, key: str) -> tuple[list[str], str]:
         """The live tasks that hold slots of a key, and a cancelled one whose function still does; empty if there is none."""
