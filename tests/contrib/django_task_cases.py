@@ -589,3 +589,16 @@ class InTestCase(Immediately, TestCase):
 class InTransactionTestCase(Immediately, TransactionTestCase):
     async def test_an_ordinary_task_uses_the_orm_although_the_test_has_an_event_loop(self) -> None:
         assert create.enqueue("a").status == "SUCCESSFUL"
+
+
+@pytest.mark.parametrize(
+    ("options", "warnings"),
+    [({}, 0), ({"defaults": {"attempts": 1}}, 1), ({"attempts": 5, "defaults": {"attempts": 1}}, 0)],
+)
+def test_a_steps_retry_is_pointed_out_only_if_the_task_was_given_one_attempt(
+    dura_sandbox, configure, caplog, options, warnings
+):
+    configure(**options)
+    order.enqueue()
+    dura_sandbox.advance(seconds=2)
+    assert caplog.text.count("although its task has attempts=1") == warnings
