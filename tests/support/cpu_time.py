@@ -6,6 +6,7 @@ The time includes the programs and servers that the tests start. A program that 
 from __future__ import annotations
 
 import os
+import sys
 import time
 from collections import defaultdict
 from collections.abc import Generator
@@ -69,7 +70,7 @@ def _folder(item: pytest.Item) -> str:
 def _used_by_living_descendants() -> float:
     """`os.times` knows only children that have ended, but a server lives through many folders. Zero without /proc."""
     children: defaultdict[int, list[tuple[int, int]]] = defaultdict(list)
-    for process in Path("/proc").glob("[0-9]*"):
+    for process in Path("/proc").glob("[0-9]*") if sys.platform == "linux" else ():
         with suppress(OSError):
             fields = (process / "stat").read_bytes().rpartition(b")")[2].split()
             parent, own_and_ended_children = int(fields[1]), sum(map(int, fields[11:15]))
