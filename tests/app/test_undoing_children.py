@@ -314,7 +314,10 @@ def test_a_child_whose_result_was_received_is_like_a_finished_step(shop, kind, h
 
 
 @pytest.mark.parametrize("recalls", [True, False])
-def test_a_finished_step_of_a_cancelled_child_is_reported_unless_the_child_undoes(shop, recalls):
+@pytest.mark.parametrize("is_cancelled", [True, False])
+def test_a_finished_step_of_a_cancelled_child_is_reported_unless_the_child_undoes(
+    shop, recalls, is_cancelled
+):
     @shop.app.task
     def deliver(ctx: Context) -> None:
         ctx.step("ship", shop.ledger.append, "ship")
@@ -322,7 +325,9 @@ def test_a_finished_step_of_a_cancelled_child_is_reported_unless_the_child_undoe
             ctx.on_failure("recall", shop.ledger.remove, "ship")
         ctx.wait_for_event("receipt")
 
-    shop.order(lambda _, ctx: result(ctx, deliver))
+    order = shop.order(lambda _, ctx: result(ctx, deliver))
+    if is_cancelled:
+        order.cancel()
     shop.recover_late()
     assert len(shop.warnings()) == shop.ledger.count("ship") == (not recalls)
 

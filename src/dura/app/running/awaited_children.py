@@ -12,7 +12,13 @@ from dura.app.replay.failures import is_for_good, is_on_purpose
 from dura.app.running.run import TaskRun
 from dura.log import logger_of
 from dura.records.outcomes import Ending
-from dura.store.operations.awaited_children import Child, cancel, note_not_undone, open_children
+from dura.store.operations.awaited_children import (
+    Child,
+    cancel,
+    cancelled_too_late,
+    note_not_undone,
+    open_children,
+)
 from dura.store.operations.cancelling import continue_cancelling
 
 logger = logger_of("dura.app")
@@ -37,7 +43,7 @@ _TOO_LATE: Final = (
 
 def times_out_beside_children(run: TaskRun, raised: BaseException) -> bool:
     """Whether further attempts would only replay a timeout, while the children that are to be cancelled do their work."""
-    cancels = run.definition.undo_cancels_children and run.replay.takes_back_steps()
+    cancels = run.definition.undo_cancels_children and run.replay.takes_back_steps() and not _is_dry(run)
     return cancels and is_for_good(raised, ()) and any(each.may_be_cancelled for each in _children(run))
 
 
@@ -46,7 +52,7 @@ def stop_children(run: TaskRun, ending: Ending, undos: Sequence[Undo]) -> None:
 
     Each run that undoes steps calls this, so the next one finishes what a crash has interrupted.
     """
-    if all(run.replay.is_exit(undo.step) for undo in undos):
+    if _is_dry(run) or all(run.replay.is_exit(undo.step) for undo in undos):
         return
     store, cancels = run.store, run.definition.undo_cancels_children
     unwanted: list[str] = []
@@ -58,6 +64,12 @@ def stop_children(run: TaskRun, ending: Ending, undos: Sequence[Undo]) -> None:
             unwanted.append(child.task_id)
         elif cancels or child.is_awaited:
             left[_fate(child)].append(child.task_id)
+    if (
+        cancels
+        and ending.is_cancelled
+        and (late := store.read(partial(cancelled_too_late, task_id=run.task_id)))
+    ):
+        left[_TOO_LATE] = late
     if left:
         first = next(iter(left.values()))[0]
         if not store.write(partial(note_not_undone, holder=store.holder, child_id=first)):
@@ -76,9 +88,11 @@ def stop_children(run: TaskRun, ending: Ending, undos: Sequence[Undo]) -> None:
         )
 
 
+def _is_dry(run: TaskRun) -> bool:
+    return run.claim.policy is not None and run.claim.policy.is_dry
+
+
 def _children(run: TaskRun) -> list[Child]:
-    if (policy := run.claim.policy) is not None and policy.is_dry:
-        return []
     error = run.end.error
     # A function in `give_up_on` is the application's code, and is not called again for a warning.
     classes = give_up_on if isinstance(give_up_on := run.definition.give_up_on, type | tuple) else ()
