@@ -1,0 +1,82 @@
+"""In a bad week, an operator who follows dura's advice ends each paid order shipped or refunded, once.
+
+`DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from random import Random
+from typing import Final
+
+import pytest
+
+from programs.shop import Order, Shop
+from programs.week import judge, live_through
+from support.kinds import both_kinds
+from support.sandboxes import sandbox_on
+from support.searching import usual_or_new
+
+pytestmark = pytest.mark.search
+
+SEEDS: Final = range(3)
+
+
+def seeds(server):
+    if given := os.environ.get("DURA_TEST_PROGRAMS"):
+        low, _, high = given.partition("-")
+        return range(int(low), int(high or low) + 1)
+    return usual_or_new(SEEDS if server is None else SEEDS[:1])
+
+
+@both_kinds
+def test_each_paid_order_ends_shipped_or_refunded_once(kind, server, count, caplog):
+    seen = Counter()
+    for seed in seeds(server):
+        caplog.clear()
+        with sandbox_on(server) as sandbox:
+            sandbox.run_schedules = False
+            shop = Shop(sandbox, kind, Random(f"crashes {kind} {seed}"))
+            faults = live_through(shop, Random(f"week {kind} {seed}"))
+            faults += judge(shop.orders, caplog.messages)
+            assert shop.app.engine.check() == ()
+        if faults:
+            again = (
+                f"DURA_TEST_PROGRAMS={seed} pytest tests/programs/test_week.py{' --postgres' * bool(server)}"
+            )
+            pytest.fail("\n".join([again, *faults, "", *shop.story]), pytrace=False)
+        seen += shop.seen
+    count("paid orders in bad weeks", seen["charge"])
+    if seeds(server) == SEEDS:
+        assert seen.keys() >= {
+            "decline",
+            "ship",
+            "refund",
+            "alert",
+            "crash",
+            "answer",
+            "no answer",
+            "requeue",
+        }
+
+
+@pytest.mark.parametrize(
+    ("style", "effects", "warned_of", "is_right"),
+    [
+        ("plain", "charge", "a", False),
+        ("plain", "decline decline", "", False),
+        ("plain", "charge charge ship", "", False),
+        ("plain", "charge refund refund", "", False),
+        ("child", "charge ship ship", "a", False),
+        ("child", "charge ship recall", "", False),
+        ("child", "charge refund ship", "a", False),
+        ("child", "charge ship refund", "", False),
+        ("shared_key", "charge refund ship", "b", False),
+        ("shared_key", "charge refund ship", "a", True),
+    ],
+)
+def test_the_judge_excuses_only_what_dura_could_not_stop_and_has_named(style, effects, warned_of, is_right):
+    order = Order(style, "usual", payments={"a": effects.split()})
+    faults = list(judge([order], [f"task {warned_of} undoes its steps, but its child goes on"]))
+    assert (not faults) == is_right

@@ -1,0 +1,173 @@
+"""A bad week of the shop, with an operator who has only the `dura` command and never sees the ledger."""
+
+from __future__ import annotations
+
+import io
+import json
+import re
+import shlex
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import redirect_stderr, redirect_stdout
+from datetime import timedelta
+from functools import partial
+from random import Random
+from typing import Any, Final
+from unittest.mock import patch
+
+from dura import DurableEngine
+from dura.cli import opening
+from dura.cli.program import main
+from programs.shop import STYLES, TROUBLES, Order, Shop
+
+_FATES: Final = {"usual": 10, "declined": 1, "sold out": 1, "cancelled": 4, "cancelled while shipping": 1}
+
+_HARMLESS: Final = re.compile(r"although step 'alert' ran|again, with new idempotency keys")
+"""The warnings that the operator accepts: an alert was sent, or a refunded order is placed anew."""
+
+_MOST_VISITS: Final = 10
+
+_RIGHT: Final = ("decline", "charge ship", "charge refund", "charge recall refund ship")
+"""The effects that one payment may have, in alphabetical order."""
+
+
+def live_through(shop: Shop, random: Random) -> list[str]:
+    """Let each trouble happen once. Returns the problems that their advice has not ended."""
+    operator, sandbox = _Operator(shop, random), shop.sandbox
+    for trouble in random.sample(TROUBLES, len(TROUBLES)):
+        events: dict[float, list[Callable[[], None]]] = defaultdict(list)
+        for style in STYLES:
+            [fate] = random.choices(list(_FATES), list(_FATES.values()))
+            if style == "paying_back" and "cancelled" in fate:
+                fate = "usual"  # A cancellation skips the `except` block that refunds.
+            order, hour = Order(style, fate), random.uniform(0, 6)
+            events[hour].append(partial(shop.take, order))
+            if fate == "cancelled":
+                events[hour + random.uniform(0, 5)].append(partial(shop.cancel, order))
+        events[3.5].append(partial(_set_trouble, shop, trouble))
+        # The operator comes in time for all orders, for some, or for none.
+        events[random.choice((7, 12, 23, 30))] += [partial(_set_trouble, shop, None), operator.work]
+        began = sandbox.now
+        for hour in (*sorted(events), 42):
+            sandbox.advance(max(began + timedelta(hours=hour) - sandbox.now, timedelta()))
+            for happen in events[hour]:
+                happen()
+    operator.work()
+    sandbox.advance(days=1)
+    operator.work()
+    return operator.unsolved
+
+
+def judge(orders: Sequence[Order], warnings: Sequence[str]) -> Iterator[str]:
+    """Yield the payments that have ended wrong. `warnings` are the lines of the log."""
+    for order in orders:
+        if not order.payments:
+            yield f"{order.style} {order.task_id} never reaches the bank"
+        for payment, effects in order.payments.items():
+            found = " ".join(sorted(each for each in effects if each not in ("alert", "release", "unpack")))
+            said = [each for each in warnings if f"task {payment} undoes its steps, but" in each]
+            # dura cannot stop a child that has finished, and must not stop one that other tasks may share.
+            is_beyond_reach = found == "charge refund ship" and (
+                order.style == "shared_key" or effects.index("ship") < effects.index("refund")
+            )
+            if found not in _RIGHT and not (is_beyond_reach and said):
+                yield f"{order.style} {payment}, {order.fate}: {', '.join(effects)}"
+
+
+def _set_trouble(shop: Shop, trouble: str | None) -> None:
+    shop.trouble = trouble
+    shop.tell(trouble or "the trouble is over")
+
+
+class _Operator:
+    """Does what is advised, and declines a plan with a warning. Of advice with an "or", either choice is taken."""
+
+    def __init__(self, shop: Shop, random: Random) -> None:
+        self._shop, self._random, self._store = shop, random, str(shop.app.engine.database.address)
+        self._tries: Counter[str] = Counter()
+        self.unsolved: list[str] = []
+
+    def work(self) -> None:
+        for _ in range(_MOST_VISITS):
+            if not (problems := self._problems()):
+                return
+            for problem in problems:
+                self._shop.tell(f"status: {problem['text']}: {problem['advice']}")
+                self._follow(problem)
+            self._shop.sandbox.advance(minutes=10)
+        self.unsolved += [each["text"] for each in self._problems()]
+
+    def _problems(self) -> list[dict[str, Any]]:
+        return [each for each in self._read("status")["problems"] if each["severity"] != "notice"]
+
+    def _follow(self, problem: dict[str, Any]) -> None:
+        command = _command_in(advice := problem["advice"])
+        if "again" in command:
+            tasks = self._read("tasks", "--filter", command[command.index("--filter") + 1])["tasks"]
+            # The command shows a plan first only for several tasks, and that plan is declined as a whole.
+            reads_first = len(tasks) == 1 and "warnings first" in advice
+            if reads_first or any(map(self._is_sold_out, tasks)) or not self._run(*command):
+                for task in tasks:
+                    self._answer(task)
+        elif command:
+            self._run(*command)
+        elif "requeue them to undo the rest" in advice:
+            self._run("requeue", "--filter", problem["filter"])
+        elif "requeue them, or acknowledge" in advice:
+            for task in self._read("tasks", "--filter", f"state:failed {problem['filter']}")["tasks"]:
+                self._requeue_or_acknowledge(task)
+
+    def _is_sold_out(self, task: dict[str, Any]) -> bool:
+        """The advice begins with "correct the cause", and this is the one cause that nobody can correct."""
+        return task["name"] == "wrapping" and self._shop.orders[task["params"]["number"]].fate == "sold out"
+
+    def _answer(self, task: dict[str, Any]) -> None:
+        command = _command_in(advice := self._read("why", task["task_id"])["advice"] or "")
+        question = self._call("answer", task["task_id"])[1] if "warnings first" in advice else ""
+        if command and (self._is_sold_out(task) or _confirm(question) == "no" or not self._run(*command)):
+            self._run("answer", task["task_id"], "fail")
+
+    def _requeue_or_acknowledge(self, task: dict[str, Any]) -> None:
+        if task["acknowledged"] or "UndoFailed" in task["error"]:
+            return
+        self._tries[job := f"{task['name']} {task['params']}"] += 1
+        wants_it = self._tries[job] == 1 and "Declined" not in task["error"] and self._random.random() < 0.5
+        wants_it = wants_it and "no longer wanted" not in (self._read("why", task["task_id"])["advice"] or "")
+        if not (wants_it and self._run("requeue", task["task_id"])):
+            self._run("acknowledge", task["task_id"])
+
+    def _read(self, *words: str) -> dict[str, Any]:
+        return json.loads(self._call(*words, "--json")[1])
+
+    def _run(self, *words: str) -> bool:
+        code, printed = self._call(*words)
+        self._shop.tell(f"$ dura {shlex.join(words)}\n{printed}")
+        self._shop.seen[words[0] if code == 0 else f"no {words[0]}"] += 1
+        assert code in (0, 1), printed
+        return code == 0
+
+    def _call(self, command: str, *words: str) -> tuple[int, str]:
+        """Run a command on a terminal, with the sandbox's clock."""
+        timed, screen = partial(partial, clock=lambda: self._shop.sandbox.now), io.StringIO()
+        with (
+            patch("dura.engine.DurableEngine", timed(DurableEngine)),
+            patch.multiple(
+                opening, Monitor=timed(opening.Monitor), _CompleteMonitor=timed(opening._CompleteMonitor)
+            ),
+            patch("dura.cli.acting.is_terminal", lambda _: True),
+            patch("dura.cli.acting.ask", lambda _: _confirm(screen.getvalue())),
+            redirect_stdout(screen),
+            redirect_stderr(screen),
+        ):
+            return main([command, self._store, *words]), screen.getvalue()
+
+
+def _command_in(advice: str) -> list[str]:
+    """The words of the first command that acts, without the program and the store."""
+    found = re.search(r"`dura ((?:answer|requeue|cancel|acknowledge) [^`]+)`", advice)
+    words = shlex.split(found[1]) if found else []
+    return words[:1] + words[2:]
+
+
+def _confirm(plan: str) -> str:
+    return "yes" if all(map(_HARMLESS.search, re.findall(r"warning: .*", plan))) else "no"
