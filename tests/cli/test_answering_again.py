@@ -39,6 +39,7 @@ def pay_back(ctx, child):
     except TaskFailed:
         ctx.step("pay back", int)
         raise
+    ctx.step("mail", int)
 
 
 def count_failures(ctx, child):
@@ -59,6 +60,8 @@ def test_the_warnings_are_shown_before_and_with_the_answer(dura, orders, path, b
     task_id = parent_of(orders, "hasty", pay_back)
     shown, report = dura("answer", path, task_id), check_deploy(orders.app, store=path)
     done = dura("answer", path, "--filter=step:dura.undo" if by_filter else task_id, "again")
+    assert "it has called 'pay back' after a failure" in shown.out
+    assert report.findings == ()
     for text in (shown.out, " ".join(report.again_warnings), done.err):
         assert "although step 'pay back' ran after that failure" in text
         assert "again, with new idempotency keys" in text

@@ -127,7 +127,8 @@ class _Judging:
         self._trace, self._allowed, self._follows = trace, allowed, follows
         self._replay, self._position = trace.run.replay, trace.position
         self._left = len(trace.unreached())
-        self._unreached = trace.unreached().difference(trace.position.history.writes)
+        handlers = trace.position.handlers if isinstance(trace.position, Resumed) else ()
+        self._unreached = trace.unreached().difference(trace.position.history.writes, handlers)
         self._has_reached_open = not trace.open.issubset(self._unreached)
         self._has_reached_waits = self._unreached.isdisjoint(trace.position.waits)
         self._new = dict.fromkeys(trace.new)

@@ -12,6 +12,7 @@ from dataclasses import dataclass, fields, replace
 from dura.reserved import UNDO_QUESTION
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
+from dura.store.lifecycle.failure_reasons import handled_in
 from dura.store.operations import undo_answer
 from dura.store.operations.positions import Position, read_position
 from dura.store.operations.rewinding import Past, Rewind
@@ -23,6 +24,8 @@ class Resumed(Position):
 
     failed_steps: Sequence[str]
     """The steps whose failures the answer would delete, so that they are called again."""
+    handlers: Sequence[str]
+    """The calls that have handled a failure which the answer would delete. The function need not reach them again."""
 
 
 def position_to_judge(connection: Connection, task_id: str) -> Position | None:
@@ -38,11 +41,15 @@ def position_to_judge(connection: Connection, task_id: str) -> Position | None:
     # After a cancellation, the task runs its undo steps whatever the answer is.
     if position.ending or (asking := undo_answer.find(connection, task_id)) is None:
         return position
-    dropped = Past.read(connection, task_id, asking.failed_run, takes_context=True).dropped(Rewind())
+    past = Past.read(connection, task_id, asking.failed_run, takes_context=True)
+    dropped = past.dropped(Rewind())
     for each in dropped:
         history.outcomes.pop(each.step, None)
         history.waits[each.step] = False  # For `ctx.patched`, the task has already made this call.
     history.attempts = {step: each._replace(failures=0, pauses=0) for step, each in history.attempts.items()}
     failed = [each.step for each in dropped if each.kind == OutcomeKind.FAILURE]
+    handlers = [call for call, failure in handled_in(past.reason).items() if failure not in history.outcomes]
     known = {each.name: getattr(position, each.name) for each in fields(position)}
-    return Resumed(**known | {"retrying": [*position.retrying, *failed]}, failed_steps=failed)
+    return Resumed(
+        **known | {"retrying": [*position.retrying, *failed]}, failed_steps=failed, handlers=handlers
+    )

@@ -38,7 +38,7 @@ def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
             filter=field_filter("error", group.error_type),
             tasks=group.tasks,
             advice=f"correct the cause, then resume {them} with `{resuming_command(snapshot.file.path, [error])}`; "
-            f"the answer `fail` undoes {them}",
+            f"the answer `fail` undoes {them}; to read any warnings first, give that command a task's id and no filter or answer",
             actions=("requeue",),
             subject=group.error_type,
         )

@@ -181,7 +181,8 @@ def task_advice(detail: TaskDetail, path: str) -> str:
             + "; a plain requeue undoes its steps" * detail.can_skip_undo
         )
     if chain and asks_before_undo(chain[-1]):
-        return f"{_ANSWERS}: `dura answer {quoted_path(path)} {short_id(chain[-1].task_id)} again`"
+        line = f"dura answer {quoted_path(path)} {short_id(chain[-1].task_id)} again"
+        return f"{_ANSWERS}: `{line}`; to read any warnings first, leave out the answer"
     if detail.can_skip_undo:
         line = f"dura requeue {quoted_path(path)} {short_id(detail.task.task_id)} --no-undo"
         return f"nothing was undone yet: correct the cause, then resume it with `{line}`; a plain requeue undoes its steps"

@@ -13,7 +13,7 @@ from dura.ids import new_id
 from dura.reserved import ANSWER, UNDO_QUESTION
 from dura.states import SleepCause
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.failure_reasons import step_in
+from dura.store.lifecycle.failure_reasons import handled_in, step_in
 from dura.store.lifecycle.notices import report_question
 from dura.store.lifecycle.waking import Run
 from dura.stored_json.codec import decode, encode
@@ -38,9 +38,16 @@ def ask(tx: Transaction, failed: Run, run_id: str, reason: str) -> None:
         (SleepCause.EVENT, event, run_id),
     )
     where = "" if (step := step_in(why)) is None else f" in step {step!r}"
+    # An `except` block may have refunded by itself.
+    handlers = ", ".join(map(repr, handled_in(why)))[:_LONGEST_MESSAGE]
+    so_far = (
+        f"No undo step has run, but it has called {handlers} after a failure"
+        if handlers
+        else "Nothing was undone"
+    )
     text = (
         f"Resume or undo? The task has failed{where}: {why['type']}: {why['message'][:_LONGEST_MESSAGE]}\n"
-        f'Nothing was undone. "{AGAIN}" resumes it with its finished steps, and "{FAIL}" runs its undo steps and lets it fail.'
+        f'{so_far}. "{AGAIN}" resumes it with its finished steps, and "{FAIL}" runs its undo steps and lets it fail.'
     )
     asked = {"question": text, "details": None, "form": {"enum": [AGAIN, FAIL]}, "to": None}
     question = encode(asked | {_FAILED_RUN: failed.run_id}, "the question")
