@@ -206,8 +206,9 @@ def _meant(error: BaseException, variables: _Scope) -> _Scope:
         variables = vars(error.obj if type(error.obj) is ModuleType else type(error.obj))
     elif not isinstance(error, NameError):
         return {}
-    name = error.name or ""
-    return {name: variables[each] for each in get_close_matches(name, list(variables), n=1, cutoff=0.8)}
+    name = str(error.name)
+    similar = get_close_matches(name, list(variables), n=1, cutoff=0.8)
+    return {name: variables[similar[0]]} if similar else {}
 
 
 def _is_misspelled(error: BaseException) -> bool:
@@ -215,7 +216,7 @@ def _is_misspelled(error: BaseException) -> bool:
     return (
         isinstance(error, AttributeError)
         and all(getattr_static(error.obj, name, None) for name in _REGISTERING)
-        and bool(get_close_matches(error.name or "", _REGISTERING, cutoff=0.7))
+        and bool(get_close_matches(str(error.name), _REGISTERING, cutoff=0.7))
     )
 
 
