@@ -10,6 +10,9 @@ from contextlib import suppress
 import pytest
 
 from dura import AsyncContext, Context, Dura, process_task
+from dura.monitor import Monitor
+from dura.presentation.problems.verdict import problems, with_verdict
+from dura.records import Want
 from support.claims import claim
 from support.kinds import both_kinds
 
@@ -130,7 +133,21 @@ def test_a_bug_that_hides_no_undo_step_does_not_hold_up_a_cancellation(sandbox, 
     shop.order.cancel()
     sandbox.drain()
     assert (shop.order.status(), done) == ("cancelled", effects)
-    assert "after this error is not run: NameError" in caplog.text
+    assert "may have hidden an undo step" in caplog.text
+
+
+@both_kinds
+def test_the_status_names_an_order_whose_undo_step_no_search_finds(sandbox, billing, done, kind):
+    shop = Shop(kind, done, f"{CHARGE}\n{BUG}\nvars(__import__('billing'))['protect'](ctx, record)")
+    sandbox.drain()
+    shop.order.cancel()
+    sandbox.drain()
+    assert (shop.order.status(), done) == ("cancelled", ["charge"])
+    engine = shop.app.engine
+    with Monitor(engine.database.address, clock=engine.now) as monitor:
+        found = problems(monitor.snapshot(with_verdict(Want())), engine.now())
+    [problem] = [each for each in found if "may have hidden an undo step" in each.sentence]
+    assert shop.order.task_id in repr(problem)
 
 
 @both_kinds

@@ -14,8 +14,8 @@ class Discrepancy:
     """A case in which a task has dropped or repeated work, or has got an outcome for other input. dura has let the task go on."""
 
     kind: str
-    """One of `spawn`, `map`, `answer`, `shared_key`, `started_again`, `unread_message` and `child_not_undone`. Later releases
-    may add kinds.
+    """One of `spawn`, `map`, `answer`, `shared_key`, `started_again`, `unread_message`, `child_not_undone` and `undo_unknown`.
+    Later releases may add kinds.
     """
     step_name: str
     """The name of the spawn, the map or the question, or the former name that steps share. It is empty for the other kinds."""

@@ -19,6 +19,7 @@ class DiscrepancyKind(StrEnum):
     STARTED_AGAIN = "started_again"
     UNREAD_MESSAGE = "unread_message"
     CHILD_NOT_UNDONE = "child_not_undone"
+    UNDO_UNKNOWN = "undo_unknown"
 
 
 class Words(NamedTuple):
@@ -48,6 +49,10 @@ _WORDS: Final[dict[str, Words]] = {
     DiscrepancyKind.CHILD_NOT_UNDONE: Words(
         "was undone without the work of a child",
         "if that work is not wanted, cancel the children that still run, and take back by hand what they have done",
+    ),
+    DiscrepancyKind.UNDO_UNKNOWN: Words(
+        "ended while a bug may have hidden an undo step",
+        "check whether its last finished step has to be taken back by hand",
     ),
 }
 
