@@ -210,3 +210,36 @@ def test_an_order_that_is_refused_before_its_on_failure_can_be_reached_is_refund
     shop.app.engine.requeue_task(order.task_id)
     sandbox.advance(days=2)
     assert (ends([order]), shop.histories()) == ({"NameError": 1}, {REFUNDED: 1})
+
+
+@both_kinds
+def test_an_order_that_resumes_waits_for_the_task_that_has_replaced_its_child(sandbox, kind):
+    app, ledger, is_broken = Dura("shop.db", ask_before_undo=True, attempts=1), [], False
+    children = []
+
+    @task_of(app, kind)
+    async def ship(ctx: AsyncContext) -> None:
+        ctx.on_failure("unpack", ledger.append, "unpack")
+        await ctx.sleep("pack", 60)
+        if is_broken:
+            raise GiveUp("sold out")
+        await ctx.step("ship", ledger.append, "ship")
+
+    @task_of(app, kind)
+    async def order(ctx: AsyncContext) -> None:
+        ctx.on_failure("refund", ledger.append, "refund")
+        if is_broken:
+            raise NameError("name 'adress' is not defined")
+        children.append(child := await ctx.spawn(ship))
+        await child.aresult() if kind == "async" else child.result()
+
+    placed = order.spawn()
+    sandbox.drain()
+    is_broken = True
+    sandbox.advance(hours=1)
+
+    is_broken = False
+    app.engine.requeue_task(children[0].task_id)
+    app.answer(placed, "again")
+    sandbox.advance(hours=1)
+    assert (placed.status(), ledger) == ("completed", ["unpack", "ship"])
