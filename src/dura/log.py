@@ -16,11 +16,17 @@ import sys
 import traceback
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any
+from typing import Any, Final
 
 from dura.errors import InvalidValue
 from dura.redaction import HIDE_VARIABLE, SHOW_VARIABLE, Redaction
 from dura.text.display import printable, printable_lines
+
+_CANARY: Final = logging.getLogger("dura._canary")
+"""Is disabled once `dictConfig` or `fileConfig` has disabled all existing loggers, as they do by default.
+
+That must not hide failed tasks. Otherwise, a logger is disabled because the application has singled it out.
+"""
 
 
 class Log(logging.LoggerAdapter[logging.Logger]):
@@ -28,6 +34,8 @@ class Log(logging.LoggerAdapter[logging.Logger]):
 
     def log(self, level: int, msg: object, *args: object, **kwargs: Any) -> None:
         """Log a message. If that fails, print the error to standard error, unless `logging.raiseExceptions` is off."""
+        if _CANARY.disabled:
+            self.logger.disabled = False
         try:
             super().log(level, msg, *args, stacklevel=2, **kwargs)
         except Exception as error:  # noqa: BLE001 - handlers and filters are the application's

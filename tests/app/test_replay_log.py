@@ -13,10 +13,15 @@ import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, Step, StepFailed
 from dura.app.running import replay_log
+from dura.errors import StoreError
 from dura.testing import Sandbox, check_deploy
+from dura.workers import journal
 from support.kinds import both_kinds, task_of
+from support.waiting import wait_until
 
 log = logging.getLogger("shop.replays")
+
+both_levels = pytest.mark.parametrize("level", [logging.INFO, logging.WARNING])
 
 
 @pytest.fixture
@@ -68,19 +73,20 @@ def test_each_line_of_a_loop_is_logged_once(
 
 
 @both_kinds
+@both_levels
 def test_retries_repeat_only_what_is_tried_again(
-    app: Dura, sandbox: Sandbox, lines: list[str], kind: str
+    app: Dura, sandbox: Sandbox, lines: list[str], kind: str, level: int
 ) -> None:
     def flaky() -> None:
-        log.info("call")
+        log.log(level, "call")
         if lines.count("call") < 2:
             raise OSError
 
     @task_of(app, kind, attempts=2)
     async def job(ctx: AsyncContext) -> None:
-        log.info("before")
+        log.log(level, "before")
         await ctx.step("flaky", flaky)
-        log.info("after")
+        log.log(level, "after")
         raise KeyError
 
     job.spawn()
@@ -108,14 +114,15 @@ def test_handlers_and_undo_steps_log_once(app: Dura, sandbox: Sandbox, lines: li
 
 
 @both_kinds
+@both_levels
 def test_cancelled_task_logs_only_its_undo_steps(
-    app: Dura, sandbox: Sandbox, lines: list[str], kind: str
+    app: Dura, sandbox: Sandbox, lines: list[str], kind: str, level: int
 ) -> None:
     @task_of(app, kind)
     async def order(ctx: AsyncContext) -> None:
         ctx.on_failure("undo", log.info, "undone")
         await ctx.step("charge", int)
-        log.info("charged")
+        log.log(level, "charged")
         await ctx.sleep("pause", "1h")
 
     handle = order.spawn()
@@ -126,19 +133,22 @@ def test_cancelled_task_logs_only_its_undo_steps(
 
 
 @both_kinds
-def test_requeued_task_logs_its_new_way(app: Dura, sandbox: Sandbox, lines: list[str], kind: str) -> None:
+@both_levels
+def test_requeued_task_logs_its_new_way(
+    app: Dura, sandbox: Sandbox, lines: list[str], kind: str, level: int
+) -> None:
     charges = [int, refuse]
 
     @task_of(app, kind)
     async def order(ctx: AsyncContext) -> None:
-        log.info("begin")
+        log.log(level, "begin")
         await ctx.step("reserve", int)
         try:
             await ctx.step(Step("charge", attempts=1), lambda: charges.pop()())
-            log.info("charged")
+            log.log(level, "charged")
         finally:
             await ctx.step("tidy", int)
-        log.info("end")
+        log.log(level, "end")
 
     handle = order.spawn()
     sandbox.drain()
@@ -239,10 +249,120 @@ def test_check_of_a_deploy_repeats_no_line(app: Dura, sandbox: Sandbox, lines: l
     @task_of(app, kind)
     async def job(ctx: AsyncContext) -> None:
         await ctx.step("work", int)
-        log.info("worked")
+        log.warning("worked")
         await ctx.sleep("pause", "1h")
 
     job.spawn()
     sandbox.drain()
     check_deploy(app)
     assert lines == ["worked"]
+
+
+@both_kinds
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [("down", "down again"), ("down again", "down"), ("not ERROR down", "down"), ("a\nb\0", "a\nc")],
+)
+def test_new_error_is_logged_once(app, sandbox, lines, kind, old, new):
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> None:
+        for text in [old, new] if lines else [old]:
+            log.error(text)
+        for number in range(3):
+            await ctx.sleep(f"pause {number}", "1h")
+
+    job.spawn()
+    sandbox.advance(hours=3)
+    assert lines == [old, new]
+
+
+@both_kinds
+@pytest.mark.parametrize("doubt", ["lost", "unreadable", "not propagated"])
+def test_warning_that_is_not_found_in_the_store_is_logged_again(
+    app, sandbox, lines, kind, doubt, monkeypatch
+):
+    def fail(connection, task_id):
+        raise StoreError("the disk has failed")
+
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> None:
+        log.info("note")
+        log.warning("low")
+        await ctx.sleep("pause", "1h")
+
+    monkeypatch.setattr(log, "propagate", doubt != "not propagated")
+    handle = job.spawn()
+    sandbox.drain()
+    if doubt == "lost":  # A killed worker loses its last second.
+        app.engine.database.write(lambda tx: tx.changes("UPDATE runs SET log = NULL"))
+    if doubt == "unreadable":
+        monkeypatch.setattr(journal, "read_log", fail)
+    sandbox.advance(hours=1)
+    assert (handle.status(), lines) == ("completed", ["note", "low", "low"])
+
+
+def test_error_of_an_earlier_round_does_not_hide_a_new_one(app, sandbox, lines):
+    is_down = iter([True, False, False, True])
+
+    @app.task
+    def job(ctx: Context, is_last: bool) -> None:
+        if next(is_down):
+            log.error("down")
+        ctx.sleep("pause", "1h")
+        if not is_last:
+            ctx.restart(is_last=True)
+
+    job.spawn(is_last=False)
+    sandbox.advance(hours=2)
+    assert lines == ["down", "down"]
+
+
+@both_kinds
+def test_pool_finds_a_warning_before_its_commit_and_never_on_the_event_loop(path, lines, kind, monkeypatch):
+    app, loops, read, write = Dura(path), [], journal.read_log, journal._write
+    is_taken, may_commit = threading.Event(), threading.Event()
+
+    def watched_read(connection, task_id):
+        loops.append(asyncio._get_running_loop())
+        return read(connection, task_id)
+
+    def slow_write(engine, taken):
+        is_taken.set()
+        may_commit.wait(60)
+        write(engine, taken)
+
+    monkeypatch.setattr(journal, "read_log", watched_read)
+    monkeypatch.setattr(journal, "_write", slow_write)
+
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> None:
+        log.warning("low")
+        await ctx.wait_for_event("go")
+
+    with app.workers(1):
+        handle = job.spawn()
+        wait_until(lambda: handle.status() == "sleeping" and is_taken.is_set())
+        app.emit("go")
+        handle.result(60)
+        may_commit.set()
+    assert (lines, set(loops)) == (["low"], {None})
+
+
+def test_stored_line_is_masked_by_the_filter_of_a_handler(app, sandbox, lines):
+    def mask(record):
+        record.args = ("****",)
+        return True
+
+    log.handlers[0].addFilter(mask)
+    log.addFilter(only_cards := lambda record: "card" in record.msg)
+
+    @app.task
+    def job() -> None:
+        log.info("card %s", "4242")
+        log.info("pin %s", "1234")
+
+    job.spawn()
+    sandbox.drain()
+    log.removeFilter(only_cards)
+    [(stored,)] = app.engine.database.read(lambda each: each.execute("SELECT log FROM runs").fetchall())
+    assert stored[9:] == "INFO card ****\n"

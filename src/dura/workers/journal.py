@@ -7,10 +7,14 @@ killed, the last second is lost.
 from __future__ import annotations
 
 import logging
+import re
 from collections import deque
+from contextlib import suppress
+from copy import copy
+from functools import partial
 from typing import Final, cast
 
-from dura.current import CurrentClaim, current
+from dura.current import CurrentClaim
 from dura.engine import DurableEngine
 from dura.errors import StoreBusy, StoreError
 from dura.locks import RLock
@@ -18,6 +22,7 @@ from dura.log import logger_of
 from dura.store.core.backend import PATIENCE
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import transitions
+from dura.store.operations.history import read_log
 from dura.stored_json.codec import encode
 from dura.system.forks import at_fork
 
@@ -27,6 +32,9 @@ _MOST_LINES: Final = 1_000
 """Lines that wait to be written. If a run logs more in a second, the first ones are dropped."""
 
 _LONGEST_LINE: Final = 2_000
+
+_FORMATTER: Final = logging.Formatter("%(asctime)s %(levelname)s %(message)s", "%H:%M:%S")
+_TIME: Final = re.compile(r"^\d\d:\d\d:\d\d ", re.MULTILINE)
 
 
 class Journal:
@@ -45,6 +53,9 @@ class Journal:
 
 _journals: Final[dict[int, Journal]] = {}
 """Of all pools in this process, by the identity of their claims."""
+
+_being_written: Final[dict[int, list[Journal]]] = {}
+"""The journals that writers have taken and not yet committed, by the identity of each list."""
 
 _lock = RLock()
 """Keeps a writer from taking a journal to which another thread is adding. Reentrant, since a signal handler may log."""
@@ -82,34 +93,36 @@ def drop_journal(claim: CurrentClaim) -> None:
         _journals.pop(id(claim), None)
 
 
-class RunLog(logging.Handler):
-    """Keeps what handlers log with their runs, except for dura's own messages."""
+def note_line(claim: CurrentClaim, record: logging.LogRecord) -> None:
+    """Add a record to the log of a run."""
+    try:
+        line = _FORMATTER.format(copy(record))  # Formatting changes a record, which a handler may have kept.
+    except Exception:  # noqa: BLE001 - the application's handlers report a record that cannot be formatted
+        return
+    claim.logged_at = cast("DurableEngine", claim.engine).database.stopwatch()
+    with _lock:
+        _journal(claim).lines.append(line[:_LONGEST_LINE])
 
-    def __init__(self) -> None:
-        super().__init__()
-        self.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s", "%H:%M:%S"))
 
-    def emit(self, record: logging.LogRecord) -> None:
-        """Keep a record that was made while a handler runs."""
-        others = logging.getLogger().handlers
-        logs = [each for each in others if isinstance(each, RunLog)]
-        if logs[:1] != [self]:
-            return  # Each pool of this process has one.
-        printer = logging.lastResort
-        if printer is not None and record.levelno >= printer.level and logs == others:
-            # Python prints warnings only as long as there is no handler at all.
-            printer.handle(record)
-        claim = current.get()
-        if claim is None or record.name.partition(".")[0] == "dura":
-            return
-        try:
-            line = self.format(record)
-        except Exception:  # noqa: BLE001 - as every handler of `logging` does
-            self.handleError(record)
-            return
-        claim.logged_at = cast("DurableEngine", claim.engine).database.stopwatch()
+class StoredLog:
+    """A task's stored log, with the lines that this process is about to store. Creating it reads the store."""
+
+    def __init__(self, engine: DurableEngine, task_id: str) -> None:
+        # In this order, a line that is committed meanwhile is not missed.
         with _lock:
-            _journal(claim).lines.append(line[:_LONGEST_LINE])
+            text = _unwritten(engine, task_id)
+        with suppress(StoreError):
+            text += engine.database.read(partial(read_log, task_id=task_id))
+        self._text = _without_times(text)
+
+    def has(self, record: logging.LogRecord) -> bool:
+        """Return whether the log has a line with the record's level and message."""
+        try:
+            line = f"00:00:00 {record.levelname} {record.getMessage()}"
+        except Exception:  # noqa: BLE001 - as in `note_line`
+            return False
+        # A line that was cut short does not count, since the rest may differ.
+        return f"{_without_times(line)}\n" in self._text
 
 
 def write_journals(engine: DurableEngine) -> None:
@@ -119,8 +132,31 @@ def write_journals(engine: DurableEngine) -> None:
     """
     with _lock:
         taken = _take(engine)
-    if not taken:
-        return
+        if not taken:
+            return
+        _being_written[id(taken)] = taken
+    try:
+        _write(engine, taken)
+    finally:
+        with _lock:
+            del _being_written[id(taken)]
+
+
+def _unwritten(engine: DurableEngine, task_id: str) -> str:
+    return "".join(
+        "\n".join([*journal.lines, ""])
+        for journals in (list(_journals.values()), *_being_written.values())
+        for journal in journals
+        if journal.claim.task.task_id == task_id and journal.claim.engine is engine
+    )
+
+
+def _without_times(text: str) -> str:
+    """Replace the time that begins each record with NUL, which a stored log never contains."""
+    return _TIME.sub("\0", text.replace("\0", "\ufffd"))
+
+
+def _write(engine: DurableEngine, taken: list[Journal]) -> None:
     written = [
         (journal.claim.task.run_id, journal.progress, "".join(f"{line}\n" for line in journal.lines))
         for journal in taken

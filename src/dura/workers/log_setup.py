@@ -1,11 +1,28 @@
-"""Hands the set-up of logging to the processes of a pool. They import the program's modules, but do not run its main block."""
+"""Sets up logging in the processes that dura owns: that of `dura worker`, and those of a pool.
+
+The processes of a pool import the program's modules, but do not run its main block.
+"""
 
 from __future__ import annotations
 
 import logging
 import pickle
 import sys
-from typing import NamedTuple
+from typing import NamedTuple, TextIO
+
+
+def log_to_stderr() -> None:
+    """Print the lines for which the application has no handler. The levels that it has set stay."""
+    root, workers = logging.getLogger(), logging.getLogger("dura.workers")
+    if root.handlers:
+        return
+    handler = _Fallback(sys.stderr)
+    handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s", "%H:%M:%S"))
+    root.addHandler(handler)
+    if root.level == logging.WARNING:  # Python's default.
+        root.setLevel(logging.INFO)
+        if not workers.level and not logging.getLogger("dura").level:
+            workers.setLevel(logging.WARNING)
 
 
 class LogSetup(NamedTuple):
@@ -13,8 +30,8 @@ class LogSetup(NamedTuple):
 
     levels: dict[str, int]
     """By the name of the logger; that of the root is empty."""
-    consoles: list[tuple[str, int, logging.Formatter | None]]
-    """The handlers of the root: `stdout` or `stderr`, their level and their format."""
+    consoles: list[tuple[type[logging.StreamHandler[TextIO]], str, int, logging.Formatter | None]]
+    """The handlers of the root: their class, `stdout` or `stderr`, their level and their format."""
 
     @classmethod
     def of_this_process(cls) -> LogSetup:
@@ -28,10 +45,12 @@ class LogSetup(NamedTuple):
                 if isinstance(each, logging.Logger) and each.level
             },
             [
-                (stream, each.level, each.formatter)
+                (type(each), stream, each.level, each.formatter)
                 for each in root.handlers
                 # Filters and formatters of the application may hide secrets, so such a handler is not made without them.
-                if type(each) is logging.StreamHandler and not each.filters and _is_plain(each.formatter)
+                if (type(each) is logging.StreamHandler or type(each) is _Fallback)
+                and not each.filters
+                and _is_plain(each.formatter)
                 for stream in ("stdout", "stderr")
                 if each.stream is getattr(sys, stream)
             ],
@@ -44,11 +63,26 @@ class LogSetup(NamedTuple):
             return
         for name, level in self.levels.items():
             logging.getLogger(name).setLevel(level)
-        for stream, level, formatter in self.consoles:
-            handler = logging.StreamHandler(getattr(sys, stream))
+        for kind, stream, level, formatter in self.consoles:
+            handler = kind(getattr(sys, stream))
             handler.setLevel(level)
             handler.setFormatter(formatter)
             root.addHandler(handler)
+
+
+class _Fallback(logging.StreamHandler[TextIO]):
+    """Leaves out the lines of loggers that have handlers of their own, whose formatters may hide secrets."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        logger = logging.getLogger(record.name)
+        # dura's lines are the command's output. Django gives its logger handlers that print only under DEBUG.
+        while (
+            logger.parent is not None and logger.name.partition(".")[0] != "dura" and logger.name != "django"
+        ):
+            if not all(isinstance(each, logging.NullHandler) for each in logger.handlers):
+                return
+            logger = logger.parent
+        super().emit(record)
 
 
 def _is_plain(formatter: logging.Formatter | None) -> bool:

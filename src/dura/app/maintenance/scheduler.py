@@ -21,7 +21,6 @@ from dura.store.core.backend import PATIENCE
 from dura.store.operations import schedules
 from dura.timing import Cron, next_times
 from dura.timing.zones import zone_of
-from dura.workers.journal import RunLog
 
 logger = logger_of("dura.app")
 _start_logger = logger_of("dura.scheduler")
@@ -165,9 +164,8 @@ def _visible_level() -> int:
     own, package = _start_logger.logger, logging.getLogger("dura")
     if not own.level and not package.level:
         own.setLevel(logging.INFO)
-    handlers = (*own.handlers, *package.handlers, *logging.getLogger().handlers)
     # As long as the application has no handler, only warnings are printed.
-    unseen = own.isEnabledFor(logging.INFO) and all(isinstance(handler, RunLog) for handler in handlers)
+    unseen = own.isEnabledFor(logging.INFO) and not own.hasHandlers()
     return logging.WARNING if unseen else logging.INFO
 
 

@@ -4,6 +4,9 @@ A log line is held back while the history has a call that the function has not r
 then reaches such a call, an earlier run has logged the line already, so the line is dropped. If the function
 ends or does something new instead, the line is logged at that moment. So a replay that fails, or takes
 another path after a deploy, does not lose its last lines.
+
+Two kinds of lines are never held back. A library's line reports something that has really happened again. A
+warning or an error that is missing from the task's stored log may be new.
 """
 
 from __future__ import annotations
@@ -13,10 +16,12 @@ import sys
 from collections.abc import Callable, Reversible
 from contextlib import suppress
 from contextvars import copy_context
-from functools import cache, partial, wraps
+from functools import cache, partial
+from inspect import currentframe
 from threading import get_ident
 from typing import Final, cast
 
+from dura.app.declaring.own_code import OwnCode
 from dura.app.replay.failures import decisive, is_stored_as
 from dura.app.running.run import TaskRun
 from dura.app.running.store import BETWEEN_STEPS
@@ -25,6 +30,8 @@ from dura.errors import EngineError
 from dura.records.outcomes import Owed
 from dura.reserved import RATE_STEP
 from dura.workers.exception_chain import chain_of
+from dura.workers.journal import StoredLog
+from dura.workers.log_capture import withhold_with
 
 _MOST_HELD: Final = 10_000
 """At most this many lines are held back, to bound a replay's memory. Further lines are logged at once."""
@@ -63,6 +70,7 @@ class ReplayLog:
             self._parked_at = self._places.get(owed.after) if is_parked else None
         self._held: list[tuple[int, Callable[[], object]]] = []
         self._calls_seen, self._thread = len(run.replay.calls), get_ident()
+        self._function, self._engine, self._task_id = run.definition.fn, run.engine, run.claim.task.task_id
         _intercept_logging()
         run.parts[ReplayLog] = self
 
@@ -70,7 +78,7 @@ class ReplayLog:
         """Return whether a record must not be logged now. `handle` logs it, and may be called later."""
         # Lines from other threads are never held back, since their order relative to the function's calls is
         # not fixed.
-        if get_ident() != self._thread or record.name.partition(".")[0] == "dura":
+        if get_ident() != self._thread:
             return False
         if self._replay.finished:
             self.close()
@@ -80,10 +88,12 @@ class ReplayLog:
             return False
         place = self._place()
         if self._replay.ending is not None or next(reversed(self._ahead.values()), -1) > place:
+            if self._may_be_new(record):
+                return False
             self._held.append((place, partial(copy_context().run, handle)))
             return True
         self._release()
-        return self._parked_at is not None and place <= self._parked_at
+        return self._parked_at is not None and place <= self._parked_at and not self._may_be_new(record)
 
     def close(self, error: BaseException | None = None) -> None:
         """Log the lines that may be new, and hold back no more. `error` is what the function has raised."""
@@ -96,6 +106,19 @@ class ReplayLog:
             return
         self._drop_repeated()
         self._release()
+
+    def _may_be_new(self, record: logging.LogRecord) -> bool:
+        # The logger's name would not tell whose line it is: applications and libraries use each other's loggers.
+        frame = currentframe()
+        while frame is not None and frame.f_code.co_filename != record.pathname:
+            frame = frame.f_back
+        if frame is None or not OwnCode(self._function).has(frame):
+            return True
+        if record.levelno < logging.WARNING:
+            return False
+        if StoredLog not in self._parts:  # The run of an async function has read it in advance.
+            self._parts[StoredLog] = StoredLog(self._engine, self._task_id)
+        return not self._parts[StoredLog].has(record)
 
     def _drop_repeated(self) -> None:
         calls = self._replay.calls[self._calls_seen :]
@@ -135,17 +158,10 @@ def _reports_own_error(record: logging.LogRecord) -> bool:
 
 @cache
 def _intercept_logging() -> None:
-    """Wrap `Logger.handle`.
+    withhold_with(_withholds)
 
-    A logging filter would miss the loggers and handlers that are created later, and would not affect Sentry.
-    """
-    handle = logging.Logger.handle
 
-    @wraps(handle)
-    def unless_repeated(self: logging.Logger, record: logging.LogRecord) -> None:
-        context = context_of_run.get()
-        log = None if context is None else context._run.parts.get(ReplayLog)  # noqa: SLF001 - as in `calling_code`
-        if log is None or not log.withholds(record, partial(handle, self, record)):
-            handle(self, record)
-
-    logging.Logger.handle = unless_repeated  # type: ignore[method-assign]
+def _withholds(record: logging.LogRecord, handle: Callable[[], object]) -> bool:
+    context = context_of_run.get()
+    log = None if context is None else context._run.parts.get(ReplayLog)  # noqa: SLF001 - as in `calling_code`
+    return log is not None and log.withholds(record, handle)

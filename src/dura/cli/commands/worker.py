@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import importlib.util
-import logging
 import os
 import sys
 from argparse import ArgumentParser, Namespace
@@ -127,12 +126,6 @@ def _source_folders(module_name: str) -> list[Path]:
 
 
 def _set_up_logging() -> None:
-    """Log to standard error, unless the application has set up logging."""
-    if not logging.getLogger().handlers:
-        logging.basicConfig(
-            stream=sys.stderr,
-            level=logging.INFO,
-            format="%(asctime)s %(levelname)s %(message)s",
-            datefmt="%H:%M:%S",
-        )
-        logging.getLogger("dura.workers").setLevel(logging.WARNING)
+    from dura.workers.log_setup import log_to_stderr  # Not at the top, since `--help` needs no workers.
+
+    log_to_stderr()

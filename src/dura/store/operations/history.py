@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Mapping, Sequence
+from itertools import takewhile
 from typing import Any, Final
 
 from dura.errors import LeaseLost, TaskNotFound
@@ -92,6 +93,15 @@ def read_history(connection: Connection, task_id: str, run_id: str) -> History:
         if question is not None:
             history.questions[step] = question
     return history
+
+
+def read_log(connection: Connection, task_id: str) -> str:
+    """Read what the last ten runs of a task have logged, without those of earlier rounds."""
+    runs = connection.execute(
+        "SELECT state, log FROM runs WHERE task_id = ? ORDER BY attempt DESC LIMIT 10", (task_id,)
+    ).fetchall()
+    of_this_round = takewhile(lambda run: run[0] != State.COMPLETED, runs)
+    return "".join(log for _, log in of_this_round if isinstance(log, str))
 
 
 def append(
