@@ -2,16 +2,33 @@
 
 Python 3.14 runs signal handlers after an `__enter__` written in C has returned, but before the `with` block protects the lock
 (python/cpython#148874). It does not run them after an `__enter__` written in Python, so there the locks are wrapped in one.
+
+If gevent patches `threading` after this module was imported, threads become greenlets while these locks stay those of the system. A
+wait for one then blocks all greenlets, including the one that would release it.
 """
 
 from __future__ import annotations
 
+import math
 import sys
 import threading
+import time
+from collections.abc import Callable
 from operator import methodcaller
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-__all__ = ["Lock", "RLock"]
+__all__ = ["LATE_PATCH", "Lock", "RLock", "is_patched_late", "let_greenlets_run"]
+
+LATE_PATCH: Final = (
+    "gevent has patched it after dura was imported. Put `from gevent import monkey; monkey.patch_all()` before all other imports "
+    "of the program, or with gunicorn at the top of gunicorn.conf.py. Start `dura worker` as "
+    "`python -m gevent.monkey --module dura worker`, in a single process without a supervisor."
+)
+"""The reason and the advice, for a message that says what would freeze the process."""
+
+_LOCK_AT_IMPORT: Final = threading.Lock
+
+_POLL_SECONDS: Final = 0.005
 
 if TYPE_CHECKING or sys.version_info < (3, 14):
     from threading import Lock, RLock
@@ -42,3 +59,17 @@ else:
         __slots__ = ()
 
         _new = staticmethod(threading.RLock)
+
+
+def is_patched_late() -> bool:
+    """Whether gevent has patched `threading` after this module was imported."""
+    if threading.Lock is _LOCK_AT_IMPORT or "gevent.monkey" not in sys.modules:
+        return False
+    monkey = sys.modules["gevent.monkey"]
+    return bool(monkey.is_module_patched("threading"))
+
+
+def let_greenlets_run(is_taken: Callable[[], bool], deadline: float = math.inf) -> None:
+    """After a late patch, poll until a lock is free, so that taking it blocks no greenlet. The deadline is on the monotonic clock."""
+    while is_patched_late() and is_taken() and time.monotonic() < deadline:
+        sys.modules["gevent"].sleep(_POLL_SECONDS)

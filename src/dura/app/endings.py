@@ -11,8 +11,8 @@ from contextlib import suppress
 from typing import Final
 
 from dura.engine import DurableEngine
-from dura.errors import StoreError
-from dura.locks import Lock
+from dura.errors import EngineError, StoreError
+from dura.locks import LATE_PATCH, Lock, is_patched_late
 from dura.log import logger_of
 from dura.store.lifecycle.lookup import ended
 from dura.store.operations.streams import last_numbers
@@ -58,6 +58,8 @@ class Endings:
         if self._pid != os.getpid():
             # In a forked child: no thread watches, and a thread that does not exist here may hold the lock.
             self._begin()
+        if self._watcher is None and is_patched_late():
+            raise EngineError(f"waiting for task {task_id} would freeze this process: {LATE_PATCH}")
         future: Future[None] = Future()
         with self._lock:
             self._waiting.setdefault(task_id, {})[future] = after

@@ -14,8 +14,8 @@ from typing import Final
 
 from dura.checks import check_seconds
 from dura.engine import DurableEngine
-from dura.errors import StoreError
-from dura.locks import Lock
+from dura.errors import EngineError, StoreError
+from dura.locks import LATE_PATCH, Lock, is_patched_late
 from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.lifecycle.transitions import NO_LONGER_HELD
@@ -58,6 +58,8 @@ def keep_alive(
     """
     check_seconds(at_most_secs, "at_most_secs", positive=True)
     check_seconds(lease_secs, "lease_secs", positive=True)
+    if is_patched_late():
+        raise EngineError(f"keep_alive would freeze this process: {LATE_PATCH}")
     # Not an event: an interrupted `Event.set` may leave the event's own lock held, and the lease would be extended forever.
     working = Lock()
     working.acquire()

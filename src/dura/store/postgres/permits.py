@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import sys
 from queue import Empty, SimpleQueue
 from time import monotonic
 from typing import Final
+
+from dura.locks import let_greenlets_run
 
 DEFAULT_CONNECTIONS: Final = 20
 
@@ -29,6 +32,8 @@ class Permits:
 
     def take(self, held: list[Permits], deadline: float = 0.0) -> bool:
         """Add a permit to `held`, unless none is free until the deadline. Returns whether it has."""
+        if "gevent" in sys.modules:
+            let_greenlets_run(self.free.empty, deadline)
         try:
             # One call takes it and notes that, so that no interrupt comes in between.
             held.extend(map(self.free.get, [True], [max(deadline - monotonic(), 0)]))

@@ -16,7 +16,7 @@ from psycopg import pq
 from psycopg.conninfo import make_conninfo
 
 from dura.errors import StoreError
-from dura.locks import Lock
+from dura.locks import Lock, let_greenlets_run
 from dura.store.core.credentials import current_credentials
 from dura.store.postgres.connection import ANSWER_SECONDS, LONG_ANSWER_SECONDS, ServerConnection
 from dura.system.forks import at_fork
@@ -125,6 +125,7 @@ class _Questions:
         info, began = connection.driver.info, monotonic()
         # Of several hosts, the one that the connection leads to.
         server = make_conninfo(info.dsn, host=info.host, hostaddr=info.hostaddr, port=info.port)
+        let_greenlets_run(self._lock.locked)
         with self._lock:
             if server not in self._answers or self._answers[server][0] < began:
                 working = _ask(server, connection)
