@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
-from pathlib import Path, PurePath
+from importlib.resources import files
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from rich.markup import escape
@@ -74,7 +74,6 @@ _YOUNG_OBJECTS: Final = 10_000
 class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
     """The terminal monitor of one store, or of several, of which one is shown."""
 
-    CSS_PATH: ClassVar[str | PurePath | list[str | PurePath] | None] = "app.tcss"
     HORIZONTAL_BREAKPOINTS: Breakpoints = _WIDTHS
     VERTICAL_BREAKPOINTS: Breakpoints = _HEIGHTS
 
@@ -108,6 +107,7 @@ class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
         """
         self.settings = settings or Settings()
         super().__init__()
+        self._read_styles("app.tcss")
         self.begin_with_theme(self.settings.theme)
         self.title = "dura"
         show_local(not self.settings.utc)
@@ -242,8 +242,13 @@ class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
     def read_rest(self) -> None:
         """Read the styles of everything that is shown after the first screen."""
         if not self._is_complete:
-            self.stylesheet.read(Path(__file__).with_name("rest.tcss"))
+            self._read_styles("rest.tcss")
             self.stylesheet.parse()
+
+    def _read_styles(self, name: str) -> None:
+        # Textual's `CSS_PATH` cannot name a file in an archive.
+        file = files("dura_tui") / name
+        self.stylesheet.add_source(file.read_text("utf-8"), read_from=(str(file), ""))
 
     async def ready(self) -> None:
         """All views of a store are loaded. After the first one's: accept keys, and collect garbage again."""

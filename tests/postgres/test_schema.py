@@ -86,12 +86,12 @@ def test_a_store_whose_state_was_emptied_is_not_upgraded_again(path: str) -> Non
 def test_an_upgrade_keeps_the_tasks_and_stops_older_programs(path: str, tmp_path: Path) -> None:
     old = DurableEngine(path)
     old.spawn_task(name="job", params=None)
-    scripts, newer = shutil.copytree(schema.SCRIPTS, tmp_path / "scripts"), schema_version.VERSION + 1
+    scripts, newer = shutil.copytree(schema.script_folder(), tmp_path / "scripts"), schema_version.VERSION + 1
     (scripts / "migrations" / f"{newer:04}.sql").write_text(
         "ALTER TABLE tasks ADD COLUMN colour text DEFAULT 'red'"
     )
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(schema, "SCRIPTS", scripts)
+        patch.setattr(schema, "script_folder", lambda: scripts)
         patch.setattr(schema_version, "VERSION", newer)
         with pytest.raises(StoreNeedsUpgrade):
             DurableEngine(path, upgrade=False)

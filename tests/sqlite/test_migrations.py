@@ -109,14 +109,16 @@ UPDATE tasks SET colour = 'red' WHERE state = 'failed';
 def newer(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Callable[[], Any]:
     """Within its block, this program is the next version of dura."""
     scripts = tmp_path_factory.mktemp("newer") / "scripts"
-    shutil.copytree(str(versions.SCRIPTS), scripts, ignore=shutil.ignore_patterns("*.py", "__pycache__"))
+    shutil.copytree(
+        str(versions.script_folder()), scripts, ignore=shutil.ignore_patterns("*.py", "__pycache__")
+    )
     (scripts / "migrations" / f"{NEXT:04}.sql").write_text(SCRIPT)
 
     @contextmanager
     def newer() -> Iterator[None]:
         with monkeypatch.context() as patched:
             patched.setattr(schema_version, "VERSION", NEXT)
-            patched.setattr(versions, "SCRIPTS", scripts)
+            patched.setattr(versions, "script_folder", lambda: scripts)
             yield
 
     return newer
@@ -338,6 +340,6 @@ def test_the_monitor_shows_an_older_store_without_changing_it(
 
 
 def test_the_version_is_that_of_the_last_migration() -> None:
-    numbers = sorted(script.name for script in versions.SCRIPTS.joinpath("migrations").iterdir())
+    numbers = sorted(script.name for script in versions.script_folder().joinpath("migrations").iterdir())
     numbers.remove("descriptions.toml")
     assert numbers == [f"{number:04}.sql" for number in range(2, schema_version.VERSION + 1)]

@@ -15,7 +15,7 @@ from dura.store.sqlite import versions
 
 pytestmark = pytest.mark.core
 
-SCRIPT = versions.SCRIPTS / "newest" / f"{VERSION:04}.sql"
+SCRIPT = versions.script_folder() / "newest" / f"{VERSION:04}.sql"
 HEADING = "-- Generated from the migrations by `make schema`. Do not edit it.\n"
 SCHEMA = "SELECT type, name, tbl_name, sql FROM sqlite_master ORDER BY rowid"
 
@@ -23,7 +23,7 @@ SCHEMA = "SELECT type, name, tbl_name, sql FROM sqlite_master ORDER BY rowid"
 @pytest.fixture
 def migrated():
     with closing(sqlite3.connect(":memory:")) as connection:
-        for migration in sorted(versions.SCRIPTS.glob("migrations/*.sql")):
+        for migration in sorted(versions.script_folder().glob("migrations/*.sql")):
             connection.executescript(migration.read_text("utf-8"))
         yield connection
 

@@ -162,9 +162,9 @@ def test_an_upgrade_names_only_the_pools_that_live(
             owner = versions
         else:
             from dura.store.postgres import schema as owner
-        scripts = shutil.copytree(owner.SCRIPTS, tmp_path / "scripts")
+        scripts = shutil.copytree(owner.script_folder(), tmp_path / "scripts")
         (scripts / "migrations" / f"{NEWER:04}.sql").write_text("ALTER TABLE tasks ADD COLUMN colour TEXT;\n")
-        monkeypatch.setattr(owner, "SCRIPTS", scripts)
+        monkeypatch.setattr(owner, "script_folder", lambda: scripts)
         monkeypatch.setattr(schema_version, "VERSION", NEWER)
         with closing(DurableEngine(path, busy_timeout_ms=60_000)) as newer:
             _, warning = newer.upgrade_report

@@ -42,6 +42,9 @@ _LOOK_SECONDS: Final = 0.02
 _GUARD: Final = 'trap "" HUP INT TERM; read -r _; exec "$@"'
 """A shell script that runs its arguments when its input ends."""
 
+_RUN_THIS_FILE: Final = "import runpy, sys; sys.path.append(sys.argv.pop(1)); runpy.run_module('marked_programs', run_name='__main__')"
+"""Takes this file's folder. Unlike the path of a script, that may be in a zipapp."""
+
 
 class Programs:
     """The programs of a process that this one has just started, and that calls `mark_programs`."""
@@ -51,14 +54,17 @@ class Programs:
 
         self._process = process
         self._guard: Popen[bytes] | None = None
-        if sys.platform == "linux":
+        # In a frozen program, `sys.executable` would start the application again.
+        if sys.platform == "linux" and not getattr(sys, "frozen", False):
             # Without a guard, for example in an image that has no shell, only the parent ends the programs.
             with suppress(OSError):
                 script = [
                     sys.executable,
                     "-I",
                     "-S",
-                    __file__,
+                    "-c",
+                    _RUN_THIS_FILE,
+                    Path(__file__).parent,
                     process,
                     os.getsid(0),
                     _start_of(process) or 0,

@@ -13,7 +13,8 @@ from typing import Any, Final
 
 _LIBRARIES: Final = (
     "<",
-    os.path.normcase(f"{Path(__file__).parents[2]}{os.sep}"),
+    # In a frozen program, the paths in code are relative, unlike `__file__`.
+    os.path.normcase(f"{Path((lambda: None).__code__.co_filename).parents[2]}{os.sep}"),
     *(os.path.normcase(sysconfig.get_path(each)) for each in ("stdlib", "purelib", "platlib")),
 )
 

@@ -1,0 +1,33 @@
+"""The hooks for PyInstaller, which finds them through an entry point. It sees neither data files nor lazy imports by itself."""
+
+from __future__ import annotations
+
+from importlib.resources import files
+from pathlib import Path
+from typing import Final
+
+_OPTIONAL: Final = ("dura.contrib", "dura.pytest_plugin", "dura.testing.plugin")
+"""These would pull Django, pytest and others into each bundle. A program that uses one of them imports it."""
+
+
+def hook_folders() -> list[str]:
+    """Return the folders in which PyInstaller looks for hooks."""
+    return [str(Path(__file__).parent)]
+
+
+def modules_of(package: str) -> list[str]:
+    """Return the modules of a package that a program may need without importing them itself."""
+    folder = Path(str(files(package)))
+    paths = (package / file.relative_to(folder) for file in sorted(folder.rglob("*.py")))
+    names = (".".join(path.with_suffix("").parts) for path in paths)
+    return [name.removesuffix(".__init__") for name in names if not name.startswith(_OPTIONAL)]
+
+
+def data_of(package: str) -> list[tuple[str, str]]:
+    """Return the data files of a package, each with its folder in the bundle."""
+    folder = Path(str(files(package)))
+    return [
+        (str(file), str(file.parent.relative_to(folder.parent)))
+        for file in sorted(folder.rglob("*.*"))
+        if file.suffix != ".py" and "__pycache__" not in file.parts
+    ]
