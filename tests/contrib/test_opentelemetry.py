@@ -35,13 +35,13 @@ from support.stores import Address
 class Traces:
     """What the SDK has recorded of an application."""
 
-    def __init__(self, app: Dura, sampler: Sampler | None = None) -> None:
+    def __init__(self, app: Dura, sampler: Sampler | None = None, **options: bool) -> None:
         self._exporter, self.metrics = InMemorySpanExporter(), InMemoryMetricReader()
         provider = TracerProvider(sampler, shutdown_on_exit=False)
         provider.add_span_processor(SimpleSpanProcessor(self._exporter))
         self.span = provider.get_tracer("shop").start_as_current_span
         meters = MeterProvider([self.metrics], shutdown_on_exit=False)
-        app.hook(Tracing(tracer_provider=provider, meter_provider=meters))
+        app.hook(Tracing(tracer_provider=provider, meter_provider=meters, **options))
 
     def named(self, beginning: str = "") -> list[ReadableSpan]:
         return [span for span in self._exporter.get_finished_spans() if span.name.startswith(beginning)]
@@ -479,3 +479,23 @@ def test_trace_goes_on_after_a_kill(tmp_path: Path, path: Address) -> None:
     steps = sorted(span["attributes"]["dura.step.name"] for span in first if span["name"].startswith("step"))
     assert steps == ["charge", "label", "pack"]
     assert {span["status"]["status_code"] for span in spans} == {"UNSET"}
+
+
+@pytest.mark.parametrize(("options", "name"), [({}, "step charge"), ({"use_step_names": True}, "step pay 7")])
+def test_a_span_has_the_name_of_its_step_only_on_request(app: Dura, sandbox: Sandbox, options, name) -> None:
+    traces = Traces(app, **options)
+
+    def charge() -> None:
+        pass
+
+    @app.task
+    def order(ctx: Context) -> None:
+        ctx.step("pay 7", charge)
+
+    @app.task
+    async def async_order(ctx: AsyncContext) -> None:
+        await ctx.step("pay 7", charge)
+
+    order.spawn().result()
+    async_order.spawn().result()
+    assert [span.name for span in traces.named("step")] == [name, name]

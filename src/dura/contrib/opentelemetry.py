@@ -85,6 +85,8 @@ class Tracing:
     Args:
         tracer_provider: The provider that records the spans. By default it is the global provider, which may be set later.
         meter_provider: The provider that records the metrics, by default the global provider.
+        use_step_names: Whether a step's span is called `step NAME`, as in dura 2.3.0, instead of `step FUNCTION`. If the names of
+            steps hold data, such as a customer's id, each value then makes another span name.
     """
 
     def __init__(
@@ -92,7 +94,9 @@ class Tracing:
         *,
         tracer_provider: trace.TracerProvider | None = None,
         meter_provider: metrics.MeterProvider | None = None,
+        use_step_names: bool = False,
     ) -> None:
+        self._use_step_names = use_step_names
         self._provider = tracer_provider
         self._tracer = trace.get_tracer("dura", tracer_provider=tracer_provider)
         self._redaction = Redaction.from_environment()
@@ -137,7 +141,8 @@ class Tracing:
 
     @contextmanager
     def stepping(self, ctx: Context | AsyncContext, step: StepInfo) -> Iterator[None]:
-        """Record `step FUNCTION`, below the run. The step's name may hold data, so it is only an attribute."""
+        """Record `step FUNCTION`, below the run. The step's name may hold data, so by default it is only an attribute."""
+        name = step.name if self._use_step_names else step.function_name
         parent = _within_run(ctx)
         attributes: dict[str, str | int] = {
             "dura.task.name": ctx.name,
@@ -145,9 +150,7 @@ class Tracing:
             "dura.step.name": step.name,
             "dura.step.attempt": step.attempt,
         }
-        with self._current(
-            self._tracer.start_span(f"step {step.function_name}", parent, attributes=attributes), parent
-        ):
+        with self._current(self._tracer.start_span(f"step {name}", parent, attributes=attributes), parent):
             yield
 
     def ended(self, ctx: Context | AsyncContext, info: FullTaskInfo, _error: BaseException | None, /) -> None:

@@ -66,6 +66,10 @@ EDITS = {
 }
 """Replacements in the release's tests. Without them, a few private names in shared helpers would cost most tests."""
 
+_STEP_NAMES = {"Tracing(tracer_provider=": "Tracing(use_step_names=True, tracer_provider="}
+OPTIONS = {"d281aee7": _STEP_NAMES, "3d700cba": _STEP_NAMES}
+"""Replacements that set the options with which the programs of a release keep its behaviour."""
+
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
@@ -102,7 +106,7 @@ def prepare(tree: Path, release: str, surface: str) -> dict[str, str | None]:
     shutil.rmtree(tree / "tests/postgres")
     for file in tree.glob("tests/**/*.py"):
         text = file.read_text("utf-8")
-        for old, new in EDITS.items():
+        for old, new in (EDITS | OPTIONS.get(release, {})).items():
             text = text.replace(old, new)
         file.write_text(text, "utf-8")
     names = json.loads((FIXTURES / f"surface-{surface}.json").read_text("utf-8"))["names"]
