@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from contextlib import closing
 from datetime import timedelta
 
 import pytest
@@ -222,3 +223,17 @@ def test_waiting_in_a_task_for_one_that_does_not_exist_fails(app: Dura, sandbox:
     sandbox.advance(hours=1)
     with pytest.raises(TaskFailed, match="TaskNotFound: task gone does not exist"):
         handle.result()
+
+
+def test_hint_that_no_worker_has_taken_a_task_names_the_absolute_path(tmp_path, monkeypatch, caplog):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("dura.app.handle._HINT_SECONDS", 0)
+    app = Dura("shop.db")
+
+    @app.task
+    def job() -> None:
+        pass
+
+    with closing(app.engine), pytest.raises(EventTimeout):
+        job.spawn().result(timeout=0.001)
+    assert f"check that their store is {tmp_path / 'shop.db'}" in caplog.text
