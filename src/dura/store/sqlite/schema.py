@@ -34,6 +34,9 @@ APPLICATION_ID: Final = 0x64757261
 _OLDEST_SQLITE: Final = (3, 37, 0)
 """The first that has STRICT tables."""
 
+_VIEW: Final = "CREATE VIEW runs_state_available AS SELECT run_id, state, available_at FROM runs"
+"""The store's only view. It is left over when a tool drops all tables."""
+
 _checked_paths: Final[set[str]] = set()
 """The stores whose file systems this process has looked at."""
 
@@ -65,7 +68,7 @@ def prepare(
         connection.execute("BEGIN")
         try:
             version = _usable_version(connection, path, adopt=adopt)
-            empty = not versions.own_tables(connection)
+            empty = version == 0 and _has_no_tables(connection)
         finally:
             connection.execute("ROLLBACK")
         if empty and not create:
@@ -123,10 +126,19 @@ def _usable_version(connection: sqlite3.Connection, path: str, *, adopt: bool) -
     try:
         return versions.store_version(connection, path)
     except NotADuraStore:
-        if not adopt:
+        if not adopt and not _has_no_tables(connection):
             raise
     _refuse_taken_names(connection, path)
     return 0
+
+
+def _has_no_tables(connection: sqlite3.Connection) -> bool:
+    return versions.own_tables(connection) <= _our_views(connection)
+
+
+def _our_views(connection: sqlite3.Connection) -> set[str]:
+    """The name of the store's view, if the file has that view and not one of the application with the same name."""
+    return {name for (name,) in connection.execute("SELECT name FROM sqlite_master WHERE sql = ?", (_VIEW,))}
 
 
 def _refuse_open_transaction(path: str) -> None:
@@ -146,6 +158,7 @@ def _refuse_taken_names(connection: sqlite3.Connection, path: str) -> None:
         for statement in versions.statements("compat_1_3_0/triggers.sql"):
             model.execute(statement)
         ours = {name.lower() for (name,) in model.execute("SELECT name FROM sqlite_master")}
+    ours -= _our_views(connection)
     found = connection.execute("SELECT type, name FROM sqlite_master ORDER BY name").fetchall()
     taken = [f"{what} {name!r}" for what, name in found if name.lower() in ours]
     if taken:
@@ -172,8 +185,10 @@ def migrate_to_newest(
         version = 2
     elif version:
         report = (f"upgraded the store from schema version {version} to {schema_version.VERSION}",)
-    elif versions.own_tables(connection):
-        report = ("added dura's tables to the application's database, which uses a write-ahead log now",)
+    else:
+        for view in _our_views(connection):
+            connection.execute(f"DROP VIEW {view}")
+        report = _adoption_report(versions.own_tables(connection))
     versions.migrate(connection, version)
     if version < versions.FIRST_WITH_ALL_COUNTERS:
         rebuild(tx)
@@ -182,6 +197,16 @@ def migrate_to_newest(
             connection.execute(statement)
     _record_version(connection, tx, version)
     return report
+
+
+def _adoption_report(tables: set[str]) -> tuple[str, ...]:
+    added = "added dura's tables to the application's database, which uses a write-ahead log now"
+    if "alembic_version" in tables:
+        added += (
+            ". Alembic's next generated migration will drop them, unless env.py imports hide_store from "
+            "dura.contrib.alembic and passes include_name=hide_store(connection) to context.configure"
+        )
+    return (added,) if tables else ()
 
 
 def _fences(connection: sqlite3.Connection, version: int) -> tuple[str, ...]:
