@@ -112,3 +112,16 @@ stop.spawn()
     done = run(PATCH + program, f"{command} shop:app")
     assert "ran" in done.stdout.split()
     assert "freeze" not in done.stdout + done.stderr
+
+
+def test_overlapping_scrapes_end_and_show_new_tasks(run):
+    program = """
+from dura.metrics import StoreCollector
+collector = StoreCollector(app.path, timeout=600)
+gevent.monkey.patch_all()
+for _ in range(2):
+    job.spawn()
+    scrapes = gevent.joinall([gevent.spawn(collector.collect) for _ in range(3)], raise_error=True)
+    print(sum(sample.value for each in scrapes[0].value if each.name == "dura_tasks" for sample in each.samples))
+"""
+    assert list(map(float, run(program).stdout.split())) == [1, 2]

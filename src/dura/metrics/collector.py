@@ -13,7 +13,7 @@ from dura.checks import check_seconds, seconds_of
 from dura.clock import Clock
 from dura.errors import StoreBusy, StoreError
 from dura.lazy import for_hints
-from dura.locks import Lock
+from dura.locks import Lock, let_greenlets_run
 from dura.log import logger_of
 from dura.metrics.gauges import GAUGES, UNREADABLE, WANT, Measured, measure
 from dura.monitor import Monitor
@@ -85,13 +85,14 @@ class StoreCollector:
         Raises:
             StoreError: It cannot be read, or not in time.
         """
+        let_greenlets_run(self._lock.locked)
         with self._lock:
-            if self._read is None or not self._read.is_alive():
+            if self._read is None or not self._read.thread.is_alive():
                 self._read = _Read(self._monitor)
-                self._read.start()
+                self._read.thread.start()
             read = self._read
         # Counted from the start of the read, so that one that hangs gives no old numbers when it ends.
-        read.join(max(min(read.began + self._timeout - monotonic(), threading.TIMEOUT_MAX), 0))
+        read.thread.join(max(min(read.began + self._timeout - monotonic(), threading.TIMEOUT_MAX), 0))
         if isinstance(outcome := read.outcome, Exception):
             raise outcome
         if outcome is None:
@@ -119,11 +120,12 @@ def _families(measured: Measured) -> list[Metric]:
     return found
 
 
-class _Read(threading.Thread):
+class _Read:
     """One read of the store. It has its own thread, because nothing can interrupt a disk or a network that hangs."""
 
     def __init__(self, monitor: Monitor) -> None:
-        super().__init__(name="dura-metrics", daemon=True)
+        # Not a subclass, since gevent may replace `Thread` after this module was imported.
+        self.thread = threading.Thread(target=self.run, name="dura-metrics", daemon=True)
         self._monitor = monitor
         self.began = monotonic()
         self.outcome: Measured | Exception | None = None
