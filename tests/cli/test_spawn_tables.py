@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from datetime import date
 from decimal import Decimal
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import pytest
 
@@ -78,6 +78,16 @@ def app(ready_store: Address) -> Iterator[Dura]:
 
     @app.task
     def weigh(grams: float) -> None: ...
+
+    @app.task
+    def bird(
+        body_mass_g: float | None,
+        country: str | None = None,
+        region: Literal["EU", "NA"] | None = None,
+        seen: date | None = None,
+        eggs: int | None = 2,
+        ringed: bool | None = None,
+    ) -> None: ...
 
     @app.task
     def confirm(ctx: Context) -> bool:
@@ -289,9 +299,10 @@ def test_what_stands_inside_quotes_does_not_decide_how_a_file_is_read(
         ("Email,me@x.org\nName,Email\nAnn,a@x.org\n", "line 2: it looks like a header"),
         ("No,Email\n" + "1,a@x.org\n" * 60 + "Email,No\nb@x.org,2\n", "line 62: it looks like a header"),
         ("\ufeffemail\na@x.org\ufeffemail\nb@x.org\n", "line 2: it ends with the header"),
+        ("Email;\n\nName;Email\n\nAnn;Email\nBob;Post\n", "nothing was spawned"),
         ('# mails\n{"email": "a@x.org"}\n', "1 bad line"),
     ],
-    ids=range(12),
+    ids=range(13),
 )
 def test_a_header_that_is_in_doubt_is_refused(
     app: Dura, spawn: Spawn, path: Address, text: str, words: str
@@ -319,6 +330,93 @@ def test_one_parameter_is_enough_for_a_header_that_the_rows_confirm(
 ) -> None:
     done = spawn(text.format("a@x.org", "b@x.org"), name="mail")
     assert (done.code, params(path)) == (0, [{"email": "a@x.org"}, {"email": "b@x.org"}]), done.err
+
+
+@pytest.mark.sqlite
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Email\n\nName;Email\nAnn;{}\n",
+        "Email\nname\temail\nAnn\t{}\n",
+        "Email;\n;\nName;Email\nAnn;{}\n",
+        "Shop\nEmail\nMarch 2026\nMade by,Bob\n\nName,Email,2026\nAnn,{},1\n",
+        "EMAIL\n\nEmail\n{}\n",
+        "(Email)\nEmail\n{}\n",
+    ],
+)
+def test_a_title_that_spells_a_parameter_is_skipped(
+    app: Dura, spawn: Spawn, path: Address, text: str
+) -> None:
+    done = spawn(text.format("a@x.org"), name="mail")
+    assert (params(path), "above it are skipped" in done.err) == ([{"email": "a@x.org"}], True), done.err
+
+
+@pytest.mark.sqlite
+def test_the_header_of_a_single_column_is_not_skipped_as_a_title(
+    app: Dura, spawn: Spawn, path: Address
+) -> None:
+    assert (
+        "line 4: it looks like a header" in spawn("Email\na@x.org\n\nNo;Email\n1;b@x.org\n", name="mail").err
+    )
+    spawn("email\nsms;email\nfax;post\n", name="mail")
+    spawn(",Email\nAnn,Email\nBob,Post\n", name="mail")
+    assert [each["email"] for each in params(path)] == ["sms;email", "fax;post", "Email", "Post"]
+    assert "If it is a title" in spawn("Email\n\nNo;Address\n1;a@x.org\n", name="mail").err
+
+
+@pytest.mark.sqlite
+def test_a_total_is_spawned_with_a_warning(app: Dura, spawn: Spawn, path: Address) -> None:
+    totals = ["Total", "GRAND TOTAL:", "Sum", "Sub-total", "North Total", "Total (EUR)", "Summe", "All", ""]
+    for label in (*totals, "TotalEnergies", "Summer", "All Saints"):
+        done = spawn(f"Name,Amount\nMill,1.50\nCafe,2\n{label},3.50\n,\n", "order_id=1")
+        assert (done.code, "line 4 looks like a total" in done.err) == (0, label in totals), label
+    assert len(params(path)) == 36
+    done = spawn("order_id,amount\n1,2\nSubtotal,2\n2,3\nTotal,5\n")
+    assert (done.code, "line 5 looks like a total, like 1 earlier row from line 3" in done.err) == (2, True)
+
+
+@pytest.mark.sqlite
+def test_the_totals_and_gaps_of_pandas_are_recognized(app: Dura, spawn: Spawn, path: Address) -> None:
+    pd = pytest.importorskip("pandas", reason="pandas is not installed")
+    frame = pd.DataFrame({"Country": ["NA", "ZA"], "Body Mass (g)": [None, 3.5]})
+    spawn(frame.to_csv(na_rep="NaN"), name="bird")
+    assert params(path) == [{"country": "NA", "body_mass_g": None}, {"country": "ZA", "body_mass_g": 3.5}]
+    margins = frame.pivot_table(index="Country", aggfunc="sum", margins=True)
+    frame.loc["Total"] = frame.sum(numeric_only=True)
+    for each in (margins, frame):
+        assert "line 4 looks like a total" in spawn(each.to_csv(), name="bird").err
+
+
+@pytest.mark.sqlite
+def test_na_is_none_only_where_the_type_has_no_other_reading(app: Dura, spawn: Spawn, path: Address) -> None:
+    spawn(
+        '"","Body.Mass..g.","country","region","seen","eggs","ringed"\n"1",NA,NA,NA,NA,NA,NA\n', name="bird"
+    )
+    assert spawn("order_id,share\n1,NA\n").code == 2
+    missing = dict.fromkeys(["body_mass_g", "seen", "eggs", "ringed"])
+    assert params(path) == [{"country": "NA", "region": "NA", **missing}]
+
+
+@pytest.mark.sqlite
+def test_a_heading_with_a_unit_stands_only_for_a_parameter_that_lacks_a_value(
+    app: Dura, spawn: Spawn, path: Address
+) -> None:
+    assert spawn("Body Mass (kg)\n1\n", name="bird").code == 2
+    assert spawn("order_id,Amount (cents)\n1,2\n").code == 2
+    spawn("Body mass [g]\n1\n", name="bird")
+    spawn("(Grams),grams\n1,2\n", name="weigh")
+    spawn("item,(Text),[Text]\ntea,a,b\n", "text=hot", name="label")
+    assert params(path) == [
+        {"body_mass_g": 1},
+        {"grams": 2},
+        {"item": "tea", "text": "hot"},
+    ]
+
+
+@pytest.mark.sqlite
+def test_a_row_that_fills_no_parameter_gets_a_warning(app: Dura, spawn: Spawn) -> None:
+    done = spawn("Email,Amount\n,$\na@x.org,1\n", name="mail")
+    assert (done.code, "line 2 has values only in skipped columns, but" in done.err) == (0, True)
 
 
 @pytest.mark.sqlite

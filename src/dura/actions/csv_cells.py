@@ -39,6 +39,9 @@ _LONG_NUMBER: Final = 10**11
 
 _OTHER_MARK: Final = {".": ",", ",": "."}
 
+_MISSING: Final = frozenset({"na", "n/a", "#n/a", "<na>", "nan", "nat"})
+"""How R, spreadsheets and pandas write a missing value, in lower case."""
+
 _LEFT_OUT: Final = object()
 
 
@@ -67,7 +70,11 @@ class RowReader:
         self._columns = {
             index: _Column(form, name, header) for index, name in enumerate(header.names) if name in names
         }
-        for row in rows:
+        self.blank_rows: list[int] = []
+        """The indexes of the rows that give no parameter a value, such as a row of units or a footnote."""
+        for at, row in enumerate(rows):
+            if not any(row[index].strip() for index in self._columns if index < len(row)):
+                self.blank_rows.append(at)
             for index, column in self._columns.items():
                 if index < len(row):
                     column.look_at(row[index].strip())
@@ -120,9 +127,10 @@ class _Column:
         self._is_whole = kinds == {"integer"}
         self._needs_digits = "integer" in kinds and kinds <= {"integer", "boolean"}
         self._is_date = bool(kinds) and kinds <= {"date", "date-time"}
+        self._is_optional = len(filled) < len(simple)
         self._empty: Any = _LEFT_OUT
         if name in form.get("required", ()):
-            self._empty = None if len(filled) < len(simple) or not is_typed(field) else ""
+            self._empty = None if self._is_optional or not is_typed(field) else ""
         self.marks: set[str] = set()
         """The decimal marks that its cells show."""
         self.orders: set[bool] = set()
@@ -150,6 +158,8 @@ class _Column:
         try:
             return self._read(self._plain(cell))
         except InvalidValue as error:
+            if self._is_optional and cell.strip().lower() in _MISSING:
+                return None  # Only now, since `NA` may be one of the type's choices.
             if Redaction.from_environment().hides(self.name):
                 raise InvalidValue(f"{self.name} does not fit its type") from None
             raise InvalidValue(said_of(self.name, error)) from None

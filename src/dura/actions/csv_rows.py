@@ -7,7 +7,7 @@ agree: headings are words, and they stand below an empty row or above cells of a
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum, auto
 from typing import Final
@@ -25,6 +25,11 @@ from dura.errors import InvalidValue
 _HINT: Final = re.compile(r'(?i)\ufeff?"?sep=(.)"?[,;\t]*[\r\n]')
 _INDEX: Final = re.compile(r"Unnamed: \d+(\.\d+)?")
 """What pandas calls its own index after it has read it back."""
+
+_TITLE_ROWS: Final = 5
+
+_PUNCTUATION: Final = re.compile(r"[()\[\]./\uff08\uff09]")
+"""Around and inside a unit: `Speed (km/h)`, which R writes as `Speed..km.h.`."""
 
 
 class _Kind(StrEnum):
@@ -71,10 +76,11 @@ class NoHeaderError(Exception):
 class Table:
     """The header of a CSV file, and the rows below it."""
 
-    def __init__(self, text: str, parameters: Collection[str] | None) -> None:
-        """Take the first record that names the most parameters for the header.
+    def __init__(self, text: str, parameters: Collection[str] | None, sought: Collection[str] = ()) -> None:
+        """Take the first record that names the most parameters for the header, unless it is a title.
 
         If the parameters are unknown, it is the first record with several cells, or else the first record.
+        A parameter in `sought` that no heading spells may have one with punctuation, such as `Mass (g)` for `mass_g`.
 
         Raises:
             NoHeaderError: No record names a parameter.
@@ -82,6 +88,7 @@ class Table:
         """
         self._text = text
         self._parameters = parameters
+        self._sought = sought
         self._spellings: dict[str, list[str]] = {}
         for parameter in parameters or ():
             self._spellings.setdefault(_folded(parameter), []).append(parameter)
@@ -98,15 +105,25 @@ class Table:
         separator, at = max(
             places, key=lambda place: self._rank(readings[place[0]], place[1]), default=("", 0)
         )
-        if not separator or not (named := self._named(readings[separator][at])):
+        if not separator or not self._named(readings[separator][at]):
             raise NoHeaderError
+        while parameters and (lower := self._header_below(readings[separator][at], readings)):
+            separator, at = lower
         above, record, below = (
             readings[separator][:at],
             readings[separator][at],
             readings[separator][at + 1 :],
         )
+        named = self._named(record)
         if parameters is not None and len(named) == 1:
             _refuse_data(above, record, below, *named)
+        self._sought = named.difference(self._spelled(record))  # In the rows, other punctuation is data.
+        lower_down = ([each for each in records if each.line > record.line] for records in readings.values())
+        self.may_be_title = len(record.cells) == 1 and any(
+            _is_table(records) or (parameters and any(map(self._named, records[:_TITLE_ROWS])))
+            for records in lower_down
+        )
+        """Whether the header is a single cell, closely above another record that may be the header."""
         self.header = Header(
             line=record.line,
             separator=separator,
@@ -130,7 +147,7 @@ class Table:
         suspect: tuple[Record, Record] | None = None
         for record in records:
             if suspect and self._begins_table(*suspect, record, wanted):
-                raise self._second_header(suspect[1])
+                raise _second_header(heading, suspect[1])
             suspect = None
             if _repeats(heading, record):
                 self.repetitions += 1
@@ -142,7 +159,7 @@ class Table:
             elif not ((hint := _HINT.match(record.text)) and hint[1] == header.separator):
                 if self._may_be_header(record):
                     if self._parameters and len(wanted) > 1 and self._named(record) >= wanted:
-                        raise self._second_header(record)
+                        raise _second_header(heading, record)
                     suspect = previous, record
                 yield record
             previous = record
@@ -158,9 +175,57 @@ class Table:
         fits = all(len(each.cells) == len(record.cells) for each in records[at + 1 : at + 4])
         if self._parameters is None:
             return min(count, 2), -record.line, fits, count
-        return count, -record.line, fits and len(record.cells) > 1
+        spelled = len(set(self._spelled(record)).intersection(self._parameters))
+        return count, spelled, -record.line, fits and len(record.cells) > 1
+
+    def _header_below(
+        self, title: Record, readings: Mapping[str, Sequence[Record]]
+    ) -> tuple[str, int] | None:
+        """If a record is a title that only happens to spell a parameter, return the separator and the index of the header."""
+        if _filled(title) > 1:
+            return None
+        for separator, records in readings.items():
+            for at, record in enumerate(records):
+                if record.line > title.line and self._named(record):
+                    between = [each for each in records[:at] if each.line > title.line]
+                    if self._is_header_below(title, between, record, records[at + 1 :]):
+                        return separator, at
+                    if _filled(record) > 1:
+                        break  # What follows may be its rows.
+        return None
+
+    def _is_header_below(
+        self, title: Record, between: Sequence[Record], record: Record, below: Sequence[Record]
+    ) -> bool:
+        """Raises `InvalidValue` if the lines in between look like rows, which must not be skipped."""
+        if not below or any(len(each.cells) != len(record.cells) for each in below[:3]):
+            return False
+        is_apart = _is_apart([title, *between][-1], record, below[0])
+        if _filled(record) == 1:
+            return (
+                is_apart and not between and _folded("".join(record.cells)) == _folded("".join(title.cells))
+            )
+        if self._named(below[0]):
+            return False
+        column = self._names(record).index(min(self._named(record)))
+        if not is_apart:  # It may also be a value of a single column, such as `sms;email`.
+            has_index = not title.cells[0].strip()
+            continues = bool(between) and _filled(between[-1]) == _filled(record)
+            heads_values = not between and _shared_kind(below, column) in (*_VALUES, _Kind.CODE)
+            if has_index or continues or not (heads_values or _is_capitalized(record)):
+                return False
+        shapes = {_shape(each.cells[column]) for each in below[:3]}
+        if any(_filled(each) == 1 and _shape("".join(each.cells)) in shapes for each in between):
+            raise _second_header(title, record)
+        return True
 
     def _names(self, record: Record) -> tuple[str, ...]:
+        names = self._spelled(record)
+        lacking = {_folded(each): each for each in self._sought if each not in names}
+        lacking = {key: each for key, each in lacking.items() if key and len(self._spellings[key]) == 1}
+        return tuple(lacking.get(_folded(_PUNCTUATION.sub("", name)), name) for name in names)
+
+    def _spelled(self, record: Record) -> tuple[str, ...]:
         """Return the parameter that each heading such as `Order ID` stands for, or else the heading."""
         names = ("" if _INDEX.fullmatch(cell) else cell.strip() for cell in record.cells)
         alike = ((name, self._spellings.get(_folded(name), ())) for name in names)
@@ -172,7 +237,8 @@ class Table:
 
     def _may_be_header(self, record: Record) -> bool:
         if self._parameters is not None:
-            folded = _folded(record.text)  # Much faster than looking at each cell.
+            # Much faster than looking at each cell.
+            folded = _folded(_PUNCTUATION.sub("", record.text) if self._sought else record.text)
             if not (any(each in folded for each in self._spellings) and self._named(record)):
                 return False
         return _VALUES.isdisjoint(map(_kind, record.cells))
@@ -188,16 +254,17 @@ class Table:
             return heads_values or (is_apart and len(record.cells) > 1)
         return heads_values and is_apart
 
-    def _second_header(self, record: Record) -> InvalidValue:
-        return InvalidValue(
-            f"line {record.line}: it looks like a header, and so does line {self.header.line}. Remove a title above "
-            "the header, and give each table a file of its own. If this line is data, use JSON Lines"
-        )
+
+def _second_header(first: Record, record: Record) -> InvalidValue:
+    return InvalidValue(
+        f"line {record.line}: it looks like a header, and so does line {first.line}. Remove a title above "
+        "the header, and give each table a file of its own. If this line is data, use JSON Lines"
+    )
 
 
 def _refuse_data(above: Sequence[Record], record: Record, below: Sequence[Record], name: str) -> None:
     """Raise an error if a record in which one cell spells a parameter looks like a row of data."""
-    if sum(bool(cell.strip()) for cell in record.cells) == 1:
+    if _filled(record) == 1:
         return
     said = f"line {record.line}: it names the parameter {name}, but looks like a row of data"
     # The header of pandas has no first cell, so that one is not counted.
@@ -237,6 +304,34 @@ def _repeats(heading: Record, record: Record) -> bool:
     if len(heading.cells) == 1 or len(heading.cells) != len(record.cells):
         return record.cells == heading.cells
     return all(_folded(one) == _folded(other) for one, other in zip(heading.cells, record.cells, strict=True))
+
+
+def _is_table(records: Sequence[Record]) -> bool:
+    """Return whether records begin with several headings, of which one is a word above cells of another kind."""
+    if len(records) < 2 or _filled(records[0]) < 2:
+        return False
+    kinds, below = [_kind(cell) for cell in records[0].cells], records[1:4]
+    return (
+        _VALUES.isdisjoint(kinds)
+        and all(len(each.cells) == len(kinds) for each in below)
+        and any(
+            kind is _Kind.WORD and _shared_kind(below, index) in (*_VALUES, _Kind.CODE)
+            for index, kind in enumerate(kinds)
+        )
+    )
+
+
+def _is_capitalized(record: Record) -> bool:
+    return not any(cell.strip()[:1].islower() for cell in record.cells)
+
+
+def _filled(record: Record) -> int:
+    return sum(bool(cell.strip()) for cell in record.cells)
+
+
+def _shape(cell: str) -> tuple[_Kind, bool]:
+    """Tells `March 2026` from `R-17`."""
+    return _kind(cell), " " in cell.strip()
 
 
 def _is_apart(above: Record, record: Record, below: Record) -> bool:

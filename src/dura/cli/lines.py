@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 from dura.actions.csv_cells import RowReader
 from dura.actions.csv_records import first_records, lines_of
 from dura.actions.csv_rows import NoHeaderError, Table
+from dura.actions.csv_totals import lines_of_totals
 from dura.actions.parameters import parameters_form, read_parameters, with_assigned, with_hints
 from dura.actions.spawning import SpawnOptions, task_arguments
 from dura.cli.exits import CommandFailed, Exit
@@ -185,7 +186,7 @@ def _table(where: str, text: str, form: str | None, assigned: Collection[str]) -
     whole = {} if form is None else with_hints(parameters_form(form))
     parameters = whole.get("properties")
     try:
-        table = Table(text, parameters)
+        table = Table(text, parameters, set(parameters or ()).difference(assigned))
         # Only the text of each row is kept, since its cells take many times as much memory.
         rows = _limited(where, ((row.line, row.text) for row in table.rows()))
     except NoHeaderError:
@@ -206,6 +207,25 @@ def _table(where: str, text: str, form: str | None, assigned: Collection[str]) -
         note(f"note: line {table.first_repetition} repeats the header and is skipped{more}")
     for each in reader.notes:
         note(printable(f"note: {each}"))
+    if table.may_be_title:
+        note(
+            f"warning: line {table.header.line} is read as the header of a single column. If it is a title, "
+            f"remove the lines above the real header, which needs a column {printable(table.header.names[0])}."
+        )
+    if reader.blank_rows:
+        first, *later = reader.blank_rows
+        more = f", like {plural(len(later), 'later row')}" if later else ""
+        note(
+            f"warning: line {rows[first][0]} has values only in skipped columns{more}, but is read as a task."
+        )
+    if totals := list(lines_of_totals((line, table.cells(row)) for line, row in rows)):
+        more = (
+            f", like {plural(len(totals) - 1, 'earlier row')} from line {totals[0]} on" if totals[1:] else ""
+        )
+        note(
+            f"warning: line {totals[-1]} looks like a total{more}, but is read as a task. "
+            "If it is a total, remove it from the file, and cancel any task that was spawned for it."
+        )
 
     def read(row: str) -> dict[str, Any]:
         return reader.read(table.cells(row))
