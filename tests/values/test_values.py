@@ -290,7 +290,7 @@ REFUSED: list[tuple[Any, Any, str]] = [
     (Any, NOON, "not datetime"),
     (Any, Size.SMALL, "not Size"),
     (str, 5, "result must be str, not int: 5."),
-    (str, Size.SMALL, "It would come back as str: convert it, or name Size in the annotation"),
+    (str | date, Size.SMALL, "It would come back as str: convert it, or name Size in the annotation"),
     (int, 5.0, "must be int, not float"),
     (bool, 1, "must be bool, not int"),
     (None, 5, "must be None, not int"),

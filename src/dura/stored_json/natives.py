@@ -1,9 +1,10 @@
-"""Scalars of numpy, pandas and freezegun as Python's own values. No library is imported: a program that has such a value has loaded it."""
+"""Scalars of other libraries as Python's own values. No library is imported: a program that has such a value has loaded it."""
 
 from __future__ import annotations
 
 import sys
 from datetime import date, datetime, timedelta
+from enum import Enum
 from typing import Any
 
 from dura.clock import FREEZEGUN, unfrozen
@@ -47,6 +48,23 @@ def native_type(cls: type) -> type | None:
         if issubclass(cls, getattr(sys.modules.get(module), name, ())):
             return kind
     return None
+
+
+def as_base(value: Any) -> Any:
+    """Return the plain value of Django's `SafeString`, or of an enum's member that equals it and prints like it; else the value.
+
+    Other subclasses act unlike their base: `Markup` escapes what is added to it, and `Counter.update` adds.
+    """
+    if is_safe_string(value):
+        return str.__str__(value)
+    if issubclass(type(value), Enum) and issubclass(type(value), str | int):
+        return value.value if value == value.value and f"{value}" == f"{value.value}" else value
+    return value
+
+
+def is_safe_string(value: Any) -> bool:
+    """Whether a value is the kind of text that Django's templates return, which even `str` leaves as it is."""
+    return type(value) is getattr(sys.modules.get("django.utils.safestring"), "SafeString", None)
 
 
 def _native_time(value: Any) -> Any:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import dataclasses
+import re
 from collections.abc import Collection
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -14,7 +16,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from dura.errors import raised_by_dura
-from dura.stored_json.natives import native, native_type
+from dura.stored_json.natives import as_base, is_safe_string, native, native_type
 from dura.values.registry import registered
 
 _BUILT_IN: Final = frozenset({tuple, set, frozenset, bytes, date, datetime, time, timedelta, Decimal, UUID})
@@ -23,6 +25,20 @@ _JSON: Final = frozenset({str, int, float, bool, NoneType, list, dict})
 
 _LONGEST_RECORD: Final = 8
 """A longer tuple is declared as a sequence, and not item by item."""
+
+_STAND_INS: Final = {
+    "starlette.UploadFile": ("value.file.read()", "bytes"),
+    "django.UploadedFile": ("value.read()", "bytes"),
+    "werkzeug.FileStorage": ("value.read()", "bytes"),
+    "django.Promise": ("str(value)", "str"),
+}
+"""Classes that only give access to their content, so that it does not help to declare or register them.
+
+Each has the code that returns the content, and the content's type.
+"""
+
+_FORMS: Final = frozenset({"django.MultiValueDict", "werkzeug.MultiDict"})
+"""Dicts with several values for a key. `dict(value)` would lose some, or change their type."""
 
 
 class _NoAnnotationError(Exception):
@@ -35,25 +51,71 @@ def type_name(cls: type) -> str:
     return f"{package}.{cls.__name__}" if package in ("numpy", "pandas") else cls.__name__
 
 
-def for_subclass(value: Any, base: str) -> str:
-    """Return the advice for a value where the class with the name `base` is declared; empty if there is none."""
+def for_subclass(value: Any, wanted: str) -> str:
+    """Return the advice for a value where the type with the name `wanted` is declared; empty if there is none."""
     kind = type(value)
-    if special := _for_scalar(value):
+    if special := _for_scalar(value) or for_stand_in(kind):
         return special
-    if all(base != each.__name__ for each in kind.__mro__[1:]):
+    while (outer := re.sub(r"\[[^][]*\]", "", wanted)) != wanted:
+        wanted = outer
+    base = next((each.__name__ for each in kind.__mro__[1:] if each.__name__ in wanted.split(" | ")), None)
+    if base is None:
         return ""
-    if _can_be_declared(kind):
-        return f"It would come back as {base}: convert it, or name {type_name(kind)} in the annotation."
-    return f"It would come back as {base}: convert it, or {_register(kind)}."
+    keep = f"name {type_name(kind)} in the annotation" if _can_be_declared(kind) else _register(kind)
+    return f"It would come back as {base}: convert it, or {keep}. {for_conversion(kind, base)}".strip()
 
 
 def for_undeclared(value: Any, declare: str) -> str:
     """Return the advice for a value that is not JSON, where no type is declared. `declare` says how to declare one."""
-    if special := _for_scalar(value):
+    kind = type(native(value))
+    if special := _for_scalar(value) or for_stand_in(kind):
         return special
-    if _can_be_declared(type(native(value))):
+    if kind in _JSON or _can_be_declared(kind):
         return declare
-    return f"Convert it, or {_register(type(value))}."
+    if is_safe_string(value):
+        return f"It must be declared as str, or converted. {for_conversion(kind, 'str')}"
+    return f"Convert it, or {_register(kind)}. {for_conversion(kind, value=value)}".strip()
+
+
+def for_key(key: Any) -> str:
+    """Return the advice for a dict's key whose class cannot be declared for keys, even if it is registered; else nothing."""
+    kind = type(native(as_base(key)))
+    if kind not in registered and (kind in _JSON or _can_be_declared(kind)):
+        return ""
+    return for_stand_in(kind) or f"Use text for the keys. {for_conversion(kind, 'str')}".strip()
+
+
+def for_stand_in(cls: type) -> str:
+    """Return the advice for an uploaded file or a lazy text; empty for other classes."""
+    for name in _lineage(cls):
+        if name in _STAND_INS and cls not in registered:
+            code, content = _STAND_INS[name]
+            large = " Save a large file, and pass its path." if content == "bytes" else ""
+            return f"Only its content can be stored: write `{code}` and declare it as `{content}`.{large}"
+    return ""
+
+
+def for_conversion(cls: type, declared: str | None = None, value: Any = None) -> str:
+    """Show the code that converts a subclass of one of Python's classes; empty for other classes.
+
+    `declared` is the name of the base class, if the annotation has it already. With a `value`, the advice names the types of its items.
+    """
+    bases = (str, int, float, bytes, dict, list, tuple, set, frozenset)
+    base = next((each.__name__ for each in cls.__mro__[1:] if each in bases), None)
+    if base is None or declared not in (None, base):
+        return ""
+    if _FORMS.intersection(_lineage(cls)):
+        code, base = "dict(value.lists())", "dict[str, list[str]]"
+    elif issubclass(cls, Enum):
+        code = "value.value"
+    elif base == "str" and cls.__str__ is not str.__str__:
+        code = "str.__str__(value)"
+    else:
+        code = f"{base}(value)"
+        if base == "dict" and value is not None:
+            with suppress(_NoAnnotationError, RecursionError):
+                base = _annotation([dict(value)])
+    return f"To convert it, write `{code}`" + ("." if base == declared else f" and declare it as `{base}`.")
 
 
 def for_place(place: str, values: Collection[Any]) -> str:
@@ -62,11 +124,24 @@ def for_place(place: str, values: Collection[Any]) -> str:
     `place` is a parameter, a result or a field.
     """
     try:
+        with suppress(_NoAnnotationError):
+            values = _with_plain_text(list(values))
         return f"Declare {place} as `{_annotation(values)}`."
     except _NoAnnotationError as error:
         return str(error)
     except raised_by_dura(RecursionError):
         return ""
+
+
+def _with_plain_text(value: Any) -> Any:
+    """Replace each `SafeString` in a value that is otherwise JSON. Other values may need a union that takes only exact classes."""
+    if type(value) is list:
+        return [_with_plain_text(item) for item in value]
+    if type(value) is dict and all(isinstance(key, str) for key in value):
+        return {_with_plain_text(key): _with_plain_text(item) for key, item in value.items()}
+    if type(value) in _JSON - {dict} or (is_safe_string(value) and type(value) not in registered):
+        return as_base(value)
+    raise _NoAnnotationError
 
 
 def _annotation(values: Collection[Any]) -> str:
@@ -125,8 +200,13 @@ def _can_be_declared(cls: type) -> bool:
         or issubclass(cls, Enum | PurePath)
         or dataclasses.is_dataclass(cls)
         or (issubclass(cls, tuple) and hasattr(cls, "_fields"))
-        or hasattr(cls, "__get_pydantic_core_schema__")
+        or (hasattr(cls, "__get_pydantic_core_schema__") and not for_stand_in(cls))
     )
+
+
+def _lineage(cls: type) -> list[str]:
+    """Name a class and its bases with their packages, so that no library has to be imported."""
+    return [f"{each.__module__.partition('.')[0]}.{each.__name__}" for each in cls.__mro__]
 
 
 def _register(cls: type) -> str:

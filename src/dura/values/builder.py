@@ -37,6 +37,7 @@ from dura.stored_json.bounds import OutOfBoundsError, check_bounds, with_deep_st
 from dura.stored_json.codec import encode
 from dura.stored_json.natives import native, native_type
 from dura.stored_json.notes import without_notes
+from dura.values.advice import for_conversion, for_stand_in
 from dura.values.annotations import Unreadable, fields_of_class
 from dura.values.classes import Field, fields_codec, typed_dict_codec
 from dura.values.codecs import Codec
@@ -308,11 +309,13 @@ def _unreadable(annotation: Any) -> Codec:
 
 
 def _unsupported(annotation: Any) -> InvalidValue:
-    return InvalidValue(
-        f"Values of type {_name(annotation)} cannot be stored. Use JSON values or a dataclass, or register the type with "
-        "dura.register_type. A step can also name the type that arrives with Step(..., returns=...), or store nothing with "
-        "Step(..., discard_result=True)."
+    advice = (
+        "Use JSON values or a dataclass, or register the type with dura.register_type. A step can also name the type that "
+        "arrives with Step(..., returns=...), or store nothing with Step(..., discard_result=True)."
     )
+    if isinstance(cls := get_origin(annotation) or annotation, type):
+        advice = for_stand_in(cls) or f"{advice} {for_conversion(cls)}".strip()
+    return InvalidValue(f"Values of type {_name(annotation)} cannot be stored. {advice}")
 
 
 def _name(annotation: Any) -> str:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection
+from contextvars import ContextVar
 from inspect import iscoroutine
 from typing import Any, Final
 
 from dura.errors import NotStorable, Unfit, shown
 from dura.stored_json.bounds import OutOfBoundsError, check_bounds, with_deep_stack
 from dura.stored_json.notes import without_notes
-from dura.values.advice import for_place, for_subclass, type_name
+from dura.values.advice import for_key, for_place, for_subclass, type_name
 from dura.values.parts import parts_of, parts_of_models
 
 Convert = Callable[[Any], Any]
@@ -18,6 +19,9 @@ Schema = dict[str, Any]
 """A part of JSON Schema, as `dura.forms` describes it."""
 
 NOTHING: Final[frozenset[type]] = frozenset()
+
+in_tagged_union: Final = ContextVar("dura_in_tagged_union", default=False)
+"""Whether a union that stores the names of its types is trying a member. In `str | Status`, `str` must then refuse a `Status`."""
 
 
 class WrongTypeError(Exception):
@@ -50,7 +54,9 @@ class WrongTypeError(Exception):
         kind = type_name(type(self.value))
         found = kind if self.value is None or _hidden(f"{where}.{place}") else f"{kind}: {shown(self.value)}"
         text = f"{place} must be {self.wanted}, not {found}."
-        advice = self.advice or for_subclass(self.value, self.wanted.partition("[")[0])
+        advice = self.advice or for_subclass(self.value, self.wanted)
+        if " (a key)" in self.path[:2]:
+            advice = for_key(self.value) or advice
         return " ".join(filter(None, (where and f"{where}:", text, advice)))
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from dura.errors import InvalidValue, raised_by_dura
 from dura.stored_json.notes import without_notes
-from dura.values.codecs import NOTHING, Codec, Convert, Schema, WrongTypeError
+from dura.values.codecs import NOTHING, Codec, Convert, Schema, WrongTypeError, in_tagged_union
 from dura.values.plain import TEXT, unchanged
 from dura.values.rereading import skipping
 
@@ -194,6 +194,14 @@ def union_codec(members: Sequence[Codec]) -> Codec:
                 return {f"${member.wanted}": stored} if member in tagged else stored
         raise _nearest(problems, WrongTypeError(value, wanted))
 
+    def convert_exactly(value: Any) -> Any:
+        before = in_tagged_union.get()
+        try:
+            in_tagged_union.set(True)
+            return convert(value)
+        finally:
+            in_tagged_union.set(before)
+
     def restore(stored: Any) -> Any:
         if type(stored) is dict and len(stored) == 1:
             (tag,) = stored
@@ -217,7 +225,7 @@ def union_codec(members: Sequence[Codec]) -> Codec:
     return Codec(
         wanted,
         frozenset().union(*(DICT if member in tagged else member.kinds for member in members)),
-        convert,
+        convert_exactly if tagged else convert,
         restore,
         lambda: {"anyOf": [member.schema() for member in members]},
         as_is=NOTHING.union(*(member.as_is for member in untagged)),

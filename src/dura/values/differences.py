@@ -24,7 +24,8 @@ from pathlib import PurePath
 from typing import Any, Final
 from uuid import UUID
 
-from dura.stored_json.natives import native
+from dura.log import logger_of
+from dura.stored_json.natives import as_base, is_safe_string, native
 from dura.stored_json.notes import Note
 from dura.values.times import read_datetime, read_time, write_datetime, write_time
 
@@ -53,6 +54,10 @@ _DECLARED: Final = (date, time, timedelta, UUID, PurePath)
 """Drivers and libraries make subclasses of these. They come back as the class that the field declares."""
 
 _ABSENT: Final = object()
+
+_warned: set[type] = set()
+
+logger = logger_of("dura.app")
 
 
 class LostError(Exception):
@@ -117,9 +122,12 @@ class Comparison:
         self._entered.add(id(value))
         note, loaded = {}, _fields(back) or {}
         if _is_model(value):
+            _warn_of_relationships(type(value))
             if value.model_fields_set != back.model_fields_set:
                 note["set"] = sorted(value.model_fields_set)
             for name, field in type(value).model_fields.items():
+                if is_safe_string(fields.get(name)) and field.annotation in (str, str | None):
+                    fields[name] = as_base(fields[name])
                 if name not in back.model_fields_set and field.default_factory not in (
                     None,
                     *_TYPES.values(),
@@ -237,6 +245,18 @@ def _fields(value: Any) -> dict[str, Any] | None:
     if dataclasses.is_dataclass(type(value)):
         return {field.name: getattr(value, field.name, _ABSENT) for field in dataclasses.fields(value)}
     return None
+
+
+def _warn_of_relationships(cls: type) -> None:
+    """Warn once of a table of SQLModel. It is not refused, since a task may read only its columns."""
+    if cls not in _warned and (names := vars(cls).get("__sqlmodel_relationships__")):
+        _warned.add(cls)
+        logger.warning(
+            "only the columns of %s are stored, so these relationships come back empty or as None: %s. "
+            "If a task reads them, pass the row's id, and load the row where it is used.",
+            cls.__name__,
+            ", ".join(names),
+        )
 
 
 def _is_model(value: Any) -> bool:

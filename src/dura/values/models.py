@@ -150,7 +150,12 @@ def _known(value: Any) -> Any:
 
 def _lost(value: Any, wanted: str, path: str) -> WrongTypeError:
     problem = WrongTypeError(value, f"{wanted} that comes back equal from the JSON that pydantic makes")
-    if path:
+    if path and hasattr(type(value), "__table__"):
+        problem.advice = (
+            f"{wanted}{path} would change. SQLModel does not convert the columns of a table back from JSON. "
+            "Pass the row's id, and load the row where it is used."
+        )
+    elif path:
         problem.advice = (
             f"{wanted}{path} would change. Secrets, excluded fields and private attributes are not stored, and other fields come "
             "back as the type that they declare."

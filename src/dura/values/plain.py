@@ -31,7 +31,7 @@ def plain_codec(advice: str | None, *, shows_type: bool = False) -> Codec:
             if type(native(problem.value)) in JSON - {type(problem.value)}:
                 return convert(natives(value))
             if advice is not None:
-                problem.advice = advice if problem.path[0] else for_undeclared(problem.value, advice)
+                problem.advice = for_undeclared(problem.value, advice)
                 problem.lacks_type = shows_type
             raise
         return value

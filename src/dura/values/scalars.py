@@ -15,8 +15,8 @@ from uuid import UUID
 
 from dura.clock import unfrozen
 from dura.errors import raised_by_dura, shown
-from dura.stored_json.natives import native
-from dura.values.codecs import Codec, Schema, WrongTypeError
+from dura.stored_json.natives import as_base, native
+from dura.values.codecs import Codec, Schema, WrongTypeError, in_tagged_union
 from dura.values.plain import AS_IS
 from dura.values.times import read_datetime, read_time, write_datetime, write_time
 
@@ -28,6 +28,8 @@ def _own_json(wanted: str, schema_type: str, *types: type) -> Codec:
         if type(value) in accepted:
             return value
         if type(made := native(value)) in accepted:
+            return made
+        if not in_tagged_union.get() and type(made := as_base(value)) in accepted:
             return made
         raise WrongTypeError(value, wanted)
 
