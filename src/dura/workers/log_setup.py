@@ -74,14 +74,14 @@ class _Fallback(logging.StreamHandler[TextIO]):
     """Leaves out the lines of loggers that have handlers of their own, whose formatters may hide secrets."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        logger = logging.getLogger(record.name)
+        source = logging.getLogger(record.name)
         # dura's lines are the command's output. Django gives its logger handlers that print only under DEBUG.
         while (
-            logger.parent is not None and logger.name.partition(".")[0] != "dura" and logger.name != "django"
+            source.parent is not None and source.name.partition(".")[0] != "dura" and source.name != "django"
         ):
-            if not all(isinstance(each, logging.NullHandler) for each in logger.handlers):
+            if not all(isinstance(each, logging.NullHandler) for each in source.handlers):
                 return
-            logger = logger.parent
+            source = source.parent
         super().emit(record)
 
 

@@ -21,7 +21,6 @@ from inspect import currentframe
 from threading import get_ident
 from typing import Final, cast
 
-from dura.app.declaring.own_code import OwnCode
 from dura.app.replay.failures import decisive, is_stored_as
 from dura.app.running.run import TaskRun
 from dura.app.running.store import BETWEEN_STEPS
@@ -108,6 +107,8 @@ class ReplayLog:
         self._release()
 
     def _may_be_new(self, record: logging.LogRecord) -> bool:
+        from dura.app.declaring.own_code import OwnCode  # It loads `sysconfig`, which a spawn does not need.
+
         # The logger's name would not tell whose line it is: applications and libraries use each other's loggers.
         frame = currentframe()
         while frame is not None and frame.f_code.co_filename != record.pathname:
