@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from contextlib import closing
 from typing import Any, Final
 
-from sqlalchemy import inspect, text
+from sqlalchemy import false, func, inspect, select
 from sqlalchemy.engine import Connection
 
 from dura import InvalidValue
@@ -20,11 +20,6 @@ __all__ = ["hide_store"]
 
 _ONLY_IN_FILES: Final = {"failure_counts", versions.FENCE_TABLE}
 _ONLY_ON_SERVERS: Final = {"failure_count_shards", "task_count_shards", "pool_locks"}
-
-_SCHEMA_OF: Final = (
-    "SELECT nspname FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace "
-    "WHERE relname = :name AND pg_table_is_visible(pg_class.oid)"
-)
 
 
 def hide_store(
@@ -60,16 +55,16 @@ def hide_store(
 
 def _table_names(dialect: str) -> set[str]:
     with closing(versions.newest_schema()) as model:
-        in_both = {name for (name,) in model.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
-    in_both -= _ONLY_IN_FILES
+        in_both = versions.own_tables(model) - _ONLY_IN_FILES
     return {"sqlite": in_both | _ONLY_IN_FILES, "postgresql": in_both | _ONLY_ON_SERVERS}.get(dialect, set())
 
 
 def _is_in_a_store(connection: Connection, table: str, schema: str | None) -> bool:
+    inspector = inspect(connection)
     if schema is None and connection.dialect.name == "postgresql":
         # Alembic lists the tables of the whole search path as those of the default schema.
-        schema = connection.scalar(text(_SCHEMA_OF), {"name": table})
-    inspector = inspect(connection)
+        search_path = connection.scalars(select(func.unnest(func.current_schemas(false())))).all()
+        schema = next((each for each in search_path if inspector.has_table(table, each)), None)
     if not set(inspector.get_table_names(schema)) >= versions.COLUMNS_1_3_0.keys():
         return False
     columns = {column["name"] for column in inspector.get_columns("waits", schema)}
