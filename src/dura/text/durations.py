@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from datetime import timedelta
-from decimal import Decimal
+from decimal import Context, Decimal, localcontext
 from typing import Any, Final
 
 from dura.text.numbers import AmbiguousError, parse_number
@@ -38,7 +38,10 @@ _PART: Final = rf"({_NUMBER})\s*([^\W\d_]+)(?:[\s,]+(?i:and\s+)?)?"
 _CLOCK: Final = r"(?<![\d.,:])(\d+):([0-5]\d):([0-5]\d(?:\.\d+)?)$"
 """How Python and PostgreSQL print the hours of a duration."""
 
-_LONGEST: Final = timedelta.max.total_seconds() - 1
+_ARITHMETIC: Final = Context(prec=28, traps=[])
+"""The thread's own context belongs to the application, which may round to a few digits."""
+
+_LONGEST: Final = int(timedelta.max.total_seconds()) - 1
 _LONGEST_TEXT: Final = 1_000
 
 
@@ -88,13 +91,14 @@ def parse_duration(text: str, *, bare_seconds: bool = False, short: bool = False
         )
     else:
         parts = _parts(text, _in_units(bare))
-        seconds = sum(
-            (
-                parse_number(count) * _unit(text, parts, index, short)
-                for index, (count, _) in enumerate(parts)
-            ),
-            Decimal(),
-        )
+        with localcontext(_ARITHMETIC):
+            seconds = sum(
+                (
+                    parse_number(count) * _unit(text, parts, index, short)
+                    for index, (count, _) in enumerate(parts)
+                ),
+                Decimal(),
+            )
     if seconds > _LONGEST:
         raise ValueError(f"{text!r} is too long")
     return float(seconds)
