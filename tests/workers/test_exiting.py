@@ -80,6 +80,29 @@ def test_the_command_gives_back_hanging_tasks_and_exits(tmp_path: Path, processe
     assert runs(tmp_path) == GIVEN_BACK
 
 
+_WAITS_FOR_THE_BROKEN_EXECUTOR = """
+import atexit, logging, runpy, threading
+logged = threading.Event()
+def watch(record):
+    if "BrokenProcessPool" in record.getMessage():
+        print(record.getMessage(), flush=True)
+        logged.set()
+logging.getLogger("dura.app").addFilter(watch)
+atexit.register(logged.wait, 50)
+runpy.run_module("dura", run_name="__main__")
+"""
+
+
+@pytest.mark.posix(reason="Windows ends a worker's programs in another way")
+def test_a_task_whose_executor_the_exit_kills_has_not_failed(tmp_path: Path) -> None:
+    command = "-c", _WAITS_FOR_THE_BROKEN_EXECUTOR, "worker", "hanging", "--grace", "50ms"
+    with working(tmp_path, ["process_executor"], *command) as process:
+        ask_to_stop(process.pid)
+        _, output, _ = end_of(process)
+    assert "keeps its attempt" in " ".join(output)
+    assert runs(tmp_path) == GIVEN_BACK
+
+
 _WITHOUT_TIMER = """
 import runpy
 from dura.system.thread_exit import poll_for_threads

@@ -25,6 +25,7 @@ from weakref import WeakKeyDictionary
 from dura.log import logger_of
 from dura.system.interpreter import is_known_python
 from dura.system.thread_exit import give_up_on_threads, wait_for_threads
+from dura.workers.stop_signal import note_kill
 
 logger = logger_of("dura.workers")
 
@@ -159,4 +160,5 @@ def _kill_executor_processes() -> None:
     """Kill the processes of each `ProcessPoolExecutor` whose thread was abandoned."""
     for thread in filter(_belongs_to_executor, _abandoned()):
         for process in list(getattr(thread, "processes", {}).values()):
+            note_kill()
             process.kill()

@@ -66,9 +66,14 @@ def note_look() -> None:
         _Seen.looked_at = time.monotonic()
 
 
-def end_own_programs() -> None:
-    """Kill the programs of this process, which is about to give back unfinished runs and exit. Steps that fail of it keep their attempts."""
+def note_kill() -> None:
+    """Note that this process kills its programs as it exits. Steps that fail from now on keep their attempts."""
     _Seen.has_killed_programs = True
+
+
+def end_own_programs() -> None:
+    """Kill the programs of this process, which is about to give back unfinished runs and exit."""
+    note_kill()
     programs.end_own_programs()
 
 
