@@ -142,6 +142,12 @@ def test_old_store_is_hidden_before_and_after_its_upgrade(tmp_path, fixture):
         assert dropped(connection) == {"users"}
 
 
+def test_a_filter_without_a_connection_hides_the_names_of_the_store():
+    is_included = hide_store(None)
+    names = "tasks", "pool_locks", "users"
+    assert [name for name in names if is_included(name, "table", {"schema_name": None})] == ["users"]
+
+
 def test_anything_but_a_connection_is_refused():
     with pytest.raises(InvalidValue, match="not Engine"):
         hide_store(sa.create_engine("sqlite://"))

@@ -23,7 +23,7 @@ _ONLY_ON_SERVERS: Final = {"failure_count_shards", "task_count_shards", "pool_lo
 
 
 def hide_store(
-    connection: Connection, include_name: Callable[..., bool] | None = None
+    connection: Connection | None, include_name: Callable[..., bool] | None = None
 ) -> Callable[..., bool]:
     """Return a filter that hides dura's tables. Pass it to Alembic's `context.configure` as `include_name`.
 
@@ -31,32 +31,37 @@ def hide_store(
     elsewhere, and still drops the table of a model that you have deleted.
 
     Args:
-        connection: The connection that you pass to `context.configure`. Offline migrations need no filter.
+        connection: The connection that you pass to `context.configure`. With None, as for offline migrations, the
+            filter cannot look for a store, and hides all tables that have the names of dura's.
         include_name: The filter that you already have, which then decides about all other names.
 
     Raises:
         InvalidValue: `connection` is not a `Connection` of SQLAlchemy.
     """
-    if not issubclass(type(connection), Connection):
+    if connection is not None and not issubclass(type(connection), Connection):
         raise InvalidValue(
-            f"hide_store needs the Connection that context.configure gets, not {type(connection).__name__}. "
-            "Offline migrations need no filter."
+            f"hide_store needs the Connection that context.configure gets, not {type(connection).__name__}"
         )
     # A query here would begin a transaction, and Alembic would then not commit its migrations.
-    tables = _table_names(connection.dialect.name)
+    tables = _table_names(None if connection is None else connection.dialect.name)
 
     def is_included(name: str | None, kind: str, parents: Mapping[str, Any]) -> bool:
-        if kind == "table" and name in tables and _is_in_a_store(connection, name, parents["schema_name"]):
+        if (
+            kind == "table"
+            and name in tables
+            and (connection is None or _is_in_a_store(connection, name, parents["schema_name"]))
+        ):
             return False
         return include_name is None or include_name(name, kind, parents)
 
     return is_included
 
 
-def _table_names(dialect: str) -> set[str]:
+def _table_names(dialect: str | None) -> set[str]:
     with closing(versions.newest_schema()) as model:
         in_both = versions.own_tables(model) - _ONLY_IN_FILES
-    return {"sqlite": in_both | _ONLY_IN_FILES, "postgresql": in_both | _ONLY_ON_SERVERS}.get(dialect, set())
+    in_files, on_servers = in_both | _ONLY_IN_FILES, in_both | _ONLY_ON_SERVERS
+    return {"sqlite": in_files, "postgresql": on_servers, None: in_files | on_servers}.get(dialect, set())
 
 
 def _is_in_a_store(connection: Connection, table: str, schema: str | None) -> bool:
