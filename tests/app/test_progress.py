@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import logging
 import threading
+from dataclasses import replace
 
 import pytest
+from pydantic import TypeAdapter
 
-from dura import AsyncContext, Context, Dura, process_task, run_worker, run_workers
+from dura import AsyncContext, Context, Dura, FullTaskInfo, process_task, run_worker, run_workers
 from dura.monitor import Monitor
 from dura.records import Progress, Want
 from dura.testing import Sandbox
@@ -89,6 +92,74 @@ def test_a_sandbox_keeps_progress_and_logs(sandbox: Sandbox, caplog: pytest.LogC
     [attempt] = detail.attempts
     assert attempt.progress == Progress(done=2, total=3, note="writing", at=sandbox.now)
     assert (attempt.log or "").endswith("INFO two of 3\n")
+
+
+def test_info_has_the_progress_of_a_running_task_and_keeps_it_after_a_cancellation(app: Dura) -> None:
+    go = threading.Event()
+
+    @app.task
+    def load(ctx: Context) -> None:
+        ctx.progress(3, 10, "rows")
+        go.wait(60)
+
+    task = load.spawn()
+    assert task.info().progress is None
+    with app.workers(1):
+        wait_until(lambda: task.info().progress)
+        found = task.info().progress
+        task.cancel()
+        go.set()
+    assert (found.done, found.total, found.note) == (3, 10, "rows")
+    assert app.info(task.task_id).progress == asyncio.run(task.ainfo()).progress == found
+    with app.transaction() as tx:
+        assert tx.info(task.task_id).progress == found
+
+
+def test_info_has_only_the_progress_of_the_latest_attempt(sandbox: Sandbox) -> None:
+    amounts = [7, 0]
+
+    @Dura("sandbox.db").task
+    async def load(ctx: AsyncContext) -> float:
+        ctx.progress(done := amounts.pop())
+        return 1 / done
+
+    task = load.spawn()
+    sandbox.drain()
+    assert (task.info().attempts, task.info().progress) == (2, None)
+    sandbox.advance(minutes=1)
+    assert task.info().progress.done == 7
+
+
+def test_info_with_progress_can_be_compared_stored_and_sent_as_json(sandbox: Sandbox) -> None:
+    app = Dura("sandbox.db")
+
+    @app.task
+    def load(ctx: Context) -> None:
+        ctx.progress(1, 2)
+
+    @app.task
+    def look(task_id: str) -> FullTaskInfo:
+        return app.info(task_id)
+
+    (task := load.spawn()).result()
+    info = look.spawn(task.task_id).result()
+    assert info.progress == Progress(done=1, total=2, note="", at=sandbox.now)
+    assert info == replace(task.info(), progress=None)
+    adapter = TypeAdapter(FullTaskInfo)
+    assert adapter.validate_json(adapter.dump_json(info)).progress == info.progress
+    assert adapter.validate_json(adapter.dump_json(info, exclude={"progress"})).progress is None
+
+
+def test_damaged_progress_does_not_hide_a_task(app: Dura) -> None:
+    @app.task
+    def load() -> None: ...
+
+    task = load.spawn()
+    for text in ("{", "[]", '{"done": "1"}', '{"done": NaN}', '{"done": 1, "total": true}'):
+        rows(app.path, f"UPDATE runs SET progress = '{text}'")
+        assert task.info().progress is None
+    rows(app.path, """UPDATE runs SET progress = '{"done": 1, "at": "noon", "unit": "kg"}'""")
+    assert task.info().progress == Progress(done=1, total=None, note="", at=None)
 
 
 def test_two_pools_keep_a_line_of_a_log_once(app: Dura) -> None:

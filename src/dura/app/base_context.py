@@ -161,7 +161,7 @@ class BaseContext:
         return self._run.patched(self._name(name, "the name of a patch"))
 
     def progress(self, done: float, total: float | None = None, note: str = "") -> None:
-        """Report the task's progress to the monitor.
+        """Report the task's progress, for the monitor and for `handle.info().progress`.
 
         Call it as often as you like, because only the latest report is written, about once a second. dura
         also stores the last 20,000 characters that each run of the task logs through `logging`. If the

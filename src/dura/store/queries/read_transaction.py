@@ -16,11 +16,11 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, fields
 from datetime import UTC, datetime
 from functools import cache
-from typing import Any, Final, NoReturn, TypeGuard, TypeVar, get_type_hints
+from typing import Any, Final, NoReturn, TypeVar, get_type_hints
 
 from dura.clock import moment_or_never, to_text
 from dura.errors import StoreError
-from dura.records import Lease, Progress, StoreServer
+from dura.records import Lease, StoreServer
 from dura.store.core.connection import Row, Values
 from dura.stored_json.bounds import with_deep_stack
 
@@ -38,9 +38,6 @@ LAST_ROWID: Final = 2**63 - 1
 
 LAST_CHARACTER: Final = chr(0x10FFFF)
 """A prefix followed by this character is the upper bound of all names that begin with the prefix."""
-
-_LARGEST: Final = 1e15
-"""Larger numbers are no progress. NaN is not smaller either."""
 
 R = TypeVar("R")
 Text = TypeVar("Text", str, str | None)
@@ -274,21 +271,6 @@ def declared_steps(text: str | None) -> tuple[str, ...] | None:
     """Return a task's declared step names; None if it declares none."""
     steps = json_of(text)
     return tuple(map(str, steps)) if isinstance(steps, list) else None
-
-
-def progress_of(text: str | None) -> Progress | None:
-    """Return what a run has reported; None if that is nothing, or is damaged."""
-    found = json_of(text) if text is not None else None
-    if not isinstance(found, dict):
-        return None
-    done, total = found.get("done"), found.get("total")
-    if not _is_number(done) or not (total is None or _is_number(total)):
-        return None
-    return Progress(done=done, total=total, note=str(found.get("note") or ""), at=moment_of(found.get("at")))
-
-
-def _is_number(value: Any) -> TypeGuard[float]:
-    return isinstance(value, int | float) and not isinstance(value, bool) and abs(value) < _LARGEST
 
 
 def like(part: Text) -> Text:

@@ -10,6 +10,7 @@ from typing import Any, Final
 from dura.clock import add_seconds, to_text
 from dura.records import Cause, Condition, DeferredTasks, Lease, Loss, LostRun, Reason, Sleeper
 from dura.records.pacing import RateWait
+from dura.records.progress import progress_of
 from dura.reserved import SLEEP_EVENT, WaitKind, wait_target
 from dura.retry import LONGEST_DEFERRAL
 from dura.states import SleepCause
@@ -21,7 +22,7 @@ from dura.store.queries.pacing import DEBOUNCE, RATE, debounce_in, rate_in
 from dura.store.queries.pools import steps_in_progress
 from dura.store.queries.presence import presences
 from dura.store.queries.questions import questions_of
-from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of, progress_of, record
+from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of, record
 from dura.store.queries.steps import RESUMES_AT, failed_steps, next_retries
 
 MOST_LEASES: Final = 2_000

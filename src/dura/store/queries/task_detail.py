@@ -20,6 +20,7 @@ from dura.records import (
 )
 from dura.records.constants import MOST_WAITS, NOT_STEPS
 from dura.records.outcomes import Ending
+from dura.records.progress import progress_of
 from dura.records.steps import INSTANTS
 from dura.reserved import FAILURE_KEY, NOTICE_OF
 from dura.states import OutcomeKind, State
@@ -45,7 +46,6 @@ from dura.store.queries.read_transaction import (
     declared_steps,
     json_of,
     moment_of,
-    progress_of,
     record,
     shortened,
 )

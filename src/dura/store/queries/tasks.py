@@ -18,6 +18,7 @@ from dura.records import (
     UndoStatus,
 )
 from dura.records.outcomes import Ending
+from dura.records.progress import progress_of
 from dura.states import TERMINAL, State
 from dura.store.core.connection import Row
 from dura.store.lifecycle.failure_reasons import is_final, step_in
@@ -35,7 +36,6 @@ from dura.store.queries.read_transaction import (
     declared_steps,
     json_of,
     moment_of,
-    progress_of,
     record,
 )
 from dura.store.queries.recent import ended_tasks
