@@ -6,12 +6,12 @@ import asyncio
 import json
 import math
 import traceback
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from time import monotonic
 from typing import Final
 
 from dura.clock import add_seconds
-from dura.current import current
+from dura.current import CurrentClaim, current
 from dura.log import Stack, logger_of
 from dura.store.core.backend import Backend
 from dura.workers.stacks import frames_of, next_stack_age, stack_of
@@ -88,8 +88,21 @@ class LoopWatch:
     def _blocking_task(self) -> str | None:
         """The task in whose context the loop's callback runs. That includes the asyncio tasks which its function has created."""
         for frame in frames_of(self._thread):
+            if frame.f_code is call_for.__code__:  # uvloop's own calls have no frames.
+                return str(frame.f_locals["claim"].task.task_id)
             if frame.f_code is _RUNS_CALLBACK:
                 context = getattr(frame.f_locals.get("self"), "_context", None)
                 claim = None if context is None else context.get(current)
                 return None if claim is None else str(claim.task.task_id)
         return None
+
+
+def call_for(claim: CurrentClaim, callback: Callable[..., object], *args: object) -> None:
+    """Call a task's callback on a borrowed loop, in a frame that names the task.
+
+    Its `sys.exit` must not stop that loop. The code that awaits the exiting code still gets the exception.
+    """
+    try:
+        callback(*args)
+    except SystemExit:
+        logger.exception("%s: task %s has tried to end the process", claim.task.name, claim.task.task_id)
