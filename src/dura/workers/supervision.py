@@ -79,7 +79,7 @@ class Supervision:
             if self.abandoned.pop(key, None) is not None:
                 self._report(list(self.abandoned.values()))
 
-    def note_timeout(self, key: Hashable, task: ClaimedTask, step: str, seconds: float | None) -> None:
+    def note_timeout(self, key: Hashable, task: ClaimedTask, step: str | None, seconds: float | None) -> None:
         """Note that a call with a timeout of so many seconds begins, or with None that it has ended."""
         with self._lock:
             if seconds is None:

@@ -351,6 +351,8 @@ class Work:
         return min(self.seconds_to_look(), _PARKING_SECONDS)
 
     def _may_stay(self) -> bool:
+        if self._run.definition.timeout is not None:  # Stays would use it up.
+            return False
         pool = self._run.claim.pool
         return pool is not None and not pool.is_full() and not pool.is_stopping()
 

@@ -87,7 +87,9 @@ class Waits:
         pool does not need it. A stay has two writes: one look begins the waits, and another one stores their outcomes or parks the run.
         """
         pool, replay, seconds = self._end.claim.pool, self._end.replay, 0.0
-        if pool is not None and len(replay.history.outcomes) + len(replay.finished) >= _LONG_HISTORY:
+        is_long = len(replay.history.outcomes) + len(replay.finished) >= _LONG_HISTORY
+        # Stays would use up a task's timeout.
+        if pool is not None and is_long and self._end.definition.timeout is None:
             with suppress(StoreError):  # The look meets the error again, and deals with it.
                 seconds = pool.seconds_to_stay()
         if pool is None or not seconds or not all(_may_end_within(each, seconds) for each in waits):

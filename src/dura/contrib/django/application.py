@@ -59,8 +59,15 @@ class ProjectApp(AppWithProjectStore):
     def register(self, task: Any) -> None:
         """Make a task of dura for one of Django, unless it has one."""
         name, options = task.module_path, own_options(task)
-        from_settings = self.follow_settings() | options_in_settings(task_backends[self.alias].options, task)
-        if (known := self._defined.get(name)) is not None:
+        known = self._defined.get(name)
+        if known is not None and known.task.func is task.func:
+            arguments = known.arguments
+        else:
+            arguments = Arguments(task.func, takes_context=task.takes_context)
+        from_settings = self.follow_settings() | options_in_settings(
+            task_backends[self.alias].options, task, has_context=bool(arguments.context)
+        )
+        if known is not None:
             if known.task.func is task.func:
                 if own_options(known.task) != options:
                     raise InvalidTask(
@@ -72,7 +79,6 @@ class ProjectApp(AppWithProjectStore):
             # Its module was loaded again, or a test has changed the settings.
             self.tasks = {key: each for key, each in self.tasks.items() if each.name != name}
             del self._defined[name]
-        arguments = Arguments(task.func, takes_context=task.takes_context)
         if arguments.context and task.takes_context:
             raise InvalidTask(
                 f"{name} takes a context of dura, so it cannot take Django's. Remove takes_context=True."
