@@ -69,7 +69,7 @@ class Cron:
 
     - A task makes the schedule skip while it is queued, running, sleeping, retrying, undoing its steps or
       restarting. So does a task that you have requeued, if it is one of the schedule's last ten tasks.
-    - After a cancellation or a missed deadline, the task counts until its function returns, but for at most
+    - After a cancellation, its timeout or its deadline, the task counts until its function returns, but for at most
       ten seconds. In a supervised process, it counts until the function returns or the process is replaced.
     - A task from `dura schedule PATH run NAME` counts too, but the command itself always spawns a task.
     - A child that the scheduled task does not wait for does not count. Nor does a task of another schedule,

@@ -39,7 +39,7 @@ def _worker_arguments(parser: ArgumentParser) -> None:
     )
     help_text = "processes to spread the workers over, for tasks that compute in Python (default 1)"
     arguments.add(parser, "--processes", "N", help_text, values.count, default=1)
-    help_text = "run the workers in a process that is replaced if it dies, or if a step outlives its timeout"
+    help_text = "run the workers in a process that is replaced if it dies, or if a call outlives its timeout"
     parser.add_argument("--supervise", action="store_true", help=help_text)
     help_text = "also replace a process that has grown beyond this, such as 500M or 2G; implies --supervise"
     arguments.add(parser, "--max-memory", "SIZE", help_text, values.size)

@@ -1,7 +1,7 @@
 """The slots of tasks that were cancelled, or have missed their deadlines, while their functions executed.
 
 Nothing can stop a thread. So if a cancelled task has a slot of a limit, a row in the state namespace `dura.slots` goes on holding that
-slot (see `limits`). The task of a schedule gets such a row too, also at its deadline, which makes a schedule with `overlap="skip"` skip.
+slot (see `limits`). The task of a schedule gets such a row too, also at its deadline or timeout, which makes a schedule with `overlap="skip"` skip.
 The row belongs to the function's call and not to the task, which may be requeued or removed meanwhile.
 
 The worker frees the slot when the function has returned. Any pool frees it when the worker's process has ended, or when the row is ten
