@@ -137,9 +137,12 @@ class Server:
 
     def leads_here(self, driver: psycopg.Connection[Any], *, as_same_user: bool = False) -> bool:
         """Whether a connection was made with the same host, port and database."""
+        return self.is_at(_values(driver.pgconn.info), as_same_user=as_same_user)
+
+    def is_at(self, made: dict[str, Any], *, as_same_user: bool = False) -> bool:
+        """Whether these options of libpq name the same host, port and database."""
         wanted = _values(pq.Conninfo.get_defaults()) | self._options
         wanted.setdefault("dbname", wanted.get("user"))
-        made = _values(driver.pgconn.info)
         keys = ("host", "port", "dbname", "service", *(["user"] * as_same_user))
         # psycopg looks up the address of a host, and tries several hosts one by one.
         keys += ("hostaddr",) * ("hostaddr" in wanted)

@@ -100,6 +100,7 @@ def _unwrap(given: Any) -> sqlite3.Connection:
     if not isinstance(found, sqlite3.Connection):
         raise InvalidValue(
             "using() takes a connection to SQLite: one of sqlite3 or Django, or a Connection or Session of SQLAlchemy, "
+            "or its AsyncConnection or AsyncSession on aiosqlite, "
             f"not {type(found).__module__}.{type(found).__name__}"
         )
     return found

@@ -19,12 +19,19 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any
 
+from dura.store.core.backend import lent_connection
 from dura.store.core.frameworks import is_a
 from dura.store.sqlite.borrowed import is_connected_to, is_writing
 
 
 def has_open_transaction(path: str) -> bool:
-    """Whether the application has begun a transaction on one of the calling thread's connections to the file."""
+    """Whether the application has begun a transaction on one of the calling thread's connections to the file.
+
+    An async session counts too, if this thread opens the store for it.
+    """
+    for lent in _of_sqlalchemy(lent_connection.get()):
+        if is_a(lent, "aiosqlite", "Connection") and lent.in_transaction:
+            return True
     return _any_transaction(path, lambda _: True)
 
 

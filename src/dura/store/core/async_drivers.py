@@ -1,0 +1,39 @@
+"""Waiting inside SQLAlchemy's `run_sync`, where ordinary code runs in a greenlet that can yield to the event loop.
+
+Other coroutines run on the same thread meanwhile, so the caller must hold no lock of `threading`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from sqlalchemy.util import await_only
+
+from dura.store.core.frameworks import driver_connection, sqlalchemy_connection
+
+R = TypeVar("R")
+
+
+def off_loop(function: Callable[[], R]) -> R:
+    """Call a blocking function on another thread."""
+    return await_only(asyncio.to_thread(function))
+
+
+def on_aiosqlite(given: object, function: Callable[[Any], R]) -> R:
+    """Do what `call_on_its_thread` does, for a `Session` or `Connection` on aiosqlite."""
+    connection = sqlalchemy_connection(given)
+    try:
+        return await_only(call_on_its_thread(driver_connection(connection), function))
+    except asyncio.CancelledError:
+        # The function goes on, and nobody learns its result. SQLAlchemy treats its own statements alike.
+        connection.invalidate()
+        raise
+
+
+async def call_on_its_thread(driver: Any, function: Callable[[Any], R]) -> R:
+    """Call a function with the `sqlite3` connection inside one of aiosqlite, which has no public way to do so."""
+    # aiosqlite logs what it is given, and the `repr` of a `partial` would show values.
+    result: R = await driver._execute(lambda: function(driver._conn))  # noqa: SLF001
+    return result
