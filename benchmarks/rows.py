@@ -27,6 +27,7 @@ from benchmarks.systems import (
     PGQUEUER_BATCHES,
     POTATOQ,
     RELEASE,
+    WEB,
     System,
 )
 
@@ -230,6 +231,29 @@ PUBLISHED: Final = (
             "full": {"seconds": 3.0},
         },
         fill=0.75,
+    ),
+    # The ratio of the medians should not exceed 1.1 beside idle workers, and 2 under a backlog.
+    Row(
+        "requests",
+        "A request beside `aworkers`",
+        "requests",
+        (
+            Measure("idle", "seconds", "idle", "alone", "no workers"),
+            Measure("waiting", "seconds", "tasks that wait", "alone", "no workers"),
+            Measure("empty", "seconds", "empty tasks", "alone", "no workers"),
+            Measure("waiting p99", "seconds", "tasks that wait: 99th percentile", "alone p99", "no workers"),
+            Measure("empty p99", "seconds", "empty tasks: 99th percentile", "alone p99", "no workers"),
+            Measure("waiting rate", "rate", "tasks that wait: their rate"),
+            Measure("empty rate", "rate", "empty tasks: their rate"),
+        ),
+        WEB,
+        sized={
+            "tiny": {"turns": 1, "may_run_out": True},
+            "quick": {"may_run_out": False},
+            "full": {"turns": 4},
+        },
+        fill=0.4,
+        published=3,
     ),
     Row("latency", "From spawn to start", "latency", _TIME, ENGINE, (HUEY,)),
     Row("recovery", "Recovery after `kill -9`, `Dura`", "recovery", _TIME, APP, (DBOS_WAL,), timed=False),

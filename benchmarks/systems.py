@@ -47,6 +47,9 @@ ENGINE: Final = System(
 APP: Final = replace(ENGINE, id="app", adapter="dura_app")
 ENGINE_ON_SERVER: Final = replace(ENGINE, id="engine-postgres", pace=6_000, on_server=True)
 APP_ON_SERVER: Final = replace(APP, id="app-postgres", pace=6_000, on_server=True)
+WEB: Final = replace(
+    APP, id="web", requirements=(*APP.requirements, "fastapi==0.168.1", "uvicorn==0.58.0", "uvloop==0.24.0")
+)
 
 RELEASE: Final = System(
     "dura-1.3.0", "dura 1.3.0", "dura_1_3_0", 4_000, ("dura==1.3.0",), ignores_python=True

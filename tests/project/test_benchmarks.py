@@ -24,7 +24,7 @@ PAGE = ROOT / "docs" / "benchmarks.md"
 
 ROWS_OF_EACH_WORKLOAD = (
     ("steps", "async-steps", "waiting"),
-    ("processes", "spawn", "web-spawns"),
+    ("processes", "spawn", "web-spawns", "requests"),
     ("latency", "recovery", "dry-run"),
     ("start", "help"),
     ("claims", "first-screen", "monitor"),
