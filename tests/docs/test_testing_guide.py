@@ -1,4 +1,4 @@
-"""With the set-up that the guide to testing shows, a whole suite runs its tasks at once."""
+"""The set-ups that the guide to testing shows work for a whole suite."""
 
 import subprocess
 import sys
@@ -73,6 +73,23 @@ def test_with_pytest(tmp_path):
         tmp_path, files, "pytest", "--disable-plugin-autoload", "-p", "dura.pytest_plugin"
     )
     assert not (tmp_path / "shop.db").exists()
+
+
+def test_async_recipes_work_one_after_the_other_with_asyncpg(tmp_path, server):
+    if server is None:
+        pytest.skip("test_programs.py runs them with aiosqlite")
+    saved = {block.saved_as: block.text for block in blocks(DOCS / "howto" / "testing.md", "python")}
+    stock = saved["stock.py"].replace(
+        "sqlite+aiosqlite:///stock.db", server.url.replace("://", "+asyncpg://")
+    )
+    assert "asyncpg" in stock
+    files = {
+        "stock.py": stock,
+        "test_first.py": saved["test_stock.py"],
+        "test_second.py": saved["test_stock.py"],
+    }
+    plugins = ("--disable-plugin-autoload", "-p", "dura.pytest_plugin", "-p", "pytest_asyncio.plugin")
+    assert "6 passed" in run(tmp_path, files, "pytest", *plugins)
 
 
 def test_with_django_s_runner(tmp_path):
