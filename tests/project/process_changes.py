@@ -21,6 +21,7 @@ import socket
 import sys
 import threading
 import warnings
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from types import ModuleType
 
@@ -133,7 +134,7 @@ def settings():
 
 def snapshot():
     found = {key: value for name, module in modules.items() for key, value in attributes(name, module)}
-    return found | dict(settings())
+    return found | dict(settings()) | dict(attributes("loop", loop)) | {"type(loop)": type(loop)}
 
 
 def compare(stage):
@@ -181,6 +182,12 @@ def use_dura(address, call):
         with app.workers(2):
             wait()
             compare("working")
+    elif call == "aworkers":
+        block = app.aworkers(2)
+        loop.run_until_complete(block.__aenter__())
+        assert [loop.run_until_complete(handle.aresult(300)) for handle in handles] == [1, 2]
+        compare("working")
+        loop.run_until_complete(block.__aexit__(None, None, None))
     else:
 
         def interrupt():
@@ -208,9 +215,14 @@ if __name__ == "__main__":
     signal.signal(signal.SIGUSR1, compare_and_stop)
     for function in ((atexit, "register"), (os, "register_at_fork"), (sys, "addaudithook")):
         note_calls(*function)
+    loop = asyncio.new_event_loop()
+    if call == "aworkers":  # `aresult` uses the loop's executor, whose thread is the program's own.
+        loop.set_default_executor(ThreadPoolExecutor(1))
+        loop.run_until_complete(asyncio.to_thread(int))
     before = snapshot()
     if call == "tamper":
         tamper()
     else:
         use_dura(address, call)
+    loop.close()
     json.dump(changes, sys.stdout)

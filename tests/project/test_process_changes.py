@@ -40,7 +40,7 @@ def changes(address: object, call: str) -> dict[str, set[str]]:
     return {stage: set(names) for stage, names in json.loads(done.stdout).items()}
 
 
-@pytest.mark.parametrize("call", ["workers", "run"])
+@pytest.mark.parametrize("call", ["workers", "aworkers", "run"])
 def test_the_table_lists_each_change(path, call: str) -> None:
     found = changes(path, call)
     unlisted = {stage: found[stage] - listed(call, stage) for stage in STAGES}

@@ -19,6 +19,7 @@ from dura.app.running.retrying import Retry, cancelled_step_failed
 from dura.app.running.run import TaskRun
 from dura.app.running.variables import current_attempt
 from dura.clock import monotonic
+from dura.current import current, is_on_borrowed_loop
 from dura.records.outcomes import Stored
 from dura.store.operations.events import Wait
 from dura.system.programs import end_with_descendants
@@ -65,7 +66,7 @@ class AsyncAttempt(Attempt):
             if isinstance(raised, Stop) and (self.is_abandoned or not self.run.end.is_failure(raised)):
                 raise
             error = raised.error if isinstance(raised, Carried) else raised
-            if self._interrupted:
+            if _ends_program(raised) or self._interrupted:
                 if isinstance(error, Exception):
                     await self._store(cancelled_step_failed, self.run, self.step, error)
                 return None
@@ -155,7 +156,29 @@ async def without_exit(function: Callable[[], Awaitable[R]]) -> R:
     try:
         return await function()
     except (SystemExit, KeyboardInterrupt) as error:
+        if _ends_program(error):
+            raise asyncio.CancelledError from error
         raise Carried(error) from error
+
+
+def _ends_program(error: BaseException) -> bool:
+    """Whether an exception is meant for the program whose loop the pool has borrowed. The run is then given back.
+
+    That holds for Ctrl-C, which this passes on to the loop, and for the cancellation of all asyncio tasks at the end of `asyncio.run`.
+    """
+    claim = current.get()
+    if claim is None or claim.driver is None or not is_on_borrowed_loop():
+        return False
+    if isinstance(error, KeyboardInterrupt) and threading.current_thread() is threading.main_thread():
+        if not claim.driver.cancelling():
+            claim.driver.cancel()
+            claim.driver.get_loop().call_soon(_raise, error, context=Context())
+        return True
+    return isinstance(error, asyncio.CancelledError) and claim.driver.cancelling() > 0
+
+
+def _raise(error: BaseException) -> None:
+    raise error
 
 
 def _is_async(fn: Callable[..., Any]) -> bool:
