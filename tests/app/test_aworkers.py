@@ -432,3 +432,22 @@ def test_no_pool_starts_in_a_sandbox(sandbox):
             return await job.spawn().aresult()
 
     assert asyncio.run(main()) == 1
+
+
+def test_the_advice_for_an_object_of_another_loop_works(app, path):
+    async def main():
+        loop = asyncio.get_running_loop()
+
+        @app.task(attempts=1)
+        async def waits():
+            answer = loop.create_future()
+            if loop is asyncio.get_running_loop():
+                loop.call_soon(answer.set_result, 1)
+            return await answer
+
+        with app.workers(1), pytest.raises(TaskFailed, match="attached to a different loop"):
+            waits.spawn().result(60)
+        assert "async with app.aworkers():" in str(rows(path, "SELECT failure_reason FROM runs"))
+        assert await finish(app, waits.spawn()) == [1]
+
+    asyncio.run(main())
