@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextvars import copy_context
-from functools import partial
 from importlib import import_module
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
@@ -28,7 +27,7 @@ async def run_in(session: Any, call: Callable[[object], R]) -> R:
         session = session()
     # Under `gather`, one call would otherwise release the savepoint of another, and restore the wrong settings.
     async with _locks.setdefault(id(session), asyncio.Lock()):
-        result: R = await session.run_sync(partial(copy_context().run, call))
+        result: R = await session.run_sync(lambda inner: copy_context().run(call, inner))
     return result
 
 
