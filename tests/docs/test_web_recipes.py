@@ -1,4 +1,4 @@
-"""The recipes for Flask and for a scoped session work with the real libraries."""
+"""The recipes for Flask and for SQLAlchemy work with the real libraries."""
 
 from __future__ import annotations
 
@@ -8,9 +8,11 @@ import pytest
 import sqlalchemy as sa
 from flask import Flask, current_app
 from sqlalchemy import orm
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
 from docs.pages import DOCS, blocks
 from dura import AsyncContext, Context, Dura, GiveUp, Step, TaskFailed
+from support.stores import rows
 
 
 def recipe(name, **names):
@@ -110,3 +112,25 @@ def test_hook_keeps_the_rows_of_failed_work_out_of_later_commits(tmp_path, hooke
         order.spawn().result(timeout=120)
     with database.connect() as connection:
         assert set(connection.scalars(sa.select(Order.number))) == saved
+
+
+async def test_task_and_route_share_an_async_engine(tmp_path):
+    class Order(orm.declarative_base()):
+        __tablename__ = "orders"
+        id = sa.Column(sa.Integer, primary_key=True)
+        shipped = sa.Column(sa.Boolean, default=False)
+
+    app = Dura(tmp_path / "shop.db")
+    database = create_async_engine(f"sqlite+aiosqlite:///{app.path}", connect_args={"timeout": 60})
+    place_order = recipe("place_order", app=app, Order=Order, Session=async_sessionmaker(database))
+    with closing(app.engine):
+        async with database.begin() as connection:
+            await connection.run_sync(Order.metadata.create_all)
+        await place_order(7)
+        with pytest.raises(sa.exc.IntegrityError):
+            await place_order(7)
+        [(task_id,)] = rows(app.path, "SELECT task_id FROM tasks")
+        async with app.aworkers():
+            await app.tasks["ship"].handle(task_id).aresult(60)
+        await database.dispose()
+    assert rows(app.path, "SELECT id, shipped FROM orders") == [(7, True)]
