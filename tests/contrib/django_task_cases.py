@@ -5,6 +5,7 @@ They give `@task` none of dura's options, so that they also run on Django 6.0.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import logging
 import re
@@ -388,6 +389,25 @@ def test_the_settings_let_a_task_cancel_its_children_before_it_undoes(
 ) -> None:
     configure(**options)
     assert order.dura.definition.undo_cancels_children is cancels
+
+
+@task(takes_context=True)
+async def linger(context):
+    await asyncio.sleep(600)
+
+
+def test_a_default_timeout_spares_tasks_with_a_context_of_dura(configure: Callable[..., None]) -> None:
+    configure(defaults={"timeout": "1h"})
+    assert [each.dura.definition.timeout for each in (decline, linger, order)] == [3600, 3600, None]
+    assert checks.run_checks() == []
+    configure(tasks={"site_tests.order": {"timeout": "1h"}})
+    with pytest.raises(InvalidTask, match=r"takes no timeout.*OPTIONS"):
+        order.enqueue()
+
+
+def test_a_task_fails_at_its_timeout(sandbox: Sandbox, configure: Callable[..., None]) -> None:
+    configure(tasks={"site_tests.linger": {"timeout": 0.05, "attempts": 2}})
+    assert [each.exception_class for each in linger.enqueue().errors] == [TimeoutError] * 2
 
 
 def test_tasks_of_the_application_itself_take_the_backends_options(configure: Callable[..., None]) -> None:

@@ -16,8 +16,8 @@ from dura.locks import Lock
 R = TypeVar("R")
 
 _NO_RETRY: Final = (
-    "It is not retried, because an ordinary function cannot be interrupted and may still be executing. "
-    "For retries, make the function async, or give it a context and move the timeout to a Step."
+    "It is not retried, because its thread may still be running. "
+    "For retries, make it async, or give it a context and move the timeout to a Step."
 )
 
 
@@ -70,9 +70,10 @@ class TaskTimeout:
             async with asyncio.timeout(self._seconds_left()) as limit:
                 observer.reset(observed)
                 return await awaitable
-        except TimeoutError as error:
+        except (TimeoutError, asyncio.CancelledError) as error:
+            # asyncio lets the cancellation pass if a library has repeated it.
             if limit.expired():
-                raise TimeoutError(self._message) from error.__cause__ or error.__context__
+                raise TimeoutError(self._message) from error.__cause__ or error
             raise
         finally:
             self._announce(None)
