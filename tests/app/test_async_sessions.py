@@ -6,8 +6,11 @@ import sqlite3
 import threading
 from contextlib import closing
 
-import aiosqlite
 import pytest
+
+pytest.importorskip("aiosqlite")  # The Python under Wine lacks it.
+
+import aiosqlite
 from sqlalchemy import text
 from sqlalchemy.exc import PendingRollbackError
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
