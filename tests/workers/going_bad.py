@@ -111,6 +111,16 @@ def frozen(ctx: Context) -> None:
     ctx.step(Step("match", timeout=2.0), freeze)
 
 
+@app.task(timeout=0.05, crashes=1)
+def overdue() -> None:
+    time.sleep(600)
+
+
+@app.task(timeout=0.05, crashes=1)
+async def blocking() -> None:
+    threading.Event().wait(600)
+
+
 @app.task
 def spill() -> None:
     threading.Thread(target=keep_growing, daemon=True).start()

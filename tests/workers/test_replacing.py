@@ -105,6 +105,16 @@ def test_a_process_whose_step_keeps_the_interpreter_lock_past_its_timeout_is_kil
 
 
 @not_on_macos
+@pytest.mark.parametrize("name", ["overdue", "blocking"])
+def test_a_process_is_replaced_whose_function_outlives_the_timeout_of_its_task(worker, store, name):
+    task = store.spawn_task(name=name, params={}).task_id
+    program = worker("--supervise", "--grace=0")
+    program.wait_for(f"is replaced: the function of task {name} {task} has overrun its time")
+    wait_until(lambda: store.get_task(task).state == "failed")
+    stop(program)
+
+
+@not_on_macos
 @pytest.mark.crash
 def test_a_process_that_is_too_large_hands_back_a_task_after_its_step_at_no_cost(worker, store, ledger, path):
     task = store.spawn_task(name="report", params={}).task_id

@@ -66,8 +66,9 @@ class TaskTimeout:
         self._announce(self._seconds_left())
         # An observed timer would be stored, and would go on while the task is parked.
         observed = observer.set(None)
+        limit = asyncio.timeout(self._seconds_left())
         try:
-            async with asyncio.timeout(self._seconds_left()) as limit:
+            async with limit:
                 observer.reset(observed)
                 return await awaitable
         except (TimeoutError, asyncio.CancelledError) as error:
@@ -90,5 +91,6 @@ def _stack_of(thread: int) -> TracebackType | None:
     """Where a thread is in its task's function, as a traceback."""
     frame, stack = sys._current_frames().get(thread), None  # noqa: SLF001 - a documented function
     while frame is not None and frame.f_globals.get("__name__") != "dura.app.handler":
-        frame, stack = frame.f_back, TracebackType(stack, frame, frame.f_lasti, frame.f_lineno or 0)
+        stack = TracebackType(stack, frame, frame.f_lasti, frame.f_lineno or 0)
+        frame = frame.f_back
     return stack
