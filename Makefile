@@ -14,6 +14,10 @@ ONE_IN ?= 15
 COMMIT ?= $(shell git rev-parse --short HEAD 2>/dev/null || echo none)
 # A list in tests/windows: `all` or `quick`.
 WINDOWS_TESTS ?= all
+# What `make test-borrowed` runs: the tests that depend most on the event loop.
+BORROWED_TESTS ?= $(patsubst %,tests/app/test_%.py,async async_branches awaited_forms conversations ending_on_time \
+    failed_serving_hook gathering kept_times loop_option messages on_exit once races serving_hook shared_commits slow_steps \
+    streams thread_contexts undoing)
 VENV := .venv
 BIN := $(VENV)/bin
 # All targets of one call share the smallest set-up that serves them, so `make -j` never runs two installers at once.
@@ -31,7 +35,7 @@ LEAVING_NO_FILES := tests/support/leaving_no_files.sh
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-rest test-all test-postgres test-hosted test-macos test-windows test-versions lowest postgres check check-all samples suites samples-as-nobody suites-as-nobody static test-root fmt format lint type imports compat test-released test-rolling constraints site images pictures schema ceilings keys soak bench bench-quick clean
+.PHONY: help demo test test-rest test-all test-postgres test-hosted test-borrowed test-macos test-windows test-versions lowest postgres check check-all samples suites samples-as-nobody suites-as-nobody static test-root fmt format lint type imports compat test-released test-rolling constraints site images pictures schema ceilings keys soak bench bench-quick clean
 
 help: ## Show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -60,6 +64,10 @@ test-hosted: postgres ## Run the application tests on a PostgreSQL that is set u
 	    exit 1; \
 	}
 	$(PYTEST) --hosted $(SAMPLE) tests/app $(PART)
+
+test-borrowed: $(STAMP) ## Run tests of async tasks on borrowed loops of asyncio and uvloop, as under `aworkers`
+	$(PYTEST) -n 0 --borrowed-loop=asyncio $(BORROWED_TESTS)
+	$(PYTEST) -n 0 --borrowed-loop=uvloop $(BORROWED_TESTS)
 
 test-macos: $(STAMP) ## Run the core on Linux as if on a Mac: with lock files, without /proc, and with a SQLite that keeps its log
 	@PYTHONPATH="$(CURDIR)/tests/macos" $(PYTEST) -n auto --maxprocesses=$(TEST_PROCESSES) --suite=core
@@ -109,7 +117,7 @@ static: imports format lint type
 # The longest suites begin first. Make would put off a target whose prerequisite has yet to run, hence `-o postgres`.
 suites: postgres
 	@$(BIN)/pytest --collect-only >/dev/null || true
-	$(LEAVING_NO_FILES) $(MAKE) -j2 -o postgres test-rest test-postgres test-hosted test compat TEST_PROCESSES=3
+	$(LEAVING_NO_FILES) $(MAKE) -j2 -o postgres test-rest test-postgres test-hosted test test-borrowed compat TEST_PROCESSES=3
 
 # The judge of the alarms is one test of several minutes, so only `make check-all` runs it.
 samples: postgres

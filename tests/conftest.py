@@ -49,6 +49,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         choices=SUITES,
         help="leave out the files that are not in this suite",
     )
+    parser.addoption(
+        "--borrowed-loop",
+        choices=("asyncio", "uvloop"),
+        help="run async tasks on a borrowed loop of this library, as `aworkers` does",
+    )
     parser.addoption("--one-in", type=int, default=1, metavar="N", help="run every n-th test of each file")
     parser.addoption("--commit", default="", help="decides which tests `--one-in` takes")
     parser.addoption(
@@ -97,6 +102,10 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(Counts(Path(file)))
     if config.getoption("--cpu-time"):
         config.pluginmanager.register(CpuTime(config))
+    if library := config.getoption("--borrowed-loop"):
+        from support.borrowed_loops import BorrowedLoops
+
+        config.pluginmanager.register(BorrowedLoops(library))
     config.pluginmanager.register(Hanging(config))
 
 

@@ -1,0 +1,64 @@
+"""`--borrowed-loop`: runs the tests' async tasks on a loop of asyncio or uvloop that dura has borrowed, as under `aworkers`."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, contextmanager
+from functools import partial, wraps
+
+import pytest
+from anyio.from_thread import start_blocking_portal
+
+from dura import Dura
+from dura.app.declaring import providers
+from dura.app.serving import CONCURRENCY
+from dura.workers.aio.borrowed_loop import borrowing
+from dura.workers.aio.serving_hooks import ServingHooks
+
+
+class BorrowedLoops:
+    """A plugin of pytest."""
+
+    def __init__(self, library):
+        self._library = library
+
+    @pytest.fixture(autouse=True)
+    def _borrowed_loops(self):
+        new_loop = pytest.importorskip(self._library).new_event_loop
+        with pytest.MonkeyPatch.context() as patch, ExitStack() as loans:
+            patch.setattr(Dura, "workers", _through_aworkers(Dura.workers, new_loop))
+            for module in ("spare_loop", "async_runs"):
+                patch.setattr(f"dura.workers.aio.{module}.new_loop", partial(_borrowed, new_loop, loans))
+            yield
+
+
+def _through_aworkers(workers, new_loop):
+    """A `workers` that enters `aworkers` on another thread, since the test's own thread blocks."""
+
+    @wraps(workers)
+    def replacement(app, *args, **options):
+        if providers.of_sandbox():  # There, `aworkers` would start nothing.
+            return workers(app, *args, **options)
+        return _on_thread(app.aworkers(*args, **{"concurrency": CONCURRENCY, **options}), new_loop)
+
+    return replacement
+
+
+@contextmanager
+def _on_thread(block, new_loop):
+    with (
+        start_blocking_portal(backend_options={"loop_factory": new_loop}) as portal,
+        portal.wrap_async_context_manager(block),
+    ):
+        yield
+
+
+def _borrowed(new_loop, loans):
+    """A loop for a sandbox or for `run`, which create their own."""
+
+    async def borrow():
+        loans.enter_context(borrowing())
+
+    loop = new_loop()
+    loop.run_until_complete(borrow())
+    loop.hooks = ServingHooks()
+    return loop
