@@ -47,6 +47,7 @@ class Order(Base):
 
 def connect(address: str, **pooling) -> AsyncEngine:
     if address.startswith("postgresql://"):
+        pooling = pooling or {"pool_size": 15}  # `aworkers` runs ten tasks at once, beside the requests.
         return create_async_engine(make_url(address).set(drivername="postgresql+asyncpg"), **pooling)
     url = URL.create("sqlite+aiosqlite", database=address)
     # SQLite has one writer, and no queue for its lock. With one connection, sessions take turns in the pool.
