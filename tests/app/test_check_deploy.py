@@ -1,6 +1,7 @@
 """What `check_deploy` says of single changes. `tests/deploys` compares it with workers, for generated ones."""
 
 import asyncio
+import gc
 import logging
 import sys
 import threading
@@ -214,11 +215,13 @@ def work_of(function):
         work += 1 + (len(getattr(called, "__self__", ())) if is_bulk else 0)
 
     before = sys.getprofile()
+    gc.disable()  # A collection would add the finalizers of what earlier tests have left.
     sys.setprofile(count)
     try:
         function()
     finally:
         sys.setprofile(before)
+        gc.enable()
     return work
 
 
