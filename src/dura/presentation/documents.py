@@ -36,6 +36,7 @@ from dura.records import (
     TaskDetail,
     TaskPage,
     TaskRow,
+    Waiter,
 )
 from dura.reserved import StateNamespace
 from dura.states import State
@@ -58,6 +59,7 @@ _STORED: Final[dict[type, frozenset[str]]] = {
     StateRow: frozenset({"value"}),
     TaskDetail: frozenset({"params", "result", "retry", "meta"}),
     TaskRow: frozenset({"params"}),
+    Waiter: frozenset({"params"}),
 }
 """Fields that hold JSON text from the store."""
 

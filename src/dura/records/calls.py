@@ -93,6 +93,8 @@ class FailureInfo:
     """The round in which the attempt failed, counted from 1. Each `ctx.restart` begins a new round. Only a monitor's snapshot fills in
     this field.
     """
+    idempotency_key: str | None = field(default=None, compare=False)
+    """The task's idempotency key. Only a monitor's snapshot fills in this field."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -35,9 +35,11 @@ from dura.records.rows import (
     Lease,
     PayloadTemplate,
     Question,
+    SeenTask,
     Sleeper,
     TaskDetail,
     TaskRow,
+    Waiter,
 )
 from dura.records.state import AuditRow, StateRow
 from dura.records.steps import CheckpointRow, FailedCall, ResultForm, StepRetry
@@ -180,7 +182,7 @@ def _changed(rules: Redaction, action: str | None, target: str, is_text: bool, v
 _VALUES: Final[dict[type, dict[str, Hide]]] = {
     Approval: {"params": _json},
     AttemptRow: {"failure_reason": _json, "unfit": _text, "log": _text},
-    AuditRow: {"before": _change, "after": _change, "reason": _text, "value": _audit_entry},
+    AuditRow: {"before": _change, "after": _change, "reason": _text, "value": _audit_entry, "params": _json},
     CheckpointRow: {"value": _outcome},
     Conversation: {"passages": _passages},
     DeferredTasks: {"unfit": _text},
@@ -210,6 +212,7 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     Progress: {"note": _text},
     Question: {"text": _text, "details": _json},
     ScheduleRow: {"paused_reason": _text},
+    SeenTask: {"params": _json},
     Sleeper: {"unfit": _text, "params": _json},
     StateRow: {"value": _state},
     StepRetry: {"reason": _text},
@@ -219,6 +222,7 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
         "result": lambda rules, detail, value: rules.json(value, (detail.task.name,), bare=True),
     },
     TaskRow: {"params": _json, "error": _text},
+    Waiter: {"params": _json},
     WriteFault: {"command": _text},
 }
 """The fields that can hold a secret."""

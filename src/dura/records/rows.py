@@ -213,6 +213,10 @@ class Waiter:
     """If the step waits for several things, what is left of them."""
     rate: RateWait | None = None
     """The step's wait for its turn under a rate, or None."""
+    idempotency_key: str | None = None
+    """The task's idempotency key, or None."""
+    params: str | None = None
+    """The same as `TaskRow.params`. This and the key are None in the waits of a `TaskDetail`."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -364,6 +368,10 @@ class SeenTask:
     name: str
     undo_question: str | None = None
     """If the task asks before undo, the `event_name` of that question. Otherwise None."""
+    idempotency_key: str | None = None
+    """The task's idempotency key, or None."""
+    params: str | None = None
+    """The same as `TaskRow.params`. This and the key are read only for the first 50 tasks of a list."""
 
 
 # --- runs, workers and queues -----------------------------------------------------------------------------------------
@@ -406,6 +414,8 @@ class Lease:
     """The task's current round, from 1."""
     excused: int = 0
     """How many of the `reclaims` were kills during a stop, which are no crashes."""
+    idempotency_key: str | None = None
+    """The task's idempotency key, or None."""
 
     @property
     def fails_at_expiry(self) -> bool:
@@ -458,6 +468,10 @@ class Sleeper:
     """For a debounced task, the spawns that it has merged."""
     round: int = 1
     """The task's current round, from 1."""
+    idempotency_key: str | None = None
+    """The task's idempotency key, or None."""
+    max_attempts: int | None = None
+    """The highest number that `attempt` may reach, or None if there is no limit."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -566,11 +580,15 @@ class Approval:
     """The declared steps that follow the waiting step."""
     question: Question | None = None
     """The `Question`, or None if the run waits for an event of your application."""
+    idempotency_key: str | None = None
+    """The task's idempotency key, or None."""
+    began_at: datetime | None = None
+    """When the wait began. It is None for a wait for an event that dura 2.4.0 or older began."""
 
     @property
     def since(self) -> datetime | None:
-        """When the question was asked. For a wait for an event, it is when the task was spawned."""
-        return self.question.asked_at if self.question else self.enqueued_at
+        """When the wait began, or when the task was spawned if that is not known."""
+        return self.question.asked_at if self.question else self.began_at or self.enqueued_at
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -56,6 +56,12 @@ class AuditRow:
     """True if the target is one task or many tasks. Older entries do not store this, and count as being about tasks if their action is
     in `ON_TASKS`.
     """
+    name: str = ""
+    """The name of the task that `task_id` names. It is empty if there is no such task, or if cleanup has removed it."""
+    idempotency_key: str | None = None
+    """The task's idempotency key, or None."""
+    params: str | None = None
+    """The same as `TaskRow.params`."""
 
     @property
     def task_id(self) -> str | None:

@@ -343,7 +343,7 @@ def _register(
             event_name,
             deadline,
             wanted.question,
-            tx.now if is_sleep or wanted.question else None,
+            tx.now if is_sleep or wanted.question or wanted.kind is WaitKind.EVENT else None,
             wanted.payload_form,
         ),
     )

@@ -6,12 +6,16 @@ import json
 import time
 from collections.abc import Sequence
 from contextlib import closing, suppress
-from typing import Final
+from dataclasses import replace
+from typing import Final, TypeVar
 
+from dura.records import AuditRow, SeenTask, Waiter
 from dura.store.core.connection import Row
 from dura.store.queries.families import LONGEST_PARAMS
-from dura.store.queries.read_transaction import OutOfTimeError, ReadTransaction
+from dura.store.queries.read_transaction import OutOfTimeError, ReadTransaction, name_of
 from dura.stored_json.jsontext import parts
+
+_About = TypeVar("_About", AuditRow, SeenTask, Waiter)
 
 _LONGEST_READ: Final = 2_000_000
 """Parameters of up to this many characters are read whole, to find the short values behind long ones."""
@@ -40,6 +44,27 @@ class ParamsCache:
         if missing := {rowid: run for rowid, run in runs.items() if run not in self._by_run}:
             self._read(tx, missing)
         return [self._by_run.get(runs[row["seq"]]) for row in tasks]
+
+    def named(self, tx: ReadTransaction, records: Sequence[_About]) -> tuple[_About, ...]:
+        """Return the records with the name, key and parameters of their tasks, as far as those still exist."""
+        ids = sorted({each.task_id for each in records if each.task_id and each.task_id.isprintable()})
+        if not ids:
+            return tuple(records)
+        rows = tx.rows(
+            """
+            SELECT t.rowid AS seq, t.task_id, t.last_attempt_run AS run_id, t.task_name, t.idempotency_key
+            FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value
+            """,
+            (json.dumps(ids),),
+        )
+        tasks = {row["task_id"]: (row, text) for row, text in zip(rows, self.of(tx, rows), strict=True)}
+        found = list(records)
+        for place, each in enumerate(records):
+            if each.task_id in tasks:
+                row, text = tasks[each.task_id]
+                key = None if row["idempotency_key"] is None else str(row["idempotency_key"])
+                found[place] = replace(each, name=name_of(row["task_name"]), idempotency_key=key, params=text)
+        return tuple(found)
 
     def _read(self, tx: ReadTransaction, runs: dict[int, tuple[str, str]]) -> None:
         deadline = time.monotonic() + _SECONDS_FOR_LONG

@@ -58,7 +58,7 @@ def _leases(
         SELECT r.run_id, r.task_id, t.task_name AS name, r.queue, r.attempt, t.max_attempts, r.reclaims, t.max_reclaims,
                r.claim_token, COALESCE(r.claimed_by, '') AS worker_id, r.started_at, r.claim_expires_at AS expires_at,
                r.deferrals, r.progress, r.activity, MAX(r.started_at, MIN(r.available_at, :now)) AS held_since, t.rowid AS seq,
-               t.restarts + 1 AS round, r.deaths
+               t.restarts + 1 AS round, t.idempotency_key, r.deaths
         FROM runs r CROSS JOIN tasks t ON t.task_id = r.task_id
         WHERE r.state = 'running' AND {matching} ORDER BY r.claim_expires_at LIMIT :limit
         """,  # noqa: S608 - the conditions bind their values
@@ -138,7 +138,7 @@ def sleepers(
                r.available_at AS due_at, r.wake_event, r.deferrals, r.unfit, {RESUMES_AT}, t.rowid AS seq, {DEBOUNCE},
                t.terminal_at IS NOT NULL OR COALESCE(t.last_attempt_run, '') != r.run_id AS stray, t.restarts + 1 AS round,
                (SELECT w.step_name FROM waits w WHERE w.run_id = r.run_id AND +w.event_name = r.wake_event LIMIT 1)
-                   AS step_name
+                   AS step_name, t.idempotency_key, t.max_attempts
         FROM runs r CROSS JOIN tasks t ON t.task_id = r.task_id
         WHERE r.state = 'sleeping' AND {matching} ORDER BY r.available_at, r.rowid LIMIT :limit
         """,  # noqa: S608 - the conditions bind their values
