@@ -9,7 +9,8 @@ from datetime import datetime
 from typing import Final
 
 from dura.filters import to_line
-from dura.presentation.cells import FAINT, Cell
+from dura.presentation.cells import FAINT, Cell, plain
+from dura.presentation.naming import with_id
 from dura.presentation.problems.problem import text_filter
 from dura.presentation.problems.takeovers import takeovers
 from dura.presentation.text import worker_process
@@ -81,10 +82,10 @@ def _actions(snapshot: Snapshot) -> Iterable[Change]:
 
 
 def _action(entry: AuditRow) -> Cell:
-    """For example `ann@desk cancelled task 1f3a9c02, because paid meanwhile`."""
+    """For example `ann@desk cancelled order ord_17 1f3a9c02, because paid meanwhile`."""
     what = printable(entry.target)
     if entry.task_id is not None:
-        what = f"task {short_id(entry.task_id)}"
+        what = plain(with_id(entry)) if entry.name else f"task {short_id(entry.task_id)}"
     elif entry.total is not None and entry.after != f"changed {entry.total} of {entry.total}":
         many, colon, which = what.partition(": ")
         what = f"{many} ({printable(entry.after or '')}){colon}{which}"

@@ -32,7 +32,7 @@ _POOL_NUMBER: Final = re.compile(r"(.*:[0-9]+:worker_[0-9]+)~(?:[a-z][0-9]+-)?[0
 
 _AWAITED: Final = {
     WaitKind.EVENT: "{}",
-    WaitKind.SLEEP: "its own timer",
+    WaitKind.SLEEP: "the end of its sleep",
     WaitKind.POLL: "its next poll",
     WaitKind.ANSWER: "an answer",
     WaitKind.TASK: "the end of task {}",
@@ -232,6 +232,11 @@ def is_poll(event: str | None) -> bool:
 def undoing(ending: str) -> str:
     """Describe a task that undoes its steps before it ends in this state."""
     return printable(f"undoing its steps, then {ending}")
+
+
+def attempt_of(attempt: int, limit: int | None) -> str:
+    """`attempt 2 of 5`, for a step or a task; `attempt 2` if there is no limit."""
+    return f"attempt {attempt}" if limit is None else f"attempt {attempt} of {limit}"
 
 
 def unfit(why: str) -> str:

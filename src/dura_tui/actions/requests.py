@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, Literal
 
 from dura.actions import request
+from dura.presentation.naming import task_name
 from dura.records import Question, RegisteredTask, Snapshot, Want
 from dura_tui import format as fmt
 
@@ -18,6 +19,10 @@ TITLE_CELLS: Final = 60
 class Target(request.Target):
     """The row under the cursor, as the screen showed it."""
 
+    idempotency_key: str | None = field(default=None, compare=False)
+    params: str | None = field(default=None, compare=False)
+    label: str = field(default="", compare=False)
+    """The task's name as its list shows it. Without one, the name is made of the key and the parameters alone."""
     sleep_cause: str | None = None
     question: Question | None = None
     """What the task asks people there."""
@@ -50,7 +55,7 @@ class Target(request.Target):
     def title(self) -> str:
         """As the screens call it: a task's name and the end of its id, a key with its namespace, a queue, an event."""
         if self.task_id:
-            return f"{_clipped(self.name)} {fmt.short_id(self.task_id)}"
+            return f"{_clipped(self.label or task_name(self))} {fmt.short_id(self.task_id)}"
         if self.namespace is not None:
             return _clipped(self.namespace if self.key is None else f"{self.namespace}/{self.key}")
         if self.schedule is not None:

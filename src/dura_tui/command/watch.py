@@ -30,9 +30,10 @@ from dura.presentation.task.conversation import Transcript
 from dura.presentation.task.detail import awaited_event, summary
 from dura.presentation.task.journal import added, latest_log, log_lines, progress_line
 from dura.presentation.task.steps import failure_of_step, outcome, retry_wait
-from dura.presentation.task.waiting import Awaited, awaited_by
+from dura.presentation.task.waiting import Awaited, awaited_by, cause_cell
 from dura.presentation.text import at, failure, took, topic_of, who_lost, whole_duration
 from dura.records import Progress, TaskDetail, Want
+from dura.reserved import RESERVED
 from dura.states import TERMINAL, State
 from dura.system.terminal import stop_deferred
 from dura.text.display import plural, printable
@@ -204,14 +205,16 @@ def happenings(detail: TaskDetail, now: datetime) -> Iterator[Happening]:
 
 def _sleep(kind: Awaited, detail: TaskDetail) -> Cell:
     task = detail.task
-    cause = cells.cause(task.sleep_cause, task.wake_event, debounced=kind is Awaited.DEBOUNCE)
+    cause = cause_cell(task)
     match kind:
         case Awaited.MESSAGE:
             return (("◐ waits for ", "magenta"), (awaited_event(detail), "cyan"))
-        case Awaited.EVENT | Awaited.SEVERAL | Awaited.LIMIT | Awaited.RATE if task.wake_event:
+        case Awaited.EVENT | Awaited.SEVERAL if (task.wake_event or "").startswith(RESERVED):
+            return (("◐ waits for ", "magenta"), (awaited_event(detail), "cyan"))
+        case Awaited.EVENT | Awaited.LIMIT | Awaited.RATE if task.wake_event:
             return (*cause, (f" on {awaited_event(detail)}", "cyan"))
         case Awaited.STEP_RETRY if task.next_retry:
-            return (*cause, (" for ", ""), *retry_wait(task.next_retry))
+            return (*cause, (" ", ""), *retry_wait(task.next_retry))
         case Awaited.DEBOUNCE if task.debounce:
             return (*cause, (" after ", ""), *pacing.spawns(task.debounce))
         case _:

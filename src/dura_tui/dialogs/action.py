@@ -30,6 +30,7 @@ from textual.widgets import Input, OptionList, TextArea
 from dura.actions.request import Outcome, Request
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.naming import task_name
 from dura.presentation.printing import lines, to_text
 from dura.records import Snapshot, TaskDetail, Want
 from dura_tui import format as fmt
@@ -98,7 +99,9 @@ class ActionDialog(Dialog[bool]):
             if isinstance(subject, Selection)
             else action.title_for(subject).format(self.task_label)
         )
-        self.targets: list[Target] = [subject] if isinstance(subject, Target) else []
+        self.targets: list[Target] = (
+            [replace(subject, label=self.task_label)] if isinstance(subject, Target) else []
+        )
         self.found = self.selection is None
         """Whether all targets are known."""
         self.counted = self.selection is not None or action.counts
@@ -341,13 +344,17 @@ class ActionDialog(Dialog[bool]):
         lines = [cell("This action applies to none of them.", "yellow")]
         if count:
             more = ", the first; there may be more" if self._more else ""
+            named = self.targets[:_NAMED]
             rest = f" and {fmt.number(count - _NAMED)} more" if count > _NAMED else ""
             lines = [
                 (
                     (fmt.plural(count, noun), "bold yellow"),
                     (f"{more}." + f" Type {fmt.number(count)} to go on." * (count > 1), ""),
                 ),
-                cell(", ".join(target.title for target in self.targets[:_NAMED]) + rest, "bright_black"),
+                cell(
+                    ", ".join(replace(each, label=task_name(each, named)).title for each in named) + rest,
+                    "bright_black",
+                ),
             ]
         return [*lines, *_left_out("changed since", self._moved), *_left_out("does not apply", self._unfit)]
 

@@ -14,7 +14,8 @@ from textual.binding import Binding, BindingType
 from textual.widgets import Input, OptionList
 from textual.widgets.option_list import Option
 
-from dura.presentation.lists.tasks import state_cell, task_cell
+from dura.presentation.lists.tasks import state_cell
+from dura.presentation.naming import task_cell
 from dura.presentation.parameters import Differences
 from dura.presentation.printing import to_text
 from dura.presentation.text import json_line

@@ -31,6 +31,8 @@ _FRAME_CELLS: Final = 8
 _KEY_CELLS, _NAME_CELLS, _LEAST_CELLS = 5, 18, 24
 """The widths of the help's columns for a key and its name, and the minimum width for its description."""
 
+_SLEEPS: Final = {"backoff": "retrying", "event": "sleeps: event, answer, children"}
+
 
 class ReadingDialog(Dialog[None]):
     """Lines in a box nearly as large as the screen."""
@@ -139,7 +141,9 @@ def help_lines(
     lines.append(cell(""))
     lines.append(cell("Signs", "bold cyan"))
     signs = [(glyph, cells.STYLES[name], str(name)) for name, glyph in cells.GLYPHS.items()]
-    signs += [(glyph, "magenta", f"sleeps: {name}") for name, glyph in cells.CAUSE_GLYPHS.items()]
+    signs += [
+        (glyph, "magenta", _SLEEPS.get(name, f"sleeps: {name}")) for name, glyph in cells.CAUSE_GLYPHS.items()
+    ]
     lines += [(("  ", ""), (glyph, style), (f"  {word}", "")) for glyph, style, word in signs]
     lines += [
         cell(""),

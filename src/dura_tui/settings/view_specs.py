@@ -165,7 +165,9 @@ VIEW_SPECS: Final = (
         help="who did what to which task, when and why",
         drawn_by="audit:AuditView",
         tables=(AUDIT,),
-        filter=ViewFilter(("actor", "action", "target"), "part of a reason", "actor:ann action:requeue"),
+        filter=ViewFilter(
+            ("actor", "action", "target"), "part of a task or a reason", "actor:ann action:requeue"
+        ),
     ),
     ViewSpec(
         name="schedules",

@@ -5,7 +5,9 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Final
 
+from dura.presentation.cells import plain
 from dura.presentation.lists.audit import AUDIT
+from dura.presentation.naming import with_id
 from dura.presentation.text import audit
 from dura.records import AuditPage, AuditQuery, AuditRow, Condition, TaskQuery, Want
 from dura.text.display import printable
@@ -23,8 +25,8 @@ class AuditView(PagedView[AuditRow, AuditQuery]):
     TABLE = AUDIT
     ORDER = "the latest first"
     ABOUT = (
-        "What operators did with this monitor, the command line, or an engine call that names an actor. On a "
-        "wide screen, CHANGE is the state before and after, or a payload.",
+        "What operators did with this monitor, the command line, or an engine call that names an actor. CHANGE "
+        "is the state before and after, or a payload. On a narrow screen, the reason is in the status line.",
         "enter  the task, or the whole entry of an event",
         "{next-page} {page-back}  older and newer entries",
     )
@@ -67,4 +69,12 @@ class AuditView(PagedView[AuditRow, AuditQuery]):
 
     def describe(self) -> str:
         entry = self.table.record
-        return f"{date_and_time(entry.at)} {audit(entry.value)}" if entry and entry.at else ""
+        if entry is None or entry.at is None:
+            return ""
+        told = audit(entry.value)
+        if entry.name:
+            told = told.replace(entry.target, plain(with_id(entry, self.table.records.values())), 1)
+        # The reason comes first, since a narrow list has no column for it.
+        reason = printable(entry.reason or "")
+        told = f"{date_and_time(entry.at)} {told}"
+        return f"because {reason}  {told.removesuffix(f', because {reason}')}" if reason else told

@@ -10,12 +10,12 @@ from rich.cells import cell_len
 
 from dura.presentation import cells
 from dura.presentation.cells import CAUSE_GLYPHS, FAINT, GLYPHS, STYLES, Cell, cell
-from dura.presentation.lists.tasks import task_cell
+from dura.presentation.naming import task_cell
 from dura.presentation.parameters import Differences
 from dura.presentation.table import CellContext, Column
 from dura.presentation.task.journal import in_list
 from dura.presentation.task.waiting import Awaited, awaited_by
-from dura.presentation.text import roughly_ago
+from dura.presentation.text import attempt_of, roughly_ago
 from dura.records import Snapshot, TaskRow
 from dura.records.reasons import LATE_SECONDS
 from dura.states import State
@@ -85,7 +85,7 @@ def _due_in(task: TaskRow, now: datetime) -> Cell:
 
 
 def _then(task: TaskRow) -> Cell:
-    """For example `retry 3 of 4`, which counts the attempts of the step if a step is tried again."""
+    """For example `attempt 3 of 4`, which counts the attempts of the step if a step is tried again."""
     awaited = awaited_by(task)
     if awaited not in (Awaited.RETRY, Awaited.STEP_RETRY):
         return cell(_THEN.get(awaited, "wait times out"), FAINT)
@@ -94,4 +94,4 @@ def _then(task: TaskRow) -> Cell:
         attempt, limit = retry.failures + 1, retry.attempts
     if attempt == 1 or not limit:
         return cell("retry", FAINT)
-    return cell(f"retry {attempt} of {limit}", "yellow" if attempt >= limit else FAINT)
+    return cell(attempt_of(attempt, limit), "yellow" if attempt >= limit else FAINT)

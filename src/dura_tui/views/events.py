@@ -5,9 +5,10 @@ from __future__ import annotations
 from datetime import datetime
 
 from dura.presentation.lists.events import EVENTS, EventLine, event_lines
+from dura.presentation.naming import label
 from dura.presentation.text import awaited
 from dura.records import AwaitedEvent, EventRow, Waiter
-from dura.text.display import printable, short_id
+from dura.text.display import printable
 from dura_tui.views.filtered import FilteredView
 from dura_tui.views.view import View
 from dura_tui.widgets.text_view import json_view
@@ -50,9 +51,7 @@ class EventsView(FilteredView[EventLine]):
     def describe(self) -> str:
         line = self.table.record
         if isinstance(line, Waiter):
-            return printable(
-                f"{line.name}  {short_id(line.task_id)}  step {line.step_name}  event {line.event_name}"
-            )
+            return printable(f"{label(line)}  step {line.step_name}  event {line.event_name}")
         return "" if line is None else f"event {_name(line)}"
 
 

@@ -13,7 +13,7 @@ from dura.presentation import summary
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.changes import Change, changes
 from dura.presentation.lists.queues import NAMES, NameTotal
-from dura.presentation.lists.tasks import label
+from dura.presentation.naming import label
 from dura.presentation.parameters import Differences
 from dura.presentation.printing import lines, to_text
 from dura.presentation.table import CellContext, Column

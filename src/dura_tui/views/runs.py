@@ -9,7 +9,7 @@ from rich.text import Text
 from dura.presentation.cells import FAINT, plain
 from dura.presentation.lists.questions import heading
 from dura.presentation.lists.runs import APPROVALS, LEASES, SLEEPING
-from dura.presentation.lists.tasks import label
+from dura.presentation.naming import label
 from dura.presentation.text import at_least
 from dura.records import Approval, Lease, Sleeper, Want
 from dura.states import State
@@ -61,7 +61,7 @@ class SleepingView(FilteredView[Sleeper]):
     NOUN = "run"
     ALL = "sleeping runs"
     ABOUT = (
-        "Sleeping runs, the one that is due first at the top. {wake} ends a delay, a backoff or a deferral. "
+        "Sleeping runs, the one that is due first at the top. {wake} ends a delay, the pause before a retry, or a deferral. "
         "A wait ends with its event ({emit-event}) or at its deadline, a sleep by itself.",
     )
 

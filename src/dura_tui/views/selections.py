@@ -142,6 +142,8 @@ def failed_in_group(group: FailureGroup, where: tuple[Condition, ...] = ()) -> S
                 task_id=task.task_id,
                 run_id=task.run_id,
                 name=task.name,
+                idempotency_key=task.idempotency_key,
+                params=task.params,
                 state=State.SLEEPING if task.undo_question else State.FAILED,
                 undo_question=task.undo_question,
             )

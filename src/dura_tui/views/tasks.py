@@ -6,7 +6,8 @@ from datetime import datetime
 from typing import Final
 
 from dura.presentation.cells import FAINT, plain
-from dura.presentation.lists.tasks import AGE_ORDERS, TASKS, task_cell, tasks_with
+from dura.presentation.lists.tasks import AGE_ORDERS, TASKS, tasks_with
+from dura.presentation.naming import task_cell
 from dura.presentation.parameters import Differences
 from dura.presentation.table import CellContext
 from dura.presentation.task.steps import retry_wait

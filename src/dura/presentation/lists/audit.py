@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.naming import task_cell
+from dura.presentation.parameters import differences_in
 from dura.presentation.table import CellContext, Column, Table, latest_first, text
 from dura.presentation.text import at
 from dura.records import AuditQuery, AuditRow, Want
@@ -24,6 +26,10 @@ def _action(entry: AuditRow, _: CellContext) -> Cell:
 
 
 def _target(entry: AuditRow, context: CellContext) -> Cell:
+    if entry.name and not context.full_ids:
+        named = task_cell(entry, differences_in(context, AUDIT.records))
+        # The last piece is cut in its middle. With an empty one, a narrow column loses the id and keeps the name.
+        return (*named, (f" {context.id(entry.target)}", FAINT), ("", ""))
     if entry.task_id is not None:
         return cell(f"task {context.id(entry.target)}")
     if entry.action.endswith("-schedule"):
@@ -57,8 +63,8 @@ AUDIT: Final[Table[AuditRow]] = Table(
         ),
         Column("ACTION", 11, _action, sort="action", sort_key="action"),
         Column("TARGET", 0, _target, middle=True, sort="target", sort_key="target"),
-        Column("CHANGE", 0, _change, min_width=100),
+        Column("CHANGE", 0, _change, min_width=70),
         text("ACTOR", "actor", 0, min_width=60, sort="actor"),
-        text("REASON", "reason", 0, FAINT, min_width=70, sort="reason"),
+        text("REASON", "reason", 0, FAINT, min_width=100, always_printed=True, sort="reason"),
     ),
 )

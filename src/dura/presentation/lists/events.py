@@ -7,6 +7,7 @@ from typing import Final
 
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.naming import with_id
 from dura.presentation.table import CellContext, Column, Table, free_text, latest_first
 from dura.presentation.task.steps import answer_in
 from dura.presentation.text import ago, json_line, value_line
@@ -45,6 +46,8 @@ def _event(line: EventLine, context: CellContext) -> Cell:
 
 
 def _waiter(waiter: Waiter, context: CellContext) -> Cell:
+    if not context.full_ids:
+        return with_id(waiter)
     return ((printable(waiter.name), ""), (f" {context.id(waiter.task_id)}", FAINT))
 
 

@@ -8,6 +8,8 @@ from typing import Final
 
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.lists.runs import details_cell, expiry_cell
+from dura.presentation.naming import task_cell
+from dura.presentation.parameters import differences_in
 from dura.presentation.table import CellContext, Column, Table, task_id, text
 from dura.presentation.text import ago, countdown
 from dura.records import Approval, Question, Want
@@ -40,6 +42,11 @@ def _text(row: Approval, _: CellContext) -> Cell:
     return cell(folded(row.question.text), "bold")
 
 
+def _task(row: Approval, context: CellContext) -> Cell:
+    named = task_cell(row, differences_in(context, QUESTIONS.records))
+    return named[:1] if context.full_ids else named
+
+
 def _asked(row: Approval, context: CellContext) -> Cell:
     assert row.question is not None
     return cell(ago(row.question.asked_at, context.now), FAINT)
@@ -64,7 +71,7 @@ QUESTIONS: Final[Table[Approval]] = Table(
         Column("ASKED", 7, _asked, min_width=30, right=True),
         Column("EXPIRES IN", 11, expiry_cell, min_width=40),
         text("FOR", "question.to", 14, min_width=50),
-        text("TASK", "name", min_width=80, named=True),
+        Column("TASK", 0, _task, min_width=80, named=True),
         text("STEP", "step_name", 14, min_width=100),
         Column("DETAILS", 0, details_cell, min_width=120),
     ),

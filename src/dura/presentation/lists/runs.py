@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import lru_cache
 from typing import Final
 
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.naming import task_cell
 from dura.presentation.parameters import differences_in
 from dura.presentation.table import (
     CellContext,
@@ -23,8 +25,11 @@ from dura.presentation.task import pacing
 from dura.presentation.task.attempts import run_number
 from dura.presentation.task.journal import percent
 from dura.presentation.task.steps import in_progress, retry_wait
-from dura.presentation.task.waiting import Awaited, awaited_by
+from dura.presentation.task.waiting import Awaited, awaited_by, cause_cell
 from dura.presentation.text import (
+    ago,
+    at_most,
+    attempt_of,
     awaited,
     countdown,
     details,
@@ -49,9 +54,9 @@ def _task(lease: Lease, context: CellContext) -> Cell:
     if lease.task_id in _hung_tasks(context):
         step = cell(f"hangs in {cells.plain(step)}" if step else "hangs", "bold red")
     # The parameter comes last, so that a narrow screen cuts it and not the step.
-    params = differences_in(context, LEASES.records).suffix(lease)
+    name, *params = task_cell(lease, differences_in(context, LEASES.records))
     gap = ((" ", ""),) if params and (done or step) else ()
-    return ((printable(lease.name), ""), *done, *((("  ", ""), *step) if step else ()), *gap, *params)
+    return (name, *done, *((("  ", ""), *step) if step else ()), *gap, *params)
 
 
 @lru_cache(1)
@@ -140,12 +145,11 @@ def _due_in(sleeper: Sleeper, context: CellContext) -> Cell:
 
 
 def _sleeping_task(sleeper: Sleeper, context: CellContext) -> Cell:
-    params = differences_in(context, SLEEPING.records).suffix(sleeper, beside=sleeper.event_name)
-    return ((printable(sleeper.name), ""), *params)
+    return task_cell(sleeper, differences_in(context, SLEEPING.records))
 
 
-def _cause(sleeper: Sleeper, _: CellContext) -> Cell:
-    return cells.cause(sleeper.cause, sleeper.event_name, debounced=awaited_by(sleeper) is Awaited.DEBOUNCE)
+def _cause(sleeper: Sleeper, context: CellContext) -> Cell:
+    return cause_cell(sleeper, piped=context.full_ids)
 
 
 def _waits_for(sleeper: Sleeper, context: CellContext) -> Cell:
@@ -171,6 +175,8 @@ def _what_wakes(sleeper: Sleeper) -> Cell:
             return retry_wait(sleeper.next_retry)
         case Awaited.RETRY if sleeper.resumes:
             return cell("its time to go on")
+        case Awaited.RETRY if sleeper.round == 1:
+            return cell(attempt_of(sleeper.attempt, sleeper.max_attempts))
         case Awaited.RETRY:
             return cell(f"{run_number(sleeper.attempt, sleeper.round)}, after a failure")
         case Awaited.START:
@@ -180,8 +186,10 @@ def _what_wakes(sleeper: Sleeper) -> Cell:
         case Awaited.HANDLER:
             times = plural(sleeper.deferrals, "time")
             return cell(f"a worker with a handler for it; deferred {times}", "yellow")
-        case Awaited.TIMER | Awaited.POLL:
-            return ((awaited(sleeper.event_name) if sleeper.event_name else "its own timer", ""), step)
+        case Awaited.TIMER | Awaited.POLL if sleeper.event_name:
+            return ((awaited(sleeper.event_name), ""), step)
+        case Awaited.TIMER:
+            return cell(f"the end of {printable(sleeper.step_name or 'its sleep')}")
         case _:
             return ((awaited(sleeper.event_name or "?", sleeper.question, sleeper.remaining), "cyan"), step)
 
@@ -192,10 +200,10 @@ SLEEPING: Final[Table[Sleeper]] = Table(
     parts=("sleepers",),
     records=lambda snapshot: snapshot.sleepers,
     key=lambda row: row.run_id,
-    empty="Nothing sleeps: no delay, backoff, wait or sleep is pending.",
+    empty="Nothing sleeps: no delay, retry, wait or sleep is pending.",
     columns=(
         Column("DUE IN", 12, _due_in, sort="due", sort_key="due_at"),
-        Column("CAUSE", 10, _cause, sort="cause", sort_key="cause"),
+        Column("CAUSE", 10, _cause, sort="cause", sort_key=lambda row: cells.plain(cause_cell(row))[2:]),
         Column("TASK", 0, _sleeping_task, min_width=50, named=True, sort="name", sort_key="name"),
         task_id(100),
         text("QUEUE", "queue", 14, min_width=120, sort="queue"),
@@ -244,10 +252,11 @@ def _question_or_event(approval: Approval, _: CellContext) -> Cell:
 
 
 def _waiting_task(approval: Approval, context: CellContext) -> Cell:
-    """A question says itself what it is about, and needs the room."""
-    differences = differences_in(context, APPROVALS.records)
-    params = () if approval.question else differences.suffix(approval, beside=approval.event_name)
-    return ((printable(approval.name), ""), *params)
+    return task_cell(approval, differences_in(context, APPROVALS.records))
+
+
+def _waited(approval: Approval, context: CellContext) -> Cell:
+    return cell(at_most(ago(approval.since, context.now), approval.began_at is not None), FAINT)
 
 
 def _want_approvals(limit: int, where: tuple[Condition, ...]) -> Want:
@@ -278,7 +287,7 @@ APPROVALS: Final[Table[Approval]] = Table(
         task_id(100),
         text("STEP", "step_name", 14, min_width=90, sort="step"),
         text("QUEUE", "queue", 12, min_width=140, sort="queue"),
-        age("AGE", "since", min_width=48, sort="age"),
+        replace(age("AGE", "since", min_width=48, sort="age"), cell=_waited, width=8),
         Column("PARAMS", 0, details_cell, min_width=150),
     ),
 )

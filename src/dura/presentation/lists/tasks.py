@@ -2,23 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
 from dura.presentation import cells
 from dura.presentation.cells import FAINT, Cell, cell
-from dura.presentation.parameters import Differences, Listed, differences_in, is_told_by
+from dura.presentation.naming import label, task_cell  # noqa: F401
+from dura.presentation.parameters import Differences, differences_in
 from dura.presentation.table import CellContext, Column, Table, age, count, task_id, text
 from dura.presentation.task.journal import in_list
 from dura.presentation.task.steps import retry_wait
 from dura.presentation.task.waiting import Awaited, awaited_by
 from dura.presentation.text import NOTHING, compact, roughly_ago
-from dura.records import Approval, Lease, Sleeper, Snapshot, TaskQuery, TaskRow, Want
-from dura.reserved import is_schedule_key
+from dura.records import Snapshot, TaskQuery, TaskRow, Want
+from dura.reserved import WaitKind, wait_target
 from dura.states import State
-from dura.text.display import plural, printable, short_id
+from dura.text.display import plural, printable
 
 AGE_ORDERS: Final = {"age": "newest", "-age": "oldest"}
 """The store's names for the two orders that people also call by the column AGE."""
@@ -28,9 +29,6 @@ MIN_ID_PART: Final = 4
 
 MAX_CANDIDATES: Final = 10
 """How many tasks are listed if a part of an id names several."""
-
-_SHORT_KEY: Final = 16
-"""A key of up to this many characters comes before the parameters."""
 
 
 def ambiguous_id(part: str, found: Sequence[TaskRow]) -> str:
@@ -77,6 +75,10 @@ def next_cell(task: TaskRow, context: CellContext) -> Cell:
             return cell("queue paused", "yellow")
         case Awaited.WORKER:
             return cell("queue's limit") if task.queue in context.full_queues else cell("a worker", FAINT)
+        case Awaited.EVENT if (kind := wait_target(task.wake_event or "").kind) is not WaitKind.EVENT:
+            return _countdown(
+                task, now, "timeout in {}", "an answer" if kind is WaitKind.ANSWER else "another task"
+            )
         case Awaited.LIMIT:
             return cell("its limit")
         case Awaited.SEVERAL if left := task.remaining:
@@ -94,39 +96,6 @@ def state_cell(task: TaskRow) -> Cell:
     """The state; a failure that was acknowledged is faint, and has a tick."""
     state = cells.task_state(task)
     return cell(f"{cells.plain(state)} ✓", FAINT) if task.acknowledged else state
-
-
-def label(row: TaskRow | Lease | Sleeper | Approval, listed: Iterable[Listed]) -> str:
-    """A task for the status line: its name, what tells it from the other listed tasks, and its short id."""
-    differences = Differences(each for each in listed if each.name == row.name)
-    return f"{printable(row.name)}{cells.plain(differences.suffix(row))}  {short_id(row.task_id)}"
-
-
-def task_cell(task: TaskRow, differences: Differences, *, whole_key: bool = False) -> Cell:
-    """The name, the key under which the application knows the task, and the parameters that tell it from others.
-
-    Args:
-        task: The task.
-        differences: Those of the list.
-        whole_key: Whether the key of a schedule's task is spelled out. Otherwise `scheduled` stands for it, unless
-            parameters tell the task apart.
-    """
-    name, key, differ = (
-        printable(task.name),
-        printable(task.idempotency_key or ""),
-        differences.tell_apart(task),
-    )
-    if not whole_key and is_schedule_key(key):
-        values = differences.cell(task) if differ else ()
-        return ((name, ""), (" ", ""), *(values or cell("scheduled", FAINT)), ("", ""))
-    shown_key = cell(f" {key}", FAINT) if key else ()
-    params = differences.cell(task) if differ or not key else ()
-    if not params or is_told_by(key, params):
-        return ((name, ""), *shown_key)
-    if len(key) > _SHORT_KEY:
-        return ((name, ""), (" ", ""), *params, *shown_key)
-    # The last piece is cut in its middle, which would join parts of two values.
-    return ((name, ""), *shown_key, (" ", ""), *params, ("", ""))
 
 
 def _countdown(task: TaskRow, now: datetime, words: str, without_time: str) -> Cell:

@@ -1,13 +1,16 @@
-"""What a task waits for. The lists, the task's page and `dura-tui watch` share this decision, and choose only their words."""
+"""What a task waits for. The lists, the task's page and `dura-tui watch` share this decision, and the word for its cause."""
 
 from __future__ import annotations
 
 from enum import Enum, auto
 from typing import Final
 
+from dura.presentation.cells import CAUSE_GLYPHS, GLYPHS, LIMITED, Cell, cell
+from dura.presentation.text import shown_cause
 from dura.records import Sleeper, TaskRow
 from dura.reserved import WaitKind, wait_target
 from dura.states import SleepCause, State
+from dura.text.display import printable
 
 
 class Awaited(Enum):
@@ -53,6 +56,22 @@ _BY_CAUSE: Final[dict[str | None, Awaited]] = {
     SleepCause.DEFERRED: Awaited.HANDLER,
 }
 
+_OWN_EVENTS: Final = {
+    WaitKind.ANSWER: "answer",
+    WaitKind.CHILDREN: "children",
+    WaitKind.TASK: "task",
+    WaitKind.SEVERAL: "several",
+}
+"""The causes that are stored as `event`, although nobody can emit that event."""
+
+_GLYPHS: Final[dict[str, str]] = CAUSE_GLYPHS | {
+    WaitKind.LIMIT: LIMITED,
+    WaitKind.RATE: LIMITED,
+    WaitKind.MESSAGE: CAUSE_GLYPHS[SleepCause.EVENT],
+    "debounce": CAUSE_GLYPHS[SleepCause.DELAY],
+    "asleep": GLYPHS[State.SLEEPING],
+}
+
 
 def awaited_by(row: TaskRow | Sleeper) -> Awaited:
     """Return what a task or a sleeping run waits for."""
@@ -74,3 +93,22 @@ def awaited_by(row: TaskRow | Sleeper) -> Awaited:
     if cause == SleepCause.DELAY and row.debounce is not None and row.debounce.key is not None:
         return Awaited.DEBOUNCE
     return _BY_CAUSE.get(cause, Awaited.TIMER)
+
+
+def cause_cell(row: TaskRow | Sleeper, *, piped: bool = False) -> Cell:
+    """Why a run sleeps, by glyph and word, for example `◆ answer`. In a pipe, scripts find the stored `event` and `backoff`."""
+    stored, event = (
+        (row.cause, row.event_name) if isinstance(row, Sleeper) else (row.sleep_cause, row.wake_event)
+    )
+    word = "debounce" if awaited_by(row) is Awaited.DEBOUNCE else shown_cause(stored, event) or "asleep"
+    glyph = _GLYPHS.get(word, "·")
+    if word == SleepCause.BACKOFF and not piped:
+        word = "retrying"
+    elif word == SleepCause.EVENT and not piped:
+        is_uniform = row.remaining is not None and row.remaining.kind in _OWN_EVENTS.values()
+        word = (
+            row.remaining.kind
+            if row.remaining and is_uniform
+            else _OWN_EVENTS.get(wait_target(event or "").kind, word)
+        )
+    return cell(f"{glyph} {printable(word)}", "yellow" if word == SleepCause.DEFERRED else "magenta")

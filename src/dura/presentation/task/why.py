@@ -10,7 +10,7 @@ from typing import Final
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.task import pacing
 from dura.presentation.task.steps import givable_steps
-from dura.presentation.text import ago, countdown, worker_process
+from dura.presentation.text import ago, attempt_of, countdown, worker_process
 from dura.records import Cause, Reason, ResultForm, StackFrame, TaskDetail
 from dura.records.constants import MOST_UNREAD, UNFIT_PAYLOAD
 from dura.reserved import UNDO_QUESTION
@@ -348,7 +348,7 @@ def attempt_of(reason: Reason) -> str:
     """For example `, attempt 3 of 12`; empty for the first."""
     step = reason.step
     return (
-        f", attempt {step.attempt} of {step.attempts}"
+        f", {attempt_of(step.attempt or 1, step.attempts)}"
         if step and step.attempts and (step.attempt or 1) > 1
         else ""
     )

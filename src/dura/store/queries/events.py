@@ -17,6 +17,7 @@ from dura.records import Approval, AwaitedEvent, Condition, EventRow, PayloadTem
 from dura.reserved import RESERVED, RESERVED_END
 from dura.store.operations.payloads import EXPECTED_FORMS
 from dura.store.queries.conditions import PARKED, matches
+from dura.store.queries.list_params import ParamsCache
 from dura.store.queries.questions import Wait, open_questions, question_in
 from dura.store.queries.read_transaction import (
     LAST_CHARACTER,
@@ -68,19 +69,21 @@ def event(tx: ReadTransaction, name: str) -> EventRow | None:
 # --- waiting runs -----------------------------------------------------------------------------------------------------
 
 
-def awaited_events(tx: ReadTransaction, limit: int, part: str | None) -> tuple[AwaitedEvent, ...]:
+def awaited_events(
+    tx: ReadTransaction, limit: int, part: str | None, params: ParamsCache
+) -> tuple[AwaitedEvent, ...]:
     """Return events that runs sleep on and whose names contain `part`, the soonest timeout first, those without one last."""
     waiting, _ = _waiting_runs(tx, part)
     soonest: dict[str, str] = {}
     for (_, name), timeout in waiting.items():
         soonest[name] = min(soonest.get(name, FOREVER), timeout)
     names = sorted(soonest, key=lambda name: (soonest[name], name))[:limit]
-    return _awaited(tx, names)
+    return _awaited(tx, names, params)
 
 
-def awaited_event(tx: ReadTransaction, name: str) -> AwaitedEvent | None:
+def awaited_event(tx: ReadTransaction, name: str, params: ParamsCache) -> AwaitedEvent | None:
     """Return which runs wait for the event with exactly this name; None if none does."""
-    return None if name.startswith(RESERVED) else next(iter(_awaited(tx, [name])), None)
+    return None if name.startswith(RESERVED) else next(iter(_awaited(tx, [name], params)), None)
 
 
 def event_forms(tx: ReadTransaction, name: str) -> tuple[ResultForm, ...]:
@@ -93,7 +96,7 @@ def event_forms(tx: ReadTransaction, name: str) -> tuple[ResultForm, ...]:
     return tuple(sorted(found, key=lambda each: each.form))
 
 
-def _awaited(tx: ReadTransaction, names: Sequence[str]) -> tuple[AwaitedEvent, ...]:
+def _awaited(tx: ReadTransaction, names: Sequence[str], params: ParamsCache) -> tuple[AwaitedEvent, ...]:
     rows = tx.rows_for_each(
         f"""
         SELECT w.run_id, w.task_id, t.task_name AS name, w.step_name, w.event_name, w.timeout_at
@@ -103,7 +106,8 @@ def _awaited(tx: ReadTransaction, names: Sequence[str]) -> tuple[AwaitedEvent, .
         """,  # noqa: S608 - a constant
         [(name, _MOST_WAITERS, _WAITERS_SHOWN) for name in names],
     )
-    by_event = groupby((record(Waiter, row, waiting=True) for row in rows), lambda waiter: waiter.event_name)
+    found = params.named(tx, [record(Waiter, row, waiting=True) for row in rows])
+    by_event = groupby(found, lambda waiter: waiter.event_name)
     return tuple(_with_count(tx, name, tuple(waiters)) for name, waiters in by_event)
 
 
@@ -163,7 +167,8 @@ def _approvals(
     rows = tx.rows(
         f"""
         SELECT r.run_id, r.task_id, t.task_name AS name, r.queue, r.attempt, t.enqueue_at AS enqueued_at, w.step_name,
-               w.event_name, w.timeout_at, w.question, w.asked_at, substr(t.params, 1, :length) AS params, t.steps
+               w.event_name, w.timeout_at, w.question, w.asked_at, substr(t.params, 1, :length) AS params, t.steps,
+               t.idempotency_key, w.asked_at AS began_at
         FROM json_each(:waits) pick CROSS JOIN runs r ON r.run_id = json_extract(pick.value, '$[0]')
         CROSS JOIN waits w ON w.run_id = r.run_id AND +w.event_name = json_extract(pick.value, '$[1]')
         CROSS JOIN tasks t ON t.task_id = r.task_id WHERE {matching} LIMIT :limit

@@ -82,13 +82,13 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, caches: Caches
     if want.retrying:
         read("retrying", retrying_tasks)
     if want.awaited:
-        read("awaited", awaited_events, want.awaited, want.events_like)
+        read("awaited", awaited_events, want.awaited, want.events_like, caches.params)
     if want.events:
         read("events", events, want.events, want.events_like)
     if want.event is not None:
         with tx.part("event"):
             parts["event"] = event(tx, want.event)
-            parts["event_waits"] = awaited_event(tx, want.event)
+            parts["event_waits"] = awaited_event(tx, want.event, caches.params)
             parts["event_forms"] = event_forms(tx, want.event)
     if want.waiting or want.approvals:
         read("waiting", count_waiting)
@@ -183,7 +183,7 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, caches: Caches
     if want.audit:
         read("audit", audit, want.audit)
     if want.audit_query is not None:
-        read("audit_page", audit_page, want.audit_query)
+        read("audit_page", audit_page, want.audit_query, caches.params)
     if want.find is not None:
         read("found", find_tasks, want.find, want.found, caches, by_key=True)
     if want.known:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import closing
 from typing import Any, Final
 
@@ -10,6 +11,8 @@ from dura.ids import SHORT_ID_LENGTH, pasted_id
 from dura.records import ON_TASKS, AuditPage, AuditQuery, AuditRow, Condition, NamespaceRow, StateRow
 from dura.reserved import RESERVED, RESERVED_END, StateNamespace
 from dura.store.core.connection import Row
+from dura.store.queries.conditions import matches
+from dura.store.queries.list_params import ParamsCache
 from dura.store.queries.read_transaction import (
     LIST_VALUE_LIMIT,
     OutOfTimeError,
@@ -128,7 +131,7 @@ def _state_row(row: Row) -> StateRow:
 # --- the audit by page ------------------------------------------------------------------------------------------------
 
 
-def audit_page(tx: ReadTransaction, query: AuditQuery) -> AuditPage:
+def audit_page(tx: ReadTransaction, query: AuditQuery, params: ParamsCache) -> AuditPage:
     """Return a page of audit entries; a search that runs out of time ends there, and the next page continues.
 
     Raises:
@@ -156,7 +159,11 @@ def audit_page(tx: ReadTransaction, query: AuditQuery) -> AuditPage:
         try:
             for row in rows:
                 entry = _audit_row(row)
-                if all(_matches(tx, entry, condition) != condition.negated for condition in conditions):
+                if all(
+                    (_matches(tx, entry, each) or (each in query.where and _names_target(tx, entry, each)))
+                    != each.negated
+                    for each in conditions
+                ):
                     if len(entries) == limit:
                         break
                     entries.append(entry)
@@ -165,7 +172,8 @@ def audit_page(tx: ReadTransaction, query: AuditQuery) -> AuditPage:
                 next_page = None
         except OutOfTimeError:
             pass
-    return AuditPage(query=query, entries=tuple(entries), next_page=next_page)
+    with tx.completely():  # A search may have used up the time.
+        return AuditPage(query=query, entries=params.named(tx, entries), next_page=next_page)
 
 
 def _audit_row(row: Row) -> AuditRow:
@@ -204,6 +212,22 @@ def _matches(tx: ReadTransaction, entry: AuditRow, condition: Condition) -> bool
     if condition.field == "target":
         parts |= {part for part in map(pasted_id, parts) if len(part) >= SHORT_ID_LENGTH}
     return any(contains(text, part, wildcard=True) for text in texts for part in parts)
+
+
+def _names_target(tx: ReadTransaction, entry: AuditRow, condition: Condition) -> bool:
+    """Whether the free text of a filter finds what was acted on. It finds a task as it does in the list of tasks."""
+    if condition.field != "text":
+        return False
+    targets = [entry.target] if entry.total is None else _changed_targets(tx, entry.key)
+    if not entry.on_task:
+        return any(contains(target, part, wildcard=True) for target in targets for part in condition.values)
+    matching, values = matches(tx, [Condition(field="text", values=condition.values)])
+    with tx.completely():
+        found = tx.first(
+            f"SELECT 1 FROM json_each(:ids) pick CROSS JOIN tasks t ON t.task_id = pick.value WHERE {matching} LIMIT 1",  # noqa: S608 - the conditions bind their values
+            values | {"ids": json.dumps([each for each in targets if each.isprintable()])},
+        )
+    return found is not None
 
 
 def _changed_targets(tx: ReadTransaction, entry: str) -> list[str]:
