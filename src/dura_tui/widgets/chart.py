@@ -15,6 +15,7 @@ from dura.presentation.summary import settled, settled_counts
 from dura.presentation.text import rate
 from dura.records import Throughput
 from dura.records.requests import Period
+from dura.text.durations import duration
 from dura_tui.widgets.titled_table import rule
 
 PERIODS: Final[dict[Period, str]] = {"10m": "10 minutes", "1h": "1 hour", "24h": "24 hours"}
@@ -26,6 +27,11 @@ _LABEL: Final = 13
 """Cells before the bars."""
 
 _SMALL_BARS: Final = 10
+
+_LEAST_FOR_RATE: Final = 10
+"""While the highest bar stands for fewer tasks, the scale shows counts."""
+
+_LEGEND: Final = {"green": "done", "red": "failed", "yellow": "some failed"}
 
 
 def has_bars(throughput: Throughput | None) -> bool:
@@ -85,15 +91,32 @@ def _with_axes(throughput: Throughput, period: Period, width: int, height: int) 
     for place, bar in enumerate(bars):
         part = 1 - place / len(bars)
         is_marked = place == 0 or (len(bars) >= 4 and place == len(bars) // 2)
-        label = f"{rate(peak * part * unit_seconds / seconds)}/{unit} ┤" if is_marked and peak else "│"
+        label = "│"
+        if is_marked and peak >= _LEAST_FOR_RATE:
+            label = f"{rate(peak * part * unit_seconds / seconds)}/{unit} ┤"
+        elif place == 0 and peak:
+            label = f"{peak} in {duration(seconds).removesuffix(' 00s').removesuffix(' 00m')} ┤"
         lines.append(((label.rjust(_LABEL), FAINT), *bar))
-    lines.append((("0 └".rjust(_LABEL) + "─" * shown, FAINT),))
+    lines.append((("0 └".rjust(_LABEL), FAINT), *_axis(bars, shown)))
     times = f"{PERIODS[period]} ago"
     if shown >= 3 * len(times):
         half = f"{_HALVES[period]} ago"
         times += half.center(shown - len(times) - len("now"))
     lines.append(((" " * _LABEL + times + "now".rjust(shown - len(times)), FAINT),))
     return lines
+
+
+def _axis(bars: Sequence[Cell], width: int) -> Cell:
+    """The line below the bars, with a legend of their colours if it has room."""
+    used = {style for bar in bars for _, style in bar}
+    legend = [
+        piece
+        for style, word in _LEGEND.items()
+        if style in used
+        for piece in ((" ■", style), (f" {word} ", FAINT))
+    ]
+    rest = width - sum(len(text) for text, _ in legend) - 1
+    return (("─" * rest, FAINT), *legend, ("─", FAINT)) if rest > 0 else (("─" * width, FAINT),)
 
 
 def _fit(values: Sequence[int | None], width: int) -> list[int | None]:
