@@ -74,6 +74,7 @@ _LAZY: Final = {
         "Question",
         "SeenTask",
         "Sleeper",
+        "TaskAction",
         "TaskDetail",
         "TaskRow",
         "Waiter",
@@ -170,6 +171,7 @@ if TYPE_CHECKING:
     from dura.records.rows import Question as Question
     from dura.records.rows import SeenTask as SeenTask
     from dura.records.rows import Sleeper as Sleeper
+    from dura.records.rows import TaskAction as TaskAction
     from dura.records.rows import TaskDetail as TaskDetail
     from dura.records.rows import TaskRow as TaskRow
     from dura.records.rows import Waiter as Waiter

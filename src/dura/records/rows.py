@@ -268,6 +268,19 @@ class Family:
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
+class TaskAction:
+    """What an operator has done to a task, according to the audit."""
+
+    action: str
+    """The name of the `dura` command."""
+    actor: str
+    at: datetime | None
+    """When it was done. For an action on many tasks, this is when the last of them was changed."""
+    reason: str
+    """The reason that the operator gave, or an empty string."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
 class TaskDetail:
     """Everything that the store knows about one task.
 
@@ -343,6 +356,12 @@ class TaskDetail:
     """True if the task has failed with `UndoFailed` before it called any undo step, so `dura requeue --no-undo` resumes it."""
     undone_parent: str | None = None
     """The id of the task's parent, or of a further ancestor, if that task has undone its steps."""
+    undo_steps: tuple[str, ...] = ()
+    """Once the task has begun to undo, the names of its undo steps, whether they have run or not."""
+    actions: tuple[TaskAction, ...] = ()
+    """Up to 20 actions of operators on the task, oldest first. The search covers the audit's latest 2,000 entries, and of the actions
+    on many tasks at most the latest 100, with 20,000 tasks.
+    """
 
     @property
     def undo_question(self) -> Question | None:

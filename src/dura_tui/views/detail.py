@@ -250,7 +250,9 @@ class DetailView(View):
         for line, cells in zip(self._summary, summary(detail, now), strict=True):
             line.put(to_text(((" ", ""), *cells)))
         found = facts(detail, now)
-        self.table.show_rows([Row(fact.key, fact.cells, fact) for fact in found], now)
+        self.table.show_rows(
+            [Row(fact.key, fact.cells, fact, is_heading=fact.is_heading) for fact in found], now
+        )
         self._draw_why(detail, now)
         self._draw_progress(detail, now)
         self._has[_LOG] = any(attempt.log for attempt in detail.attempts)

@@ -64,9 +64,11 @@ _Cells = tuple[Cell, ...]
 class Row(Generic[Record]):
     """One row of a live table."""
 
-    def __init__(self, key: str, cells: _Cells | Callable[[], _Cells], record: Record) -> None:
+    def __init__(
+        self, key: str, cells: _Cells | Callable[[], _Cells], record: Record, *, is_heading: bool = False
+    ) -> None:
         """`cells` may be a function, which is called on first use. Actions on the row apply to `record`."""
-        self.key, self._cells, self.record = key, cells, record
+        self.key, self._cells, self.record, self.is_heading = key, cells, record, is_heading
 
     @cached_property
     def cells(self) -> _Cells:
@@ -493,16 +495,17 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
         )
 
     def _header(self, base: Style, width: int) -> Strip:
-        """The labels, and at the right end the number of rows that are scrolled out above."""
+        """The labels, and the number of rows that are scrolled out above, in the last gap that has room for it."""
         base += self.get_component_rich_style("table--header")
         labels = [cell(self._label(index, column)) for index, column in enumerate(self.all_columns)]
         line = self._line(labels, base, width)
-        if not self.scroll_offset.y:
+        hidden = sum(not self.rows[key].is_heading for key in self.keys[: self.scroll_offset.y])
+        if not hidden:
             return line
-        above = fmt.clip(f" ▴ {fmt.number(self.scroll_offset.y)} above ", width)
-        return Strip(
-            [*line.crop(0, width - len(above)), Segment(above, base + Style(bold=True, color="yellow"))]
-        )
+        above = fmt.clip(f" ▴ {fmt.number(hidden)} above ", width)
+        gap = line.text.rfind(" " * len(above))
+        start = gap if gap >= 0 else width - len(above)
+        return Strip([*line.crop(0, start), Segment(above, base), *line.crop(start + len(above))])
 
     def _label(self, index: int, column: Column) -> str:
         """A column's header, with an arrow if the list is sorted by it."""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from rich.text import Text
 
-from dura.presentation.cells import Cell
+from dura.presentation.cells import Cell, cell, plain
+from dura.presentation.clipping import clip
 from dura_tui.widgets.text_view import TextView
 
 
@@ -22,6 +23,12 @@ class Preview(TextView):
             self._shows_end = end
             self.replace_lines(lines)
             self._scroll()
+
+    def broken(self, line: Cell, width: int) -> list[Cell]:
+        """Cut a traceback's lines of source, so that its error and the place keep their room."""
+        if self._shows_end and (text := plain(line)).startswith("    ") and text.lstrip()[:1] != "|":
+            return [cell(clip(text, width), line[0][1])]
+        return super().broken(line, width)
 
     def on_resize(self) -> None:
         """Wrap the lines again, and keep the end of a traceback in sight."""

@@ -86,10 +86,7 @@ def attempt_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
         yield Fact(f"round\0{runs[-1].run_id}", (label, many, EMPTY, EMPTY, EMPTY), run_id=runs[0].run_id)
         for attempt, first in _stretches(runs[::-1], detail):
             numbers = _numbers(first.attempt_in_round, attempt.attempt_in_round)
-            label = (
-                ("  ", ""),
-                *_labelled(attempt, cell(f"{'run' if first is attempt else 'runs'} {numbers}")),
-            )
+            label = (("  ", ""), *_labelled(attempt, cell(numbers)))
             yield from _run(attempt, label, EMPTY, detail, now, first)
 
 
@@ -109,7 +106,7 @@ def _stretches(runs: Sequence[AttemptRow], detail: TaskDetail) -> Iterator[tuple
 
 
 def _numbers(first: int, last: int) -> str:
-    return str(last) if first == last else f"{first} to {last}"
+    return f"run {last}" if first == last else f"runs {first} to {last}"
 
 
 def _listed_under(run: AttemptRow, detail: TaskDetail) -> list[str]:
@@ -138,12 +135,18 @@ def _run(
     )
     ended = attempt.ended_at or (now if attempt.state == State.RUNNING else None)
     lasted = duration((ended - first.started_at).total_seconds()) if ended and first.started_at else ""
+    # The store does not record when a run fell asleep.
+    began: dict[str, datetime | None] = {
+        State.PENDING: attempt.available_at,
+        State.RUNNING: attempt.started_at,
+    }
+    moment = began.get(attempt.state, attempt.ended_at)
     shown = (
         label,
         (*state, *(cell(f"{remarks}  ", "yellow") if remarks else EMPTY), *_story(attempt, detail)),
         EMPTY,
         cell(lasted),
-        cell(at(first.started_at or first.available_at, now), FAINT),
+        cell(at(moment, now), FAINT) if moment else EMPTY,
     )
     name, reason = run_name(attempt, detail), attempt.failure_reason
     title = f"why {name} failed" if reason is not None else f"log of {name}" if attempt.log else ""

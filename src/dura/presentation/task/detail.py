@@ -12,6 +12,7 @@ from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.table import Column, Table
 from dura.presentation.task import calls, pacing, why
+from dura.presentation.task.actions import with_actions
 from dura.presentation.task.attempts import attempt_facts, fails_at_expiry, has_rounds, position
 from dura.presentation.task.discrepancies import discrepancy_facts
 from dura.presentation.task.error import failure_advice, leading_call, step_under_way
@@ -87,6 +88,9 @@ def _identity(detail: TaskDetail) -> Cell:
 
 def _progress(detail: TaskDetail, now: datetime) -> Cell:
     task = detail.task
+    if not task.steps_declared:
+        undone = sum(step.name in detail.undo_steps and step.is_step for step in detail.checkpoints)
+        task = replace(task, steps_done=max(task.steps_done - undone, 0))
     steps = cell(str(task.steps_done))
     if task.steps_total is not None:
         steps = cells.progress(task, width=10, thin=True)
@@ -230,16 +234,21 @@ def _at_it_since(detail: TaskDetail) -> datetime | None:
 
 
 def facts(detail: TaskDetail, now: datetime, *, with_values: bool = True) -> list[Fact]:
-    """Steps in order (done, waiting, ahead) with their calls, the family, runs with the newest first, data.
+    """Steps in order (done, waiting, ahead) with their calls, undo steps, actions, the family, runs with the newest first, data.
 
     Without `with_values`, the data lack the parameters, the result and the metadata.
     """
     data = list(_data(detail, with_values))
-    steps = list(_steps_with_calls(detail, now)) or [_fact("no steps", "none finished", FAINT)]
+    lines = list(_steps_with_calls(detail, now))
+    steps = [fact for fact in lines if fact.step not in detail.undo_steps] or [
+        _fact("no steps", "none finished", FAINT)
+    ]
+    if undo_steps := [fact for fact in lines if fact.step in detail.undo_steps]:
+        steps += [section("UNDO STEPS"), *undo_steps]
     return [
         *_end_of_chain(detail),
         section("STEPS"),
-        *steps,
+        *with_actions(steps, detail, now),
         *discrepancy_facts(detail, now),
         *_relatives(detail, now),
         *attempt_facts(detail, now),
@@ -252,7 +261,7 @@ def _steps_with_calls(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
     lines: dict[str, list[Fact]] = {}
     for name, fact in _steps(detail, failed, now):
         lines.setdefault(name, []).append(fact)
-    for name in (*failed, *detail.steps):
+    for name in (*failed, *detail.steps, *reversed(detail.undo_steps)):
         if name not in lines:
             lines[name] = [_unfinished(name, failed.get(name, ()))]
     for name, (first, *others) in lines.items():
@@ -364,11 +373,11 @@ def _checkpoint(checkpoint: CheckpointRow, now: datetime, unreached: bool, secon
 def _retry(retry: StepRetry, failed: Sequence[FailedCall], now: datetime) -> Fact:
     name = printable(retry.step_name or "between steps")
     due = f"in {countdown(retry.due_at, now)}" if retry.due_at and retry.due_at > now else "due"
-    what = retry_history(retry)
+    what = (*cell(f"{due}, after "), *retry_history(retry))
     if failed and not retry.pauses:
         # The calls below it have the errors.
-        what = cell(f"{next_attempt(retry) or 'another attempt'} is next", "yellow")
-    shown = ((("  ↻ ", "magenta"), (name, "")), what, EMPTY, EMPTY, cell(due))
+        what = cell(f"{next_attempt(retry) or 'another attempt'} is next, {due}", "yellow")
+    shown = ((("  ↻ ", "magenta"), (name, "")), what, EMPTY, EMPTY, EMPTY)
     return Fact(
         f"retry\0{retry.step_name}", shown, f"why {name} waits", json.dumps(retry.reason, ensure_ascii=False)
     )
@@ -393,8 +402,10 @@ def _wait(wait: Waiter, now: datetime) -> Fact:
     elif wait.question is not None:
         what = (("asks ", "magenta"), (folded(wait.question.text), "bold"))
     name = (("  ◐ ", "magenta"), (printable(wait.step_name), ""))
-    shown = (name, what, EMPTY, EMPTY, cells.due_countdown(wait.timeout_at, now))
+    if wait.timeout_at is not None:
+        what += cell(f"  {countdown(wait.timeout_at, now)} left" if wait.timeout_at > now else "  due", FAINT)
     key, question = step_key(wait.step_name), wait.question
+    shown = (name, what, EMPTY, EMPTY, cell(at(question.asked_at, now), FAINT) if question else EMPTY)
     told = details(question) if question else None
     title = "" if question is None else f"question in step {printable(wait.step_name)}"
     return Fact(key, shown, title, told, question=question)

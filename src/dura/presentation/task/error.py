@@ -178,7 +178,7 @@ def _raised(reason: str) -> list[Cell]:
 
 
 def traceback_lines(reason: str) -> list[Cell]:
-    """The traceback of a failure reason, with its error in red at the end. Empty if it has none."""
+    """The traceback of a failure reason, without carets, and with its error in red at the end. Empty if it has none."""
     found = jsontext.failure(reason)
     if not found.traceback.strip():
         return []
@@ -187,9 +187,9 @@ def traceback_lines(reason: str) -> list[Cell]:
     for line in text:
         if _FRAME.fullmatch(line):
             lines.append(cell(line, "cyan"))
-        elif line.endswith(_BEGIN) or _MARKS.fullmatch(line):
+        elif line.endswith(_BEGIN) or not line.strip():
             lines.append(cell(line, FAINT))
-        else:
+        elif not _MARKS.fullmatch(_MARGIN.sub("", line)):
             lines.append(cell(line, "" if line.startswith(" ") else "red"))
     if found.headline.partition(": ")[2] not in found.traceback:
         lines += [cell(line, "red") for line in printable_lines(found.headline)]
@@ -217,9 +217,22 @@ def _step(detail: TaskDetail, reason: str) -> tuple[Cell, int]:
         return _in_step(name), int(tries) if tries.isdecimal() else 0
     if detail.task.undo is not None or detail.task.ending is not None:
         # Its latest steps are undo steps, which ran after the error.
-        is_done = detail.task.undo is not None and detail.task.undo.done
-        return cell("its steps were undone" if is_done else "it has steps left to undo"), 0
-    return step_under_way(detail) or cell("before its first step"), 0
+        return cell(_undone(detail)), 0
+    # The error may come from the code between two steps, or from a checkpoint of the engine, which records no name.
+    finished = [step.name for step in detail.checkpoints if step.is_step]
+    if following := next((name for name in detail.steps if name not in finished), None):
+        return (("before step ", ""), (printable(following), "bold"), (" finished", "")), 0
+    return ((("after step ", ""), (printable(finished[-1]), "bold")) if finished else EMPTY), 0
+
+
+def _undone(detail: TaskDetail) -> str:
+    """Which undo steps have run. Nothing records which of the other steps they take back."""
+    ran = [step.name for step in detail.checkpoints if step.name in detail.undo_steps and not step.failed]
+    if detail.task.undo is None or not detail.task.undo.done:
+        return "it has not finished undoing"
+    if not ran:
+        return "it has finished undoing"
+    return printable(f"the undo {'step' if len(ran) == 1 else 'steps'} {', '.join(ran)} ran")
 
 
 def failed_step(detail: TaskDetail) -> str | None:
@@ -229,7 +242,7 @@ def failed_step(detail: TaskDetail) -> str | None:
 
 
 def step_under_way(detail: TaskDetail) -> Cell:
-    """Where a task is, or has failed: `in step load` if its steps are declared, else `after step fetch`; empty if nothing is known."""
+    """Where a task is: `in step load` if its steps are declared, else `after step fetch`; empty if nothing is known."""
     finished = [step.name for step in detail.checkpoints if step.is_step]
     following = next((name for name in detail.steps if name not in finished), None)
     if following is not None:

@@ -34,11 +34,12 @@ class Fact:
     """Where a step is."""
     step: str | None = None
     """The step that the line is about."""
+    is_heading: bool = False
 
 
 def section(title: str) -> Fact:
     """The heading of a part of the list."""
-    return Fact(f"section\0{title}", (cell(title, "bold cyan"), *[EMPTY] * 4))
+    return Fact(f"section\0{title}", (cell(title, "bold cyan"), *[EMPTY] * 4), is_heading=True)
 
 
 def step_key(name: str) -> str:

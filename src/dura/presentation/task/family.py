@@ -34,10 +34,10 @@ def family_progress(family: Family | None) -> Cell:
         return EMPTY
     ended = family.total - family.live
     states = (State.FAILED, State.CANCELLED, State.RUNNING, State.SLEEPING, State.PENDING)
+    who = "descendants" if family.total > family.children else "children"
     return (
-        ("family ", FAINT),
         *cells.progress_bar(ended, family.total, 10, "green", thin=True),
-        (f" {number(ended)} of {at_least(number(family.total), family.capped)} ended", ""),
+        (f" {number(ended)} of {at_least(number(family.total), family.capped)} {who} ended", ""),
         *(
             (f"  {number(count)} {state}", cells.STYLES[state])
             for state in states

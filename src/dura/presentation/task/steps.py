@@ -72,8 +72,8 @@ def outcome(step: CheckpointRow) -> Cell:
             return cell(f"refused: {failure(json.dumps(refusal, ensure_ascii=False))}", "yellow")
         case OutcomeKind.ANSWER, {"answer": answer, "by": by}:
             return (
-                (value_line(answer), "bold"),
-                (f"  answered by {printable(str(by or 'a program'))}", FAINT),
+                ("yes" if answer is True else "no" if answer is False else value_line(answer), "bold"),
+                (f", answered by {printable(str(by or 'a program'))}", FAINT),
             )
         case OutcomeKind.GROUP, {reserved.GROUP_KEY: {"size": int(size)}}:
             return cell(f"spawned {children(size)}")

@@ -51,6 +51,7 @@ from dura.store.queries.read_transaction import (
 )
 from dura.store.queries.runs import awaited_event, excused_kills, loss_of
 from dura.store.queries.steps import abandoned_steps, result_forms, retries_of, unfit_payload
+from dura.store.queries.task_actions import task_actions
 from dura.store.queries.tasks import Caches, chosen_tasks, task_rows
 
 _DETAIL_VALUE_LIMIT: Final = 256 * 1024
@@ -140,7 +141,14 @@ def task_detail(tx: ReadTransaction, task_id: str, caches: Caches) -> TaskDetail
         can_skip_undo=tasks[0].state == State.FAILED and _can_skip_undo(row, checkpoints),
         undone_parent=undone_parents(tx.rows, [task_id]).get(task_id) if parents else None,
         app=next((each.app for each in registered_tasks(tx) if each.name == tasks[0].name), None),
+        undo_steps=_undo_steps(row),
+        actions=task_actions(tx, task_id),
     )
+
+
+def _undo_steps(row: Row) -> tuple[str, ...]:
+    ending = Ending.if_readable(row["ending"])
+    return () if ending is None else tuple(ending.undo_steps or steps_under(json_of(row["owed"]), "steps"))
 
 
 def _can_skip_undo(row: Row, checkpoints: Sequence[CheckpointRow]) -> bool:

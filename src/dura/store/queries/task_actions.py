@@ -1,0 +1,41 @@
+"""What operators have done to one task. The audit has no index by task, so only its latest entries are searched."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dura.records import TaskAction
+from dura.reserved import StateNamespace
+from dura.store.queries.read_transaction import ReadTransaction, json_of, record
+
+_MOST_ENTRIES: Final = 2_000
+_MOST_TARGET_ROWS: Final = 100
+"""Each of these rows lists up to 200 targets of one bulk action."""
+
+_MOST_ACTIONS: Final = 20
+
+_MENTIONS: Final = """
+    SELECT key, value, updated_at AS at
+    FROM (SELECT key, value, updated_at FROM state WHERE namespace = ? ORDER BY key DESC LIMIT ?) latest
+    WHERE value LIKE ? ORDER BY key DESC LIMIT ?
+"""
+
+
+def task_actions(tx: ReadTransaction, task_id: str) -> tuple[TaskAction, ...]:
+    """Return the latest actions on a task, oldest first, including those on many tasks at once."""
+    as_target, in_list = f'%"target": "{task_id}"%', f'%"{task_id}"%'
+    rows = tx.rows(_MENTIONS, (StateNamespace.AUDIT, _MOST_ENTRIES, as_target, _MOST_ACTIONS))
+    for listed in tx.rows(
+        _MENTIONS, (StateNamespace.AUDIT_TARGETS, _MOST_TARGET_ROWS, in_list, _MOST_ACTIONS)
+    ):
+        rows += tx.rows(
+            "SELECT key, value, updated_at AS at FROM state WHERE namespace = ? AND key = ?",
+            (StateNamespace.AUDIT, str(listed["key"]).rpartition(":")[0]),
+        )
+    return tuple(
+        record(
+            TaskAction, row, **{name: str(entry.get(name) or "") for name in ("action", "actor", "reason")}
+        )
+        for row in sorted(rows, key=lambda row: str(row["key"]))[-_MOST_ACTIONS:]
+        if isinstance(entry := json_of(row["value"]), dict)
+    )
