@@ -102,7 +102,9 @@ class AuditQuery:
     text: str | None = None
     """A part of the reason, or of what the entry says about before and after."""
     where: tuple[Condition, ...] = ()
-    """A tuple of further conditions on `actor`, `action`, `target` and `text`."""
+    """A tuple of further conditions on `actor`, `action`, `target` and `text`. Here, `text` also finds the target, and a task by its
+    name, key or parameters.
+    """
     limit: int = 200
     """The largest number of entries on the page."""
     after: str | None = None

@@ -25,6 +25,7 @@ from dura.actions.events import Emit
 from dura.forms import describe
 from dura.forms.payloads import describe_payload, payload_objection
 from dura.presentation.cells import Cell, cell
+from dura.presentation.naming import task_name
 from dura.presentation.printing import lines
 from dura.records import AwaitedEvent, EventRow, PayloadTemplate, Snapshot, Waiter, Want
 from dura.text.letters import contains
@@ -339,11 +340,11 @@ def _wakes(event: AwaitedEvent | None, now: datetime) -> list[Cell]:
             cell("A run that waits for it later goes on at once.", "bright_black"),
         ]
     shown = [waiter for waiter in waiters if waiter not in late][:_WOKEN_SHOWN]
-    names = fmt.told_apart([fmt.printable(waiter.name) for waiter in shown], _NAME_CELLS)
+    names = fmt.told_apart([task_name(waiter, shown) for waiter in shown], _NAME_CELLS)
     more = [cell(f"  … and {fmt.number(count - len(shown))} more", "bright_black")] * (count > len(shown))
     return [
         (("Wakes ", ""), (fmt.plural(count, "run"), "bold green"), (":", "")),
-        *(_waiter_line(waiter, names[fmt.printable(waiter.name)]) for waiter in shown),
+        *(_waiter_line(waiter, names[task_name(waiter, shown)]) for waiter in shown),
         *more,
         *too_late,
     ]

@@ -18,6 +18,7 @@ from dura.presentation.lists.workers import (
     pool_words,
     presence_of,
 )
+from dura.presentation.naming import label
 from dura.presentation.printing import to_text
 from dura.presentation.table import CellContext
 from dura.presentation.task.steps import in_progress
@@ -109,7 +110,7 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
             return printable(f"{record.name}  {short_id(record.task_id)}  lost by {who_lost(record.loss)}")
         if isinstance(record, Lease):
             step = plain(in_progress(record.in_progress, now))
-            return printable(f"{record.name}  {short_id(record.task_id)}{step and f'  in {step}'}")
+            return printable(f"{label(record)}{step and f'  in {step}'}")
         pool = pool_of(record, self.snapshot)
         gone = "  its process is gone" if presence_of(record, pool) == "gone" else ""
         about = "" if pool is None else f"  pool of {pool_words(pool, now)}"

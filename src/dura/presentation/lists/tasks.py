@@ -9,7 +9,7 @@ from typing import Final
 
 from dura.presentation import cells
 from dura.presentation.cells import FAINT, Cell, cell
-from dura.presentation.naming import label, task_cell  # noqa: F401
+from dura.presentation.naming import task_cell
 from dura.presentation.parameters import Differences, differences_in
 from dura.presentation.table import CellContext, Column, Table, age, count, task_id, text
 from dura.presentation.task.journal import in_list

@@ -10,7 +10,7 @@ from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.task.fact import Fact, section
 from dura.presentation.task.steps import named_step
-from dura.presentation.text import at, failure, who_lost, worker_process
+from dura.presentation.text import at, attempt_of, failure, who_lost, worker_process
 from dura.records import AttemptRow, TaskDetail
 from dura.records.rows import is_out_of_reclaims
 from dura.states import State
@@ -37,15 +37,22 @@ def run_number(attempt: int, round_number: int) -> str:
 
 
 def position(detail: TaskDetail) -> Cell:
-    """Where a task is: `run 2/5`, or `round 7   run 2/5`. The first run of a round is not named."""
-    task = detail.task
-    if not has_rounds(detail):
-        return (("run ", FAINT), *cells.attempts(task.attempts, task.max_attempts))
-    last = detail.attempts[-1]
-    in_round = (("round ", FAINT), (f"{last.round:,}", ""))
-    if last.attempt_in_round == 1:
-        return in_round
-    return (*in_round, ("   run ", FAINT), *cells.attempts(last.attempt_in_round, limit_in_round(detail)))
+    """Where a task is: `attempt 2 of 5`, or `round 7   attempt 2 of 5`. The first attempt of a round is not named.
+
+    While a step is tried again, these are the attempts of that step. Afterwards it is `run 3`, since runs count the retries of all steps.
+    """
+    number, limit, in_round = detail.task.attempts, detail.task.max_attempts, EMPTY
+    if has_rounds(detail):
+        number, limit = detail.attempts[-1].attempt_in_round, limit_in_round(detail)
+        in_round = (("round ", FAINT), (f"{detail.attempts[-1].round:,}", ""))
+        if number == 1:
+            return in_round
+        in_round += cell("   ")
+    if retry := next((each for each in detail.retries if each.failures and each.attempts), None):
+        number, limit = retry.failures + 1, retry.attempts
+    elif detail.failed_calls:
+        return (*in_round, ("run ", FAINT), (str(number), ""))
+    return (*in_round, (attempt_of(number, limit), "yellow" if limit and 1 < limit <= number else ""))
 
 
 def limit_in_round(detail: TaskDetail) -> int | None:

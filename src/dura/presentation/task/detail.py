@@ -10,6 +10,7 @@ from typing import Final
 
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.naming import with_id
 from dura.presentation.table import Column, Table
 from dura.presentation.task import calls, pacing, why
 from dura.presentation.task.actions import with_actions
@@ -29,10 +30,11 @@ from dura.presentation.task.steps import (
     retry_history,
     retry_wait,
 )
-from dura.presentation.task.waiting import Awaited, awaited_by
+from dura.presentation.task.waiting import Awaited, awaited_by, cause_cell
 from dura.presentation.text import (
     ago,
     at,
+    attempt_of,
     awaited,
     countdown,
     counted,
@@ -82,7 +84,7 @@ def _identity(detail: TaskDetail) -> Cell:
     task = detail.task
     queue = (("   queue ", FAINT), (printable(task.queue), "")) if task.queue != "default" else ()
     priority = (("   priority ", FAINT), (str(task.priority), "")) if task.priority else ()
-    name = (("   ", ""), (printable(task.name), "bold"), (f" {short_id(task.task_id)}", FAINT))
+    name = (("   ", ""), *with_id(task, style="bold"))
     return (*cells.task_state(task), *name, *whose(detail), *queue, *priority)
 
 
@@ -124,33 +126,41 @@ def _next_run(detail: TaskDetail, now: datetime) -> Cell:
             )
         case Awaited.LIMIT:
             return (("waits for ", FAINT), (awaited_event(detail), "cyan"))
-        case Awaited.SEVERAL | Awaited.MESSAGE:
-            until = (("   at most ", FAINT), *cells.due_countdown(task.due_at, now)) if task.due_at else ()
-            return (("waits for ", FAINT), (awaited_event(detail), "cyan"), *until)
+        case Awaited.EVENT | Awaited.SEVERAL | Awaited.MESSAGE:
+            return _waits_for(detail, now)
         case Awaited.POLL:
             return (("next poll ", FAINT), *cells.due_countdown(task.due_at, now))
         case kind:
             return _sleep(kind, detail, now)
 
 
+def _waits_for(detail: TaskDetail, now: datetime) -> Cell:
+    """For example `waits for an answer, 3h 59m left`. A question comes last, where a narrow screen cuts the line."""
+    task, left = detail.task, EMPTY
+    what = awaited(task.wake_event or "", remaining=task.remaining)
+    if task.due_at:
+        left = ((", ", FAINT), *cells.due_countdown(task.due_at, now), (" left" * (task.due_at > now), FAINT))
+    return (("waits for ", FAINT), (what, "cyan"), *left, (awaited_event(detail).removeprefix(what), "cyan"))
+
+
 def _sleep(kind: Awaited, detail: TaskDetail, now: datetime) -> Cell:
     task = detail.task
     due = (*cells.due_countdown(task.due_at, now), (" ", "")) if task.due_at else ()
     if kind in (Awaited.RETRY, Awaited.STEP_RETRY) and task.due_at and task.due_at > now:
-        due = (("ends in ", FAINT), *due)
+        due = (("in ", FAINT), *due)
     what = EMPTY
     match kind:
-        case Awaited.EVENT | Awaited.RATE if task.wake_event:
+        case Awaited.RATE if task.wake_event:
             what = (("for ", FAINT), (awaited_event(detail), "cyan"))
         case Awaited.STEP_RETRY if task.next_retry:
             # Below the summary, the step has its next attempt and its error.
             call = leading_call(detail)
             is_told = call is not None and call.step_name == task.next_retry.step_name
-            step = (("for ", FAINT), (printable(f"step {task.next_retry.step_name}"), "cyan"))
+            step = (("at ", FAINT), (printable(f"step {task.next_retry.step_name}"), "cyan"))
             what = step if is_told else retry_wait(task.next_retry)
         case Awaited.HANDLER if detail.attempts and detail.attempts[-1].unfit:
             what = cell(unfit(detail.attempts[-1].unfit), "yellow")
-    cause = cells.cause(task.sleep_cause, task.wake_event, debounced=kind is Awaited.DEBOUNCE)
+    cause = cause_cell(task)
     return (*cause, (" ", ""), *due, *what)
 
 
@@ -335,7 +345,7 @@ def _end_of_chain(detail: TaskDetail) -> Iterator[Fact]:
 
 def _in_progress(step: StepInProgress, now: datetime) -> Fact:
     name = printable(step.step_name or "between steps")
-    tries = cell(f"attempt {step.attempt} of {step.attempts}  ", FAINT) if step.attempts else EMPTY
+    tries = cell(f"{attempt_of(step.attempt or 1, step.attempts)}  ", FAINT) if step.attempts else EMPTY
     shown = (
         (("  ▶ ", "blue"), (name, "bold")),
         (*tries, *why.where(step.stack)),
@@ -394,7 +404,7 @@ def _wait(wait: Waiter, now: datetime) -> Fact:
     what: Cell = (("waits for ", "magenta"), (awaited(wait.event_name, remaining=wait.remaining), "cyan"))
     if is_timer(wait.event_name):
         what = cell(
-            "polls until it has an answer" if is_poll(wait.event_name) else "sleeps on its own timer",
+            "polls until it has an answer" if is_poll(wait.event_name) else "sleeps",
             "magenta",
         )
     elif wait.rate is not None:

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.naming import with_id
 from dura.presentation.parameters import Differences
 from dura.presentation.text import at_least, children, what_remains
 from dura.records import Descendant, Family, TaskDetail, TaskRow
@@ -25,7 +26,7 @@ def _other_task(relation: str, task_id: str, task: TaskRow | None) -> Cell:
     if task is None:
         return cell(f"   {relation} {shown_id} (removed)", FAINT)
     end = cell(f" ({task.state})", cells.STYLES[task.state]) if task.state in TERMINAL else EMPTY
-    return ((f"   {relation} ", FAINT), (printable(task.name), ""), (f" {shown_id}", FAINT), *end)
+    return ((f"   {relation} ", FAINT), *with_id(task), *end)
 
 
 def family_progress(family: Family | None) -> Cell:

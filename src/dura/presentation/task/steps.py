@@ -12,7 +12,7 @@ from typing import Any, Final
 from dura import reserved
 from dura.ids import ID_LENGTH
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
-from dura.presentation.text import ago, children, failure, json_line, value_line, worker_process
+from dura.presentation.text import ago, attempt_of, children, failure, json_line, value_line, worker_process
 from dura.records import (
     AbandonedStep,
     CheckpointRow,
@@ -114,7 +114,7 @@ def in_progress(steps: Sequence[StepInProgress], now: datetime) -> Cell:
         # A handler of the engine does not name its steps, and a plain job has none.
         own = [frame for frame in step.stack if frame.own] or step.stack
         return ((f"{printable(own[-1].function)}() {ago(step.since, now)}", FAINT),) if own else EMPTY
-    again = f", attempt {step.attempt} of {step.attempts}" if (step.attempt or 1) > 1 else ""
+    again = f", {attempt_of(step.attempt, step.attempts)}" if step.attempt and step.attempt > 1 else ""
     others = f" +{len(steps) - 1}" if len(steps) > 1 else ""
     return (
         (printable(step.step_name), "cyan"),
@@ -126,7 +126,7 @@ def in_progress(steps: Sequence[StepInProgress], now: datetime) -> Cell:
 
 def next_attempt(retry: StepRetry) -> str:
     """`attempt 3 of 12`; empty if the step has not failed, or an older dura has recorded it."""
-    return f"attempt {retry.failures + 1} of {retry.attempts}" if retry.failures and retry.attempts else ""
+    return attempt_of(retry.failures + 1, retry.attempts) if retry.failures and retry.attempts else ""
 
 
 def retry_wait(retry: StepRetry) -> Cell:

@@ -10,7 +10,8 @@ from typing import Final
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.task import pacing
 from dura.presentation.task.steps import givable_steps
-from dura.presentation.text import ago, attempt_of, countdown, worker_process
+from dura.presentation.text import ago, countdown, worker_process
+from dura.presentation.text import attempt_of as nth_attempt
 from dura.records import Cause, Reason, ResultForm, StackFrame, TaskDetail
 from dura.records.constants import MOST_UNREAD, UNFIT_PAYLOAD
 from dura.reserved import UNDO_QUESTION
@@ -348,7 +349,7 @@ def attempt_of(reason: Reason) -> str:
     """For example `, attempt 3 of 12`; empty for the first."""
     step = reason.step
     return (
-        f", {attempt_of(step.attempt or 1, step.attempts)}"
+        f", {nth_attempt(step.attempt or 1, step.attempts)}"
         if step and step.attempts and (step.attempt or 1) > 1
         else ""
     )
