@@ -1,14 +1,15 @@
-"""Tasks that give up at the usual share of their name are a notice. All other failures warn."""
+"""Refusals, and failed polls that later ones have made up for, are notices. All other failures warn."""
 
 from __future__ import annotations
 
 import pytest
 
-from dura import Context, Dura, DurableEngine, GiveUp
+from dura import Context, Dura, DurableEngine, Every, GiveUp
 from dura.presentation.cells import plain
 from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import Want
 from dura.store.lifecycle.failure_reasons import of_class
+from dura.store.operations import schedules
 from dura.store.queries import open_failures
 from dura.store.upkeep.series import text_at
 from support.clocks import ManualClock
@@ -25,17 +26,6 @@ class Shop:
     def __init__(self, engine: DurableEngine, clock: ManualClock, path: Address) -> None:
         self.engine, self.clock, self.path = engine, clock, path
 
-    def history(self, name: str, hours: list[tuple[int, int]]) -> None:
-        """Record how many tasks completed and failed in each of the latest hours."""
-        for age, (completed, failed) in enumerate(reversed(hours)):
-            ended = self.clock().timestamp() - 1 - age * 3_600
-            rows(
-                self.path,
-                "INSERT INTO dura_series (task_name, began_at, ended_at, arrived, most_arrived, completed, failed, "
-                "failed_attempts, cancelled, owed, running, waited_seconds, failing_seconds, life_seconds, ran, took) VALUES "
-                f"('{name}', '{text_at(ended - 3_600)}', '{text_at(ended)}', 0, 0, {completed}, {failed}, 0, 0, 0, 0, 0, 0, 0, '{{}}', '{{}}')",
-            )
-
     def end(self, name: str, error: type[Exception] | None, tasks: int = 1) -> None:
         for _ in range(tasks):
             self.engine.spawn_task(name=name, params=None, max_attempts=1)
@@ -46,10 +36,12 @@ class Shop:
                 reason = {"type": error.__name__, "message": "no"} | of_class(error, on_purpose=True)
                 self.engine.fail_run(run_id=task.run_id, reason=reason)
 
-    def said(self) -> list[str]:
+    def failures(self):
         snapshot = seen(self.engine, with_verdict(Want()))
-        found = problems(snapshot, snapshot.taken_at)
-        return [f"{each.severity}: {plain(each.text)}" for each in found if each.kind == "failed"]
+        return [each for each in problems(snapshot, snapshot.taken_at) if "failed" in each.kind]
+
+    def said(self) -> list[str]:
+        return [f"{each.severity}: {plain(each.text)}" for each in self.failures()]
 
 
 @pytest.fixture
@@ -57,51 +49,41 @@ def shop(engine: DurableEngine, clock: ManualClock, path: Address) -> Shop:
     return Shop(engine, clock, path)
 
 
-USUAL = [(29, 1)] * 14
-
-
-def test_the_usual_share_is_a_notice_and_one_well_above_it_warns(shop: Shop) -> None:
-    shop.history("charge", USUAL)
-    shop.end("charge", Declined, 2)
-    assert shop.said() == ["notice: charge gave up 2 times, no more than usual: Declined: no (0s ago)"]
-    shop.end("charge", Declined, 4)
-    assert shop.said() == ["warning: charge failed 6 times: Declined: no (within 1s)"]
+def test_giving_up_is_a_notice_until_ten_tasks_do_it(shop: Shop) -> None:
+    shop.end("charge", Declined)
+    assert shop.said() == ["notice: charge gave up once: Declined: no (0s ago)"]
+    shop.end("charge", Declined, 8)
+    assert shop.said() == ["notice: charge gave up 9 times: Declined: no (0s ago)"]
+    shop.end("charge", Declined)
+    shop.end("charge", None, 20)
+    assert shop.said() == ["warning: charge failed 10 times: Declined: no (within 1s)"]
 
 
 @pytest.mark.parametrize(
-    ("history", "error", "severity"),
-    [
-        pytest.param(USUAL, KeyError, "warning", id="another error"),
-        pytest.param([], GiveUp, "warning", id="it only gives up"),
-        pytest.param([(29, 1)] * 4 + [(0, 1)] * 25, GiveUp, "warning", id="it has only given up for a day"),
-        pytest.param([(30, 0)] * 14, GiveUp, "warning", id="it never did before"),
-        pytest.param([(0, 30)] + [(30, 0)] * 13, GiveUp, "warning", id="it only failed in an outage"),
-        pytest.param([(1, 0), (0, 1)] * 7, GiveUp, "warning", id="little is known"),
-        pytest.param([(10, 20)] * 14, GiveUp, "notice", id="most give up"),
-    ],
+    ("name", "others", "severity"),
+    [("charge", 10, "warning"), ("charge", 11, "notice"), ("mail", 11, "warning")],
 )
-def test_one_failure_is_judged_by_the_history_of_its_name(shop: Shop, history, error, severity: str) -> None:
-    shop.history("charge", history)
-    shop.end("charge", error)
-    assert [line.split()[:2] for line in shop.said()] == [[f"{severity}:", "charge"]]
-
-
-@pytest.mark.parametrize(("tasks", "severity"), [(1, "notice"), (12, "warning")])
-def test_a_new_name_may_give_up_only_rarely(shop: Shop, tasks: int, severity: str) -> None:
-    shop.end("charge", None, 20)
-    shop.end("charge", GiveUp, tasks)
+def test_ten_warn_only_among_twenty_spawns_of_their_name(shop: Shop, name, others, severity) -> None:
+    shop.end("charge", GiveUp, 5)
+    for _ in range(others):
+        shop.engine.spawn_task(name=name, params=None)
+        shop.engine.claim_task(worker_id="w", timeout_secs=60)
+    shop.end("charge", GiveUp, 5)
     assert [line.partition(":")[0] for line in shop.said()] == [severity]
 
 
-def test_an_hour_of_too_many_warns_after_the_share_is_usual_again(shop: Shop) -> None:
-    shop.end("charge", GiveUp, 6)
-    shop.clock.advance(2 * 3_600 + 2)
-    shop.history("charge", [*USUAL, (0, 6), (290, 10), (290, 10)])
-    shop.end("charge", GiveUp)
-    assert shop.said() == [
-        "warning: charge failed 6 times earlier, most recently 2h ago: GiveUp",
-        "notice: charge gave up once, no more than usual: GiveUp: no (0s ago)",
-    ]
+def test_spawns_count_that_only_the_series_still_knows(shop: Shop) -> None:
+    began = shop.clock().timestamp()
+    for _ in range(10):
+        shop.end("charge", GiveUp)
+        shop.clock.advance(360)
+    rows(
+        shop.path,
+        "INSERT INTO dura_series (task_name, began_at, ended_at, arrived, most_arrived, completed, failed, "
+        "failed_attempts, cancelled, owed, running, waited_seconds, failing_seconds, life_seconds, ran, took) VALUES "
+        f"('charge', '{text_at(began)}', '{text_at(began + 3_600)}', 100, 2, 90, 10, 0, 0, 0, 0, 0, 0, 0, '{{}}', '{{}}')",
+    )
+    assert shop.said() == ["notice: charge gave up 10 times: GiveUp: no (6m ago)"]
 
 
 def test_more_usual_ones_than_are_read_hide_no_other_failure(
@@ -111,14 +93,11 @@ def test_more_usual_ones_than_are_read_hide_no_other_failure(
     shop.end("charge", KeyError)
     shop.end("billing", GiveUp)
     shop.clock.advance(3_600)
-    shop.history("charge", USUAL)
     shop.end("charge", GiveUp, 2)
     warning, notice = shop.said()
-    assert (
-        warning
-        == "warning: billing, charge failed at least 2 times earlier, most recently 1h ago: GiveUp, KeyError"
-    )
-    assert notice.startswith("notice: charge gave up at least 2 times")
+    assert warning.startswith("warning: charge")
+    assert "KeyError" in warning
+    assert notice.startswith("notice: billing, charge gave up at least 3 times")
 
 
 def test_the_stored_exception_tells_whether_a_task_gave_up(
@@ -154,8 +133,6 @@ def test_the_stored_exception_tells_whether_a_task_gave_up(
         except Declined as error:
             raise KeyError("reason") from error
 
-    for name in app.tasks:
-        shop.history(name, USUAL)
     with app.workers(1):
         handles = [each.spawn() for each in (grandparent, namesake, broken_handler)]
         wait_until(lambda: all(each.status() == "failed" for each in handles))
@@ -167,3 +144,85 @@ def test_the_stored_exception_tells_whether_a_task_gave_up(
         "namesake": False,
         "broken_handler": False,
     }
+
+
+class Poll:
+    """A schedule whose tasks do what the test says."""
+
+    def __init__(self, shop: Shop) -> None:
+        self.shop, self.app = shop, Dura(shop.path, attempts=1)
+        self.app.use(shop.engine)
+
+        @self.app.task
+        def fetch() -> None:
+            raise OSError("no route")
+
+        @self.app.task
+        def poll(ctx: Context, currency: str) -> None:
+            if "undo" in self.fate:
+                ctx.on_failure("refund", int, "x" if self.fate == "broken undo" else "1")
+            if self.fate == "child":
+                fetch.spawn().result()
+            if self.fate != "done":
+                raise GiveUp("no") if "give up" in self.fate else OSError("no route")
+
+        self.task = poll
+        self.app.add_schedule("rates", Every(300), poll, "EUR")
+
+    def run(self, *fates: str) -> None:
+        for self.fate in fates:
+            self.shop.clock.advance(300)
+            self.shop.engine.database.write(lambda tx: schedules.spawn_due(tx, "rates"))
+            with self.app.workers(1):
+                wait_until(lambda: not rows(self.shop.path, "SELECT 1 FROM tasks WHERE terminal_at IS NULL"))
+
+
+@pytest.fixture
+def poll(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> Poll:
+    hurry(monkeypatch)
+    return Poll(shop)
+
+
+@pytest.mark.parametrize(
+    ("fate", "before", "after"),
+    [
+        ("error", "warning", "notice"),
+        ("child", "warning", "notice"),
+        ("give up", "warning", "notice"),
+        ("give up and undo", "notice", "notice"),
+        ("undo", "warning", "warning"),
+        ("broken undo", "critical", "critical"),
+    ],
+)
+def test_two_later_polls_make_up_for_a_failed_one_without_undo_steps(shop, poll, fate, before, after) -> None:
+    poll.run("done", fate, "done")
+    assert {each.severity for each in shop.failures()} == {before}
+    poll.run("done")
+    assert [each.severity for each in shop.failures()] == [after]
+
+
+def test_a_poll_with_other_arguments_makes_up_for_nothing(shop: Shop, poll: Poll) -> None:
+    poll.run("error")
+    poll.app.add_schedule("rates", Every(300), poll.task, "USD")
+    poll.run("error", "done", "done")
+    warning, notice = shop.said()
+    assert warning.startswith("warning: poll")
+    assert notice == "notice: poll failed once, and has completed since: OSError: no route (10m ago)"
+
+
+def test_equal_tasks_without_a_schedule_are_separate_work(shop: Shop) -> None:
+    shop.end("charge", KeyError)
+    shop.clock.advance(60)
+    shop.end("charge", None, 3)
+    assert [each.severity for each in shop.failures()] == ["warning"]
+
+
+@pytest.mark.parametrize("fates", [["undo"], ["undo", "undo"], ["error", "undo"]])
+def test_no_advice_is_to_requeue_an_undone_task_however_old(shop: Shop, poll: Poll, fates) -> None:
+    poll.run(*fates)
+    for seconds in (0, 3_600, 86_400):
+        shop.clock.advance(seconds)
+        [problem] = [each for each in shop.failures() if each.severity == "warning"]
+        assert problem.advice.startswith("acknowledge the failure")
+        assert "repeat" in problem.advice
+        assert problem.actions == ("acknowledge",)

@@ -113,7 +113,7 @@ class _Operator:
             self._run(*command)
         elif "requeue them to undo the rest" in advice:
             self._run("requeue", "--filter", problem["filter"])
-        elif "requeue them, or acknowledge" in advice:
+        elif "acknowledge the failure" in advice:
             for task in self._read("tasks", "--filter", f"state:failed {problem['filter']}")["tasks"]:
                 self._requeue_or_acknowledge(task)
 

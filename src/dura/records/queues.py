@@ -105,6 +105,8 @@ class ScheduledTask:
     """The task's state, or None if cleanup has removed the task."""
     failed_at: datetime | None = None
     """When the task failed, or None if it has not failed or an operator has acknowledged that."""
+    undone: bool = False
+    """True if the task has run its undo steps, so that a requeue would start it from scratch."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

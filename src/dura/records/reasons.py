@@ -163,10 +163,14 @@ class OpenFailures:
     alike: bool
     """True if all their error messages are the same."""
     usual: bool = False
-    """True if the tasks gave up, and are no more than the share that usually does so. They raise no alarm."""
+    """True if the tasks raise no alarm: they gave up while most tasks of their name did not, or they are `superseded`."""
     namesake: bool = False
     """True if the error is the application's own, but is named like one of dura's, such as `UndoFailed`."""
     latest_reason: str | None = None
     """For tasks that ask before undo, the reason of the latest failure with its traceback, as JSON text. Otherwise None."""
     with_undone_parent: tuple[str, ...] = ()
     """The ids of those tasks whose parent, or a further ancestor, has undone its steps."""
+    undone: int = 0
+    """How many of the tasks have run their undo steps, so that a requeue would start them from scratch."""
+    superseded: bool = False
+    """True if schedules have spawned the tasks, and later tasks with the same arguments have completed."""

@@ -11,7 +11,7 @@ from dura.presentation.problems.problem import Kind, Problem, Severity, bound, f
 from dura.presentation.problems.undone_parents import with_undone_parents
 from dura.presentation.text import ago
 from dura.records import OpenFailures, Snapshot
-from dura.text.display import printable
+from dura.text.display import number, printable
 
 _RECENT_SECONDS: Final = 900.0
 """How long after the last failure a burst has a line of its own."""
@@ -25,19 +25,38 @@ _REQUEUE: Final = "requeue them, or acknowledge the failures"
 
 
 def failure_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """A line for each error that tasks fail with now, one for all that failed earlier, and a notice for all that gave up as usual."""
-    if usual := [each for each in snapshot.open_failures if each.usual]:
-        yield _gave_up(usual, now)
+    """A line for each error that tasks fail with now, one for all that failed earlier, and notices for those that need no repair."""
+    for superseded in (False, True):
+        if usual := [each for each in snapshot.open_failures if each.usual and each.superseded == superseded]:
+            yield _notice(usual, now)
     earlier, seen = [], set()
     for each in (each for each in snapshot.open_failures if not each.usual):
         is_recent = seconds_since(each.latest_at, now) < _RECENT_SECONDS
         if each.error_type not in seen and (is_recent or _is_own(each, "UndoFailed")):
-            yield with_undone_parents(_failure(each, snapshot, now), [each], snapshot.file.path)
+            yield _advised(_failure(each, snapshot, now), [each], snapshot.file.path)
         else:
             earlier.append(each)
         seen.add(each.error_type)
     if earlier:
-        yield with_undone_parents(_failed_earlier(earlier, now), earlier, snapshot.file.path)
+        yield _advised(_failed_earlier(earlier, now), earlier, snapshot.file.path)
+
+
+def with_undone(problem: Problem, undone: int, tasks: int) -> Problem:
+    """Replace the advice to requeue some failed `tasks` if any of them were undone, since a refunded order would be charged again."""
+    if not undone or problem.kind is Kind.UNDO_FAILED:
+        return problem
+    if tasks == 1:
+        advice = "acknowledge the failure; the task has run its undo steps, so a requeue would repeat all its steps"
+    elif undone == tasks:
+        advice = "acknowledge the failures; the tasks have run their undo steps, so a requeue would repeat all their steps"
+    else:
+        advice = f"acknowledge the failures, or decide for each task: {number(undone)} ran undo steps, after which a requeue repeats all steps"
+    return replace(problem, advice=advice, actions=("acknowledge",))
+
+
+def _advised(problem: Problem, groups: Sequence[OpenFailures], path: str) -> Problem:
+    problem = with_undone(problem, sum(each.undone for each in groups), problem.tasks)
+    return with_undone_parents(problem, groups, path)
 
 
 def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime) -> Problem:
@@ -110,16 +129,19 @@ def _failed_earlier(groups: Sequence[OpenFailures], now: datetime) -> Problem:
     )
 
 
-def _gave_up(groups: Sequence[OpenFailures], now: datetime) -> Problem:
-    """For example `charge gave up 9 times, no more than usual: GiveUp: card declined (2m ago)`."""
+def _notice(groups: Sequence[OpenFailures], now: datetime) -> Problem:
+    """For example `charge gave up 9 times: GiveUp: card declined (2m ago)`."""
     latest, tasks = groups[0], sum(each.tasks for each in groups)
+    times = _times(tasks, capped=latest.capped)
+    what = f"failed {times}, and has completed since" if latest.superseded else f"gave up {times}"
+    is_alike = all(each.alike and each.latest_error == latest.latest_error for each in groups)
     return Problem(
         kind=Kind.FAILED,
         severity=Severity.NOTICE,
         weight=110,
-        key="gave up",
+        key="superseded" if latest.superseded else "gave up",
         label=_names_in(groups),
-        sentence=f"gave up {_times(tasks, capped=latest.capped)}, no more than usual: "
+        sentence=f"{what}{':' if is_alike else '; the latest error is'} "
         f"{printable(latest.latest_error)} ({ago(latest.latest_at, now)} ago)",
         view="failures",
         filter=_error_filter(latest) if len({each.error_type for each in groups}) == 1 else "",

@@ -8,6 +8,7 @@ from datetime import datetime
 from functools import partial
 from typing import Any, Final
 
+from dura.presentation.problems.failure_problems import with_undone
 from dura.presentation.problems.problem import (
     Kind,
     Problem,
@@ -150,7 +151,7 @@ def _failed(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
                 advice="requeue its task, or acknowledge the failure",
                 actions=("requeue", "acknowledge"),
             )
-        yield problem
+        yield with_undone(problem, tasks[0].undone, 1)
 
 
 def _problem(kind: Kind, name: str, what: str, count: str = "", **fields: Any) -> Problem:

@@ -1,71 +1,63 @@
-"""Finds the tasks that gave up while their name was failing no more often than it usually does."""
+"""Tells refusals from failures: giving up raises no alarm, unless half of a name's tasks do it."""
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
-from dura.states import State
 from dura.store.core.connection import Row
-from dura.store.queries.health.rules import ENOUGH
-from dura.store.queries.health.usual import LEARNT_AFTER, fails_too_often, learning_edge, series_of, usual_of
-from dura.store.queries.read_transaction import ReadTransaction
-from dura.store.queries.recent import tasks_ended_by
-from dura.store.upkeep.series import Period, by_hour, text_at
+from dura.store.queries.health.usual import series_of
+from dura.store.queries.read_transaction import ReadTransaction, moment_of
+from dura.store.upkeep.series import Period
 
-_SAMPLE: Final = 2_000
-"""How many of the completed tasks are read that no pool has recorded yet."""
+_MANY: Final = 10
+_AMONG: Final = 20
+"""A name gives up too often if `_MANY` did so among this many tasks that were spawned in a row.
 
-_MOST_WHILE_LEARNING: Final = 0.05
-"""The share of failed tasks that counts as usual while a name's history is shorter than `LEARNT_AFTER`.
-
-The name's own share is not trusted yet, because its tasks may have been broken from the start.
+Spawns are counted because ends would mislead: a refused order ends at once, and an approved one may take days.
 """
 
+_MOST_SPANS: Final = 100
+_MOST_READ: Final = 2_000
 
-def usual_give_ups(tx: ReadTransaction, tasks: Sequence[Row], since: str) -> set[str]:
-    """Return the ids of the usual ones among tasks that gave up since a time. Their rows have `task_id`, `task_name` and `terminal_at`."""
-    if not tasks:
-        return set()
-    now, by_name = tx.moment.timestamp(), defaultdict(list)
-    for row in tasks:
+_SPAWNED: Final = f"""
+    SELECT count(*) FROM (
+        SELECT 1 FROM (SELECT task_name FROM tasks WHERE task_id >= ? AND task_id <= ? ORDER BY task_id LIMIT {_MOST_READ}) t
+        WHERE t.task_name = ? LIMIT {_AMONG + 1}) t
+"""  # noqa: S608 - constants
+
+
+def refusals(tx: ReadTransaction, tasks: Iterable[Row]) -> set[str]:
+    """Return the ids of those that raise no alarm, among tasks that gave up. Their rows have `task_id`, `task_name` and `enqueue_at`."""
+    by_name = defaultdict(list)
+    for row in sorted(tasks, key=lambda row: str(row["task_id"])):
         by_name[str(row["task_name"])].append(row)
-    recorded = {name: series_of(tx, name) for name in by_name}
-    until = max([since, *(text_at(each[-1].ended) for each in recorded.values() if each)])
-    latest, sampled = tasks_ended_by(tx, "t.task_name", State.COMPLETED, since=until, limit=_SAMPLE)
-    sample_began = min(each.first_at for each in latest) if sampled else ""
-    completed = {each.key: each.total for each in latest}
-    found: set[str] = set()
-    for name, rows in by_name.items():
-        history = [*by_hour(recorded[name]), Period(now, now, completed=completed.get(name, 0))]
-        hours = [each for each in history if text_at(each.ended) >= since]
-        if any(each.completed for each in hours) and (share := _usual_share(history, now)):
-            found |= {row["task_id"] for row in rows} - {*_too_many(rows, hours, share, sample_began)}
-    return found
+    return {
+        row["task_id"] for name, rows in by_name.items() if not _are_too_many(tx, name, rows) for row in rows
+    }
 
 
-def _usual_share(history: Sequence[Period], now: float) -> float:
-    """Return the share of a name's tasks that usually fail for good, or 0 if too little is known."""
-    usual = usual_of(history, learning_edge(history, now))
-    if usual.completed >= ENOUGH and history[0].began <= now - LEARNT_AFTER:
-        return usual.failed
-    return _MOST_WHILE_LEARNING if sum(each.completed for each in history) >= ENOUGH else 0.0
+def _are_too_many(tx: ReadTransaction, name: str, rows: Sequence[Row]) -> bool:
+    spans = list(zip(rows, rows[_MANY - 1 :], strict=False))
+    periods = series_of(tx, name) if spans else []
+    # The series still counts the tasks that cleanup has removed, and those beyond `_MOST_READ`.
+    suspects = [
+        (first["task_id"], last["task_id"], name)
+        for first, last in spans[:: -(len(spans) // _MOST_SPANS + 1)]
+        if _arrived_between(periods, first, last) <= _AMONG
+    ]
+    return any(count is not None and count <= _AMONG for count in tx.counts(_SPAWNED, suspects))
 
 
-def _too_many(rows: Sequence[Row], hours: Sequence[Period], share: float, sample_began: str) -> Iterator[str]:
-    """The tasks of each hour with a share well above the usual, and those of the latest hours if they have one together."""
-    ends, gave_up = [text_at(each.ended) for each in hours[:-1]], defaultdict(list)
-    for row in rows:
-        # One that is older than the sample has nothing to be compared with until it is recorded.
-        if (place := bisect_left(ends, at := str(row["terminal_at"]))) < len(ends) or at >= sample_began:
-            gave_up[place].append(row["task_id"])
-    later: list[str] = []
-    completed = 0
-    for place, hour in reversed([*enumerate(hours)]):
-        later, completed = later + gave_up[place], completed + hour.completed
-        if fails_too_often(len(gave_up[place]), hour.completed, share):
-            yield from gave_up[place]
-        elif fails_too_often(len(later), completed, share):
-            yield from later
+def _arrived_between(periods: Sequence[Period], first: Row, last: Row) -> float:
+    """Estimate how many tasks arrived between two spawns. A period that overlaps counts in proportion."""
+    since, until = moment_of(first["enqueue_at"]), moment_of(last["enqueue_at"])
+    if since is None or until is None:
+        return 0.0
+    began, ended = since.timestamp(), until.timestamp()
+    return sum(
+        each.arrived * (min(each.ended, ended) - max(each.began, began)) / max(each.ended - each.began, 1.0)
+        for each in periods
+        if each.ended > began and each.began < ended
+    )

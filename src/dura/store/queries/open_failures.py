@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import json
 from collections import Counter, defaultdict
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from itertools import pairwise
-from typing import Final
+from typing import Final, Literal
 
 from dura.clock import FOREVER, add_seconds
 from dura.records import OpenFailures
+from dura.records.outcomes import Ending
 from dura.reserved import CHILDREN_ENDED
 from dura.states import OutcomeKind
 from dura.store.core.connection import Row
@@ -29,13 +30,16 @@ from dura.store.lifecycle.failure_reasons import (
 from dura.store.lifecycle.lookup import UNACKNOWLEDGED
 from dura.store.lifecycle.undone_parents import undone_parents
 from dura.store.queries.failures import NO_TYPE
-from dura.store.queries.give_ups import usual_give_ups
+from dura.store.queries.give_ups import refusals
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
+from dura.store.queries.superseded import superseded
 
 _DAY_SECONDS: Final = 86_400.0
 _BURST_SECONDS: Final = 300.0
 """Longest time between two failures of a burst."""
 _MOST: Final = 2_000
+
+_Excuse = Literal["refusal", "superseded"]
 
 _UNDO_FAILED: Final = "UndoFailed"
 
@@ -63,26 +67,26 @@ _HANDLED: Final = f"""
 def open_failures(tx: ReadTransaction) -> tuple[OpenFailures, ...]:
     """Return those of the last day by the type of their error: the latest burst of each, and then all before it.
 
-    The tasks that gave up at the usual share of their names are in groups of their own.
+    Refusals and superseded tasks, which raise no alarm, are in groups of their own.
     """
     since = add_seconds(tx.now, -_DAY_SECONDS)
     latest = _failed(tx, since)
     rows = {row["task_id"]: row for row in _without_excused_children(latest)}
     is_full = len(latest) == _MOST
-    usual = _usual(tx, rows.values(), since)
+    usual = _usual(tx, list(rows.values()))
     if is_full:
         tx.truncated |= not rows
         rows |= {
             row["task_id"]: row for row in _failed_with(tx, since, "{error} = :error", error=_UNDO_FAILED)
         }
-    if is_full and usual and usual.issuperset(rows):
+    if is_full and usual and usual.keys() >= rows.keys():
         kinds = json.dumps(sorted({f"{row['type']} {row['task_name']}" for row in latest}))
         hidden = _without_excused_children(_failed_with(tx, since, _OF_OTHER_KIND, kinds=kinds))
         rows |= {row["task_id"]: row for row in hidden}
-        usual |= _usual(tx, hidden, since)
-    groups: defaultdict[tuple[str, bool], list[Row]] = defaultdict(list)
+        usual |= _usual(tx, hidden)
+    groups: defaultdict[tuple[str, _Excuse | None], list[Row]] = defaultdict(list)
     for row in sorted(rows.values(), key=lambda row: str(row["terminal_at"]), reverse=True):
-        groups[str(row["type"] or NO_TYPE), row["task_id"] in usual].append(row)
+        groups[str(row["type"] or NO_TYPE), usual.get(row["task_id"])].append(row)
     undone = undone_parents(tx.rows, (str(task_id) for task_id, row in rows.items() if row["parent_id"]))
     return tuple(
         _summary(
@@ -90,15 +94,31 @@ def open_failures(tx: ReadTransaction) -> tuple[OpenFailures, ...]:
             part,
             undone,
             capped=tx.truncated or (len(alike) >= _MOST if kind == _UNDO_FAILED else is_full),
-            usual=is_usual,
+            excuse=excuse,
         )
-        for (kind, is_usual), alike in groups.items()
+        for (kind, excuse), alike in groups.items()
         for part in _split(alike)
     )
 
 
-def _usual(tx: ReadTransaction, rows: Iterable[Row], since: str) -> set[str]:
-    return usual_give_ups(tx, [row for row in rows if is_give_up(json_of(row["exception"]))], since)
+def _usual(tx: ReadTransaction, rows: Sequence[Row]) -> dict[str, _Excuse]:
+    """Return the ids of the tasks that raise no alarm, each with the reason."""
+    # A nightly job that always gives up would never reach the number at which refusals warn.
+    judged = (row for row in rows if not row["schedule_key"] or _is_undone(row))
+    gave_up = refusals(tx, (row for row in judged if is_give_up(json_of(row["exception"]))))
+    found: dict[str, _Excuse] = dict.fromkeys(gave_up, "refusal")
+    ids = superseded(tx, rows)
+    while ids:
+        found.update(dict.fromkeys(ids, "superseded"))
+        ids = {
+            row["task_id"] for row in rows if row["failed_parent"] in ids and not row["ending"]
+        } - found.keys()
+    return found
+
+
+def _is_undone(row: Row) -> bool:
+    ending = Ending.if_readable(row["ending"]) if row["ending"] else None
+    return ending is not None and ending.is_undone
 
 
 def _failed(tx: ReadTransaction, since: str, condition: str = "TRUE", **values: str) -> list[Row]:
@@ -110,8 +130,10 @@ def _failed(tx: ReadTransaction, since: str, condition: str = "TRUE", **values: 
     return tx.rows(
         with_fragments(f"""
         SELECT t.task_id, t.task_name, t.terminal_at, t.parent_id, t.failed_parent, {ERROR} AS type, {MESSAGE} AS message,
+               t.enqueue_at, t.ending, t.schedule_key,
                {sql_possible_give_up("r.failure_reason")} AS exception, {sql_origin_facts("r.failure_reason")}
-        FROM (SELECT t.task_id, t.task_name, t.terminal_at, t.last_attempt_run, t.parent_id,
+        FROM (SELECT t.task_id, t.task_name, t.terminal_at, t.last_attempt_run, t.parent_id, t.enqueue_at, t.ending,
+                     CASE WHEN t.scheduled_for IS NOT NULL THEN t.idempotency_key END AS schedule_key,
                      CASE WHEN {_FAILED_WITH_IT} THEN p.task_id END AS failed_parent FROM {_WITH_PARENT}
               WHERE t.state = 'failed' AND {UNACKNOWLEDGED} AND {condition}
               AND NOT ({_PARENT_ACKNOWLEDGED}) AND NOT ({_HANDLED if tx.records_steps else "FALSE"}) AND {order} DESC LIMIT :most) t
@@ -161,7 +183,7 @@ def _split(rows: Sequence[Row]) -> Iterator[Sequence[Row]]:
 
 
 def _summary(
-    kind: str, rows: Sequence[Row], undone: Container[str], *, capped: bool, usual: bool
+    kind: str, rows: Sequence[Row], undone: Container[str], *, capped: bool, excuse: _Excuse | None
 ) -> OpenFailures:
     return OpenFailures(
         error_type=kind,
@@ -172,7 +194,9 @@ def _summary(
         latest_at=moment_of(rows[0]["terminal_at"]),
         latest_error=": ".join(str(part) for part in (rows[0]["type"], rows[0]["message"]) if part),
         alike=len({row["message"] for row in rows}) == 1,
-        usual=usual,
+        usual=excuse is not None,
+        superseded=excuse == "superseded",
+        undone=sum(map(_is_undone, rows)),
         with_undone_parent=tuple(row["task_id"] for row in rows if row["task_id"] in undone),
         namesake=origin_in({"type": kind})
         not in {Origin.APPLICATION, *(origin_in(dict(row)) for row in rows)},

@@ -11,6 +11,7 @@ from typing import Any, Final
 from dura.clock import add_seconds, from_text
 from dura.errors import InvalidValue
 from dura.records import AddedSchedules, PoolRow, ScheduledTask, ScheduleRow
+from dura.records.outcomes import Ending
 from dura.records.pools import living
 from dura.records.queues import OVERDUE_SECONDS
 from dura.reserved import StateNamespace, schedules_of_key
@@ -42,7 +43,7 @@ _STUCK: Final = (
 
 _STATES: Final = f"""
     SELECT t.task_id, t.state,
-           CASE WHEN t.state = 'failed' AND {UNACKNOWLEDGED} THEN t.terminal_at END
+           CASE WHEN t.state = 'failed' AND {UNACKNOWLEDGED} THEN t.terminal_at END, t.ending
     FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value
 """  # noqa: S608 - a constant
 
@@ -121,6 +122,12 @@ def removed_schedules(tx: ReadTransaction, pools: Sequence[PoolRow]) -> tuple[st
     return tuple(str(row[0]) for row in rows)
 
 
+def schedules_named(tx: ReadTransaction, names: Sequence[str]) -> list[ScheduleRow]:
+    """Return the schedules with these names, whether they are in the code or were added."""
+    in_code, _ = schedules(tx, (), 0, None)
+    return [*(each for each in in_code if each.name in names), *_added_named(tx, names, len(names))]
+
+
 def _with_failed_tasks(tx: ReadTransaction) -> list[ScheduleRow]:
     """Return added schedules that have spawned one of the latest failed tasks.
 
@@ -128,8 +135,12 @@ def _with_failed_tasks(tx: ReadTransaction) -> list[ScheduleRow]:
     """
     keys = [str(row[0]) for row in tx.rows(_FAILED_KEYS, (_MOST_FAILED,))]
     names = list(dict.fromkeys(name for key in keys for name in schedules_of_key(key)))
+    return _added_named(tx, names, _CHUNK)
+
+
+def _added_named(tx: ReadTransaction, names: Sequence[str], most: int) -> list[ScheduleRow]:
     sql = "SELECT s.name, s.value FROM json_each(?) pick CROSS JOIN dura_schedules s ON s.name = pick.value LIMIT ?"
-    rows = tx.rows(sql, (json.dumps(names), _CHUNK)) if names else []
+    rows = tx.rows(sql, (json.dumps(names), most)) if names else []
     return _schedules(tx, [(str(name), value) for name, value in rows], added=True)
 
 
@@ -226,11 +237,13 @@ def _timing(
 def _task(spawned: Any, states: Mapping[str, Row]) -> ScheduledTask:
     task_id = _field(spawned, "task_id") or ""
     row = states.get(task_id)
+    ending = Ending.if_readable(row[3]) if row is not None and row[3] else None
     return ScheduledTask(
         task_id=task_id,
         spawned_at=moment_of(_field(spawned, "at")),
         state=None if row is None else str(row[1]),
         failed_at=moment_of(_field(spawned, "failed_at") if row is None else row[2]),
+        undone=ending is not None and ending.is_undone,
     )
 
 

@@ -1,0 +1,40 @@
+"""Finds the failed tasks of schedules whose work later tasks have done, such as a poll that failed once."""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Final
+
+from dura.reserved import schedules_of_key
+from dura.store.core.connection import Row
+from dura.store.queries.read_transaction import ReadTransaction
+from dura.store.queries.schedules import schedules_named
+
+_LATER: Final = 2
+"""One is too few: the next night's report does not make up for the one that is missing."""
+
+_COMPLETED_SINCE: Final = """
+    SELECT f.task_id FROM json_each(?) pick CROSS JOIN tasks f ON f.task_id = pick.value
+    WHERE f.ending IS NULL AND (
+        SELECT count(*) FROM json_each(?) later CROSS JOIN tasks t ON t.task_id = later.value
+        WHERE +t.state = 'completed' AND t.first_started_at > f.terminal_at AND t.task_name = f.task_name AND t.params = f.params) >= ?
+"""
+"""A task with an `ending` has run undo steps, or may still owe some."""
+
+
+def superseded(tx: ReadTransaction, tasks: Iterable[Row]) -> set[str]:
+    """Return the ids of the failed tasks that were superseded. Their rows have `task_id` and `schedule_key`, the key of a scheduled task.
+
+    Only a schedule says that tasks repeat one job. Two other tasks with equal arguments may be two payments.
+    """
+    failed = defaultdict(list)
+    for row in tasks:
+        for name in schedules_of_key(str(row["schedule_key"])) if row["schedule_key"] else ():
+            failed[name].append(str(row["task_id"]))
+    values = [
+        (json.dumps(failed[each.name]), json.dumps([task.task_id for task in each.recent]), _LATER)
+        for each in (schedules_named(tx, list(failed)) if failed else ())
+    ]
+    return {row[0] for row in tx.rows_for_each(_COMPLETED_SINCE, values)}
