@@ -86,7 +86,14 @@ class StepCalls(OpenedStore):
             found = steps.find(step_name)
         if found is not None:
             return self._result(found.value, task_id, step_name)  # type: ignore[no-any-return]
-        value = fn()
+        if notes is None:
+            value = fn()
+        else:
+            try:
+                notes.in_checkpoint = step_name
+                value = fn()
+            finally:
+                notes.in_checkpoint = ""
         text = encode(value, f"the result of step {step_name!r} of task {task_id}")
         kept: Stored | LeaseLost
         if steps is None or holder is None:

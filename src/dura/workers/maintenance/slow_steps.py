@@ -147,7 +147,7 @@ class SlowSteps:
 def _executing(claim: CurrentClaim) -> dict[_Key, ExecutingStep | None]:
     steps = claim.steps.copy().items()
     found = {(step.began, name): step for name, step in steps if not (step.has_returned or step.is_abandoned)}
-    return {**found} or {(claim.notes.moved_at, ""): None}
+    return {**found} or {(claim.notes.moved_at, claim.notes.in_checkpoint): None}
 
 
 def _slow(
