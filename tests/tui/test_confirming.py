@@ -178,7 +178,10 @@ async def test_y_extends_from_the_number_and_the_deadline_counts_until_then(
         await go_to(pilot, "2", task.run_id)
         await pilot.press("x")
         await says(pilot, "╭─ Extend the lease of export orders ─", "╰─ y extend · esc back · tab more ─")
-        assert in_dialog(pilot) == "It expires in 20s, and the task then runs again. Add [120 ] seconds"
+        assert (
+            in_dialog(pilot)
+            == "It expires in 20s unless renewed, and the task then runs again. Add [120 ] seconds"
+        )
         await tick(pilot, clock, 6)
         assert "It expires in 14s" in in_dialog(pilot)
         await pilot.press("y")

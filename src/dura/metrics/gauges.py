@@ -89,7 +89,10 @@ class _Store:
 
     def workers(self) -> Samples:
         found = Counter(
-            (presence_of(worker, pool_of(worker, self.snapshot)), "busy" if worker.leases else "idle")
+            (
+                presence_of(worker, pool_of(worker, self.snapshot)),
+                "busy" if worker.leases or worker.stale else "idle",
+            )
             for worker in self.snapshot.workers
         )
         return {labels: found[labels] for labels in product(_PRESENCES, ("busy", "idle"))}

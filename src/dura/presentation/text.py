@@ -174,8 +174,21 @@ def worker_name(worker_id: str) -> str:
 
 def who_lost(loss: Loss) -> str:
     """Which process lost a run, and which one went on: `web1:90, web2:77 went on`."""
-    successor = f", {worker_process(loss.taken_over_by)} went on" if loss.taken_over_by else ""
-    return printable(f"{worker_process(loss.worker_id)}{successor}")
+    loser = worker_name if _is_in_one_process(loss) else worker_process
+    then = f", {successor(loss)} went on" if loss.taken_over_by else ""
+    return printable(f"{loser(loss.worker_id)}{then}")
+
+
+def successor(loss: Loss) -> str:
+    """The process that went on with a lost run, or the thread if the process is the same. It is empty if none has."""
+    worker_id = loss.taken_over_by or ""
+    if _is_in_one_process(loss):
+        return worker_name(worker_id).removeprefix(f"{worker_process(worker_id)}:")
+    return worker_process(worker_id)
+
+
+def _is_in_one_process(loss: Loss) -> bool:
+    return worker_process(loss.worker_id) == worker_process(loss.taken_over_by or "")
 
 
 def children(count: int) -> str:

@@ -51,6 +51,25 @@ class StepInProgress:
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
+class StaleRun:
+    """A run that a living worker no longer holds, but may still be executing."""
+
+    task_id: str
+    name: str
+    """The task's name."""
+    was_taken: bool
+    """True if the run's lease has expired or was released. False if its task was cancelled."""
+    is_reported: bool = False
+    """True if the worker's pool has said that the worker is still in the run. Otherwise it is only not known to have left."""
+    renews: bool = False
+    """True if the worker's pool renews its leases, so a longer lease would not have helped."""
+    step_name: str = ""
+    """The step that the worker is in. It is empty if that is unknown."""
+    stack: tuple[StackFrame, ...] = ()
+    """Where the worker was when its pool noticed the loss."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
 class BlockedLoop:
     """An event loop that runs none of its async tasks, because one of them does not await anything."""
 

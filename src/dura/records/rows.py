@@ -14,7 +14,7 @@ from dura.records.conversation import Conversation
 from dura.records.discrepancies import Discrepancy
 from dura.records.other_arguments import OtherArguments
 from dura.records.pacing import Debouncing, RateWait
-from dura.records.pools import PoolRow, StepInProgress
+from dura.records.pools import PoolRow, StaleRun, StepInProgress
 from dura.records.progress import Progress, Remaining
 from dura.records.queues import KeyLimit, PausedQueue, QueueLimit
 from dura.records.reasons import Reason
@@ -101,6 +101,8 @@ class TaskRow:
     """For a debounced task, the spawns that it has merged."""
     round: int = 1
     """The task's current round, from 1. Each `ctx.restart` begins a new round."""
+    is_renewed: bool = False
+    """For a running task, the same as `Lease.is_renewed`."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -435,6 +437,8 @@ class Lease:
     """How many of the `reclaims` were kills during a stop, which are no crashes."""
     idempotency_key: str | None = None
     """The task's idempotency key, or None."""
+    is_renewed: bool = False
+    """True if the worker's pool lives and renews the lease in the background, and the lease has not expired."""
 
     @property
     def fails_at_expiry(self) -> bool:
@@ -539,6 +543,8 @@ class WorkerRow:
     last_seen: datetime | None
     sampled: bool
     """True if `completed` and `failed` are lower bounds. At most 2,000 rows of each kind are read."""
+    stale: StaleRun | None = None
+    """A run that the worker no longer holds, but may still be executing."""
 
 
 def strangers(workers: Iterable[WorkerRow], pools: Iterable[PoolRow]) -> list[WorkerRow]:

@@ -104,6 +104,7 @@ class _DeadlineDialog(TaskDialog):
     _has_moved_on = False
     """Whether the task's run, claim or state has changed since the user saw the task."""
     _fails_at_expiry = False
+    _is_renewed = False
 
     def take_task(self, detail: TaskDetail) -> None:
         seen, task = self.targets[0], detail.task
@@ -112,6 +113,7 @@ class _DeadlineDialog(TaskDialog):
         if not self._has_moved_on:
             self.targets[0] = replace(seen, expires_at=task.due_at)
             self._fails_at_expiry = fails_at_expiry(detail)
+            self._is_renewed = task.is_renewed
 
     def facts(self) -> list[Cell]:
         due = None if self.selection is not None else self.targets[0].expires_at
@@ -139,7 +141,9 @@ class _ExtendDialog(_DeadlineDialog):
         then = "fails" if self._fails_at_expiry else "runs again"
         if due <= self.now:
             return f"It has expired, so the task {then} when a worker looks."
-        return f"It expires in {countdown(due, self.now)}, and the task then {then}."
+        if self._is_renewed:
+            return "Its worker renews this lease. It expires only if the worker stops."
+        return f"It expires in {countdown(due, self.now)} unless renewed, and the task then {then}."
 
     def draw_fields(self) -> None:
         has_unit = any(letter.isalpha() or letter == ":" for letter in self._line.value)

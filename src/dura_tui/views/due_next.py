@@ -86,6 +86,8 @@ def _due_in(task: TaskRow, now: datetime) -> Cell:
 
 def _then(task: TaskRow) -> Cell:
     """For example `attempt 3 of 4`, which counts the attempts of the step if a step is tried again."""
+    if task.is_renewed:
+        return cell("lease renewed", FAINT)
     awaited = awaited_by(task)
     if awaited not in (Awaited.RETRY, Awaited.STEP_RETRY):
         return cell(_THEN.get(awaited, "wait times out"), FAINT)

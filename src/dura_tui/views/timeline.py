@@ -22,7 +22,7 @@ from dura.presentation.task import calls
 from dura.presentation.task.attempts import has_rounds, run_name
 from dura.presentation.task.fact import step_key
 from dura.presentation.task.periods import has_waited, periods
-from dura.presentation.task.steps import mark, outcome_name, retry_history
+from dura.presentation.task.steps import mark, outcome_name, place_name, retry_history
 from dura.presentation.text import ago, countdown, is_timer, took, topic_of, who_lost
 from dura.records import AttemptRow, CheckpointRow, FailedCall, StepInProgress, StepRetry, TaskDetail, Waiter
 from dura.records.steps import INSTANTS
@@ -232,7 +232,9 @@ def _steps(detail: TaskDetail, now: datetime, *, each_call: bool) -> list[Track]
     latest |= {
         retry.step_name: _retry(retry, failed.get(retry.step_name, ()), now) for retry in detail.retries
     }
-    latest |= {step.step_name: _in_progress(step, now) for step in detail.in_progress}
+    latest |= {
+        step.step_name: _in_progress(step, place_name(step, detail), now) for step in detail.in_progress
+    }
     for checkpoint, period in zip(detail.checkpoints, periods(detail.checkpoints), strict=True):
         latest[checkpoint.name] = _finished(checkpoint, *period)
     # A poll that has failed before may wait now.
@@ -258,8 +260,8 @@ def _finished(checkpoint: CheckpointRow, start: datetime | None, end: datetime |
     return Track(step_key(checkpoint.name), label, spans, note)
 
 
-def _in_progress(step: StepInProgress, now: datetime) -> Track:
-    label = (("▶ ", "blue"), (printable(step.step_name or "between steps"), ""))
+def _in_progress(step: StepInProgress, name: str, now: datetime) -> Track:
+    label = (("▶ ", "blue"), (name, ""))
     span = Span(min(step.since or now, now), now, _HELD, "blue")
     return Track(step_key(step.step_name), label, (span,), cell(ago(step.since, now)))
 

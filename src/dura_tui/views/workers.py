@@ -22,6 +22,7 @@ from dura.presentation.naming import label
 from dura.presentation.printing import to_text
 from dura.presentation.table import CellContext
 from dura.presentation.task.steps import in_progress
+from dura.presentation.task.why import where
 from dura.presentation.text import at_least, rate, who_lost
 from dura.records import Lease, LostRun, Snapshot, WorkerRow
 from dura.text.display import plural, printable, short_id
@@ -84,7 +85,7 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
                 text.append(f"   {count} {presence}", style)
         leases = plural(sum(worker.leases for worker in workers), "lease")
         text.append(f"   {at_least(leases, any(worker.leases_capped for worker in workers))}", "blue")
-        text.append(f"   {rate(sum(worker.per_minute for worker in workers))} a minute", FAINT)
+        text.append(f"   {rate(sum(worker.per_minute for worker in workers))} runs end a minute", FAINT)
         if any(worker.sampled for worker in workers):
             text.append("   the newest settled runs only", "yellow")
         self.append_filter(text, len(workers))
@@ -92,6 +93,8 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
 
     def task_id(self) -> str | None:
         record = self.table.record
+        if isinstance(record, WorkerRow) and record.stale:
+            return record.stale.task_id
         if isinstance(record, WorkerRow):
             runs: list[Lease | LostRun] = [*record.holding, *record.lost]
             return runs[0].task_id if runs else None
@@ -111,6 +114,10 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
         if isinstance(record, Lease):
             step = plain(in_progress(record.in_progress, now))
             return printable(f"{label(record)}{step and f'  in {step}'}")
+        if (run := record.stale) and run.stack:
+            return printable(
+                f"still in {run.name} {short_id(run.task_id)}, seen at {plain(where(run.stack))}"
+            )
         pool = pool_of(record, self.snapshot)
         gone = "  its process is gone" if presence_of(record, pool) == "gone" else ""
         about = "" if pool is None else f"  pool of {pool_words(pool, now)}"

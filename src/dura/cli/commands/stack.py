@@ -66,7 +66,7 @@ def stack(args: Namespace) -> Exit:
 
     page = Page()
     for step in steps:
-        where = f"in step {step.step_name}" if step.step_name else "between its steps"
+        where = f"in step {step.step_name}" if step.step_name else "in its function"
         page.line((printable(f"{target.title} is {where}"), "bold"), (f"  for {ago(step.since, now)}", FAINT))
         for line in stack_lines(step.stack):
             page.line(*line)

@@ -96,7 +96,9 @@ def _holder(lease: Lease, context: CellContext) -> Cell:
 
 
 def _at_expiry(lease: Lease, _: CellContext) -> Cell:
-    """What becomes of a run when its lease has expired."""
+    """What becomes of a run at the end of its lease."""
+    if lease.is_renewed:
+        return cell("renewed", FAINT)
     return cell("fails", "bold red") if lease.fails_at_expiry else _RUNS_AGAIN
 
 

@@ -79,6 +79,8 @@ def next_cell(task: TaskRow, context: CellContext) -> Cell:
             return _countdown(
                 task, now, "timeout in {}", "an answer" if kind is WaitKind.ANSWER else "another task"
             )
+        case Awaited.FUNCTION if task.is_renewed:
+            return cell("lease renewed", FAINT)
         case Awaited.LIMIT:
             return cell("its limit")
         case Awaited.SEVERAL if left := task.remaining:

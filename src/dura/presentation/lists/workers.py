@@ -10,7 +10,7 @@ from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.table import CellContext, Column, Table, count, latest_first, per_minute
 from dura.presentation.task.steps import in_progress
-from dura.presentation.text import ago, worker_process
+from dura.presentation.text import ago, successor
 from dura.records import Lease, LostRun, PoolRow, Snapshot, Want, WorkerRow
 from dura.text.display import number, plural, printable
 
@@ -58,8 +58,16 @@ def _presence(worker: WorkerRow, context: CellContext) -> Cell:
 
 
 def _first_expiry(worker: WorkerRow, context: CellContext) -> Cell:
-    if worker.holding:
-        return cells.lease_countdown(worker.holding[0].expires_at, context.now)
+    return cells.lease_countdown(worker.holding[0].expires_at, context.now) if worker.holding else EMPTY
+
+
+def _doing(worker: WorkerRow, context: CellContext) -> Cell:
+    if run := worker.stale:
+        how = "still in" if run.is_reported else "may be in"
+        return cell(f"{how} {'lost' if run.was_taken else 'cancelled'} {printable(run.name)}", "yellow")
+    if worker.holding and worker.presence != "gone":
+        steps = (in_progress(lease.in_progress, context.now) for lease in worker.holding)
+        return next(filter(None, steps), cell(printable(worker.holding[0].name)))
     is_idle = worker.presence == "alive" and not worker.leases_capped and pool_of(worker, context.snapshot)
     return cell("idle", FAINT) if is_idle else EMPTY
 
@@ -68,10 +76,6 @@ def _queues(worker: WorkerRow, context: CellContext) -> Cell:
     if (pool := pool_of(worker, context.snapshot)) is None:
         return EMPTY
     return cell("all", FAINT) if pool.queues is None else cell(printable(", ".join(pool.queues)))
-
-
-def _step(worker: WorkerRow, context: CellContext) -> Cell:
-    return next(filter(None, (in_progress(run.in_progress, context.now) for run in worker.holding)), EMPTY)
 
 
 def _since(worker: WorkerRow, context: CellContext) -> Cell:
@@ -91,10 +95,10 @@ WORKERS: Final[Table[WorkerRow]] = Table(
         Column("WORKER", 0, _worker, sort="worker", sort_key="worker_id"),
         Column("PRESENCE", 9, _presence, sort="presence", sort_key="presence"),
         count("HOLDS", "leases", 5, "blue", capped="leases_capped", sort="holds"),
-        Column("EXPIRES", 11, _first_expiry, min_width=60),
-        per_minute("PER MIN", "per_minute", min_width=54, sort="rate"),
-        count("DONE/H", "completed", 6, "green", capped="sampled", min_width=90, sort="done"),
-        count("FAILED/H", "failed", 8, "red", capped="sampled", min_width=100, sort="failed"),
+        Column("EXPIRES", 11, _first_expiry, min_width=78),
+        per_minute("PER MIN", "per_minute", min_width=90, sort="rate"),
+        count("DONE/H", "completed", 6, "green", capped="sampled", min_width=100, sort="done"),
+        count("FAILED/H", "failed", 8, "red", capped="sampled", min_width=110, sort="failed"),
         Column(
             "SINCE",
             7,
@@ -104,8 +108,8 @@ WORKERS: Final[Table[WorkerRow]] = Table(
             sort="seen",
             sort_key=lambda row: latest_first(row.last_seen),
         ),
-        Column("QUEUES", 12, _queues, min_width=112),
-        Column("STEP", 0, _step, min_width=124),
+        Column("QUEUES", 12, _queues, min_width=124),
+        Column("DOING", 0, _doing, min_width=60),
     ),
 )
 
@@ -130,15 +134,14 @@ def lease_cells(lease: Lease, context: CellContext) -> tuple[Cell, ...]:
         "WORKER": (("  ● ", "blue"), (printable(lease.name), ""), (f" {context.id(lease.task_id)}", FAINT)),
         "EXPIRES": cells.lease_countdown(lease.expires_at, context.now),
         "SINCE": cells.held_for(lease, context.now),
-        "STEP": in_progress(lease.in_progress, context.now),
+        "DOING": in_progress(lease.in_progress, context.now),
     }
     return tuple(shown.get(column.label, EMPTY) for column in WORKERS.columns)
 
 
 def lost_cells(run: LostRun, context: CellContext) -> tuple[Cell, ...]:
     """A run that the worker has lost, in the columns of `WORKERS`."""
-    successor = run.loss.taken_over_by
-    then = f" → {printable(worker_process(successor))}" if successor else ""
+    then = f" → {printable(successor(run.loss))}" if run.loss.taken_over_by else ""
     shown: dict[str, Cell] = {
         "WORKER": (("  ✗ ", "yellow"), (printable(run.name), ""), (then, FAINT)),
         "SINCE": cell(ago(run.loss.at, context.now)),

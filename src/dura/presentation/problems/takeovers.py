@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from dura.presentation.cells import Cell
-from dura.presentation.text import worker_process
+from dura.presentation.text import successor, worker_process
 from dura.records import LostRun, Snapshot
 from dura.text.display import number, printable
 
@@ -46,7 +46,7 @@ def takeovers(snapshot: Snapshot, now: datetime, seconds: float) -> Iterator[Tak
 
 def _what(runs: list[LostRun], *, gone: bool) -> Cell:
     what = printable(runs[0].name) if len(runs) == 1 else f"its {number(len(runs))} runs"
-    successors = {worker_process(run.loss.taken_over_by) for run in runs if run.loss.taken_over_by}
+    successors = {successor(run.loss) for run in runs if run.loss.taken_over_by}
     others = " and ".join(map(printable, sorted(successors)))
     return (
         ("is gone" if gone else "lost its lease", "yellow"),

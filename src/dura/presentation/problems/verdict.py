@@ -34,6 +34,7 @@ from dura.presentation.problems.problem import (
 from dura.presentation.problems.process_problems import process_problems
 from dura.presentation.problems.schedule_problems import schedule_problems
 from dura.presentation.problems.serving_problems import serving_problems
+from dura.presentation.problems.stale_runs import with_stale_runs
 from dura.presentation.problems.symptoms import MANY_RETRIES, with_symptoms
 from dura.presentation.problems.takeovers import takeovers
 from dura.presentation.problems.write_problems import write_problems
@@ -129,6 +130,7 @@ def problems(
     found = with_patience(found, snapshot, now)
     if merged:
         found = with_consequences_merged(found, snapshot, now)
+    found = with_stale_runs(found, snapshot)
     rank = list(Severity).index
     return sorted(
         found, key=lambda each: (-rank(each.severity), not each.is_early, -each.weight, -each.tasks)

@@ -27,6 +27,7 @@ from dura.presentation.task.steps import (
     next_attempt,
     outcome,
     outcome_name,
+    place_name,
     retry_history,
     retry_wait,
 )
@@ -119,6 +120,8 @@ def _next_run(detail: TaskDetail, now: datetime) -> Cell:
             return _worker_died(detail, now)
         case Awaited.FUNCTION:
             worker = printable(worker_process(detail.attempts[-1].worker_id or "")) if detail.attempts else ""
+            if task.is_renewed:
+                return cell(f"lease renewed by {worker}", FAINT)
             return (
                 ("lease ends in " if task.due_at and task.due_at > now else "lease ", FAINT),
                 *cells.lease_countdown(task.due_at, now),
@@ -293,7 +296,9 @@ def _steps(
     unfinished = {
         retry.step_name: _retry(retry, failed.get(retry.step_name, ()), now) for retry in detail.retries
     }
-    unfinished |= {step.step_name: _in_progress(step, now) for step in detail.in_progress}
+    unfinished |= {
+        step.step_name: _in_progress(step, place_name(step, detail), now) for step in detail.in_progress
+    }
     # Parallel steps keep their places while they take turns.
     for name in dict.fromkeys((*failed, *unfinished)):
         if name in unfinished:
@@ -343,8 +348,7 @@ def _end_of_chain(detail: TaskDetail) -> Iterator[Fact]:
         )
 
 
-def _in_progress(step: StepInProgress, now: datetime) -> Fact:
-    name = printable(step.step_name or "between steps")
+def _in_progress(step: StepInProgress, name: str, now: datetime) -> Fact:
     tries = cell(f"{attempt_of(step.attempt or 1, step.attempts)}  ", FAINT) if step.attempts else EMPTY
     shown = (
         (("  ▶ ", "blue"), (name, "bold")),
@@ -353,7 +357,8 @@ def _in_progress(step: StepInProgress, now: datetime) -> Fact:
         cell(ago(step.since, now)),
         cell(at(step.since, now), FAINT),
     )
-    title = f"where {name} was {ago(step.stack_at, now)} ago" if step.stack else ""
+    what = f"where {name} was" if step.step_name else "stack,"
+    title = f"{what} {ago(step.stack_at, now)} ago" if step.stack else ""
     return Fact(f"step\0{step.step_name}\0now", shown, title, stack=step.stack)
 
 

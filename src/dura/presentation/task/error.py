@@ -245,7 +245,7 @@ def step_under_way(detail: TaskDetail) -> Cell:
     """Where a task is: `in step load` if its steps are declared, else `after step fetch`; empty if nothing is known."""
     finished = [step.name for step in detail.checkpoints if step.is_step]
     following = next((name for name in detail.steps if name not in finished), None)
-    if following is not None:
+    if following is not None and not detail.in_progress:
         return _in_step(following)
     return (("after step ", ""), (printable(finished[-1]), "bold")) if finished else EMPTY
 

@@ -105,13 +105,19 @@ def answer_in(event: EventRow) -> dict[str, Any] | None:
     return found if isinstance(found, dict) and found.keys() >= {"answer", "question"} else None
 
 
+def place_name(step: StepInProgress, detail: TaskDetail) -> str:
+    """The name of a step in progress. If none is recorded, for example `after download`."""
+    finished = [each.name for each in detail.checkpoints if each.is_step]
+    return printable(step.step_name or (f"after {finished[-1]}" if finished else "its function"))
+
+
 def in_progress(steps: Sequence[StepInProgress], now: datetime) -> Cell:
     """The step that began first, and its age: `charge 14m, attempt 3 of 12 +2`. A first attempt is not named."""
     if not steps:
         return EMPTY
     step = steps[0]
     if not step.step_name:
-        # A handler of the engine does not name its steps, and a plain job has none.
+        # This is code outside steps, or a checkpoint under a pool of an earlier release.
         own = [frame for frame in step.stack if frame.own] or step.stack
         return ((f"{printable(own[-1].function)}() {ago(step.since, now)}", FAINT),) if own else EMPTY
     again = f", {attempt_of(step.attempt, step.attempts)}" if step.attempt and step.attempt > 1 else ""

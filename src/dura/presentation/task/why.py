@@ -23,6 +23,8 @@ from dura.text.shell import quoted, quoted_path
 
 SERVING_ADVICE: Final = "correct the cause; the worker tries the hook again by itself"
 
+LONGER_LEASE: Final = "raise claim_timeout_secs or use keep_alive, or restart the worker if it hangs"
+
 _ANSWERS: Final = "`again` resumes it with its finished steps, and `fail` undoes them"
 
 _MOST_LINKS: Final = 8
@@ -126,6 +128,8 @@ def advice(reason: Reason) -> str:
         return f"answer its question: {_ANSWERS}"
     if reason.cause is Cause.BLOCKED_LOOP and reason.note:
         return "restart its worker"  # The code that blocks the loop belongs to no running task.
+    if reason.cause is Cause.LEASE_EXPIRED and reason.note:
+        return LONGER_LEASE  # Its worker is alive, so a further one would run the step a second time.
     if _may_be_slow(reason):
         return (
             f"it may only be slow, since {reason.note}; an interruption would make it start over, "

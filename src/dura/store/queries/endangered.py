@@ -56,7 +56,9 @@ class LeaseWatch:
 
         # No lease began before its run did, so most leases need no further query.
         late = [row for row in rows if _is_ending(tx, row, moment_of(row["started_at"]))]
-        renewed = renewing_workers(tx, {row["claimed_by"] for row in late})
+        holders = {row["claimed_by"] for row in late}
+        # In a store that is too old to record pools, any worker may renew its leases.
+        renewed = renewing_workers(tx, holders) if tx.records_pools else holders
         run_ids = {
             row["run_id"]
             for row in late

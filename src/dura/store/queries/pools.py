@@ -70,12 +70,9 @@ def task_origins(stored: str | None) -> dict[str, tuple[str, dict[str, Any]]]:
 
 
 def renewing_workers(tx: ReadTransaction, worker_ids: Set[str]) -> set[str]:
-    """Return those of these workers whose pools renew their leases in the background.
-
-    A store that is too old to record pools cannot tell, so all its workers may renew their leases.
-    """
-    if not worker_ids or not tx.records_pools:
-        return set(worker_ids)
+    """Return those of these workers whose pools renew their leases in the background."""
+    if not worker_ids:
+        return set()
     return {
         worker_id
         for pool in living(pools(tx))
@@ -95,7 +92,7 @@ def steps_in_progress(activity: str | None, claim_token: int) -> tuple[StepInPro
             since=moment_of(step.get("since")),
             attempt=_integer(step.get("attempt")),
             attempts=_integer(step.get("attempts")),
-            stack=_stack(step.get("stack")),
+            stack=stack_in(step.get("stack")),
             stack_at=moment_of(step.get("stack_at")),
             sleep_seconds=sleeps if isinstance(sleeps := step.get("sleeps"), int | float) else None,
             logged_at=moment_of(step.get("logged_at")),
@@ -156,7 +153,7 @@ def _blocked(stored: dict[str, Any]) -> BlockedLoop:
     return BlockedLoop(
         since=moment_of(stored.get("since")),
         task_id=task_id if isinstance(task_id, str) else None,
-        stack=_stack(stored.get("stack")),
+        stack=stack_in(stored.get("stack")),
     )
 
 
@@ -173,7 +170,8 @@ def _registered(name: str, stored: dict[str, Any], *, served: bool) -> Registere
     )
 
 
-def _stack(stored: Any) -> tuple[StackFrame, ...]:
+def stack_in(stored: Any) -> tuple[StackFrame, ...]:
+    """Read a stored stack."""
     frames = []
     for frame in _list(stored):
         match frame:

@@ -29,6 +29,7 @@ from dura.store.queries.endangered import LeaseWatch
 from dura.store.queries.list_params import ParamsCache
 from dura.store.queries.mixed_code import CodeComparison
 from dura.store.queries.pacing import DEBOUNCE, debounce_in
+from dura.store.queries.pools import renewing_workers
 from dura.store.queries.queues import counts
 from dura.store.queries.read_transaction import (
     LAST_ROWID,
@@ -63,7 +64,7 @@ _ROWS: Final = f"""
                CROSS JOIN checkpoints c ON c.task_id = t.task_id AND c.checkpoint_name = s.value WHERE {IS_STEP})
            ELSE {STEPS_DONE} END AS steps_done,
            t.parent_id, t.ending, t.undoes, r.progress, {RESUMES_AT}, CAST({LATEST_FAILURE} AS TEXT) AS reason,
-           {ACKNOWLEDGED} AS acknowledged, {DEBOUNCE}, t.restarts + 1 AS round
+           {ACKNOWLEDGED} AS acknowledged, {DEBOUNCE}, t.restarts + 1 AS round, r.claimed_by
     FROM json_each(?) pick CROSS JOIN tasks t ON t.rowid = CAST(pick.value AS INTEGER)
     LEFT JOIN runs r ON r.run_id = t.last_attempt_run
 """  # noqa: S608 - constants
@@ -123,8 +124,9 @@ def task_rows(tx: ReadTransaction, rowids: Sequence[int], caches: Caches) -> tup
     found = [rows[rowid] for rowid in rowids if rowid in rows]
     expected = caches.step_totals.of(tx, {row["name"] for row in found if row["steps"] is None})
     retries = next_retries(tx, found)
+    renewing = renewing_workers(tx, {row["claimed_by"] for row in found if row["run_state"] == State.RUNNING})
     return tuple(
-        _task_row(tx, row, expected, retries.get(row["task_id"]), params)
+        _task_row(tx, row, expected, retries.get(row["task_id"]), params, renewing)
         for row, params in zip(found, caches.params.of(tx, found), strict=True)
     )
 
@@ -135,6 +137,7 @@ def _task_row(
     expected: dict[str, int | None],
     retry: StepRetry | None,
     params: str | None,
+    renewing: set[str],
 ) -> TaskRow:
     steps = declared_steps(row["steps"])
     sleeps = row["state"] == row["run_state"] == State.SLEEPING
@@ -154,6 +157,7 @@ def _task_row(
         error=_error_line(row["reason"]),
         ending=_ending(row),
         next_retry=retry,
+        is_renewed=runs and row["claimed_by"] in renewing and str(row["claim_expires_at"]) > tx.now,
         undo=_undo(row),
         params=params,
         debounce=debounce_in(row),

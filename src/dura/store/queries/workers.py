@@ -16,6 +16,7 @@ from dura.store.queries.presence import presences
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 from dura.store.queries.recent import attempts_failed_by, tasks_ended_by
 from dura.store.queries.runs import MOST_LEASES, all_leases, lost_runs
+from dura.store.queries.stale_runs import with_stale_runs
 
 _SAMPLE: Final = 2_000
 """Maximum number of completed tasks, failed attempts and lost runs that are read."""
@@ -61,7 +62,7 @@ def workers(tx: ReadTransaction) -> tuple[WorkerRow, ...]:
     present = presences(tx, seen)
     sampled = tx.truncated or more_completed or more_failed or len(lost) == _SAMPLE
     leases_capped = tx.truncated or len(held) == MOST_LEASES
-    return tuple(
+    found = tuple(
         WorkerRow(
             worker_id=worker_id,
             presence=present[worker_id],
@@ -78,6 +79,7 @@ def workers(tx: ReadTransaction) -> tuple[WorkerRow, ...]:
         )
         for worker_id in sorted(seen)
     )
+    return with_stale_runs(tx, found)
 
 
 def _current(registered: Sequence[PoolRow]) -> Iterator[PoolRow]:

@@ -9,12 +9,13 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from dura.records import Cause, Lease, PoolRow, Reason
+from dura.records import Cause, Lease, PoolRow, Reason, WorkerRow
 from dura.records.pools import BLOCKED_SECONDS
 from dura.records.reasons import LATE_SECONDS
 from dura.states import State
 from dura.store.core.connection import Row
 from dura.store.queries.health.usual import Usual, name_usual
+from dura.store.queries.pools import renewing_workers
 from dura.store.queries.presence import presences
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 from dura.store.queries.recent import ended_tasks
@@ -60,12 +61,25 @@ _SIGNS: Final = """
 class RunningTasks:
     """The reasons of running tasks."""
 
-    def __init__(self, tx: ReadTransaction, leases: Sequence[Lease], pools: Sequence[PoolRow]) -> None:
+    def __init__(
+        self,
+        tx: ReadTransaction,
+        leases: Sequence[Lease],
+        pools: Sequence[PoolRow],
+        workers: Sequence[WorkerRow] = (),
+    ) -> None:
         self._tx = tx
         self._pool_of = {worker: pool for pool in reversed(pools) for worker in pool.worker_ids}
         self._present = presences(tx, {lease.worker_id for lease in leases})
         self._task_ids = {lease.task_id for lease in leases}
-        self.crashing = crashing_tasks(tx, _MANY_CRASHES)
+        late = {lease.worker_id for lease in leases if tx.age(lease.expires_at) >= LATE_SECONDS}
+        self._outlasting = {
+            each for each in late - renewing_workers(tx, late) if self._present[each] == "alive"
+        }
+        survived = {worker.stale.task_id for worker in workers if worker.stale and not worker.stale.renews}
+        self.crashing = {
+            task: why for task, why in crashing_tasks(tx, _MANY_CRASHES).items() if task not in survived
+        }
         """The reasons of the tasks that keep losing their process, including tasks that no worker holds
         now."""
         self._completed: dict[str, list[Row]] | None = None
@@ -90,7 +104,8 @@ class RunningTasks:
         if lease.task_id in self.crashing:
             return Wait(replace(reason, cause=Cause.CRASHES, count=self.crashing[lease.task_id].count))
         if self._tx.age(lease.expires_at) >= LATE_SECONDS:
-            return Wait(replace(reason, cause=Cause.LEASE_EXPIRED, since=lease.expires_at))
+            note = "its worker is alive" if lease.worker_id in self._outlasting else ""
+            return Wait(replace(reason, cause=Cause.LEASE_EXPIRED, since=lease.expires_at, note=note))
         if self._present.get(lease.worker_id) == "gone":
             return Wait(replace(reason, cause=Cause.WORKER_DIED, until=lease.expires_at))
         if pool is not None and lease.name in pool.async_names and self.is_blocked(pool):

@@ -1,0 +1,64 @@
+"""Tasks that a worker still executes after it has lost their leases, as problems."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from dura.presentation.cells import plain
+from dura.presentation.problems.problem import Kind, Problem, Severity
+from dura.presentation.task import why
+from dura.presentation.text import worker_name
+from dura.records import Snapshot
+from dura.records.pools import StaleRun
+from dura.text.display import plural, printable
+
+_MORE_WORKERS: Final = "start more workers"
+
+
+def with_stale_runs(found: list[Problem], snapshot: Snapshot) -> list[Problem]:
+    """Add a problem for each name of such tasks.
+
+    While a task outlasts its lease, no problem advises more workers, since they would run that task once more.
+    """
+    by_name: defaultdict[str, list[tuple[str, StaleRun]]] = defaultdict(list)
+    for worker in snapshot.workers:
+        if worker.stale and worker.stale.was_taken:
+            by_name[worker.stale.name].append((worker.worker_id, worker.stale))
+    stale = [_problem(runs, snapshot) for runs in by_name.values()]
+    if cause := next((each for each in stale if each.actions), None):
+        instead = f"keep {cause.label} from outlasting its lease"
+        found = [replace(each, advice=each.advice.replace(_MORE_WORKERS, instead)) for each in found]
+    return found + stale
+
+
+def _problem(runs: Sequence[tuple[str, StaleRun]], snapshot: Snapshot) -> Problem:
+    held = {lease.task_id for worker in snapshot.workers for lease in worker.holding}
+    worker_id, run = max(
+        runs, key=lambda each: (not each[1].renews, each[1].task_id in held, each[1].is_reported)
+    )
+    tasks = [each.task_id for _, each in runs]
+    copies = tasks.count(run.task_id) + (run.task_id in held)
+    what = f"step {run.step_name}" if run.step_name else "it"
+    how = "still " if copies == 1 else ""
+    times = {1: "", 2: " twice"}.get(copies, f" {copies} times")
+    sentence = f"{'was taken from its worker' if run.renews else 'outlasted its lease'}; {what} may {how}be running{times}"
+    if others := len(set(tasks)) - 1:
+        sentence += f"; the same goes for {plural(others, 'more task')}"
+    place = f" at {plain(why.where(run.stack))}" if run.stack else ""
+    return Problem(
+        kind=Kind.LEASE_EXPIRED,
+        # A pool that renews its leases loses one only if it was frozen, or an operator has released the task.
+        severity=Severity.NOTICE if run.renews else Severity.WARNING,
+        weight=875,
+        key=f"stale {run.name}",
+        label=printable(run.name),
+        sentence=printable(f"{sentence} ({worker_name(worker_id)} lost it{place})"),
+        view="workers",
+        task_id=run.task_id,
+        tasks=1 + others,
+        advice="restart that worker if it hangs" if run.renews else why.LONGER_LEASE,
+        actions=("extend",) if run.task_id in held and not run.renews else (),
+    )

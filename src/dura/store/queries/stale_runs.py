@@ -1,0 +1,79 @@
+"""The runs that living workers no longer hold, but may still be executing.
+
+A pool reports them itself. A frozen pool, one of an earlier release and a loop around `claim_task` do not. So a worker that has
+lost a run, and has done nothing since, counts as being in it for as long as that run is pending or running.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from dura.records import PoolRow, WorkerRow
+from dura.records.pools import StaleRun, living
+from dura.reserved import StateNamespace
+from dura.states import State
+from dura.store.core.connection import Row
+from dura.store.lifecycle.holders import pool_number
+from dura.store.queries.pools import pools, renewing_workers, stack_in
+from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
+
+
+def with_stale_runs(tx: ReadTransaction, workers: Sequence[WorkerRow]) -> tuple[WorkerRow, ...]:
+    """Return the workers, each with its `stale` run."""
+    rows = tx.rows("SELECT key, value, updated_at FROM state WHERE namespace = ?", (StateNamespace.STALE,))
+    reports = {row["key"]: row for row in rows}
+    pool_of = {worker: pool for pool in living(pools(tx)) for worker in pool.worker_ids}
+    found = {
+        each.worker_id: run
+        for each in workers
+        if (run := _stale_run(tx, each, pool_of.get(each.worker_id), reports.get(each.worker_id)))
+    }
+    found |= {worker: replace(found[worker], renews=True) for worker in renewing_workers(tx, found.keys())}
+    return tuple(replace(each, stale=found.get(each.worker_id)) if found else each for each in workers)
+
+
+def _stale_run(
+    tx: ReadTransaction, worker: WorkerRow, pool: PoolRow | None, report: Row | None
+) -> StaleRun | None:
+    # An id that the application has chosen may have belonged to an earlier process.
+    if report and pool and tx.age(moment_of(report["updated_at"])) <= tx.age(pool.started_at):
+        match json_of(report["value"]):
+            case {
+                "task": str(task),
+                "name": str(name),
+                "taken": bool(taken),
+                "step": str(step),
+                "stack": stack,
+            }:
+                return StaleRun(
+                    task_id=task,
+                    name=name,
+                    was_taken=taken,
+                    is_reported=True,
+                    step_name=step,
+                    stack=stack_in(stack),
+                )
+            case {"left": run_id} if worker.lost and worker.lost[0].run_id == run_id:
+                return None
+            case _:
+                pass  # It is about an earlier run, or damaged.
+    return (
+        _presumed(tx, worker, pool)
+        if worker.lost and worker.presence == "alive" and not worker.leases
+        else None
+    )
+
+
+def _presumed(tx: ReadTransaction, worker: WorkerRow, pool: PoolRow | None) -> StaleRun | None:
+    run = worker.lost[0]
+    has_moved_on = worker.last_seen and tx.age(worker.last_seen) < tx.age(run.loss.at)
+    if has_moved_on or (pool and run.name in pool.async_names):
+        return None
+    row = tx.first("SELECT state, started_at FROM runs WHERE run_id = ?", (run.run_id,))
+    if row is None or row["state"] not in (State.PENDING, State.RUNNING):
+        return None
+    is_newer = pool and tx.age(pool.started_at) < tx.age(moment_of(row["started_at"]))
+    if is_newer and not pool_number(worker.worker_id):
+        return None
+    return StaleRun(task_id=run.task_id, name=run.name, was_taken=True)

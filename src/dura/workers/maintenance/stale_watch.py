@@ -1,0 +1,59 @@
+"""Tells the monitor which worker threads still execute a run that they no longer hold, and when they have left it.
+
+Nothing can interrupt a thread, and its run's row belongs to the next holder by then. While no claim is lost, nothing is written.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from dura.current import CurrentClaim
+from dura.store.core.backend import PATIENCE
+from dura.store.operations.stale_runs import ended_claims, report
+from dura.workers.stacks import stack_of
+from dura.workers.worker import WorkerOptions
+
+
+class StaleWatch:
+    """Watches the threads of one pool."""
+
+    def __init__(self, options: WorkerOptions) -> None:
+        self._options = options
+        self._database = options.engine.database
+        self._seen: set[CurrentClaim] = set()
+        self._slow: dict[CurrentClaim, str] = {}
+        """The claims that were executing at both of the last two looks, with their workers."""
+        self._reported: set[CurrentClaim] = set()
+
+    def look(self) -> None:
+        """Store what has changed since the last call.
+
+        Raises:
+            StoreError: The store cannot be read or written. The next call makes up for it.
+        """
+        workers = {id(worker.task): worker.worker_id for worker in self._options.workers.copy()}
+        executing = {claim for claim in self._options.executing.copy() if id(claim.task) in workers}
+        slow = {claim: workers[id(claim.task)] for claim in executing & self._seen}
+        watched, ended = self._slow | slow, {}
+        if tasks := [claim.task for claim in watched.keys() - self._reported]:
+            ended = {
+                id(task): taken for task, taken in self._database.read(partial(ended_claims, tasks=tasks))
+            }
+        stale = self._reported | {claim for claim in watched if id(claim.task) in ended}
+        entries = {watched[claim]: {"left": claim.task.run_id} for claim in stale - executing}
+        for claim in (stale & executing) - self._reported:
+            entries[watched[claim]] = self._entry(claim, was_taken=ended[id(claim.task)])
+        if entries:
+            self._database.write(partial(report, entries=entries), patience=PATIENCE)
+        self._seen, self._slow, self._reported = executing, slow, stale & executing
+
+    def _entry(self, claim: CurrentClaim, *, was_taken: bool) -> dict[str, Any]:
+        steps = (name for name, step in claim.steps.copy().items() if not step.has_returned)
+        return {
+            "task": claim.task.task_id,
+            "name": claim.task.name,
+            "taken": was_taken,
+            "step": next(steps, claim.notes.in_checkpoint),
+            "stack": stack_of(claim.thread, None, self._options.packages),
+        }
