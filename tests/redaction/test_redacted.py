@@ -141,7 +141,7 @@ NAMES = {
     "undo_question", "undo_questions",
     "schedules", "function", "notice_of", "task_ids", "removed_schedules", "topic", "stream", "sent_by",
     "given_by", "replaced_by", "undone_parent", "with_undone_parent",
-    "child_id", "latest_step", "left_names", "unfinished_since", "part",
+    "example_task_id", "child_id", "latest_step", "left_names", "unfinished_since", "part",
 }  # fmt: skip
 """Fields that hold ids, names, or words of the engine's own."""
 

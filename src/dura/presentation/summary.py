@@ -117,7 +117,7 @@ def paused(snapshot: Snapshot, now: datetime) -> Cell:
 
 
 def settled(throughput: Throughput) -> Cell:
-    """For example `58 done  1 failure in 10m`."""
+    """For example `58 done  1 failed attempt in 10m`."""
     done, failures = settled_counts(throughput)
     period = duration(throughput.bucket_seconds * len(throughput.failed)).removesuffix(" 00s")
     style = "red" if any(throughput.failed) else FAINT
@@ -125,8 +125,8 @@ def settled(throughput: Throughput) -> Cell:
 
 
 def settled_counts(throughput: Throughput) -> tuple[str, str]:
-    """For example `58 done` and `1 failure`."""
-    noun = "failure" if sum(filter(None, throughput.failed)) == 1 else "failures"
+    """For example `58 done` and `1 failed attempt`."""
+    noun = "failed attempt" if sum(filter(None, throughput.failed)) == 1 else "failed attempts"
     return f"{_sum(throughput.completed)} done", f"{_sum(throughput.failed)} {noun}"
 
 

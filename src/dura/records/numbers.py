@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
+
+from dura.records.error_counts import ErrorCounts
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -101,3 +103,15 @@ class FailureGroup:
 
     These tasks have not ended, so `tasks` does not count them.
     """
+    retrying: int = 0
+    """How many tasks are being retried after an attempt that failed in this group."""
+    retrying_capped: bool = False
+    """True if `retrying` may be too low, because only the latest attempts were read."""
+    recovered: bool = False
+    """True if all the group's tasks are known to have completed since."""
+    errors: ErrorCounts = field(default_factory=ErrorCounts)
+    """The errors of the tasks that are failed now. Without such tasks, those of the tasks that ask before undo, or else
+    of those that are being retried, or else of all.
+    """
+    example_task_id: str | None = None
+    """The latest of these tasks that has their commonest error. None if none was found."""

@@ -18,6 +18,7 @@ from dura.records.calls import FailureInfo
 from dura.records.constants import ON_TASKS
 from dura.records.conversation import Conversation, MessageRow, Passage, shared_length
 from dura.records.discrepancies import Discrepancy
+from dura.records.error_counts import ErrorCounts
 from dura.records.health import FailingTasks
 from dura.records.numbers import FailureGroup
 from dura.records.other_arguments import OtherArguments
@@ -61,6 +62,11 @@ def _json(rules: Redaction, _: Any, value: str) -> str:
 
 def _text(rules: Redaction, _: Any, value: str) -> str:
     return rules.text(value)
+
+
+def _counted(rules: Redaction, _: Any, counts: tuple[tuple[str, int], ...]) -> tuple[tuple[str, int], ...]:
+    hidden = tuple((rules.text(text), count) for text, count in counts)
+    return counts if hidden == counts else hidden
 
 
 def _decoded(rules: Redaction, _: Any, value: Any) -> Any:
@@ -188,6 +194,7 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     DeferredTasks: {"unfit": _text},
     Descendant: {"params": _json},
     Discrepancy: {"used": _json, "unused": _json},
+    ErrorCounts: {"commonest": _counted},
     EventRow: {"payload": lambda rules, event, value: rules.json(value, (event.event_name,))},
     FailedCall: {"message": _text, "traceback": _text},
     FailingJob: {"error": _text},

@@ -4,19 +4,24 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import datetime
-from typing import Final
+from typing import Any, Final
+
+from textual.app import ComposeResult
 
 from dura.presentation.cells import FAINT
+from dura.presentation.group_errors import counted_errors
 from dura.presentation.lists.failures import FAILURE_GROUPS
 from dura.presentation.problems.asking_problems import ASKING
 from dura.presentation.text import ago, at_least
 from dura.records import Condition, FailureGroup, FailureGroups, TaskQuery, Want
 from dura.states import State
-from dura.text.display import plural, printable
+from dura.text.display import number, plural, printable
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.views.filtered import FilteredView, new_caption
 from dura_tui.views.selections import failed_in_group, together
 from dura_tui.views.view import Hint, View
+from dura_tui.widgets.error_text import PageText
+from dura_tui.widgets.live_table import LiveTable
 
 _OTHER: Final = {"error": "step", "step": "error"}
 
@@ -35,7 +40,9 @@ class FailuresView(FilteredView[FailureGroup]):
     ABOUT = (
         "Failed attempts, grouped by the type of their error or by the step in which they failed. By step, "
         "or with a filter, only the latest 5,000 are grouped; counts that may be too low then have a ≥.",
-        "FAILED counts the tasks that are failed now. TASK also names tasks that succeeded in a later attempt, "
+        "FAILED counts the tasks that are failed now. If there are none, ↻ counts those that are retrying, and ✓ "
+        "says that all have completed. MESSAGE is the commonest one; the others are counted below the list.",
+        "TASK also names tasks that succeeded in a later attempt, "
         "which {requeue} leaves alone. A wide screen adds ATTEMPTS, which counts all failed attempts, and bars "
         "for those of the last hour (5 minutes each) and the last day (1 hour each).",
         "A group also says how many tasks ask before undo. {answer} resumes or undoes them all, and so does "
@@ -50,6 +57,13 @@ class FailuresView(FilteredView[FailureGroup]):
         super().__init__(id=id)
         self.by = "error"
         """How failures are grouped: `error` or `step`."""
+        self._messages = PageText(id="messages")
+
+    def compose(self) -> ComposeResult:
+        for widget in super().compose():
+            yield widget
+            if widget is self.table:
+                yield self._messages
 
     def want(self) -> Want:
         return replace(super().want(), failure_groups=self.by)
@@ -59,6 +73,16 @@ class FailuresView(FilteredView[FailureGroup]):
         if found is not None and found.by == self.by:
             self.show_records(self.in_order(found.groups), now)
             self._draw_caption(found, now)
+        self._draw_messages()
+
+    def cursor_moved(self, table: LiveTable[Any]) -> None:
+        super().cursor_moved(table)
+        self._draw_messages()
+
+    def _draw_messages(self) -> None:
+        group = self.table.record
+        shown = counted_errors(group.errors, group.tasks) if group else []
+        self._messages.show_lines([(), *shown] if shown else [])
 
     def _draw_caption(self, found: FailureGroups, now: datetime) -> None:
         assert self.snapshot is not None
@@ -110,10 +134,10 @@ class FailuresView(FilteredView[FailureGroup]):
         """List the failed tasks of the group.
 
         If the group has only one failed task, open that task. If none of its tasks is failed now, open the
-        latest one, unless some of them ask before undo. In that case, list the tasks that ask.
+        one that is shown, unless some of them ask before undo. In that case, list the tasks that ask.
         """
         group = self.table.record
-        if group is None or (group.tasks <= 1 and not group.asking):
+        if group is None or (group.tasks <= 1 and not group.asking and (self.task_id() or not group.tasks)):
             super().open()
         else:
             where = (each for each in self.where if each.values != (group.key,))  # The group says the same.
@@ -121,14 +145,25 @@ class FailuresView(FilteredView[FailureGroup]):
 
     def task_id(self) -> str | None:
         group = self.table.record
-        return group.latest_task_id if group else None
+        if group is None:
+            return None
+        # The task of the latest attempt may have recovered, unless each attempt has failed a task for good.
+        return group.example_task_id or (group.latest_task_id if group.tasks in (0, group.attempts) else None)
 
     def describe(self) -> str:
         group = self.table.record
         if group is None:
             return ""
         what = group.key if group.by == "step" else ", ".join(group.names)
-        return printable(f"{what}: {group.latest_error}")
+        found = self.snapshot.failure_groups if self.snapshot else None
+        counts = [
+            f"{at_least(plural(group.tasks, 'task'), found and found.tasks_capped)} failed"
+            * bool(group.tasks),
+            f"{at_least(number(group.retrying), group.retrying_capped)} retrying" * bool(group.retrying),
+            "all have completed" * group.recovered,
+            at_least(plural(group.attempts, "failed attempt"), found and found.capped),
+        ]
+        return printable(f"{what}: {', '.join(filter(None, counts))}")
 
     def hints(self) -> list[Hint]:
         return [*super().hints(), ("t", f"by {_OTHER[self.by]}", "screen.other_way")]

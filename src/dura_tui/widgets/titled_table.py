@@ -32,7 +32,8 @@ def rule(title: str, note: Cell, width: int) -> Cell:
 class TitledTable(LiveTable[Record]):
     """A rule with a title, then lines that do not scroll, then the rows. The cursor's row can have lines below it.
 
-    The table has no scroll bar. Its rule counts the rows that are out of sight.
+    The table has no scroll bar. Its rule counts the rows that are out of sight. If the rule has a note, its last line
+    does that instead.
     """
 
     def __init__(
@@ -83,7 +84,18 @@ class TitledTable(LiveTable[Record]):
 
     @property
     def _height(self) -> int:
+        return self._lines_for_rows - self._has_footer
+
+    @property
+    def _lines_for_rows(self) -> int:
         return max(self.size.height - self.top_lines - len(self._parts[-1]), 1)
+
+    @property
+    def _has_footer(self) -> bool:
+        return bool(self._parts[0]) and 1 < self._lines_for_rows < len(self.keys)
+
+    def _is_footer(self, y: int) -> bool:
+        return self._has_footer and y == self.size.height - 1
 
     @property
     def max_scroll_y(self) -> int:
@@ -104,6 +116,8 @@ class TitledTable(LiveTable[Record]):
         return self.top_lines + index - self.scroll_offset.y + below
 
     def _row_at(self, y: int) -> int:
+        if self._is_footer(y):
+            return -1
         index = y - self.top_lines + self.scroll_offset.y
         if index > self.cursor_row:
             index -= len(self._parts[-1])
@@ -119,7 +133,11 @@ class TitledTable(LiveTable[Record]):
         base, width = self._frame
         _, labelled, totals, above, below = self._parts
         if y == 0:
-            text = rule(self._title, self._note(), width)
+            text = rule(
+                self._title, self._parts[0] if self._has_footer else self._more() or self._parts[0], width
+            )
+        elif self._is_footer(y):
+            text = ((" ", ""), *self._more())
         elif y == 1 and labelled:
             style = base + self.get_component_rich_style("table--header")
             return self._line([((column.label, ""),) for column in self.all_columns], style, width)
@@ -134,13 +152,13 @@ class TitledTable(LiveTable[Record]):
         segments = (Segment(piece, base + Style.parse(style)) for piece, style in text)
         return Strip(segments).crop(0, width - 1).adjust_cell_length(width, base)
 
-    def _note(self) -> Cell:
-        """The right end of the rule. Rows that are out of sight come first, for example `↑ 2  ↓ 6 more`."""
-        above, note = self.scroll_offset.y, self._parts[0]
+    def _more(self) -> Cell:
+        """Count the rows that are out of sight, for example `↑ 2  ↓ 6 more`."""
+        above = self.scroll_offset.y
         over, under = self.keys[:above], self.keys[above + self._height :]
         counts = "  ".join(f"{arrow} {len(keys)}" for arrow, keys in (("↑", over), ("↓", under)) if keys)
-        more = ((f"{counts} more", FAINT), *self._about_hidden(over + under), ("   " * bool(note), ""))
-        return (*more, *note) if counts and (self.has_focus or not self._is_excerpt) else note
+        more = ((f"{counts} more", FAINT), *self._about_hidden(over + under))
+        return more if counts and (self.has_focus or not self._is_excerpt) else ()
 
     def _about_hidden(self, hidden: Sequence[str]) -> Cell:  # noqa: ARG002
         """The text that follows the count of hidden rows in the rule. `hidden` has the keys of those rows."""

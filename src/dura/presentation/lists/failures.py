@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.group_errors import main_error
 from dura.presentation.parameters import differences_in
 from dura.presentation.table import CellContext, Column, Table, age, attempt, task_id
 from dura.presentation.text import NOTHING, ago, at_least, compact, failure
@@ -16,6 +17,10 @@ from dura.text.display import printable
 
 def _failed_tasks(group: FailureGroup, context: CellContext) -> Cell:
     groups = context.snapshot.failure_groups
+    if group.recovered:
+        return cell("✓", "green")
+    if group.retrying and not group.tasks:
+        return cell(f"↻ {at_least(compact(group.retrying), group.retrying_capped)}", "yellow")
     number = at_least(compact(group.tasks), groups and groups.tasks_capped)
     return cell(number, "bold red" if group.tasks else FAINT)
 
@@ -40,9 +45,10 @@ def _failed_attempts(group: FailureGroup, context: CellContext) -> Cell:
     return cell(at_least(compact(group.attempts), groups and groups.capped))
 
 
-def _latest_message(group: FailureGroup, _: CellContext) -> Cell:
-    """What the latest failure said, without the type that the group is named after."""
-    return cell(printable(group.latest_error.removeprefix(f"{group.key}: ")))
+def _message(group: FailureGroup, _: CellContext) -> Cell:
+    """What most of the tasks failed with, without the type that the group is named after."""
+    latest = printable(group.latest_error.removeprefix(f"{group.key}: "))
+    return cell(main_error(group.errors, without=group.key) or f"{'latest: ' * (group.attempts > 1)}{latest}")
 
 
 def _chart(label: str, width: int, field: str, min_width: int) -> Column:
@@ -79,11 +85,11 @@ FAILURE_GROUPS: Final[Table[FailureGroup]] = Table(
         Column(
             "MESSAGE",
             0,
-            _latest_message,
+            _message,
             min_width=78,
             always_printed=True,
             sort="error",
-            sort_key="latest_error",
+            sort_key=lambda group: next((error for error, _ in group.errors.commonest), group.latest_error),
         ),
     ),
 )

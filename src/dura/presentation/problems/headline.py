@@ -26,7 +26,7 @@ _OLDEST_NAMES: Final = 2
 
 
 def headline(snapshot: Snapshot, now: datetime) -> Cell:
-    """For example `○ no alarm  58 done  1 failure in 10m (usually 60 and 0)  oldest unfinished: order 7h`."""
+    """For example `○ no alarm  58 done  1 failed attempt in 10m (usually 60 and 0)  oldest unfinished: order 7h`."""
     first, *others = headline_parts(snapshot, now)
     return (*first, *(piece for part in others for piece in (("  ", ""), *part)))
 

@@ -1,6 +1,7 @@
 """Failed attempts in groups: by the type of their error, or by the step that they failed in.
 
-By error, the store has counters (see `counts`), so the numbers are exact however many attempts there are. For anything else, and for a
+By error, the store has counters (see `counts`), so the numbers are exact however many attempts there are; only the messages
+and the retries come from the latest attempts. For anything else, and for a
 file without these counters, attempts are read: up to 5,000, the latest first. If there are more, the tasks that are failed now are read
 separately, so that tasks with many attempts do not hide others.
 """
@@ -8,20 +9,28 @@ separately, so that tasks with many attempts do not hide others.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
 from typing import Final, NamedTuple
 
 from dura.clock import add_seconds
 from dura.records import Condition, FailureBurst, FailureGroup, FailureGroups
+from dura.records.error_counts import count_errors
+from dura.states import State
 from dura.store.core.connection import Row
 from dura.store.core.counts import MESSAGE
-from dura.store.queries.failures import NO_TYPE, asking_attempts, attempts_with_tasks, group_key
+from dura.store.queries.failures import NO_TYPE, asking_attempts, attempts_with_tasks, error_in, group_key
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 
 _SAMPLE: Final = 5_000
 """Maximum number of failed attempts, and of failed tasks, that are read."""
+
+_DESCRIBED: Final = 500
+"""How many attempts or failed tasks are read at once to describe groups whose numbers come from the counters."""
+
+_MOST_SEARCHES: Final = 5
+"""For how many of those groups the failed tasks are searched separately."""
 
 _MOST_COUNTERS: Final = 2_000
 """Maximum number of pairs of an error and a task name whose counters are read."""
@@ -53,7 +62,7 @@ def failure_groups(tx: ReadTransaction, by: str, where: Sequence[Condition] = ()
     the attempt.
     """
     asking = asking_attempts(tx, by, where)
-    counted = _counted(tx) if by == "error" and not where and tx.counts_failures else None
+    counted = _counted(tx, asking) if by == "error" and not where and tx.counts_failures else None
     found = counted or _sampled(tx, by, where, asking)
     counts = Counter(group_key(row, by) for row in asking)
     groups = (replace(group, asking=counts[group.key]) for group in found.groups)
@@ -61,7 +70,7 @@ def failure_groups(tx: ReadTransaction, by: str, where: Sequence[Condition] = ()
     return replace(found, groups=tuple(order))
 
 
-def _counted(tx: ReadTransaction) -> FailureGroups | None:
+def _counted(tx: ReadTransaction, asking: Sequence[Row]) -> FailureGroups | None:
     """Group all attempts by error. Returns None if there are too many counters."""
     totals = tx.rows(
         "SELECT error, last_run, task_name, tasks, attempts, first_at, last_at, message FROM failure_counts "
@@ -95,7 +104,22 @@ def _counted(tx: ReadTransaction) -> FailureGroups | None:
         task_id, message = run or ("", "")
         groups.append(_group(tx, "error", error or NO_TYPE, parts, periods[error], task_id, (error, message)))
     oldest = tx.first("SELECT min(failed_at) FROM runs WHERE state = 'failed'")
+    rows_of = _by_group("error", (*_latest_of_each(tx, names), *asking))
+    groups = [_described(group, rows_of[group.key], asking, capped=False) for group in groups]
     return _groups("error", groups, sum(group.attempts for group in groups), oldest[0] if oldest else None)
+
+
+def _latest_of_each(tx: ReadTransaction, names: Mapping[str, Sequence[_Part]]) -> list[Row]:
+    """Read the latest attempts, and failed tasks of the errors that have more than those attempts show."""
+    was_truncated = tx.truncated
+    rows = list(attempts_with_tasks(tx, "error", (), _DESCRIBED))
+    found = Counter(row["type"] for row in rows if row["is_last"])
+    failed = Counter({error: sum(part.tasks for part in parts) for error, parts in names.items()})
+    for error, _ in (failed - found).most_common(_MOST_SEARCHES):
+        until = max(part.last_at for part in names[error] if part.tasks)
+        rows += attempts_with_tasks(tx, "error", (), _DESCRIBED, latest=True, until=until)
+    tx.truncated = was_truncated  # The numbers are whole, and each group says how much of it was read.
+    return rows
 
 
 def _sampled(
@@ -109,9 +133,7 @@ def _sampled(
     if capped:
         tx.restart_clock()
         tasks = list(attempts_with_tasks(tx, by, where, _SAMPLE, latest=True))
-    rows_of: defaultdict[str, list[Row]] = defaultdict(list)
-    for row in {row["run_id"]: row for row in (*attempts, *tasks, *asking)}.values():
-        rows_of[group_key(row, by)].append(row)
+    rows_of = _by_group(by, (*attempts, *tasks, *asking))
     groups = [
         _group(
             tx, by, key, _parts(rows, "task_name"), _parts(rows, "period"), rows[0]["task_id"],
@@ -119,6 +141,7 @@ def _sampled(
         )
         for key, rows in rows_of.items()
     ]  # fmt: skip
+    groups = [_described(group, rows_of[group.key], asking, capped=capped) for group in groups]
     tasks_capped = capped and (len(tasks) == _SAMPLE or tx.truncated)
     return _groups(by, groups, len(attempts), since, capped=capped, tasks_capped=tasks_capped)
 
@@ -141,6 +164,40 @@ def _parts(rows: Iterable[Row], column: str) -> list[_Part]:
 
 
 # --- what both make of them -------------------------------------------------------------------------------------------
+
+
+def _by_group(by: str, rows: Iterable[Row]) -> defaultdict[str, list[Row]]:
+    rows_of: defaultdict[str, list[Row]] = defaultdict(list)
+    for row in {row["run_id"]: row for row in rows}.values():
+        rows_of[group_key(row, by)].append(row)
+    return rows_of
+
+
+def _described(
+    group: FailureGroup, rows: Sequence[Row], asking: Sequence[Row], *, capped: bool
+) -> FailureGroup:
+    """Add what these attempts of the group tell about its tasks."""
+    rows = sorted(rows, key=lambda row: (str(row["failed_at"]), str(row["run_id"])), reverse=True)
+    capped = capped or len(rows) < group.attempts
+    retried = [row for row in rows if row["is_retried"]]
+    if group.tasks:
+        shown = [row for row in rows if row["is_last"]]
+    else:
+        shown = [row for row in asking if group_key(row, group.by) == group.key] or retried or rows
+    error_of: dict[str, str] = {}
+    for row in shown:
+        error_of.setdefault(str(row["task_id"]), error_in(row))
+    errors = count_errors(list(error_of.values()))
+    return replace(
+        group,
+        retrying=len(retried),
+        retrying_capped=capped,
+        recovered=not capped and all(row["task_state"] == State.COMPLETED for row in rows),
+        errors=errors,
+        example_task_id=next(
+            (task for task, error in error_of.items() if error == errors.commonest[0][0]), None
+        ),
+    )
 
 
 def _groups(

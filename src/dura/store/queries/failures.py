@@ -130,8 +130,11 @@ def asking_tasks(tx: ReadTransaction) -> tuple[OpenFailures, ...]:
 _COLUMNS: Final = f"""
     SELECT r.run_id, r.task_id, {FAILED_AT} AS failed_at, t.task_name, t.steps,
            {ERROR} AS type, {MESSAGE} AS message, {PERIOD} AS period, {IS_LAST} AS is_last,
-           {sql_step("r.failure_reason")} AS step
-"""
+           {sql_step("r.failure_reason")} AS step, t.state AS task_state,
+           CASE WHEN t.terminal_at IS NULL AND t.ending IS NULL AND t.attempts = r.attempt + 1
+                THEN (SELECT COALESCE(n.sleep_cause, 'backoff') = 'backoff' FROM runs n WHERE n.run_id = t.last_attempt_run)
+                END AS is_retried
+"""  # noqa: S608 - constants
 
 _FINISHED_STEPS: Final = f"""
     (SELECT '[' || group_concat(json_array(CAST(updated_at AS TEXT), CAST(checkpoint_name AS TEXT)), ',') || ']'
@@ -143,11 +146,18 @@ _FINISHED_STEPS: Final = f"""
 
 
 def attempts_with_tasks(
-    tx: ReadTransaction, by: str, where: Sequence[Condition], limit: int, *, latest: bool = False
+    tx: ReadTransaction,
+    by: str,
+    where: Sequence[Condition],
+    limit: int,
+    *,
+    latest: bool = False,
+    until: str = "",
 ) -> Generator[Row]:
     """Yield failed attempts, the latest first, until there are no more or the time is over.
 
     With `latest`, these are only the last attempts of tasks that are failed now. A `limit` of -1 means all.
+    `until` leaves out what failed after that time.
     """
     matching, values = matches(tx, where, "r")
     if latest:
@@ -156,6 +166,8 @@ def attempts_with_tasks(
     else:
         rows = "runs r CROSS JOIN tasks t ON t.task_id = r.task_id WHERE r.state = 'failed'"
         order = "r.failed_at" if "runs_failed" in tx.indexes else "r.available_at"
+    if until:
+        rows += f" AND {'t.terminal_at' if latest else 'r.failed_at'} <= :until"
     finished = _FINISHED_STEPS if by == "step" else "NULL"
     sql = f"""
         {_COLUMNS}, {finished} AS finished
@@ -163,7 +175,7 @@ def attempts_with_tasks(
         {"" if limit < 0 else "LIMIT :limit"}
     """
     try:
-        yield from tx.stream(sql, values | {"limit": limit})
+        yield from tx.stream(sql, values | {"limit": limit, "until": until})
     except OutOfTimeError:
         return
 
@@ -187,6 +199,11 @@ def asking_attempts(tx: ReadTransaction, by: str, where: Sequence[Condition]) ->
         values | limits | {"answer": ANSWER, "end": ANSWER + LAST_CHARACTER},
     )
     return sorted(rows, key=lambda row: (str(row["failed_at"]), row["run_id"]), reverse=True)
+
+
+def error_in(row: Row) -> str:
+    """Return the `type` and `message` of a row as one text."""
+    return ": ".join(str(part) for part in (row["type"], row["message"]) if part)
 
 
 def group_key(row: Row, by: str) -> str:

@@ -1,0 +1,58 @@
+"""Counts the different errors of a group of tasks, so that no single task has to stand for the group."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import compress
+from typing import Final
+
+_MOST_KEPT: Final = 3
+
+_MOST_CODES: Final = 10
+"""A word that takes more values than this is an id, even if the values repeat."""
+
+_POSSIBLE_ID: Final = re.compile(r"(?<![\w.@-])((?=[\w.-]*[\d@])[\w.@-]+)")
+_HTTP_STATUS: Final = re.compile(r"(?:4[0-2]|50)\d\.?")
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class ErrorCounts:
+    """How many tasks have each error. Errors that differ only in an id count as one."""
+
+    commonest: tuple[tuple[str, int], ...] = ()
+    """Up to three errors as `type: message`, each with its number of tasks, the commonest first."""
+    different: int = 0
+    """How many different errors there are."""
+    tasks: int = 0
+    """How many tasks were counted. In a large group, these are only the latest."""
+
+
+def count_errors(errors: Sequence[str]) -> ErrorCounts:
+    """Count the errors of some tasks. Pass the latest first: it wins a tie, and its ids are the ones that are kept."""
+    pieces = {error: _POSSIBLE_ID.split(error) for error in set(errors)}
+    by_wording: defaultdict[tuple[str, ...], list[int]] = defaultdict(list)
+    for index, error in enumerate(errors):
+        by_wording[tuple(pieces[error][::2])].append(index)
+    alike: defaultdict[object, list[int]] = defaultdict(list)
+    for wording, indexes in by_wording.items():
+        words = [pieces[errors[index]][1::2] for index in indexes]
+        codes = [_is_code(values) for values in zip(*words, strict=True)]
+        for index, own in zip(indexes, words, strict=True):
+            alike[wording, tuple(compress(own, codes))].append(index)
+    order = sorted(alike.values(), key=lambda indexes: (-len(indexes), indexes[0]))
+    return ErrorCounts(
+        commonest=tuple((errors[indexes[0]], len(indexes)) for indexes in order[:_MOST_KEPT]),
+        different=len(order),
+        tasks=len(errors),
+    )
+
+
+def _is_code(values: Sequence[str]) -> bool:
+    """Whether a word with these values tells causes apart. Codes repeat, while an id differs from task to task."""
+    distinct = set(values)
+    return len(distinct) <= _MOST_CODES and (
+        2 * len(distinct) <= len(values) or all(map(_HTTP_STATUS.fullmatch, distinct))
+    )
