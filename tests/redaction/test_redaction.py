@@ -355,6 +355,38 @@ def test_messages_without_a_secret_stay_the_very_same(text: str) -> None:
     assert RULES.text(text) is text
 
 
+@pytest.mark.parametrize(
+    "kind", ["NoCredentialsError", "jwt.exceptions.InvalidTokenError", "failed: AuthException"]
+)
+@pytest.mark.parametrize(
+    ("message", "secret"),
+    [
+        ("Not yet valid", None),
+        ("can't find a profile", None),
+        ("401 Unauthorized", None),
+        ("API call refused", None),
+        ("swordfish", "swordfish"),
+        ("'open sesame' is wrong", "open sesame"),
+        ("sk_live_4eC39 has expired", "sk_live_4eC39"),
+        ("xKqPzWmRtb has expired", "xKqPzWmRtb"),
+        ("Wrong password=swordfish", "swordfish"),
+        ("password: swordfish", "swordfish"),
+        ("api key: swordfish", "swordfish"),
+        ("Bearer eyJhbGci0 was refused", "eyJhbGci0"),
+    ],
+)
+def test_the_class_of_an_error_hides_no_word_of_a_sentence(
+    kind: str, message: str, secret: str | None
+) -> None:
+    text = f"{kind}: {message}"
+    assert RULES.text(text) == (text.replace(secret, MARK) if secret else text)
+
+
+@pytest.mark.parametrize("name", ["ClientSecret: ", "token_error: ", "TokenError="])
+def test_a_name_that_only_resembles_the_class_of_an_error_hides_its_value(name: str) -> None:
+    assert RULES.text(f"{name}swordfish was sent") == f"{name}{MARK} was sent"
+
+
 def test_code_in_a_traceback_loses_only_what_stands_in_quotes() -> None:
     trace = (
         "Traceback (most recent call last):\n"

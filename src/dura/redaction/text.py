@@ -53,6 +53,11 @@ _NUMBER: Final = re.compile(r"\d[\d.,_]*")
 _BESIDE_MARK: Final = re.compile(r"\W*(?:(?:bearer|basic)\W*)?", re.IGNORECASE)
 """What may be left of a value in which the secret is hidden already."""
 
+_ERROR_IN_WORDS: Final = re.compile(
+    r"(?:\w+\.)*[A-Z][A-Za-z\d]*(?:Error|Exception): (?:(?:[A-Za-z][a-z']{0,14}|[A-Z]{2,5})[,.:]? \S|[45]\d\d [A-Z])"
+)
+"""An error's class, and a sentence or an HTTP status. Any other message may be the secret that was refused."""
+
 
 def hide_in_text(text: str, mark: str, level_of: Callable[[str], Level]) -> str:
     """Return the text with marks in place of secrets. In a traceback's lines of code, only values in quotes are hidden."""
@@ -75,7 +80,7 @@ def _hide_pairs(line: str, mark: str, level_of: Callable[[str], Level], *, code:
         if level is Level.NOTHING and pair["before"] and level_of(pair["before"]) is Level.NOTHING:
             # `api key: …` in words. A word that hides by itself is not part of the name after it.
             level = level_of(f"{pair['before']} {pair['name']}")
-        if level is Level.NOTHING:
+        if level is Level.NOTHING or _ERROR_IN_WORDS.match(line, pair.start("name")):
             continue
         start, end, quoted = _value(line, pair)
         value = line[start:end]
