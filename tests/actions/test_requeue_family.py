@@ -233,5 +233,5 @@ def test_an_undone_parent_begins_anew_once_and_its_old_children_stay(shop: Shop)
         snapshot = monitor.snapshot(Want(task_id=parent.task_id))
     assert snapshot.task.task.acknowledged
     where = "".join(text for text, _ in error_lines(snapshot.task, snapshot.taken_at)[-1])
-    assert "its steps were undone" in where
-    assert "refund" not in where
+    assert "the undo step refund ran" in where
+    assert "after step" not in where

@@ -148,7 +148,7 @@ def test_the_name_of_a_question_hides_its_answer(dura: Command, engine: DurableE
     task_id, app = stalled.begin(engine, log_in)
     app.answer(task_id, "hunter2")
     stalled.work(engine, app)
-    assert '"[hidden]"  answered by' in dura("task", engine.db_path, task_id).out
+    assert '"[hidden]", answered by' in dura("task", engine.db_path, task_id).out
 
 
 def test_requeue_says_that_it_does_not_wait_for_an_abandoned_step(

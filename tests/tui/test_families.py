@@ -88,7 +88,7 @@ def test_a_parent_is_printed_with_a_tree_and_the_progress_of_all_generations(sto
     printed = store.dura("task", store.parent)
     for words in (
         "waits for 2 of 12 children",
-        "10 of 16 ended  1 failed",
+        "10 of 16 descendants ended  1 failed",
         "│ └ ◐ picture",
         "└ ✗ page",
         "and 4 more",

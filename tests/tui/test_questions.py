@@ -187,7 +187,7 @@ async def test_a_task_shows_its_question_then_who_answered(sandbox: Sandbox, clo
         await gone(pilot, "green")
         asking.app.engine.answer_question(task_id=handle.task_id, answer="red", actor="ann")
         sandbox.drain()
-        await says(pilot, '"red"  answered by ann')
+        await says(pilot, '"red", answered by ann')
 
 
 async def test_who_may_only_look_is_shown_the_task_instead(sandbox: Sandbox, clock: ManualClock) -> None:

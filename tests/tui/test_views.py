@@ -128,9 +128,9 @@ async def test_the_numbers_of_the_overview_cover_ten_minutes_an_hour_or_a_day(
     async with running(path, clock, size=(200, 50)) as pilot:
         await says(pilot, "10 minutes 0 done")
         await pilot.press("t")
-        await says(pilot, "1 done  2 failures in 1h", "30 minutes ago", "/min ┤")
+        await says(pilot, "1 done  2 failures in 1h", "30 minutes ago", "3 in 1m ┤", "■ done", "■ failed")
         await pilot.press("t")
-        await says(pilot, "1 done  2 failures in 1d", "12 hours ago", "3.0/h ┤")
+        await says(pilot, "1 done  2 failures in 1d", "12 hours ago", "3 in 1h ┤")
         await pilot.press("t")
         await says(pilot, "10 minutes 0 done")
 
@@ -226,7 +226,7 @@ async def test_task_detail_shows_steps_attempts_reasons_and_values(
             "✓ parse",
             "· store",
         )
-        await says(pilot, "RUNS", "✗ 1 failed", "ValueError: row 7 has", "DATA", "params")
+        await says(pilot, "RUNS", "✗ run 1 failed", "ValueError: row 7 has", "DATA", "params")
         await pilot.press("enter")
         await says(pilot, "why run 1 failed", "ValueError: row 7 has no price", "File catalog.py, line 12")
         await pilot.press("escape", "g", "j", "enter")
