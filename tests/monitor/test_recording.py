@@ -175,7 +175,7 @@ def test_a_name_that_only_fails_shows_at_once_and_alarms_within_two_minutes(site
         site.minute(59)
         site.fail()
         assert [plain(line) for line in verdict(site.look(), site.clock())] == [
-            "○ no alarm  0 done  1 failure in 10m  oldest unfinished: mail 59s",
+            "○ no alarm  0 done  1 failed attempt in 10m  oldest unfinished: mail 59s",
             "· mail is failing: TimeoutError: no answer",
         ]
         for _ in range(119):
@@ -190,13 +190,13 @@ def test_the_check_is_ok_for_an_idle_store_and_for_one_that_has_shown_nothing_ye
     engine = Dura(path).engine
     assert (dura(["status", str(path), "--check"]), capsys.readouterr().out) == (
         0,
-        "OK: no alarm  0 done  0 failures in 10m\n",
+        "OK: no alarm  0 done  0 failed attempts in 10m\n",
     )
     engine.spawn_task(name="mail", params=None)
     claim(engine, timeout_secs=3_600)
     assert dura(["status", str(path), "--check"]) == 0
     assert capsys.readouterr().out.startswith(
-        "OK: no alarm  0 done  0 failures in 10m  oldest unfinished: mail "
+        "OK: no alarm  0 done  0 failed attempts in 10m  oldest unfinished: mail "
     )
     engine.close()
 
@@ -288,22 +288,13 @@ def test_the_backlog_after_a_time_without_pools_has_no_symptom_while_it_drains(s
 
 
 @pytest.mark.sqlite
-def test_a_storm_of_retries_is_counted_from_its_first_failure_and_ends_soon_after_the_repair(site):
-    for _ in range(40):
-        site.spawn()
+def test_retries_that_soon_succeed_are_no_symptom(site):
+    for failures in [0] * 40 + [4] * 6:
+        site.spawn(max_attempts=5, retry=RetryStrategy(kind="fixed", base_seconds=0, jitter_factor=0))
+        for _ in range(failures):
+            site.fail()
         site.complete()
         site.minute(600)
-    for _ in range(4):
-        site.spawn(max_attempts=5, retry=RetryStrategy(kind="fixed", base_seconds=0, jitter_factor=0))
-        for _ in range(5):
-            site.fail()
-        site.minute(600)
-    [problem] = problems(seen(site.engine, Want(symptoms=True)), site.clock())
-    assert plain(problem.text) == "mail had 20 failed attempts in 40m, while 0 completed"
-    site.spawn()
-    site.complete()
-    for _ in range(6):
-        site.minute()
     assert site.symptoms() == []
 
 
@@ -402,23 +393,19 @@ def test_a_task_that_waits_for_long_anyway_is_only_slower_by_minutes(site, later
 
 
 @pytest.mark.sqlite
-@pytest.mark.parametrize(
-    ("earlier", "later", "is_slower"),
-    [(12, 400, False), (40, 400, True), (40, 100, False)],
-    ids=["few earlier ones", "minutes", "seconds"],
-)
-def test_waits_are_slower_only_by_minutes_and_compared_with_enough_earlier_ones(
-    site, earlier, later, is_slower
-):
-    shown = []
-    for waited in [*[0] * earlier, *[None] * 120, *[later] * 10]:
-        if waited is not None:
-            site.spawn()
-            site.clock.advance(waited)
-            site.complete(seconds=2)
-        site.minute()
-        shown += site.symptoms()
-    assert ("slower" in shown) == is_slower
+def test_a_daily_rush_is_a_symptom_only_until_it_is_usual(site):
+    alarmed = []
+    for _ in range(4):
+        shown = []
+        for arrivals in [1] * 3 + [4] * 14 + [1] * 9:
+            site.spawn(arrivals)
+            for _ in range(3):
+                site.minute(100)
+                site.complete(min(site.engine.ready_run_count(), 1))
+            shown += site.symptoms()
+        alarmed.append(bool(shown))
+        site.minute(86_400 - 26 * 300)
+    assert (alarmed[0], alarmed[-1]) == (True, False)
 
 
 @pytest.mark.sqlite
@@ -526,9 +513,9 @@ def test_the_first_line_has_the_usual_of_the_hours_before_and_then_of_this_hour_
 
     site.minute(-site.clock().timestamp() % 3600 + 900)
     hours(1, 1)
-    assert site.first_line() == "○ no alarm  0 done  0 failures in 10m"
+    assert site.first_line() == "○ no alarm  0 done  0 failed attempts in 10m"
     hours(3, 12)
-    assert site.first_line() == "○ no alarm  0 done  0 failures in 10m (usually 2 and 0)"
+    assert site.first_line() == "○ no alarm  0 done  0 failed attempts in 10m (usually 2 and 0)"
     hours(20, 0)
     assert site.first_line().endswith("(usually 0 and 0)")
     hours(2, 0)

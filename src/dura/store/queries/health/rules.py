@@ -28,19 +28,18 @@ ENOUGH: Final = 10
 _SLOWER_TIMES: Final = 2.5
 """A little less than `TIMES`, since the usual is that of the slowest hour."""
 
-_FELT_SECONDS: Final = {"ran": 3.0, "took": FELT_WAIT}
+_FELT_SECONDS: Final = 3.0
 """Slowing by less is never a symptom."""
 
 _COMPARISONS: Final = (
-    ("ran", 5, 0.5, 0.9, 2.5),
-    ("ran", ENOUGH, 0.5, 0.9, 1.3),
-    ("ran", SAMPLE, 0.5, 0.75, 1.3),
-    ("ran", SAMPLE, 0.9, 0.95, 2.5),
-    ("took", ENOUGH, 0.5, 0.9, 1.3),
+    (5, 0.5, 0.9, 2.5),
+    (ENOUGH, 0.5, 0.9, 1.3),
+    (SAMPLE, 0.5, 0.75, 1.3),
+    (SAMPLE, 0.9, 0.95, 2.5),
 )
 """The comparisons that `_slower` makes.
 
-Each row has the kind of duration, how many of the latest durations are used, the percentile that is compared,
+Each row says how many of the latest durations are used. Then come the percentile that is compared,
 a higher percentile, and a factor. Durations vary by chance, so the compared percentile must also exceed the
 higher percentile of the usual durations, multiplied by the factor.
 """
@@ -119,7 +118,7 @@ def judge(evidence: Evidence, held: Mapping[SymptomKind, Held]) -> dict[SymptomK
 
 
 def _failing(evidence: Evidence) -> Iterator[_Scored]:
-    """Tasks do nothing but fail, or far more attempts or children fail than usual."""
+    """Tasks do nothing but fail, or far more children fail than usual."""
     present, usual, lately = evidence.present, evidence.usual, evidence.since(evidence.window)
     completed = sum(each.completed for each in lately)
     if (failing := present.failing) is not None:
@@ -136,50 +135,13 @@ def _failing(evidence: Evidence) -> Iterator[_Scored]:
         # Each retry goes to the back of the line.
         in_line = TIMES * max((each.waited_seconds for each in evidence.since(lasted)), default=0)
         yield failing.seconds / (evidence.window + usual_seconds + in_line), facts
-    yield from _retried(evidence)
     if present.absorbed and lately:
         share = min(_FAILED_SHARE + TIMES * usual.failed, 0.5) if usual.completed >= SAMPLE else 0.5
         seconds = max(evidence.now - lately[-1].began, evidence.window)
         facts = {"failed": sum(each.failed for each in lately), "completed": completed, "seconds": seconds}
-        allowed = _beyond_chance(share * (present.absorbed + completed), TIMES)
+        expected = share * (present.absorbed + completed)
+        allowed = expected + 2 * math.sqrt(expected) + TIMES  # More than chance explains.
         yield present.absorbed / allowed, facts | {"for_good": True}
-
-
-def _retried(evidence: Evidence) -> list[_Scored]:
-    """Far more attempts are retried than usual: in the last window, or since some earlier failure."""
-    usual, lately = evidence.usual, len(evidence.since(evidence.window))
-    if usual.completed < ENOUGH or not any(each.failed_attempts for each in evidence.since(HOUR)):
-        return []
-    # The fewer tasks the usual rests on, the more retries it may have missed.
-    odds = TIMES * usual.retries + max(1 / ENOUGH, TIMES / usual.completed)
-    failed = retried = completed = went_well = in_a_row = 0
-    found: list[_Scored] = []
-    facts: dict[str, Any] = {}
-    for count, each in enumerate(evidence.since(min(evidence.now - usual.until, DAY)), 1):
-        failed, completed = failed + each.failed_attempts, completed + each.completed
-        retried += max(each.failed_attempts - each.failed, 0)
-        in_a_row = 0 if each.failed_attempts else in_a_row + each.completed
-        went_well = went_well if failed else in_a_row
-        if each.failed_attempts:
-            facts = {"failed": failed, "completed": completed, "seconds": evidence.now - each.began}
-        if went_well * retried >= ENOUGH * (completed - went_well + 1):
-            # At the earlier rate of retries, the tasks that have completed since the last failure would have
-            # had ten retries. They had none, so the trouble is over.
-            return []
-        is_well = completed >= ENOUGH and retried <= _CLEARED * odds * completed
-        if count > lately and (is_well or in_a_row >= ENOUGH):
-            break  # Enough tasks have gone well here that older failures no longer count.
-        if count == lately or (count > lately and each.failed_attempts):
-            least = ENOUGH if completed < ENOUGH else TIMES + 1
-            found.append((retried / _beyond_chance(odds * (completed + 1), least), facts))
-    # A score below 1 is under the threshold for a new alarm. It may keep an existing alarm from ending, but
-    # only while attempts still fail.
-    goes_on = any(each.failed_attempts for each in evidence.since(evidence.window))
-    return [each for each in found if goes_on or each[0] >= 1]
-
-
-def _beyond_chance(expected: float, least: float) -> float:
-    return expected + 2 * math.sqrt(expected) + least
 
 
 def _stuck(evidence: Evidence) -> Iterator[_Scored]:
@@ -240,48 +202,37 @@ def _shrinks(evidence: Evidence) -> bool:
 
 
 def _slower(evidence: Evidence) -> Iterator[_Scored]:
-    """Tasks run several times as long as in a usual day's slowest hour, or take that long with their waits for workers."""
+    """Tasks run several times as long as in a usual day's slowest hour."""
     usual, lately = evidence.usual, len(evidence.since(evidence.window))
     periods = evidence.since(min(evidence.now - usual.until, DAY))
-    for field, tasks, part, higher, factor in _COMPARISONS:
-        limits = dict(zip(PARTS, getattr(usual, field), strict=False))
-        # A few earlier tasks are enough to know the median time to run. More are needed to know how long
-        # tasks may wait, and how slow the slowest tasks are.
-        least = SAMPLE if field == "took" else 2 if part == PARTS[0] else ENOUGH * ENOUGH
-        durations, used = _latest_durations(periods, field, tasks, lately)
+    limits = dict(zip(PARTS, usual.ran, strict=False))
+    latest = _latest_durations(periods, 5, lately)
+    for tasks, part, higher, factor in _COMPARISONS:
+        # A few earlier tasks are enough to know the median. More are needed to know how slow the slowest are.
+        least = 2 if part == PARTS[0] else ENOUGH * ENOUGH
+        durations = _latest_durations(periods, tasks, lately)
         if not limits or usual.completed < least or durations.total() < tasks:
             continue
-        latest, _ = _latest_durations(periods, field, 5, lately)
-        is_over = (latest.percentile(part) or 0) <= TIMES / 2 * limits[part]
-        peak = max(each.owed for each in periods[: used + 1])
-        if is_over or (field == "took" and peak >= LINE and evidence.present.owed.total() < peak):
-            continue  # Long waits are expected while a line is being worked off.
+        if (latest.percentile(part) or 0) <= TIMES / 2 * limits[part]:
+            continue  # It is over.
         limit = max(_SLOWER_TIMES * limits[part], factor * limits[higher]) * (1 + TIMES / usual.completed)
         # Nobody notices a few more seconds in a task that waits for five minutes anyway.
         unfelt = min(usual.least_life, WINDOW) / 2 if usual.least_life > WINDOW / 2 else 0.0
-        limit = max(limit + _FELT_SECONDS[field], unfelt)
+        limit = max(limit + _FELT_SECONDS, unfelt)
         seconds = durations.percentile(part) or 0.0
-        facts = {"seconds": seconds, "usual_seconds": limits[part], "behind": "worker" * (field == "took")}
+        facts = {"seconds": seconds, "usual_seconds": limits[part]}
         # Half of the limit is hardly slower than usual, so the score is 0 there and the symptom ends earlier.
-        # The score of `took` is capped at 1, so that waits are only blamed if the time to run does not
-        # explain the delay.
-        score = min(2 * seconds / limit - 1, 1.0 if field == "took" else math.inf)
-        yield score, facts | {"completed": durations.total() * (part > PARTS[0])}
+        yield 2 * seconds / limit - 1, facts | {"completed": durations.total() * (part > PARTS[0])}
 
 
-def _latest_durations(periods: Sequence[Period], field: str, tasks: int, least: int) -> tuple[Durations, int]:
-    """Return the latest durations, and the number of periods that they come from.
-
-    Periods are added until there are at least `tasks` durations from at least `least` periods.
-    """
-    found, used = Durations(), 0
-    while used < len(periods) and (used < least or found.total() < tasks):
-        if field == "ran":
-            found.add_all(periods[used].ran)
-        elif median := periods[used].took.percentile(0.5):
-            found.add(median)  # Tasks wait together, so each minute counts as a single duration.
-        used += 1
-    return found, used
+def _latest_durations(periods: Sequence[Period], tasks: int, least: int) -> Durations:
+    """Return how long the latest tasks ran: at least `tasks` durations from at least `least` periods, if there are so many."""
+    found = Durations()
+    for used, each in enumerate(periods):
+        if used >= least and found.total() >= tasks:
+            break
+        found.add_all(each.ran)
+    return found
 
 
 def _overdue(evidence: Evidence) -> Iterator[_Scored]:

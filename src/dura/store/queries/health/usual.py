@@ -65,7 +65,7 @@ class Usual(NamedTuple):
     until: float = 0.0
     """When the last of them completed."""
     retries: float = 0.0
-    """Failed attempts that were retried, per completed task."""
+    """Failed attempts that were retried, per completed task. Only pools of 2.4.0 and older judge by it."""
     failed: float = 0.0
     """The share of its tasks that fail for good."""
     most_arrived: int = 0
