@@ -109,7 +109,7 @@ def test_a_bare_duration_is_refused_with_an_example() -> None:
 # --- starts and ends --------------------------------------------------------------------------------------------------
 
 
-def test_a_late_start_warns_until_five_minutes_after_it(shop: Shop) -> None:
+def test_a_late_start_warns_until_a_later_one_is_in_time(shop: Shop) -> None:
     task_id = shop.deploy(Expect(start_within="1m")).spawn().task_id
     assert shop.after(60) == []
     assert shop.after(30) == ["ingest is late: 1 task has not started within 1m; it has been due for 1m 30s"]
@@ -117,12 +117,16 @@ def test_a_late_start_warns_until_five_minutes_after_it(shop: Shop) -> None:
         (Severity.WARNING, task_id, 1)
     ]
     complete = shop.start()
-    was_late = ["ingest was late in the last 5m: 1 task started after 1m 30s, but should within 1m"]
+    was_late = ["ingest was late: 1 task started after 1m 30s, but should within 1m"]
     assert shop.after(MINUTE) == was_late
     complete()
     assert shop.after(4 * MINUTE) == was_late
     assert shop.shown() == {task_id}
-    assert shop.after(1) == []
+    assert shop.after(DAY) == was_late
+    shop.app.tasks["ingest"].spawn()
+    assert shop.after(1) == was_late
+    shop.start()
+    assert shop.after(0) == []
 
 
 def test_a_late_end_counts_the_wait_for_a_worker(shop: Shop) -> None:
@@ -133,10 +137,37 @@ def test_a_late_end_counts_the_wait_for_a_worker(shop: Shop) -> None:
         "ingest is late: 1 task has not ended within 10m; it has been due for 12m"
     ]
     complete()
-    assert shop.after(MINUTE) == [
-        "ingest was late in the last 5m: 1 task ended after 12m, but should within 10m"
-    ]
-    assert shop.after(5 * MINUTE) == []
+    assert shop.after(MINUTE) == ["ingest was late: 1 task ended after 12m, but should within 10m"]
+    shop.app.tasks["ingest"].spawn()
+    shop.start()()
+    assert shop.after(4 * MINUTE)
+    assert shop.after(1) == []
+
+
+def test_a_late_end_is_remembered_behind_many_tasks_of_other_names(shop, monkeypatch):
+    monkeypatch.setattr("dura.store.queries.expectations._MOST_RECENT", 2)
+    late = shop.deploy(Expect(finish_within="1m")).spawn().task_id
+    for _ in range(4):
+        shop.clock.advance(10 * MINUTE)
+        shop.start()()
+        shop.clock.advance(1)
+        record(shop.engine.database)
+        shop.engine.spawn_task(name="other", params=None)
+    assert shop.shown() == {late}
+    assert shop.after(9 * DAY) == []
+
+
+def test_a_late_start_does_not_warn_again_when_its_task_ends_last(shop):
+    ingest = shop.deploy(Expect(start_within="1m"))
+    ingest.spawn()
+    shop.clock.advance(HOUR)
+    complete = shop.start()
+    shop.clock.advance(1)
+    ingest.spawn()
+    shop.start()()
+    assert shop.after(HOUR) == []
+    complete()
+    assert shop.after(1) == []
 
 
 @pytest.mark.parametrize("count", [3, 12])
@@ -198,9 +229,7 @@ def test_a_requeued_task_counts_anew(shop: Shop) -> None:
     assert shop.after(MINUTE) == []
     assert shop.after(10) == ["ingest is late: 1 task has not started within 1m; it has been due for 1m 10s"]
     shop.start()()
-    assert shop.after(0) == [
-        "ingest was late in the last 5m: 1 task started after 1m 10s, but should within 1m"
-    ]
+    assert shop.after(0) == ["ingest was late: 1 task started after 1m 10s, but should within 1m"]
 
 
 def test_a_late_task_is_found_behind_many_older_ones(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -279,23 +308,18 @@ def test_only_its_own_application_removes_a_declaration(shop: Shop) -> None:
     assert shop.after(MINUTE) == []
 
 
-def test_a_task_that_the_latest_code_lacks_is_only_expected_while_a_pool_has_it(shop: Shop) -> None:
+def test_a_task_that_a_deploy_has_lost_is_expected_until_the_advised_command_retires_it(shop):
     shop.deploy(Expect(every="15m"))
     shop.clock.advance(HOUR)
+    shop.deploy(None, "tidy")
     with shop.app.workers(1):
         wait_until(lambda: shop.look().pools)
-        shop.deploy(None, "tidy")
         assert shop.after(0) == silent("1h")
-    assert shop.after(0) == []
-
-
-def test_a_rollback_to_a_release_without_expectations_ends_the_silence_of_a_removed_task(shop: Shop) -> None:
-    shop.deploy(Expect(every="15m"))
-    shop.clock.advance(HOUR)
-    shop.deploy(None, "tidy", app="leaves the declaration alone")
-    with shop.app.workers(1):
-        wait_until(lambda: shop.look().pools)
-        assert shop.after(0) == []
+    [problem] = shop.unmet()
+    _, *words = problem.advice.split("`")[1].split()
+    assert dura([str(shop.path) if word == "PATH" else word for word in words]) == 0
+    shop.deploy(None, "tidy")
+    assert shop.after(HOUR) == []
 
 
 def test_a_renamed_task_keeps_its_silence_and_its_old_tasks(shop: Shop) -> None:
@@ -375,6 +399,21 @@ def test_a_limit_for_the_end_replaces_hangs_and_stuck_schedules(
         snapshot.taken_at,
     )
     assert {each.kind for each in found} & {Kind.HUNG, Kind.SCHEDULE_STUCK} == kinds
+
+
+@pytest.mark.parametrize("why", ["others wait", "it is late"])
+def test_a_limit_hides_no_hang_that_does_harm(shop, why):
+    ingest = shop.deploy(Expect(finish_within="2d"), limit=Limit("all", 1))
+    ingest.spawn()
+    shop.start()
+    shop.clock.advance(2 * HOUR)
+    assert Kind.HUNG not in {each.kind for each in problems(shop.look(), shop.clock())}
+    if why == "others wait":
+        ingest.spawn()
+        assert shop.engine.claim_task(worker_id="other") is None
+    else:
+        shop.clock.advance(2 * DAY)
+    assert Kind.HUNG in {each.kind for each in problems(shop.look(), shop.clock())}
 
 
 def test_a_delay_goes_on_counting_between_two_reads(shop: Shop) -> None:

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from dura import Dura, DurableEngine
+from dura import Dura, DurableEngine, Expect
 from dura.presentation.cells import plain
 from dura.presentation.documents import status_document
 from dura.presentation.problems.verdict import problems, verdict, with_verdict
@@ -104,7 +104,7 @@ def test_the_first_line_counts_a_process_that_was_lost_and_replaced(
     clock.advance(SILENT_SECONDS + 1)
     register(engine, "b")
     assert [plain(line) for line in verdict(look(engine), clock())] == [
-        "○ no alarm  1 process lost in 1h  0 done  0 failures in 10m"
+        "○ no alarm  1 process lost in 1h  0 done  0 failed attempts in 10m"
     ]
 
 
@@ -185,3 +185,41 @@ def test_before_the_first_pool_the_notice_stands_first_with_its_advice(
     assert warning.startswith("! mail is paused")
     clock.advance(1)
     assert severities(engine)["no_pool"] == "critical"
+
+
+@pytest.mark.parametrize(
+    ("busy_for", "kind", "severity"),
+    [(200, "worker_died", "warning"), (7_200, "lease_expired", "critical"), (0, "lease_expired", "critical")],
+    ids=["busy", "hung", "idle"],
+)
+def test_the_run_of_a_dead_worker_is_critical_unless_a_busy_one_will_get_to_it(
+    engine, clock, busy_for, kind, severity
+):
+    register(engine, "a")
+    other = register(engine, "b")
+    for worker, lease in [("a", 60), ("b", 86_400)][: 2 if busy_for else 1]:
+        engine.spawn_task(name="job", params=None)
+        claim(engine, worker_id=worker, timeout_secs=lease)
+    clock.advance(SILENT_SECONDS + 70 + busy_for)
+    other.renew()
+    found = severities(engine)
+    found.pop("hung", None)
+    assert found == {kind: severity}
+
+
+@pytest.mark.parametrize(
+    ("names", "hours", "severity"),
+    [(["job"], 25, "warning"), (["job"], 27, "critical"), (["job", "other"], 1, "critical")],
+)
+def test_a_queue_without_a_pool_is_not_critical_while_all_its_tasks_may_wait(
+    engine, path, clock, names, hours, severity
+):
+    app = Dura(path)
+    app.use(engine)
+    app.task(name="job", expect=Expect(start_within="26h"))(lambda: None)
+    app.register_rules()
+    register(engine, "a", "gpu")
+    for name in names:
+        engine.spawn_task(name=name, params=None, queue="gpu")
+    clock.advance(hours * 3_600)
+    assert severities(engine)["no_pool"] == severity

@@ -30,5 +30,9 @@ def test_only_declarations_cost_more_than_one_statement_and_none_walks_a_table(
     monkeypatch.setattr("dura.store.queries.expectations._MOST_LIVE", 1)
     found = plans(path, clock, lambda tx: expectations(tx, counts, ()))
     assert len(found) == 7
+    clock.advance(600)
+    found |= plans(path, clock, lambda tx: expectations(tx, counts, ()))
+    clock.advance(10 * 86_400)
+    found |= plans(path, clock, lambda tx: expectations(tx, counts, ()))
     assert scans(found) == []
     assert not [line for lines in found.values() for line in lines if "FOR ORDER BY" in line]

@@ -10,6 +10,7 @@ from dura.checks import check_function, check_name, check_optional_time, check_t
 from dura.engine.base import OpenedStore, actor_of
 from dura.errors import InvalidValue
 from dura.records import BulkAction
+from dura.reserved import StateNamespace
 from dura.store.core import state
 from dura.store.core.transaction import Transaction
 from dura.store.operations import operators
@@ -111,10 +112,11 @@ class StateCalls(OpenedStore):
             Whether it existed.
 
         Raises:
-            InvalidValue: The namespace is reserved.
+            InvalidValue: The namespace is reserved, and is not `dura.expectations`, where this retires an `Expect`.
             ActionRefused: The key was written or deleted since it was seen.
         """
-        check_unreserved_name(namespace, "namespace")
+        if namespace != StateNamespace.EXPECTATIONS:
+            check_unreserved_name(namespace, "namespace")
         check_text(key, "key")
         by, at = actor_of(actor, reason), check_optional_time(seen_at, "seen_at")
         return self.database.write(lambda tx: operators.change_state(tx, namespace, key, None, at, by))

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from typing import Final
 
 LATELY_SECONDS: Final = 300.0
-"""For how long a late start or completion is still reported.
+"""For how long a late start or completion is reported, even if later ones were in time.
 
-This lets a check that runs every few minutes notice tasks that are always a little late.
+This lets a check that runs every few minutes notice tasks that are late now and then.
 """
 
 MOST_IDS: Final = 10
@@ -36,6 +36,10 @@ class Expectation:
     queue: str = ""
     """The queue of the task that has taken longest."""
     past: bool = False
-    """True if no task is late now, so that the figures are about the late starts or completions of the last five minutes."""
+    """True if no task is late now, so that the figures are about the late starts or completions of the last five minutes,
+    or else about the latest one.
+    """
     capped: bool = False
     """True if there were too many tasks to read, so that more may be late."""
+    missing: bool = False
+    """True if the workers' code no longer has the task."""

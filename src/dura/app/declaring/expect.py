@@ -28,7 +28,10 @@ class Expect:
 
     An expectation only raises a warning of the kind `unmet_expectation`, in `dura status`, the metrics and the
     monitor. It never changes how tasks run; to end a late task, give it a `deadline`. The warning lasts while
-    a task is late, and for five minutes after a late start or completion.
+    a task is late. After a late start or completion, it lasts for at least five minutes, and until a later one
+    is in time. A late task is forgotten when cleanup removes it, or after nine days.
+
+    A limit replaces some of dura's own warnings, but only while all expectations of the name are met.
 
     Both limits count from the time at which a task is due: its spawn, the end of its delay or its debouncing,
     a requeue, or a `ctx.restart`. A wait in a paused queue, for a `Limit` or for a `Rate` counts too. The
@@ -40,13 +43,15 @@ class Expect:
 
     Args:
         start_within: A duration of up to a year, within which a task first starts. It replaces dura's own
-            warnings about tasks of this name that wait for a worker, a key or a rate.
+            warnings about tasks of this name that wait for a worker, a key or a rate. Within that time,
+            a queue without a worker is not critical.
         finish_within: A duration of up to a year, within which a task ends, including its sleeps, waits and
             retries. It replaces dura's own warnings that tasks of this name wait, hang, have become slower or
-            hold up their schedule. Failures still raise their alarms.
+            hold up their schedule. Failures still raise their alarms, and so does a hang that others wait for.
         every: The longest time without a new task, up to eight days. Nights and holidays count too. It counts
             from the latest new task, but at most from when you first declared it. A spawn that returns an
-            existing task is no new task. The warning ends if workers run and none of them has the task.
+            existing task is no new task. The expectation outlasts the task's code, so that you notice a lost
+            import. If you remove the task on purpose, run `dura delete-state PATH dura.expectations NAME`.
 
     Raises:
         InvalidValue: No argument is given, or a duration is invalid.

@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import shlex
+from collections.abc import Collection, Iterator
 from dataclasses import replace
 from datetime import datetime
 
 from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter, seconds_since
 from dura.records import Cause, Expectation, Holdup, Snapshot
+from dura.reserved import StateNamespace
+from dura.states import LIVE
 from dura.text.display import printable
 from dura.text.durations import duration, exact_duration
 
 
 def without_replaced(snapshot: Snapshot) -> Snapshot:
-    """Remove what dura has concluded by itself about things for which the user has declared a limit."""
+    """Remove what dura has concluded by itself about things that are within a declared limit.
+
+    A hang that other tasks wait for stays. So does everything about a name that is late, since it may be the cause.
+    """
+    late = {name for each in snapshot.expectations if each.late_seconds is not None for name in each.names}
     starts, ends = (
-        {name for each in snapshot.expectations if each.part == part for name in each.names}
+        {name for each in snapshot.expectations if each.part == part for name in each.names} - late
         for part in ("start_within", "finish_within")
     )
     return replace(
@@ -27,13 +34,30 @@ def without_replaced(snapshot: Snapshot) -> Snapshot:
             or not (each.name in ends or (each.name in starts and each.behind in ("worker", "key", "rate")))
         ),
         holdups=tuple(
-            each for each in snapshot.holdups if each.end.name not in ends or not _is_long_step(each)
+            each
+            for each in snapshot.holdups
+            if each.waiting or each.end.name not in ends or not _is_long_step(each)
         ),
         schedules=tuple(replace(s, stuck=False) if s.task_name in ends else s for s in snapshot.schedules),
         added_schedules=tuple(
             replace(s, stuck=0) if s.task_name in ends else s for s in snapshot.added_schedules
         ),
     )
+
+
+def allowed_wait(snapshot: Snapshot, queues: Collection[str]) -> float:
+    """Return for how many seconds all unfinished tasks of these queues may wait for a worker, by their `start_within`."""
+    limits = {
+        name: each.seconds
+        for each in snapshot.expectations
+        if each.part == "start_within"
+        for name in each.names
+    }
+    limits |= {
+        name: 0.0 for each in snapshot.expectations if each.tasks and not each.past for name in each.names
+    }
+    rows = (row for row in snapshot.counts if row.queue in queues and row.state in LIVE and row.count)
+    return min((limits.get(row.name, 0.0) for row in rows), default=0.0)
 
 
 def expectation_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
@@ -45,7 +69,7 @@ def expectation_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]
             sentence, line, advice = _words(each, duration(took), exact_duration(each.seconds))
             yield Problem(
                 kind=Kind.UNMET_EXPECTATION, severity=Severity.WARNING, weight=570, tasks=each.tasks, view="tasks",
-                key=f"{each.part} {each.names[0]}", label=printable(each.names[0]), sentence=sentence,
+                key=f"{each.part} {each.names[0]}", label=printable(each.names[0]), sentence=sentence + _in_the_way(each, snapshot),
                 filter=f"{field_filter('name', *each.names)} {line}".strip(), task_id=next(iter(each.task_ids), None),
                 advice=f"resume the queue {printable(each.queue)}" if is_paused else advice,
             )  # fmt: skip
@@ -55,17 +79,35 @@ def _is_long_step(holdup: Holdup) -> bool:
     return holdup.end.cause is Cause.HUNG or holdup.chain[0].cause is Cause.RUNNING
 
 
+def _in_the_way(late: Expectation, snapshot: Snapshot) -> str:
+    """For example `; all workers are busy, one with bulk_update`."""
+    if late.part == "start_within" and not late.past:
+        for first, *others in (each.chain for each in snapshot.holdups):
+            if others and (first.cause, first.queue) == (Cause.WORKERS_BUSY, late.queue):
+                return f"; all workers are busy, one with {printable(others[0].name)}"
+    return ""
+
+
 def _words(each: Expectation, took: str, limit: str) -> tuple[str, str, str]:
     """Return the problem's sentence, the filter terms to add to the task's name, and the advice."""
     if each.part == "every":
         sentence = f"is silent: no task has arrived in the last {took}, but one is expected every {limit}"
+        if each.missing:
+            retire = f"dura delete-state PATH {StateNamespace.EXPECTATIONS} {printable(shlex.quote(each.names[0]))}"
+            return (
+                sentence,
+                "",
+                f"no worker has this task: import its module, or retire the expectation with `{retire}`",
+            )
         return sentence, "", "check what should spawn it, or raise `every` in its `Expect`"
     is_start, is_one = each.part == "start_within", each.tasks == 1
     tasks = f"{bound(each.tasks, capped=each.capped)} {'task' if is_one else 'tasks'}"
     states = "" if each.past else " state:pending,sleeping" + ("" if is_start else ",running")
     line = field_filter("id", *each.task_ids) if each.tasks == len(each.task_ids) else f"age>{limit}{states}"
     if each.past:
-        sentence = f"was late in the last 5m: {tasks} {'started' if is_start else 'ended'} after {'' if is_one else 'up to '}{took}"
+        sentence = (
+            f"was late: {tasks} {'started' if is_start else 'ended'} after {'' if is_one else 'up to '}{took}"
+        )
         advice = "start more workers" if is_start else "see with `dura task` where the time went"
         return f"{sentence}, but should within {limit}", line, f"if that goes on, {advice}"
     sentence = f"is late: {tasks} {'has' if is_one else 'have'} not {'started' if is_start else 'ended'} within {limit}"

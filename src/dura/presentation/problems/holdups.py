@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Final
 
 from dura.presentation.cells import plain
+from dura.presentation.problems.expectations import allowed_wait
 from dura.presentation.problems.expiring_leases import EXTEND
 from dura.presentation.problems.problem import (
     Kind,
@@ -139,6 +140,8 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
         pool.serves(end.queue) for pool in living(snapshot.pools)
     )
     when = f"within {countdown(end.until, now)}" if end.until and end.until > now else "now"
+    if end.count:
+        when = "as soon as a busy worker is free"
     then = (
         f"{runs} can be taken over {when}"
         if others_live
@@ -200,7 +203,10 @@ def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
         need += f", and {number(holdup.tasks - due)} not due yet"
     # A pool that was stopped is usually started again before anything is due.
     unexpected = last is None or last.presence == "gone"
-    severity = Severity.CRITICAL if is_late else Severity.WARNING if unexpected else Severity.NOTICE
+    is_urgent = is_late and seconds_since(end.since, now) > allowed_wait(
+        snapshot, {each.queue for each in rows}
+    )
+    severity = Severity.CRITICAL if is_urgent else Severity.WARNING if unexpected else Severity.NOTICE
     return severity, "no worker", f"{what}: {need}{fate(last, now)}", "queues", of_queue if end.count else ""
 
 

@@ -1,8 +1,8 @@
 """Stores the expectations of applications, so that the monitor can check them without the code.
 
 A pool that lacks a task does not remove the task's expectation, since other pools of the application may
-import more modules. The pool marks the task as missing instead. From then on, `every` expects new tasks of
-that name only while a living pool has the task.
+import more modules, or a deploy may have lost an import. The pool marks the task as missing instead. An
+operator retires the expectation by deleting its key.
 """
 
 from __future__ import annotations

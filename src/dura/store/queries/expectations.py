@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from dura.clock import add_seconds
+from dura.clock import FOREVER, add_seconds
 from dura.records import CountRow, Expectation, PoolRow
 from dura.records.expectations import LATELY_SECONDS, MOST_IDS
 from dura.records.pools import living
 from dura.states import LIVE
+from dura.store.core.connection import Row
 from dura.store.core.statement import with_fragments
 from dura.store.operations.expectations import STORED, declarations_in
 from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction, moment_of
@@ -41,6 +42,14 @@ _COMPLETED: Final = f"""{_TIMES} FROM (
     SELECT {_COLUMNS} FROM tasks WHERE state = 'completed' AND terminal_at >= ? ORDER BY terminal_at DESC LIMIT ?) t
     WHERE t.task_name IN (SELECT value FROM json_each(?))
 """  # noqa: S608 - constants
+_BY_ID: Final = f"{_TIMES} FROM (SELECT {_COLUMNS} FROM tasks WHERE task_id = ?) t"  # noqa: S608 - constants
+_COMPLETED_BETWEEN: Final = """
+    SELECT t.task_id, t.task_name, t.first_started_at, t.terminal_at FROM (
+        SELECT task_id, task_name, first_started_at, terminal_at FROM tasks
+        WHERE state = 'completed' AND terminal_at >= ? AND terminal_at <= ? ORDER BY terminal_at DESC LIMIT ?) t
+    WHERE t.task_name IN (SELECT value FROM json_each(?))
+"""
+_LAST_PERIOD: Final = "SELECT began_at, ended_at FROM dura_series WHERE task_name = ? AND completed > 0 ORDER BY ended_at DESC LIMIT 1"
 _COMPLETIONS: Final = (
     "SELECT count(*) FROM (SELECT 1 FROM tasks WHERE state = 'completed' AND terminal_at >= ? LIMIT ?) t"
 )
@@ -63,12 +72,14 @@ def expectations(
     """
     limits, arrivals, alive = [], [], living(pools)
     for name, declared in declarations_in(tx.rows(STORED) if tx.records_series else ()).items():
+        names = tuple(filter(None, (name, declared.was)))
+        missing = all(name not in pool.task_names for pool in alive) if alive else declared.missing
         for part, seconds in declared.seconds.items():
-            each = Expectation(names=tuple(filter(None, (name, declared.was))), part=part, seconds=seconds)
-            if part != "every":
-                limits.append(each)
-            elif any(name in pool.task_names for pool in alive) or not (alive or declared.missing):
+            each = Expectation(names=names, part=part, seconds=seconds, missing=missing)
+            if part == "every":
                 arrivals.append((each, declared.since))
+            else:
+                limits.append(each)
     live = {row.name for row in counts if row.state in LIVE}
     return (*_silences(tx, arrivals), *(_lateness(tx, limits, live) if limits else ()))
 
@@ -81,6 +92,7 @@ def _lateness(tx: ReadTransaction, limits: Sequence[Expectation], live: set[str]
     lately = add_seconds(tx.now, -LATELY_SECONDS)
     completed = tx.rows(_COMPLETED, (lately, _MOST_RECENT, json.dumps([n for e in limits for n in e.names])))
     is_sample = bool(completed) and tx.count(_COMPLETIONS, (lately, _MOST_RECENT)) == _MOST_RECENT
+    completed = [*completed, *_last_completed(tx, _without_news(limits, completed, lately))]
     for each in limits:
         values = [(name, add_seconds(tx.now, -each.seconds), _MOST_LIVE) for name in live & {*each.names}]
         oldest = tx.rows_for_each(with_fragments(_LIVE.format("ASC")), values)
@@ -94,6 +106,7 @@ def _lateness(tx: ReadTransaction, limits: Sequence[Expectation], live: set[str]
             for key in tasks
             if took[key] > each.seconds and str(tasks[key][each.part] or tx.now) >= lately
         ]
+        late = late or _latest_if_late(tx, each, tasks, took)
         overdue = [key for key in late if tasks[key][each.part] is None]
         tx.truncated |= capped and not overdue
         if not (late := sorted(overdue or late, key=lambda key: -took[key])):
@@ -103,6 +116,53 @@ def _lateness(tx: ReadTransaction, limits: Sequence[Expectation], live: set[str]
             each, late_seconds=took[late[0]], tasks=len(late), task_ids=tuple(map(str, late[:MOST_IDS])),
             queue=str(tasks[late[0]]["queue"]), past=not overdue, capped=capped or (is_sample and not overdue),
         )  # fmt: skip
+
+
+def _without_news(limits: Sequence[Expectation], completed: Sequence[Row], lately: str) -> set[str]:
+    """Return the names whose latest start or end may be missing from the recently completed tasks."""
+    return {
+        name
+        for each in limits
+        if not any(row["task_name"] in each.names and str(row[each.part]) >= lately for row in completed)
+        for name in each.names
+    }
+
+
+def _last_completed(tx: ReadTransaction, names: set[str]) -> Sequence[Row]:
+    """Return the times of each name's completed task that started last, and of the one that ended last.
+
+    No index has the ended tasks by name. If a name is not among the latest, its series says where to look.
+    """
+    if not names:
+        return ()
+    since = add_seconds(tx.now, -HOURS_KEPT)
+    rows = [*tx.rows(_COMPLETED_BETWEEN, (since, tx.now, _MOST_RECENT, json.dumps([*names])))]
+    for name in names - {row["task_name"] for row in rows}:
+        if period := tx.first(_LAST_PERIOD, (name,)):
+            rows += tx.rows(_COMPLETED_BETWEEN, (*period, _MOST_RECENT, json.dumps([name])))
+    last = {
+        (row["task_name"], column): (row["task_id"],)
+        for column in ("first_started_at", "terminal_at")
+        for row in sorted(rows, key=lambda row: str(row[column]))
+    }
+    return tx.rows_for_each(_BY_ID, [*{*last.values()}])
+
+
+def _latest_if_late(
+    tx: ReadTransaction, limit: Expectation, tasks: Mapping[Any, Row], took: Mapping[Any, float]
+) -> list[Any]:
+    """Return the id of the task that started or ended last, if it was late. Only a task in time ends that alarm."""
+    times = {key: str(row[limit.part]) for key, row in tasks.items() if row[limit.part]}
+    key = max(times, key=times.__getitem__, default=None)
+    if key is None or took[key] <= limit.seconds or _seconds(times[key], tx.now) > HOURS_KEPT:
+        return []
+    if limit.part == "start_within":
+        # `tasks` lacks the live tasks that are too young to be late.
+        values = [(name, FOREVER, _MOST_LIVE) for name in limit.names]
+        newest = tx.rows_for_each(with_fragments(_LIVE.format("DESC")), values)
+        if any(str(row[limit.part] or "") > times[key] for row in newest):
+            return []
+    return [key]
 
 
 def _silences(tx: ReadTransaction, arrivals: Sequence[tuple[Expectation, Any]]) -> Iterator[Expectation]:

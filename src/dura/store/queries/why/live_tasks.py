@@ -72,7 +72,7 @@ class LiveTasks:
         waits = [(lease, self._running.wait_of(lease)) for lease in held]
         self.ready = ReadyTasks(tx, around, self._running, waits)
         self.nodes = {task_id: Node([Wait(reason)]) for task_id, reason in self._running.crashing.items()}
-        self.nodes |= {lease.task_id: Node([wait]) for lease, wait in waits}
+        self.nodes |= {lease.task_id: Node([self.ready.with_takeover(wait)]) for lease, wait in waits}
         self._asked: set[str] = {_UNREAD}
         self._undone: dict[tuple[str, str], str | None] = {}
         self._holders: dict[str, tuple[list[str], str]] = {}

@@ -13,7 +13,7 @@ from dura.records.pools import last_to_end, taking_tasks
 from dura.records.reasons import LATE_SECONDS, LONG_WAIT_SECONDS
 from dura.records.rows import strangers
 from dura.store.queries.read_transaction import ReadTransaction
-from dura.store.queries.why.chains import Wait, rank
+from dura.store.queries.why.chains import TROUBLE, Wait, rank
 from dura.store.queries.why.running import RunningTasks
 
 
@@ -46,6 +46,7 @@ class ReadyTasks:
         self._pools = around.pools
         self._living = taking_tasks(around.pools)
         self._strangers = strangers(around.workers, around.pools)
+        self._dead = {each.worker_id for each in around.workers if each.presence == "gone"}
         self._active = {
             each.worker_id
             for each in around.workers
@@ -97,6 +98,22 @@ class ReadyTasks:
         wait = self._known[queue, name]
         since = wait.reason.since if wait.reason.cause is Cause.PAUSED else since
         return Wait(replace(wait.reason, task_id=task_id, since=since), wait.others)
+
+    def with_takeover(self, wait: Wait) -> Wait:
+        """Report the expired lease of a dead worker as only that death, if busy workers will get to its run."""
+        lost = wait.reason
+        if lost.cause is not Cause.LEASE_EXPIRED or lost.subject not in self._dead:
+            return wait
+        rooms = [
+            self._room(pool, lost.name)
+            for pool in self._living
+            if pool.serves(lost.queue) and lost.name in pool.task_names and lost.name not in pool.left_names
+        ]
+        moves = any(each.cause not in (*TROUBLE, Cause.LOOP) for _, taken in rooms for each in taken)
+        if not moves or any(len(taken) < slots for slots, taken in rooms):
+            return wait
+        busy = sum(slots for slots, _ in rooms)
+        return Wait(replace(lost, cause=Cause.WORKER_DIED, until=lost.since, count=busy))
 
     def _wait(self, queue: str, name: str) -> Wait:
         row = self._queues.get(queue)
