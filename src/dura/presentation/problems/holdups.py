@@ -59,6 +59,8 @@ def holdup_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
                 yield _line(holdup, now)
         elif holdup.chain[0].cause is Cause.RATE:
             yield _too_late(holdup)
+        elif holdup.chain[0].cause is Cause.MESSAGE:
+            yield _not_reading(holdup)
         elif holdup.chain[0].cause is not Cause.RETRY:
             yield from _backlog(holdup, snapshot, now)
 
@@ -271,6 +273,28 @@ def _too_late(holdup: Holdup) -> Problem:
         task_id=end.task_id,
         tasks=holdup.tasks,
         advice=why.advice(end),
+    )
+
+
+def _not_reading(holdup: Holdup) -> Problem:
+    """For example `account has 720 unread messages on command, but waits for one on commands`."""
+    end, others = holdup.end, holdup.tasks - 1
+    sentence = (
+        f"has {plural(end.count or 0, 'unread message')} on {end.note}, but waits for one on {end.subject}"
+    )
+    return Problem(
+        kind=Kind.STUCK,
+        severity=Severity.WARNING,
+        weight=530,
+        key=f"unread {end.name}",
+        label=printable(end.name),
+        sentence=printable(sentence)
+        + f"; hundreds are also unread in {plural(others, 'other task')}" * bool(others),
+        view="sleeping",
+        filter=field_filter("name", end.name),
+        task_id=end.task_id,
+        tasks=holdup.tasks,
+        advice="correct the sender's topic if it is wrong; the messages stay unread until the task receives on their topic, or ends",
     )
 
 

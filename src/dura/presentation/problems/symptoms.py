@@ -86,6 +86,11 @@ def _rank(symptom: Symptom) -> tuple[bool, int, bool, str]:
 
 def _is_explained(symptom: Symptom, trouble: Sequence[Holdup], snapshot: Snapshot) -> bool:
     """Whether the tasks wait behind something that has an alarm of its own."""
+    if symptom.kind == "overdue" and any(
+        (each.chain[0].cause, each.end.name) == (Cause.MESSAGE, symptom.name) and each.tasks >= symptom.tasks
+        for each in snapshot.holdups
+    ):
+        return True
     if symptom.kind not in _OF_WAITING or not trouble:
         return False
     if symptom.behind in ("worker", "key"):

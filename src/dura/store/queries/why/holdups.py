@@ -11,11 +11,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
+from dura.clock import add_seconds
 from dura.records import Cause, Holdup, Reason
 from dura.reserved import LIMIT_EVENT, RATE_EVENT
 from dura.states import State
 from dura.store.core.statement import with_fragments
-from dura.store.queries.conversation import unread_by_topic
+from dura.store.queries.conversation import has_conversations, unread_by_topic
 from dura.store.queries.pacing import RATE, rate_in, with_line
 from dura.store.queries.read_transaction import LAST_CHARACTER, ReadTransaction, moment_of
 from dura.store.queries.recent import error_of
@@ -31,6 +32,11 @@ _MOST_SLEEPERS: Final = 1_000
 _MOST_WAITS: Final = 20_000
 """For rate limits."""
 _MOST_LATE: Final = 1_000
+_MOST_MESSAGES: Final = 20_000
+
+_MANY_UNREAD: Final = 200
+_UNREAD_SECONDS: Final = 600.0
+"""How long a task has to get to the topic of `_MANY_UNREAD` messages."""
 
 _CHILDREN_OF_ONE: Final = 200
 _CHILDREN_OF_EACH: Final = 4
@@ -51,16 +57,14 @@ def why(tx: ReadTransaction, task_id: str, around: Surroundings) -> tuple[Reason
     *links, end = chain(live.nodes, task_id)
     if end.rate is not None:
         end = replace(end, rate=with_line(tx, end.rate))
-    if end.cause is Cause.MESSAGE and (unread := unread_by_topic(tx, end.task_id)):
-        end = replace(end, count=sum(unread.values()), note=", ".join(unread))
-    return (*links, end)
+    return (*links, _with_unread(tx, end))
 
 
 def holdups(tx: ReadTransaction, around: Surroundings) -> tuple[Holdup, ...]:
     """Return the groups of tasks that are held up for the same reason.
 
     They cover chains whose last reason needs an operator, other lines of waiting tasks, long steps, and tasks
-    that wait to retry or whose turn under a rate comes after their deadline.
+    that wait to retry, that leave many messages unread, or whose turn under a rate comes after their deadline.
     """
     live = LiveTasks(tx, around, _CHILDREN_OF_EACH)
     due = dict(_add_due(live, around))
@@ -80,7 +84,7 @@ def holdups(tx: ReadTransaction, around: Surroundings) -> tuple[Holdup, ...]:
             if name in lines and reasons[-1].cause not in TROUBLE:
                 holdup = replace(holdup, growing=_has_grown(tx, reasons))
             groups[key] = _merged(groups[key], holdup) if key in groups else holdup
-    sleepers = [*_retries(tx), *_too_late(tx)]
+    sleepers = [*_retries(tx), *_too_late(tx), *_not_reading(tx, live)]
     tx.truncated |= live.is_partial or not set(Surroundings._fields).isdisjoint(tx.truncated_parts)
     return (*(_with_ids(tx, each) for each in groups.values() if each.tasks or each.waiting), *sleepers)
 
@@ -286,3 +290,31 @@ def _too_late(tx: ReadTransaction) -> list[Holdup]:
         )
         for tasks in late.values()
     ]
+
+
+def _not_reading(tx: ReadTransaction, live: LiveTasks) -> list[Holdup]:
+    """The tasks of each name that wait for a message, while many lie unread on other topics."""
+    if not has_conversations(tx):
+        return []
+    rows = tx.rows(
+        """
+        SELECT t.task_id
+        FROM (SELECT task_id FROM (SELECT task_id, sent_at FROM dura_messages WHERE read_at IS NULL ORDER BY task_id DESC LIMIT ?) m
+              WHERE sent_at <= ? GROUP BY task_id HAVING count(*) >= ?) m
+        CROSS JOIN tasks t ON t.task_id = m.task_id WHERE +t.state = 'sleeping'
+        """,
+        (_MOST_MESSAGES, add_seconds(tx.now, -_UNREAD_SECONDS), _MANY_UNREAD),
+    )
+    if ids := sorted(str(row[0]) for row in rows):
+        live.read(ids)
+    by_name = defaultdict(list)
+    for reason in (chain(live.nodes, each)[0] for each in ids if each in live.nodes):
+        if reason.cause is Cause.MESSAGE:
+            by_name[reason.name].append(reason)
+    return [_holdup((_with_unread(tx, each[0]),), len(each), capped=False) for each in by_name.values()]
+
+
+def _with_unread(tx: ReadTransaction, reason: Reason) -> Reason:
+    if reason.cause is Cause.MESSAGE and (unread := unread_by_topic(tx, reason.task_id)):
+        return replace(reason, count=sum(unread.values()), note=", ".join(unread))
+    return reason

@@ -1,0 +1,26 @@
+"""Hundreds of messages on a topic that their task does not read are a warning."""
+
+from dura.presentation.problems.verdict import alarms, problems, with_verdict
+from dura.records import Want
+from support.chats import Chat
+from support.pools import seen
+
+
+def test_two_hundred_messages_warn_from_ten_minutes_until_their_task_ends(engine, clock):
+    def found():
+        every = alarms(problems(seen(engine, with_verdict(Want())), clock()))
+        return [(each.severity, each.task_id, each.sentence) for each in every if each.kind == "stuck"]
+
+    chat = Chat(engine)
+    for _ in range(199):
+        chat.send("hello", "caht")
+    clock.advance(600)
+    chat.send("hello", "caht")
+    clock.advance(599)
+    assert found() == []
+    clock.advance(1)
+    assert found() == [
+        ("warning", chat.task_id, "has 200 unread messages on caht, but waits for one on chat")
+    ]
+    engine.cancel_task(chat.task_id)
+    assert found() == []
