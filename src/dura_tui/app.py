@@ -14,7 +14,6 @@ from functools import partial
 from importlib.resources import files
 from typing import TYPE_CHECKING, ClassVar, Final
 
-from rich.markup import escape
 from textual import on
 from textual.app import App, SystemCommand
 from textual.binding import Binding
@@ -58,6 +57,7 @@ from dura_tui.terminal.typeahead import Typeahead
 from dura_tui.widgets.bars import Freshness
 
 if TYPE_CHECKING:
+    from textual.command import Provider
     from textual.driver import Driver
 
 Breakpoints = list[tuple[int, str]] | None
@@ -71,9 +71,16 @@ _WARNING_SECONDS: Final = 20.0
 _YOUNG_OBJECTS: Final = 10_000
 
 
+def _palette_commands() -> type[Provider]:
+    from dura_tui.dialogs.palette import PlainCommands  # The first screen does not need the palette.
+
+    return PlainCommands
+
+
 class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
     """The terminal monitor of one store, or of several, of which one is shown."""
 
+    COMMANDS: ClassVar[set[type[Provider] | Callable[[], type[Provider]]]] = {_palette_commands}
     HORIZONTAL_BREAKPOINTS: Breakpoints = _WIDTHS
     VERTICAL_BREAKPOINTS: Breakpoints = _HEIGHTS
 
@@ -463,11 +470,11 @@ class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
     def get_system_commands(self, screen: Screen[object]) -> Iterable[SystemCommand]:  # noqa: ARG002
         """Every key by name, and the theme."""
         read_only = self.operator.why_read_only
-        unavailable = escape(printable(f"unavailable: {read_only}")) if read_only else ""
+        unavailable = printable(f"unavailable: {read_only}") if read_only else ""
         for number, store in enumerate(self.stores if len(self.stores) > 1 else ()):
             yield SystemCommand(
-                f"Store: {escape(printable(store.name))}",
-                escape(printable(store.path)),
+                f"Store: {printable(store.name)}",
+                printable(store.path),
                 partial(self.action_store, number),
             )
         for key in KEYS:
@@ -477,8 +484,7 @@ class DuraApp(Typeahead, SuspendingApp, DrawingApp, ThemedApp):
             )
         with suppress(SavedFiltersError):
             for kept in saved.load(saved.default_path()):
-                # The palette reads markup in both.
-                name, shown = (escape(printable(text)) for text in (kept.name, f"{kept.view}  {kept.filter}"))
+                name, shown = printable(kept.name), printable(f"{kept.view}  {kept.filter}")
                 yield SystemCommand(f"Filter: {name}", shown, partial(self.main.go, kept))
         yield SystemCommand("Theme", "Change the colours", self.action_change_theme)
 
