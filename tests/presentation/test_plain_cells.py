@@ -71,5 +71,5 @@ def test_only_declared_steps_that_are_under_way_have_a_bar(
 
 def test_a_task_that_has_ended_says_so(snapshot: Snapshot) -> None:
     ended_at = snapshot.taken_at - timedelta(hours=23, minutes=5)
-    task = replace(TASKS.records(snapshot)[0], state="completed", ended_at=ended_at)
+    task = replace(TASKS.records(snapshot)[0], state="cancelled", ended_at=ended_at)
     assert plain(next_cell(task, CellContext(snapshot))) == "ended 23h ago"

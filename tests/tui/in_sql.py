@@ -286,7 +286,7 @@ def sleeping(store: Store) -> Lines:
 def tasks(store: Store) -> Lines:
     found = store.all(
         """
-        SELECT t.state, t.task_name, t.task_id, t.queue, r.priority, t.attempts, t.max_attempts, t.enqueue_at, t.terminal_at, r.sleep_cause,
+        SELECT t.state, t.task_name, t.task_id, t.queue, r.priority, t.attempts, t.max_attempts, t.enqueue_at, t.first_started_at, t.terminal_at, r.sleep_cause,
                COALESCE(r.claim_expires_at, r.available_at),
                (SELECT (f.failure_reason ->> 'type') || ': ' || (f.failure_reason ->> 'message') FROM runs f
                 WHERE f.task_id = t.task_id AND f.state = 'failed' ORDER BY f.attempt DESC LIMIT 1)
@@ -294,10 +294,28 @@ def tasks(store: Store) -> Lines:
         """
     )
     lines = []
-    for state, name, task_id, queue, priority, attempts, limit, spawned, ended, cause, due, error in found:
+    for (
+        state,
+        name,
+        task_id,
+        queue,
+        priority,
+        attempts,
+        limit,
+        spawned,
+        started,
+        ended,
+        cause,
+        due,
+        error,
+    ) in found:
         then = "queue paused" if queue == "images" else "a worker"
         if ended:
             then = f"ended {store.ago(ended).split()[0]} ago"
+        if state == "completed":
+            then = f"took {duration((datetime.fromisoformat(ended) - datetime.fromisoformat(started)).total_seconds())}"
+        if state == "failed":
+            then, error = error, None
         if state in ("running", "sleeping"):
             words = {"backoff": "retry in {}", "delay": "starts in {}", "event": "an event"}
             then = words.get(cause, "lease: {} left").format(store.left(due))
@@ -457,7 +475,15 @@ def queues(store: Store) -> Lines:
     lines = []
     for queue, oldest, *counts in found:
         come, go, ready = spawned[queue], ended[queue], counts[3]
-        drains = "‖ paused" if queue == "images" else "empty"
+        drains = (
+            "‖ paused"
+            if queue == "images"
+            else f"{counts[1]} waiting"
+            if counts[1]
+            else "busy"
+            if counts[0]
+            else "empty"
+        )
         if ready and queue != "images":
             drains = (
                 f"~{duration(float(int(ready / (go - come) * 60) or 1))}"

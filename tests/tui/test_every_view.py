@@ -97,7 +97,7 @@ async def test_an_empty_list_offers_nothing_to_be_done_to_its_rows(
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("4")
-        await says(pilot, "no task   newest first", "No task matches.", "/ filter")
+        await says(pilot, "no task   newest first", "No tasks yet.", "/ filter")
         assert "mark" not in text(pilot).splitlines()[-1]
         assert "enter open" not in text(pilot)
 

@@ -15,9 +15,12 @@ from dura.records.calls import BulkAction as BulkAction  # Old pickles name this
 from dura.records.history import HistoryQuery
 
 TASK_SORTS: Final = (
-    "newest", "oldest", "due", "priority", "attempts", "name", "queue", "state", "id", "progress", "error",
+    "newest", "oldest", "due", "priority", "attempts", "name", "queue", "state", "id", "progress", "error", "took",
 )  # fmt: skip
 """The orders of a task list; a `-` before the name reverses it."""
+
+SORTED_STATES: Final = {"due": ("sleeping", "running"), "took": ("completed",)}
+"""The states to which an order narrows a task list, unless a condition names states."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -67,8 +70,9 @@ class TaskQuery:
     where: tuple[Condition, ...] = ()
     """Further conditions, such as `dura.filters.parse("age>1h")`."""
     sort: str = "newest"
-    """The order of the tasks: `newest`, `oldest`, `due`, `priority`, `attempts`, `name`, `queue`, `state`, `id`, `progress` or
-    `error`. A `-` before the name reverses the order. `TASK_SORTS` lists these names.
+    """The order of the tasks: `newest`, `oldest`, `due`, `priority`, `attempts`, `name`, `queue`, `state`, `id`, `progress`,
+    `error` or `took`. `took` lists the completed tasks by the time from their first start to their end, the slowest first.
+    A `-` before the name reverses the order. `TASK_SORTS` lists these names.
     """
     limit: int = 200
     """The largest number of tasks on the page."""

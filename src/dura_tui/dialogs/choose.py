@@ -92,7 +92,7 @@ def sort_dialog(sorts: Mapping[str, Column], own: str, now: str) -> ChoiceDialog
         sign = " " if not by_this else "▾" if column.largest_first != back else "▴"
         label = column.label.lower()
         text = Text(f"{sign} {name.ljust(10)}{label * (label != name)}", "bold" if by_this else "")
-        choices.append((f"-{name}" if now == name else name, str(number) if number < 10 else "", text))
+        choices.append((f"-{name}" if now == name else name, str(number) if number < 10 else name[0], text))
     chosen = f"-{now}" if now in sorts else now.removeprefix("-")
     keys = "enter sort · the same column again reverses · esc back"
     return ChoiceDialog("Sort by", choices, chosen, keys)

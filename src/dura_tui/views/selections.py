@@ -104,8 +104,10 @@ def listed(
 
 
 def all_tasks(query: TaskQuery, title: str, count: int | None) -> Selection:
-    """All tasks that match a query, read page by page; if it sorts by due time, those that have one."""
+    """All tasks that match a query, read page by page; an order may narrow them to some states."""
     sort = "due" if query.sort.removeprefix("-") == "due" else "newest"
+    if query.sort.endswith("took") and not any(each.names_states for each in query.conditions):
+        query = replace(query, state="completed")
     asked = replace(query, sort=sort, limit=PAGE, after=None)
 
     def finds(snapshot: Snapshot, part: str | None) -> Found | None:

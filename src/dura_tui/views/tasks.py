@@ -6,13 +6,13 @@ from datetime import datetime
 from typing import Final
 
 from dura.presentation.cells import FAINT, plain
-from dura.presentation.lists.tasks import AGE_ORDERS, TASKS, tasks_with
+from dura.presentation.lists.tasks import AGE_ORDERS, tasks_with
 from dura.presentation.naming import task_cell
 from dura.presentation.parameters import Differences
-from dura.presentation.table import CellContext
+from dura.presentation.table import CellContext, Column
 from dura.presentation.task.steps import retry_wait
 from dura.records import Condition, TaskPage, TaskQuery, TaskRow, Want
-from dura.states import State
+from dura.records.requests import SORTED_STATES
 from dura.text.display import printable, short_id
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.settings.view_filters import total
@@ -26,17 +26,19 @@ PAGE: Final = 200
 class TasksView(PagedView[TaskRow, TaskQuery]):
     """All tasks, a page at a time."""
 
-    TABLE = TASKS
+    TABLE = tasks_with(Differences())
     ORDER = "newest first"
     COUNTED = True
     HAS_TASKS = True
     NOUN = "task"
     ABOUT = (
-        "All tasks, page by page. NEXT is what happens next and when, or how long ago the task ended.",
+        "All tasks, page by page. NEXT is what happens next and when, or the error of a failed task. "
+        "For a completed task, it is the time from its first start to its end, including waits.",
         "After a name come its key and the parameters that differ. ✓ marks an acknowledged failure.",
         "ended<1h finds what ended in the last hour, and ended>2026-01-31 9:30 what ended after that.",
         "A search that takes too long stops and says so. The next page continues it.",
-        "Sorted by NEXT, the list has only running and sleeping tasks, unless the filter names a state.",
+        "Sorted by NEXT, the list has only running and sleeping tasks, and sorted by took only completed "
+        "ones, unless the filter names a state.",
     )
 
     def __init__(self, *, id: str) -> None:  # noqa: A002
@@ -61,6 +63,8 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
         if isinstance(page, TaskPage):
             assert self.snapshot is not None
             self._differences.compare(page.tasks)
+            if not self.where and (self.states or self.has_pages):
+                self.table.empty = f"No task is {' or '.join(self.states) or 'on this page'}."
             self._undo_questions.update(page.undo_questions)
             self.table.show_records(
                 tasks_with(self._differences), page.tasks, CellContext(self.snapshot, now)
@@ -94,7 +98,11 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
     @property
     def states(self) -> tuple[str, ...]:
         named = any(found.names_states for found in self.where)
-        return (State.RUNNING, State.SLEEPING) if self.query_now.sort.endswith("due") and not named else ()
+        return () if named else SORTED_STATES.get(self.query_now.sort.removeprefix("-"), ())
+
+    @property
+    def sorts(self) -> dict[str, Column]:
+        return super().sorts | {"took": Column("completed tasks, the slowest first", largest_first=True)}
 
     @property
     def _counted(self) -> int | None:

@@ -62,7 +62,8 @@ def _tasks_arguments(parser: ArgumentParser) -> None:
     name="tasks",
     about=(
         "Lists the tasks that match all the options that you give. With --sort due and no --state, only "
-        "running and sleeping tasks are listed. A search that is slow stops early, and the next page "
+        "running and sleeping tasks are listed. --sort took lists the completed tasks by the time from "
+        "their first start to their end, the slowest first. A search that is slow stops early, and the next page "
         "continues it.\n\n"
         "docs/reference/formats.md describes the terms of filters."
     ),

@@ -281,7 +281,7 @@ APPROVALS: Final[Table[Approval]] = Table(
     records=_by_urgency,
     # A run can wait for several things at once.
     key=lambda row: row.question.event_name if row.question else row.run_id,
-    empty="No run sleeps on an event.",
+    empty="Nothing waits for an answer or an event.",
     columns=(
         Column("EXPIRES IN", 11, expiry_cell, sort="due", sort_key="timeout_at"),
         Column("WAITS FOR", 0, _question_or_event, sort="event", sort_key="event_name"),

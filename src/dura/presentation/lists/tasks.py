@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Final
 
 from dura.presentation import cells
-from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.naming import task_cell
 from dura.presentation.parameters import Differences, differences_in
 from dura.presentation.table import CellContext, Column, Table, age, count, task_id, text
@@ -20,6 +20,7 @@ from dura.records import Snapshot, TaskQuery, TaskRow, Want
 from dura.reserved import WaitKind, wait_target
 from dura.states import State
 from dura.text.display import plural, printable
+from dura.text.durations import duration
 
 AGE_ORDERS: Final = {"age": "newest", "-age": "oldest"}
 """The store's names for the two orders that people also call by the column AGE."""
@@ -62,13 +63,18 @@ _NEXT_WORDS: Final = {
 
 
 def next_cell(task: TaskRow, context: CellContext) -> Cell:
-    """When the task moves next by itself, or when it ended."""
+    """When the task moves next by itself, how long it took to complete, or when it ended otherwise."""
     if (page := context.snapshot.tasks) is not None and task.wake_event in page.undo_questions:
         return cell("resume or undo?", "yellow")
     now = context.now
     if task.ending is not None:
         return cell("undoing steps", "yellow")
     match awaited_by(task):
+        case Awaited.NOTHING if task.state == State.COMPLETED and task.started_at and task.ended_at:
+            return (
+                ("took ", FAINT),
+                (duration(max((task.ended_at - task.started_at).total_seconds(), 0)), ""),
+            )
         case Awaited.NOTHING:
             return cell(f"ended {roughly_ago(task.ended_at, now)} ago" if task.ended_at else NOTHING, FAINT)
         case Awaited.WORKER if task.queue in context.paused_queues:
@@ -164,6 +170,24 @@ TASKS: Final[Table[TaskRow]] = Table(
 )
 
 
+def _next_or_error(task: TaskRow, context: CellContext) -> Cell:
+    return (_latest_failure if task.state == State.FAILED and task.error else next_cell)(task, context)
+
+
+def _earlier_failure(task: TaskRow, context: CellContext) -> Cell:
+    failure = _latest_failure(task, context)
+    return failure if task.state != State.FAILED and cells.plain(failure) else EMPTY
+
+
+def _on_screen(column: Column) -> Column:
+    """Most screens have no room for the last column, so a failed task has its error under NEXT."""
+    if column.cell is next_cell:
+        return replace(column, width=0, cell=_next_or_error)
+    if column.cell is _latest_failure:
+        return replace(column, label="EARLIER FAILURE", cell=_earlier_failure, usual=EMPTY)
+    return column
+
+
 def tasks_with(differences: Differences) -> Table[TaskRow]:
     """Return `TASKS` for a screen that keeps one `Differences` object across its refreshes."""
 
@@ -171,4 +195,4 @@ def tasks_with(differences: Differences) -> Table[TaskRow]:
         return task_cell(row, differences)
 
     columns = (replace(column, cell=task) if column.cell is _task else column for column in TASKS.columns)
-    return replace(TASKS, columns=tuple(columns))
+    return replace(TASKS, columns=tuple(map(_on_screen, columns)), empty="No tasks yet.")

@@ -27,15 +27,23 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Generator, Iterable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any, Final, NamedTuple
 
 from dura.errors import InvalidValue
 from dura.ids import ID_LENGTH, pasted_id
 from dura.records import TASK_SORTS, Condition, TaskPage, TaskQuery
+from dura.records.requests import SORTED_STATES
 from dura.states import TERMINAL, State
 from dura.store.queries.conditions import ERROR, STEPS_DONE, end_bound, matches, single_value
 from dura.store.queries.questions import questions_of
-from dura.store.queries.read_transaction import LAST_ROWID, OutOfTimeError, ReadTransaction, distinct
+from dura.store.queries.read_transaction import (
+    LAST_ROWID,
+    OutOfTimeError,
+    ReadTransaction,
+    distinct,
+    moment_of,
+)
 from dura.store.queries.tasks import Caches, task_rows
 
 Key = tuple[Any, ...]
@@ -54,7 +62,7 @@ _MOST_QUEUES: Final = 500
 
 
 def task_page(tx: ReadTransaction, query: TaskQuery, caches: Caches) -> TaskPage:
-    """Return a page of tasks. With `due` and no condition on the state, only sleeping and running tasks are listed.
+    """Return a page of tasks. Without a condition on the state, some orders list only their `SORTED_STATES`.
 
     Raises:
         InvalidValue: The query has an unknown state, field or sort, or a page of another list.
@@ -67,8 +75,9 @@ def task_page(tx: ReadTransaction, query: TaskQuery, caches: Caches) -> TaskPage
         raise InvalidValue(f"limit must be 1 or more, not {query.limit!r}")
     sort = {"-newest": "oldest", "-oldest": "newest"}.get(query.sort, query.sort)
     conditions = query.conditions
-    if sort.endswith("due") and not any(condition.names_states for condition in conditions):
-        conditions += (Condition(field="state", values=(State.SLEEPING.value, State.RUNNING.value)),)
+    states = SORTED_STATES.get(sort.removeprefix("-"))
+    if states and not any(condition.names_states for condition in conditions):
+        conditions += (Condition(field="state", values=states),)
     search = _search(tx, conditions)
     limit = min(query.limit, tx.at_most(_LARGEST_PAGE))
     scan, in_order = _choose_scan(search, sort)
@@ -318,6 +327,7 @@ _SORT_KEYS: Final = {
     "id": "t.task_id, -t.rowid",
     "progress": f"-{STEPS_DONE}, -t.rowid",
     "error": f"COALESCE({ERROR}, '~'), -t.rowid",
+    "took": "t.first_started_at, CASE t.state WHEN 'completed' THEN t.terminal_at END, -t.rowid",
 }
 
 
@@ -338,12 +348,19 @@ def _sorted_page(
             (json.dumps(newest),),
         )
     descending = sort.startswith("-") or sort == "newest"
-    keys = sorted(((tuple(row)[1:], row["seq"]) for row in rows), reverse=descending)
+    key_of = _slowest_first if sort.endswith("took") else tuple
+    keys = sorted(((key_of(tuple(row)[1:]), row["seq"]) for row in rows), reverse=descending)
     if after is not None:
         keys = [(key, rowid) for key, rowid in keys if (key < after if descending else key > after)]
     page = keys[:limit]
     last = page[-1][0] if len(keys) > limit else None
     return [rowid for _, rowid in page], last, None if more is None else len(newest)
+
+
+def _slowest_first(values: Key) -> Key:
+    """Return the key of the order `took`. SQLite and PostgreSQL have no common way to subtract times."""
+    start, end = map(moment_of, values[:2])
+    return (start - end) // timedelta(microseconds=1) if start and end else LAST_ROWID, values[2]
 
 
 # --- pages ------------------------------------------------------------------------------------------------------------
@@ -353,6 +370,7 @@ _KEY_TYPES: Final[dict[str, tuple[type, ...]]] = {
     "oldest": (int,),
     "attempts": (int, int),
     "progress": (int, int),
+    "took": (int, int),
     "priority": (int, str, int),
     "pending": (int, str, int),
 }
