@@ -22,7 +22,8 @@ class QueuesView(FilteredView[QueueRow]):
         "IN and OUT are the tasks that were spawned and that ended in the last minute. If five minutes had at "
         "most ten, their average is shown.",
         "DRAINS IN is when no run will be ready any more, at the current rates. It says grows if more tasks "
-        "come than end, and otherwise busy if tasks run or end without shortening the line.",
+        "come than end, and otherwise busy if tasks run or end without shortening the line. If nothing is ready, "
+        "it counts the tasks that are waiting for something else, such as a limit. Sleeping says for what.",
         "enter  the queue's tasks",
     )
 

@@ -101,8 +101,12 @@ def _drains_in(queue: QueueRow, _: CellContext) -> Cell:
     if queue.paused_at is not None:
         return cell("‖ paused", "bold yellow")
     seconds = queue.drain_seconds
-    if seconds is not None:
-        return cell(f"~{whole_duration(max(seconds, 1))}") if seconds else cell("empty", FAINT)
+    if seconds:
+        return cell(f"~{whole_duration(max(seconds, 1))}")
+    if not queue.ready:
+        if queue.sleeping:
+            return cell(f"{compact(queue.sleeping)} waiting")
+        return cell("busy") if queue.running else cell("empty", FAINT)
     if queue.unserved:
         return cell("no worker", "bold red")
     if queue.in_per_minute > queue.out_per_minute:
@@ -134,19 +138,19 @@ QUEUES: Final[Table[QueueRow]] = Table(
             sort_key=lambda queue: latest_first(queue.oldest_due),
             largest_first=True,
         ),
-        per_minute("IN/MIN", "in_per_minute", min_width=60, sort="in"),
-        per_minute("OUT/MIN", "out_per_minute", min_width=60, sort="out"),
+        per_minute("IN/MIN", "in_per_minute", min_width=90, sort="in"),
+        per_minute("OUT/MIN", "out_per_minute", min_width=90, sort="out"),
         Column(
             "DRAINS IN",
-            9,
+            0,
             _drains_in,
             right=True,
             sort="drains",
             sort_key=lambda queue: inf if queue.drain_seconds is None else queue.drain_seconds,
             largest_first=True,
         ),
-        _queued(State.RUNNING, 90),
-        _queued(State.SLEEPING, 100),
+        _queued(State.RUNNING, 60),
+        _queued(State.SLEEPING, 60),
         _queued(State.FAILED, 78),
         _queued(State.PENDING, 120),
         _queued(State.COMPLETED, 120),
