@@ -437,7 +437,7 @@ async def test_several_tasks_with_a_part_are_a_choice(path: Address, shop: Shop,
 async def test_an_id_that_nobody_has_is_reported(path: Address, shop: Shop, clock: ManualClock) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("colon", *"zzz")
-        await says(pilot, "No task, view or state key has this in its name.")
+        await says(pilot, "No task, view or state key matches.")
         await pilot.press("enter", "escape")
         assert monitor(pilot).main.shown == "overview"
 
@@ -482,6 +482,22 @@ async def test_a_filter_is_kept_under_a_name_chosen_and_deleted(
         assert "night shift" in kept.read_text(), "a key that is pressed twice confirms nothing"
         await pilot.press("d", "y")
         await until(pilot, lambda: json.loads(kept.read_text())["filters"] == [])
+
+
+async def test_the_palette_shows_a_saved_filter_as_plain_text(
+    path: Address, shop: Shop, clock: ManualClock, kept: Path
+) -> None:
+    name, line = "[EU] $x [/b] \\[", 'error:"required [type=missing"'
+    kept.parent.mkdir(parents=True, exist_ok=True)
+    kept.write_text(
+        json.dumps({"version": 1, "filters": [{"name": name, "view": "tasks", "filter": line, "sort": ""}]})
+    )
+    async with running(path, clock) as pilot:
+        await pilot.press("ctrl+p")
+        found = pilot.app.screen.query_one(OptionList)
+        await until(pilot, lambda: any(name in str(option.prompt) for option in found.options))
+        await pilot.press(*"[EU")
+        await says(pilot, f"Filter: {name}", line)
 
 
 async def test_the_same_name_again_is_asked_about(

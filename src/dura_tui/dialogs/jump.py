@@ -19,7 +19,7 @@ from dura.presentation.naming import task_cell
 from dura.presentation.parameters import Differences
 from dura.presentation.printing import to_text
 from dura.presentation.text import json_line
-from dura.records import Snapshot, StateRow, TaskRow, Want
+from dura.records import Snapshot, StateRow, TaskQuery, TaskRow, Want
 from dura.text.display import short_id
 from dura_tui import format as fmt
 from dura_tui.dialogs.dialog import Dialog, Paragraph, put
@@ -55,7 +55,7 @@ class JumpDialog(Dialog[str | Bookmark | StateRow]):
         super().__init__()
         self._tabs = tabs
         self._entry = Entry(
-            placeholder="part of a task's id, key or name, a view, or a state key", id="jump", compact=True
+            placeholder="a task's id, key, name or parameter, a view, or a state key", id="jump", compact=True
         )
         self._list = Menu(id="found")
         self._hint = Paragraph(classes="hint")
@@ -84,15 +84,17 @@ class JumpDialog(Dialog[str | Bookmark | StateRow]):
         if not self._part:
             return want
         keys = replace(want, namespace=None, state_like=self._part, state_keys=_MOST_KEYS)
-        return replace(keys, find=self._part, found=_MOST + 1)
+        return replace(
+            keys, find=self._part, found=_MOST + 1, tasks=TaskQuery(text=self._part, limit=_MOST + 1)
+        )
 
     def show(self, snapshot: Snapshot, now: datetime) -> None:
         """List the views, the tasks and the state keys that match. The cursor stays on its choice."""
         if not self._part:
             return
         chosen = None if self._is_searching else self._chosen()
-        self._differences.compare(snapshot.found)
-        found = snapshot.found[:_MOST]
+        self._differences.compare(matching := _matching(snapshot))
+        found = matching[:_MOST]
         short = fmt.told_apart([fmt.printable(task.name) for task in found], _NAME_CELLS)
         labels = [_label(task, short[fmt.printable(task.name)], self._differences) for task in found]
         width = min(max((label.cell_len for label in labels), default=0), _LABEL_CELLS)
@@ -118,11 +120,13 @@ class JumpDialog(Dialog[str | Bookmark | StateRow]):
         self._list.set_options([Option(line, id=name) for name, line, _ in rows])
         self._list.display = bool(rows)
         names = [name for name, *_ in rows]
-        likely = [_QUIT] if self._quits else [*tasks] or [name for name in names if name == _QUIT] or names
+        # A view comes before the tasks that have its name only in their parameters.
+        named = [task.task_id for task in snapshot.found]
+        likely = [_QUIT] if self._quits else named or [name for name in names if name == _QUIT] or names
         if rows:
             self._list.highlighted = names.index(chosen if chosen in names else likely[0])
         put(self._hint, Text(_what_is_missing(snapshot, found=bool(rows))))
-        if self._opens and (len(likely) == 1 or (views and not tasks)):
+        if self._opens and (len(likely) == 1 or (views and not named)):
             self._open(likely[0])
         self._opens = False
 
@@ -177,14 +181,22 @@ class JumpDialog(Dialog[str | Bookmark | StateRow]):
             self._list.highlighted = ((self._list.highlighted or 0) + step) % len(self._results)
 
 
+def _matching(snapshot: Snapshot) -> list[TaskRow]:
+    """The tasks found by id, key or name, and then the others that a filter with the same text finds."""
+    filtered = snapshot.tasks.tasks if snapshot.tasks else ()
+    return list({task.task_id: task for task in (*snapshot.found, *filtered)}.values())
+
+
 def _what_is_missing(snapshot: Snapshot, *, found: bool) -> str:
-    if len(snapshot.found) > _MOST:
+    if len(_matching(snapshot)) > _MOST:
         return f"More than {_MOST} tasks match, the latest ids first. Type more."
     if {"found", "state"}.intersection(snapshot.truncated):
         return "The search took too long, so there may be more. Type more."
+    if "tasks" in snapshot.truncated:
+        return "To search the parameters of older tasks too, use the filter in Tasks."
     if len(snapshot.state) == _MOST_KEYS:
         return "More state keys may match. Type more."
-    return "" if found else "No task, view or state key has this in its name."
+    return "" if found else "No task, view or state key matches."
 
 
 def _other(kind: str, name: str, more: str) -> Text:
