@@ -1,6 +1,9 @@
-"""Wide screens show the task under the cursor beside its list."""
+"""Wide screens can show the task under the cursor beside its list."""
 
 from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 import pytest
 
@@ -18,6 +21,15 @@ pytestmark = pytest.mark.sqlite
 WIDE = (160, 40)
 
 
+@asynccontextmanager
+async def side_by_side(path: Address, clock: ManualClock, size: tuple[int, int]) -> AsyncIterator[Screen]:
+    async with running(path, clock, size=size) as pilot:
+        await pilot.press("4")
+        await says(pilot, "F side by side")
+        await pilot.press("F")
+        yield pilot
+
+
 def beside(pilot: Screen) -> str:
     """What the right half of the screen shows."""
     return "\n".join(line[80:] for line in text(pilot).splitlines())
@@ -27,7 +39,7 @@ async def test_a_task_is_shown_beside_its_list_and_follows_the_cursor(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
-    async with running(path, clock, size=WIDE) as pilot:
+    async with side_by_side(path, clock, size=WIDE) as pilot:
         for task in (shop.failed, shop.pending):
             await go_to(pilot, "4", task)
             await until(pilot, lambda task=task: short_id(task) in beside(pilot))  # type: ignore[misc]
@@ -39,7 +51,7 @@ async def test_only_the_task_on_which_the_cursor_rests_is_read(
     path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tasks = [engine.spawn_task(name="send", params=place).task_id for place in range(6)]
-    async with running(path, clock, size=WIDE) as pilot:
+    async with side_by_side(path, clock, size=WIDE) as pilot:
         await go_to(pilot, "4", tasks[5])
         await until(pilot, lambda: short_id(tasks[5]) in beside(pilot))
         wanted: list[str | None] = []
@@ -62,7 +74,7 @@ async def test_enter_goes_into_the_task_and_escape_back_to_the_list(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
-    async with running(path, clock, size=WIDE) as pilot:
+    async with side_by_side(path, clock, size=WIDE) as pilot:
         await go_to(pilot, "4", shop.failed)
         await until(pilot, lambda: short_id(shop.failed) in beside(pilot))
         await pilot.press("enter")
@@ -79,7 +91,7 @@ async def test_a_task_whose_dialog_was_opened_before_the_cursor_rested_is_shown_
 ) -> None:
     monkeypatch.setattr(panes, "_FOLLOW_SECONDS", 2.0)  # Longer than it takes to open a dialog.
     shop = fill(engine)
-    async with running(path, clock, size=WIDE) as pilot:
+    async with side_by_side(path, clock, size=WIDE) as pilot:
         await go_to(pilot, "4", shop.pending)
         await until(pilot, lambda: short_id(shop.pending) in beside(pilot))
         await pilot.press("p")  # Now only what is asked for is read.
@@ -95,7 +107,7 @@ async def test_a_dialog_for_the_task_beside_the_list_knows_it_at_once(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
-    async with running(path, clock, size=WIDE) as pilot:
+    async with side_by_side(path, clock, size=WIDE) as pilot:
         await go_to(pilot, "4", shop.failed)
         await until(pilot, lambda: "row 7 has no price" in beside(pilot))
         await pilot.press("p", "R")
@@ -106,7 +118,7 @@ async def test_a_screen_that_becomes_narrow_gives_an_open_task_all_its_room(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
-    async with running(path, clock, size=WIDE) as pilot:
+    async with side_by_side(path, clock, size=WIDE) as pilot:
         await go_to(pilot, "4", shop.failed)
         await until(pilot, lambda: short_id(shop.failed) in beside(pilot))
         await pilot.resize_terminal(100, 30)
@@ -122,7 +134,7 @@ async def test_views_without_tasks_have_the_whole_screen(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     fill(engine)
-    async with running(path, clock, size=WIDE) as pilot:
+    async with side_by_side(path, clock, size=WIDE) as pilot:
         await pilot.press("4")
         await until(pilot, lambda: "DATA" in beside(pilot))
         await pilot.press("0")
@@ -135,7 +147,7 @@ async def test_a_task_can_fill_the_screen_until_the_key_is_pressed_again_or_it_i
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     shop = fill(engine)
-    async with running(path, clock, size=(200, 40)) as pilot:
+    async with side_by_side(path, clock, size=(200, 40)) as pilot:
         await go_to(pilot, "4", shop.failed)
         for key in ("F", "escape"):
             await says(pilot, "F fill screen")

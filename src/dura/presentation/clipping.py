@@ -28,6 +28,11 @@ def told_apart(names: Iterable[str], width: int) -> dict[str, str]:
     return _without_twins({name: _shortened(name, width) for name in names}, width)
 
 
+def clipped_apart(texts: Iterable[str], width: int) -> dict[str, str]:
+    """Cut each text at its end. Texts that would then look alike show the part in which they differ."""
+    return _without_twins({text: clip(text, width) for text in texts}, width)
+
+
 def _shortened(name: str, width: int) -> str:
     if cell_len(name) <= width or "." not in name.strip("."):
         return clip(name, width)

@@ -345,7 +345,7 @@ class MainScreen(HoldingScreen):
 
     def _jump(self, found: str | Bookmark | StateRow) -> None:
         if isinstance(found, str):
-            self._show_task(found)
+            self._show_task(found, fills=True)
         elif isinstance(found, Bookmark):
             self.action_view(found.view)
         else:
@@ -356,8 +356,8 @@ class MainScreen(HoldingScreen):
     def _open_task(self, event: View.OpenTask) -> None:
         self._show_task(event.task_id)
 
-    def _show_task(self, task_id: str) -> None:
-        self.panes.show_task(task_id)
+    def _show_task(self, task_id: str, *, fills: bool = False) -> None:
+        self.panes.show_task(task_id, fills=fills)
         self._await_view()
 
     @on(View.ListTasks)

@@ -54,8 +54,9 @@ _GAPS_FROM: Final = 24
 A shorter view has the empty lines only if it has room left over.
 """
 
-_WIDEST_DUE: Final = 80
-"""The maximum width of the tables that are shown beside the table of task names."""
+_LEAST_DUE: Final = 70
+_USUAL_DUE: Final = 80
+"""The minimum and the usual width of the tables that are shown beside the table of task names."""
 
 _OF_LEASES: Final = ("extend", "release")
 
@@ -183,12 +184,17 @@ class OverviewView(View):
 
     @property
     def _is_wide(self) -> bool:
-        return self.screen.has_class("-wide") and bool(self.name_table.keys)
+        """Whether the other tables fit beside that of the task names, without cutting any of them."""
+        return bool(self.name_table.keys) and self.size.width >= self.name_table.whole_width + self._due_width
+
+    @property
+    def _due_width(self) -> int:
+        return max(self.due_table.whole_width, self.change_table.whole_width, _LEAST_DUE)
 
     @property
     def _names_width(self) -> int:
         """The width of the table of task names while other tables are beside it."""
-        return max(self.size.width * 8 // 15, self.size.width - _WIDEST_DUE)
+        return max(self.name_table.whole_width, self.size.width - max(self._due_width, _USUAL_DUE))
 
     def _arrange(self) -> None:
         """Give each part its lines, and show the remedy of the problem under the cursor."""
@@ -211,11 +217,14 @@ class OverviewView(View):
         note = () if given["chart"] else small_chart(snapshot.throughput, self.period)
         names.show_around(note=note, labelled=True, totals=_totals(snapshot, self.size.width))
         gap = int(room - lines_used(given, wide=wide) >= gaps)
-        if (arranged := (given, gap, wide, self.size.width, [*map(bool, needs.values())])) == self._arranged:
+        if (
+            arranged := (given, gap, wide, self._names_width, [*map(bool, needs.values())])
+        ) == self._arranged:
             return
         self._arranged = arranged
         heights = given | {"problems": given["problems"] + given["remedy"]}
         self._no_tasks.display = not has_tasks
+        names.set_class(wide, "-beside")
         names.styles.width = self._names_width if wide else None
         for name, part in (*((each.id or "", each) for each in self._tables), ("chart", self._chart)):
             # A table without lines is still displayed, so that Tab leads to it.

@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 _SIDE_BY_SIDE: Final = 160
 """Columns of a screen that has room for a list and a task."""
 
+_LEAST_BESIDE: Final = 70
+"""The minimum width of a task's page beside a list."""
+
 _LEAST_PAGE: Final = 8
 """The minimum height of a task's page below a list, including its top border."""
 
@@ -46,9 +49,9 @@ _SLOW_FOLLOW_SECONDS: Final = 1.0
 class Panes(Horizontal):
     """Shows one view, or a list with the page of its selected task.
 
-    On a wide screen, the page is beside the list and can take the focus. On a narrower screen, the page is
-    shown below the list if the list is short, and cannot take the focus. There, a task that is opened fills
-    the screen.
+    The page gets only room that the list does not need, so that a wider screen never shows less of the list. It is below a
+    short list, where it cannot take the focus, or beside a long one. A task that is opened fills the screen. On a wide screen,
+    the user can also ask to have both side by side.
     """
 
     DEFAULT_CSS = "Panes { layout: vertical; }"
@@ -66,6 +69,10 @@ class Panes(Horizontal):
         """The view that has the keys: that of `place`, or `detail`."""
         self._has_room = False
         """Whether a list and a task fit beside each other."""
+        self._wants_both = False
+        """Whether the user has asked for the page beside the list, even if the list then loses columns."""
+        self._list_width = 0
+        """The width of the list while the page is beside it; otherwise 0."""
         self._fills = False
         """Whether an open task takes the list's room too."""
         self._filled_from = "detail"
@@ -116,7 +123,7 @@ class Panes(Horizontal):
     @property
     def _side_by_side(self) -> bool:
         """Whether a list and a task are shown beside each other."""
-        return self._both_fit and not (self._fills and self.shown == "detail")
+        return self._list_width > 0
 
     @property
     def _both_fit(self) -> bool:
@@ -190,11 +197,11 @@ class Panes(Horizontal):
         self._bring(name)
 
     def show_task(self, task_id: str, *, fills: bool = False) -> None:
-        """Open a task; `fills` hides the list beside it until the task is left."""
+        """Open a task; `fills` hides the list until the task is left, even if the user has asked for both."""
         if not self._side_by_side or task_id != self._detail.task_id():
             self._detail.show_task(task_id)
         self._beside = task_id
-        if fills:
+        if fills or not (self._wants_both or self.shown == "detail"):
             self._fills, self._filled_from = True, self.shown
         self._bring("detail")
 
@@ -204,27 +211,29 @@ class Panes(Horizontal):
             self._bring(self.place)
 
     def fill(self) -> bool:
-        """Let the task beside the list fill the screen, or bring the list back. Returns whether there is such a task."""
+        """Let the task beside the list fill the screen, or show both side by side. Returns whether there is such a task."""
         task_id = self._detail.task_id() if self.shown == "detail" else self._list.task_id()
         if not self._both_fit or task_id is None:
             return False
+        self._wants_both = not self._side_by_side
         if self._side_by_side:
             self.show_task(task_id, fills=True)
         else:
             self._fills = False
-            self._bring(self._filled_from)
+            self._bring(self._filled_from if self.shown == "detail" else self.place)
         return True
 
     def hints(self) -> list[Hint]:
         """The key that hides the list or brings it back, where it applies."""
-        if not self._both_fit or self._beside is None:
+        if not self._both_fit or self.view.task_id() is None:
             return []
-        return [("F", "fill screen" if self._side_by_side else "show list", "screen.fill")]
+        both = "show list" if self.shown == "detail" else "side by side"
+        return [("F", "fill screen" if self._side_by_side else both, "screen.fill")]
 
     def _bring(self, name: str) -> None:
         self._fills = self._fills and name == "detail"
         self._returned = self._returned or not self.views[name].display
-        self.shown, self._rows_above = name, 0
+        self.shown, self._rows_above, self._list_width = name, 0, 0
         self._arrange()
         self.view.enter()
         self.post_message(View.WantChanged())
@@ -232,8 +241,12 @@ class Panes(Horizontal):
     def _arrange(self) -> None:
         """Show the views that are to be seen, and no others."""
         self._rows_above = rows = self._room_for_rows()
+        self._list_width = self._room_for_list()
         in_sight = self._in_sight
         with self.app.batch_update():
+            if self._side_by_side != (self.layout.name == "horizontal"):
+                self.styles.layout = "horizontal" if self._side_by_side else "vertical"
+            self._list.styles.width = self._list_width or None
             for view in self.views.values():
                 view.display = view in in_sight
             if (table := self._table) is not None:
@@ -251,25 +264,38 @@ class Panes(Horizontal):
     def _room_for_rows(self) -> int:
         """How many rows the list gets above the task's page; 0 if the page is not below the list."""
         table = self._table
-        if self._has_room or self.shown == "detail" or table is None or not table.row_count:
+        if (
+            (self._has_room and self._wants_both)
+            or self.shown == "detail"
+            or table is None
+            or not table.row_count
+        ):
             return 0
         rows, most = table.steady_count, self.size.height - _ABOVE_ROWS - _LEAST_PAGE
         # The row of a failure group does not say where its error was raised, but the page does. So a long
         # list of failures is shortened to make room for the page.
         return rows if rows <= most else most if self.place == "failures" and most >= _LEAST_GROUPS else 0
 
+    def _room_for_list(self) -> int:
+        """How wide the list is beside the task's page; 0 if they are not side by side."""
+        table, width = self._table, self.size.width
+        if table is None or not self._both_fit or self._fills or self._room_for_rows():
+            return 0
+        if self._wants_both:
+            return width // 2
+        if self._list.snapshot is None:
+            return self._list_width  # Nothing moves while another page or filter is read.
+        fits = table.row_count and table.whole_width + _LEAST_BESIDE <= width
+        return max(table.whole_width, width // 2, _SIDE_BY_SIDE - _LEAST_BESIDE) if fits else 0
+
     def _fit_page(self) -> None:
-        """Arrange the list and the page below it again if the list has grown or shrunk."""
-        if self._room_for_rows() != self._rows_above:
+        """Arrange the list and the page again if the list has grown or shrunk."""
+        if (self._room_for_rows(), self._room_for_list()) != (self._rows_above, self._list_width):
             self._arrange()
             self.post_message(View.WantChanged())
 
     def on_resize(self, event: Resize) -> None:
-        had_room, self._has_room = self._has_room, event.size.width >= _SIDE_BY_SIDE
-        if self._has_room != had_room:
-            self.styles.layout = "horizontal" if self._has_room else "vertical"
-            self._arrange()
-            self.post_message(View.WantChanged())
+        self._has_room = event.size.width >= _SIDE_BY_SIDE
         self._fit_page()
 
     @on(DescendantFocus)

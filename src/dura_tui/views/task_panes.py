@@ -21,7 +21,10 @@ from dura_tui.widgets.preview import Preview
 Pane = TypeVar("Pane", bound=Hashable)
 
 _TWO_COLUMNS: Final = 150
-"""Cells from which the preview and the log are beside the tables."""
+"""Cells from which the preview and the log are beside the tables, unless that would cut the facts."""
+
+_TABLES_SHARE: Final = 0.6
+"""The share of the width that the styles then give the tables."""
 
 _TALL: Final = 26
 """Rows from which the facts make room for a traceback, and are shown together with a conversation."""
@@ -102,7 +105,8 @@ class TaskPanes(Container):
 
     def _arrange(self) -> None:
         front, room = self._front, self.size.height or self.screen.size.height
-        two_columns = self.size.width >= _TWO_COLUMNS and front in (self._facts, self._times)
+        least = max(_TWO_COLUMNS, self._facts.whole_width / _TABLES_SHARE + 2)
+        two_columns = self.size.width >= least and front in (self._facts, self._times)
         needs = self._needs(room)
         if two_columns:
             tables = [need for need in needs if need[0].parent is self._tables]

@@ -28,6 +28,7 @@ from textual.message import Message
 from textual.strip import Strip
 
 from dura.presentation.cells import Cell, cell, plain
+from dura.presentation.clipping import clipped_apart
 from dura.presentation.table import CellContext, Column, Table, widen
 from dura_tui import format as fmt
 from dura_tui.widgets.marks import Marks
@@ -44,6 +45,9 @@ _OWN_SECONDS: Final = 2.0
 _GHOST_STYLE: Final = "strike bright_black"
 _MARK: Final = Segment("*", Style(color="yellow", bold=True))
 _MIN_ELASTIC_WIDTH: Final = 8
+
+_USUAL_WIDTH: Final = 80
+"""Beyond this width, a further column never takes room from the texts of the others."""
 
 _MOST_SPACE: Final = 6
 """Free cells that each column gets at most, so that the eye finds the next one."""
@@ -140,7 +144,7 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
         self._widths: dict[int, int] = {}
         """The shown columns by their index in `all_columns`, with their widths."""
         self._needed: dict[int, int] = {}
-        """The longest text so far of each elastic column."""
+        """The longest text so far of each column."""
         self._unneeded = {index for index, column in enumerate(self.all_columns) if column.usual is not None}
         """The columns that are hidden because every row has the same unremarkable cell, `Column.usual`."""
         self._names: dict[int, frozenset[str]] = {}
@@ -194,6 +198,12 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
     def width_of(self, column: int) -> int:
         """The width of a column's text; 0 while it is hidden."""
         return self._widths.get(column, 0)
+
+    @property
+    def whole_width(self) -> int:
+        """The width at which the table has all its columns, and cuts no text that a wider table would show."""
+        widths = (self._wanted_width(index) + 2 for index in self._needed if index not in self._unneeded)
+        return sum(widths) + self.styles.scrollbar_size_vertical
 
     def came_back(self) -> None:
         """The table was hidden: rows that have left the list in the meantime need no ghost."""
@@ -415,13 +425,10 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
         """Choose the columns that fit. What their texts do not need goes between them, or to a column that fills the rest."""
         # The scroll bar always has its column, so that the widths do not change when it appears.
         width, before = self.outer_size.width - self.styles.scrollbar_size_vertical, self._widths
-        shown = {
-            index: column
-            for index, column in enumerate(self.all_columns)
-            if width >= column.min_width and index not in self._unneeded
-        }
-        self._widths = {index: column.width or _MIN_ELASTIC_WIDTH for index, column in shown.items()}
-        left = widen(self._widths, self._needed, width - sum(self._widths.values()) - 2 * len(shown))
+        self._widths = self._text_widths(width)
+        shown = {index: self.all_columns[index] for index in self._widths}
+        usual = {index: column.width or _MIN_ELASTIC_WIDTH for index, column in shown.items()}
+        left = widen(self._widths, usual, width - _taken(self._widths))
         filling = [index for index, column in shown.items() if column.fills]
         # Before the first column, space would look like an indentation.
         for index in filling or [index for index, column in shown.items() if index or not column.right]:
@@ -430,6 +437,37 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
         if self._widths != before:
             self.refresh()
             self.post_message(self.Fitted())
+
+    def _text_widths(self, width: int) -> dict[int, int]:
+        """The columns that fit, each with the cells that its texts get."""
+        columns = {index: each for index, each in enumerate(self.all_columns) if index not in self._unneeded}
+        # What fills its column may be drawn to that column's width, so its length says nothing.
+        wanted = {
+            index: self._wanted_width(index)
+            for index, each in columns.items()
+            if each.named or not each.fills
+        }
+        if self._needed and len(wanted) == len(columns) and width >= max(_taken(wanted), _USUAL_WIDTH + 1):
+            return wanted
+        widths: dict[int, int] = {}
+        for index, column in sorted(columns.items(), key=lambda item: item[1].min_width):
+            if width < column.min_width:
+                break
+            least = min(column.width or _MIN_ELASTIC_WIDTH, wanted.get(index, _MIN_ELASTIC_WIDTH))
+            if column.min_width > _USUAL_WIDTH:
+                widen(widths, wanted, column.min_width - 1 - _taken(widths))
+                if _taken(widths) + least + 2 > width:
+                    return dict(sorted(widths.items()))  # The free cells are saved up for this column.
+            widths[index] = least
+        widen(widths, wanted, width - _taken(widths))
+        return dict(sorted(widths.items()))
+
+    def _wanted_width(self, index: int) -> int:
+        column = self.all_columns[index]
+        needed = self._needed.get(index, column.width or _MIN_ELASTIC_WIDTH)
+        if column.zoned or not column.width:
+            return needed
+        return column.width if column.right else min(needed, column.width)
 
     def _make_room(self, rows: Sequence[Row[Record]]) -> None:
         """Choose the widths again if a column has a longer text than before, or must be shown or hidden."""
@@ -452,7 +490,6 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
                 max((sum(cell_len(text) for text, _ in row.cells[index]) for row in measured), default=0),
             )
             for index, column in enumerate(self.all_columns)
-            if column.zoned or not (column.width or column.fills)
         }
         unneeded = {
             index
@@ -480,6 +517,8 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
             base += self.get_component_rich_style("table--cursor")
         key = self.keys[index]
         line = self._line(self.rows[key].cells, base, width)
+        if base.reverse:  # Each colour of the text would become a background.
+            line = Strip(Segment.apply_style(line, post_style=Style(color=base.color)), line.cell_length)
         if key not in self.marks:
             return line
         # The mark takes the place of the padding at the left edge.
@@ -489,7 +528,13 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
         segments: list[Segment] = []
         for index, room in self._widths.items():
             column, names = self.all_columns[index], self._names.get(index, frozenset())
-            segments += _fit(cells[index], room, base, names, right=column.right, middle=column.middle)
+            pieces = cells[index]
+            if names and cell_len(plain(pieces)) > room:
+                in_sight = self.keys[self.scroll_offset.y :][: self._height]
+                others = [self.rows[key].cells[index] for key in in_sight]
+                alike = [other for other in others if other[:1] == pieces[:1]]
+                pieces = _clip_value(_clip_name(pieces, room, names), room, alike)
+            segments += _fit(pieces, room, base, right=column.right, middle=column.middle)
         return Strip(segments, sum(self._widths.values()) + 2 * len(self._widths)).adjust_cell_length(
             width, base
         )
@@ -517,6 +562,26 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
         return (arrow + label)[:room] if column.right else f"{label[: max(room - 1, 0)]}{arrow}"
 
 
+def _taken(widths: dict[int, int]) -> int:
+    return sum(widths.values()) + 2 * len(widths)
+
+
+def _clip_value(pieces: Cell, width: int, alike: Sequence[Cell]) -> Cell:
+    """Cut what follows a name so that it still differs from the cells `alike`, which have the same name."""
+    for place, (text, style) in enumerate(pieces):
+        # If more text follows, its ellipsis needs a cell.
+        if cell_len(text) + bool(plain(pieces[place + 1 :])) > width:
+            texts = {
+                text,
+                *(each[place][0] for each in alike if each[place:] and each[1:place] == pieces[1:place]),
+            }
+            cut = clipped_apart(texts, width)[text]
+            is_needed = place and len(texts) > 1 and (cut == text or cut != fmt.clip(text, width))
+            return (*pieces[:place], (cut, style)) if is_needed else pieces
+        width -= cell_len(text)
+    return pieces
+
+
 def _clip_middle(pieces: Cell, width: int) -> Cell:
     """Cut the last piece in its middle, so that both its ends can be read."""
     *before, (last, style) = pieces
@@ -535,13 +600,10 @@ _told_apart: Final = lru_cache(32)(fmt.told_apart)
 
 
 @lru_cache(4096)
-def _fit(
-    pieces: Cell, width: int, base: Style, names: frozenset[str], *, right: bool, middle: bool
-) -> tuple[Segment, ...]:
-    """A cell as wide as its column, with a space on either side. This is the only place where a table cuts its cells."""
-    if cell_len(plain(pieces)) > width:
-        pieces = _clip_name(pieces, width, names) if names else pieces
-        pieces = _clip_middle(pieces, width) if middle else pieces
+def _fit(pieces: Cell, width: int, base: Style, *, right: bool, middle: bool) -> tuple[Segment, ...]:
+    """A cell as wide as its column, with a space on either side."""
+    if middle and cell_len(plain(pieces)) > width:
+        pieces = _clip_middle(pieces, width)
     strip = Strip([Segment(text, base + Style.parse(style)) for text, style in pieces if text])
     if strip.cell_length > width:
         style = next((segment.style for segment in strip.crop(width - 1, width)), base)
