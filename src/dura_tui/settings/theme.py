@@ -131,8 +131,12 @@ def _without_colour(style: Style) -> Style:
     return kept + Style.from_meta(style.meta) if style.meta else kept
 
 
+_BLACK: Final = 0
+_GREY: Final = 8
+
+
 class Sixteen(LineFilter):
-    """Keeps the names of colours for a terminal that has only those, but avoids grey text on a grey background."""
+    """Keeps the names of colours for a terminal that has only those, but replaces those that cannot be read."""
 
     def apply(self, segments: list[Segment], background: TextualColor) -> list[Segment]:  # noqa: ARG002
         return [Segment(text, style and _of_sixteen(style), control) for text, style, control in segments]
@@ -140,10 +144,15 @@ class Sixteen(LineFilter):
 
 @lru_cache(8192)
 def _of_sixteen(style: Style) -> Style:
-    if style.bgcolor is None or style.color is None or style.color.name != "bright_black":
+    if style.bgcolor is None or style.color is None or style.color == style.bgcolor:
         return style
-    is_grey = style.bgcolor.downgrade(ColorSystem.STANDARD).number == style.color.number
-    return style + Style(color="white") if is_grey else style
+    text, ground = (each.downgrade(ColorSystem.STANDARD).number for each in (style.color, style.bgcolor))
+    if style.color.name == "blue" and ground in (_BLACK, _GREY) and (style.bold or style.reverse):
+        # These are the keys and the current tab. Many consoles have a very dark blue.
+        return style + (Style(color="white", bold=False) if style.reverse else Style(color="cyan"))
+    if text == ground:
+        return style + Style(color="white" if ground == _GREY else "bright_black")
+    return style
 
 
 _COLOURLESS: Final = Colourless()
@@ -165,6 +174,7 @@ class ThemedApp(App[None]):
         self.set_reactive(App.theme, name)
         self.set_class(self.current_theme.dark, "-dark-mode", update=False)
         self.set_class(not self.current_theme.dark, "-light-mode", update=False)
+        self.set_class(self.console.color_system == "standard", "-sixteen", update=False)
         self.stylesheet.set_variables(self.get_css_variables())
 
     def get_theme_variable_defaults(self) -> dict[str, str]:
