@@ -13,7 +13,6 @@ from typing import Final
 
 from dura.presentation.text import NOTHING, ago, at_most, bar, compact, countdown, shown_cause
 from dura.records import Lease, TaskRow
-from dura.reserved import WaitKind
 from dura.states import SleepCause, State
 from dura.text.display import of_limit, printable
 
@@ -79,22 +78,6 @@ def task_state(task: TaskRow) -> Cell:
     if task.state == State.SLEEPING and shown_cause(task.sleep_cause, task.wake_event) == SleepCause.BACKOFF:
         return cell(f"{CAUSE_GLYPHS[SleepCause.BACKOFF]} retrying", STYLES[State.SLEEPING])
     return state(task.state)
-
-
-def cause(name: str | None, event: str | None = None, *, debounced: bool = False) -> Cell:
-    """Why a run sleeps, by glyph and word, for example `↻ backoff`."""
-    name = shown_cause(name, event)
-    if name in (WaitKind.LIMIT, WaitKind.RATE):
-        return cell(f"{LIMITED} {name}", "magenta")
-    if name == WaitKind.MESSAGE:
-        return cell(f"{CAUSE_GLYPHS[SleepCause.EVENT]} {name}", "magenta")
-    if debounced:
-        return cell(f"{CAUSE_GLYPHS[SleepCause.DELAY]} debounce", "magenta")
-    if name is None:
-        return cell(f"{GLYPHS[State.SLEEPING]} asleep", "magenta")
-    return cell(
-        f"{CAUSE_GLYPHS.get(name, '·')} {printable(name)}", "yellow" if name == "deferred" else "magenta"
-    )
 
 
 def presence(name: str) -> Cell:

@@ -274,12 +274,16 @@ class _Wake(Action):
             return f"{target.title} waits for a message: send it one instead"
         if target.sleep_cause not in (None, WaitKind.RATE, *WAKEABLE):
             instead = "emit its event instead" if target.event_name else "only its own deadline ends that"
+            if target.sleep_cause == SleepCause.EVENT and not target.event_name:
+                instead = "its page shows what it waits for"
             if target.question is not None:
                 instead = "answer its question instead"
             return f"{target.title} is asleep inside a step: {instead}"
         return None
 
     def kind(self, target: Target) -> str:
+        if target.sleep_cause == SleepCause.EVENT and not target.event_name:
+            return f"{target.state} (inside a step)"
         return f"{target.state} ({target.sleep_cause})" if target.sleep_cause else target.state or ""
 
     def effect(self, target: Target) -> str:
@@ -287,6 +291,8 @@ class _Wake(Action):
             return ""
         if target.sleep_cause == WaitKind.RATE:
             return "It gives up its turn and asks its rate limit for room now. Without room, it goes to the back."
+        if target.sleep_cause == SleepCause.BACKOFF:
+            return "It will be tried again at once."
         return "It will be due at once" + (
             "."
             if target.sleep_cause == SleepCause.DEFERRED

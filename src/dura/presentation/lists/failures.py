@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.group_errors import main_error
+from dura.presentation.naming import task_cell
 from dura.presentation.parameters import differences_in
 from dura.presentation.table import CellContext, Column, Table, age, attempt, task_id
 from dura.presentation.text import NOTHING, ago, at_least, compact, failure
@@ -106,6 +107,8 @@ def _failed_at(failed: FailureInfo, context: CellContext) -> Cell:
 class _Task(NamedTuple):
     name: str
     params: str | None
+    task_id: str = ""
+    idempotency_key: str | None = None
 
 
 def _tasks(snapshot: Snapshot) -> list[_Task]:
@@ -113,8 +116,8 @@ def _tasks(snapshot: Snapshot) -> list[_Task]:
 
 
 def _task(failed: FailureInfo, context: CellContext) -> Cell:
-    task = _Task(failed.task_name, failed.params)
-    return ((printable(task.name), ""), *differences_in(context, _tasks).suffix(task))
+    task = _Task(failed.task_name, failed.params, failed.task_id, failed.idempotency_key)
+    return task_cell(task, differences_in(context, _tasks))
 
 
 FAILED_ATTEMPTS: Final[Table[FailureInfo]] = Table(
