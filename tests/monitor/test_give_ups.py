@@ -56,7 +56,7 @@ def test_giving_up_is_a_notice_until_ten_tasks_do_it(shop: Shop) -> None:
     assert shop.said() == ["notice: charge gave up 9 times: Declined: no (0s ago)"]
     shop.end("charge", Declined)
     shop.end("charge", None, 20)
-    assert shop.said() == ["warning: charge failed 10 times: Declined: no (within 1s)"]
+    assert shop.said() == ["warning: charge: 10 tasks failed: Declined: no (within 1s)"]
 
 
 @pytest.mark.parametrize(

@@ -177,5 +177,5 @@ def test_a_queue_stands_still_half_a_minute_after_its_only_worker_got_stuck(engi
 def test_the_failures_of_children_come_before_those_that_they_cause(shop):
     root = shop.spawn("parent", ["parent", "import_strictly"])
     wait_until(lambda: shop.engine.get_task(root).state == "failed")
-    assert first_line(shop).startswith("! parse failed 2 times")
+    assert first_line(shop).startswith("! parse: 2 tasks failed")
     assert shop.engine.get_task(root).failure_reason["message"].count("tries them again") == 1

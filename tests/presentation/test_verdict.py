@@ -81,7 +81,7 @@ def complete(engine: DurableEngine, worker: str = ALIVE) -> None:
 
 def test_a_store_without_problems_has_one_line(engine: DurableEngine, look: Look) -> None:
     assert [plain(line) for line in verdict(look(), look().taken_at)] == [
-        "○ no alarm  0 done  0 failures in 10m"
+        "○ no alarm  0 done  0 failed attempts in 10m"
     ]
     complete(engine)
     engine.spawn_task(name="job", params=None)
@@ -91,21 +91,24 @@ def test_a_store_without_problems_has_one_line(engine: DurableEngine, look: Look
 def test_failures_are_counted_with_their_common_error_and_since_when(
     engine: DurableEngine, clock: ManualClock, look: Look
 ) -> None:
-    fail(engine, "exports", "KeyError", "'day'")
+    fail(engine, "exports", "ValueError", "no day")
     clock.advance(1000)
     for _ in range(12):
         fail(engine, "imports", "KeyError", "'unit_price_net'")
         clock.advance(20)
     assert lines(look()) == [
-        "imports failed 12 times: KeyError: 'unit_price_net' (within 4m)",
-        "exports failed once earlier, 20m ago: KeyError",
+        "imports: 12 tasks failed: KeyError: 'unit_price_net' (within 4m)",
+        "exports failed 20m ago: ValueError: no day",
     ]
     fail(engine, "imports", "KeyError", "'gross'")
-    assert lines(look())[0] == "imports failed 13 times: KeyError, most recently 'gross' (within 4m)"
+    assert (
+        lines(look())[0]
+        == "imports: 13 tasks failed: 12\N{MULTIPLICATION SIGN} KeyError: 'unit_price_net', and 1 other message (within 4m)"
+    )
     clock.advance(300)
     assert (
         lines(look())[0]
-        == "imports failed 13 times: KeyError, most recently 'gross' (within 4m, the last 5m ago)"
+        == "imports: 13 tasks failed: 12\N{MULTIPLICATION SIGN} KeyError: 'unit_price_net', and 1 other message (within 4m, the last 5m ago)"
     )
 
 
@@ -116,7 +119,10 @@ def test_tasks_that_failed_in_the_night_are_still_a_line_in_the_morning(
     assert lines(look()) == ["imports failed 0s ago: KeyError: 'day'"]
     fail(engine, "imports", "ValueError", "no day")
     clock.advance(5 * 3600)
-    assert lines(look()) == ["imports failed 2 times earlier, most recently 5h ago: KeyError, ValueError"]
+    assert sorted(lines(look())) == [
+        "imports failed 5h ago: KeyError: 'day'",
+        "imports failed 5h ago: ValueError: no day",
+    ]
     clock.advance(86_400)
     assert lines(look()) == []
 
@@ -313,7 +319,7 @@ def test_clocks_that_differ_make_no_negative_times(
     engine.pause_queue("mail", actor="ann")
     clock.advance(-3600)
     assert lines(look()) == [
-        "imports failed 3 times: KeyError: 'day' (within 1s)",
+        "imports: 3 tasks failed: KeyError: 'day' (within 1s)",
         "mail is paused (ann, 0s ago)",
     ]
 

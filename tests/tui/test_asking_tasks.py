@@ -52,6 +52,21 @@ async def test_one_action_resumes_them_all(
     assert orders.ledger == {"charge": 3, "ship": 3}
 
 
+async def test_questions_after_different_messages_are_counted_apart(
+    orders: Orders, path: Address, clock: ManualClock
+) -> None:
+    orders.run(3, TYPO)
+    clock.advance(1)
+    orders.run(1, NameError("name 'totl' is not defined"))
+    counted = f"3\N{MULTIPLICATION SIGN} NameError: {TYPO}", "1\N{MULTIPLICATION SIGN} NameError: name 'totl'"
+    async with running(path, clock) as pilot:
+        await until(pilot, lambda: f"in 4 tasks: {counted[0]}, and 1 other message" in unbroken(pilot))
+        await pilot.press("R")
+        await says(pilot, "Type 4", *counted)
+        await pilot.press("escape", "7")
+        await says(pilot, "4 ask before undo", *counted)
+
+
 async def test_a_group_with_failed_tasks_has_a_key_for_each_kind(
     orders: Orders, path: Address, clock: ManualClock
 ) -> None:

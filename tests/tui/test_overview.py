@@ -164,9 +164,9 @@ async def test_a_remedy_for_tasks_that_must_be_chosen_leads_to_their_list(
     for error in ("KeyError", "OSError"):
         task = started(engine, name="import_catalog", params=None, max_attempts=1)
         engine.fail_run(run_id=task.run_id, reason={"type": error}, claim_token=task.claim_token)
-    clock.advance(3600)
+    clock.advance(2 * 86_400)
     async with running(path, clock) as pilot:
-        await says(pilot, "failed 2 times earlier", "enter, then R requeue")
+        await says(pilot, "2 tasks failed 2d ago", "enter, then K acknowledge")
         await pilot.press("enter", "R")
         await says(pilot, "failed with", "1 task.", "y requeue")
 

@@ -56,7 +56,7 @@ async def test_the_chart_shows_failures_where_nothing_else_happens(
         engine.fail_run(run_id=task.run_id, reason={"type": "E"}, claim_token=task.claim_token)
         clock.advance(60)
     async with running(path, clock, size=size) as pilot:
-        await says(pilot, "0 done  3 failures")
+        await says(pilot, "0 done  3 failed attempts")
         assert text(pilot).count("█") >= 3
 
 
@@ -66,7 +66,7 @@ async def test_the_overview_begins_with_what_is_wrong_and_enter_shows_more_of_it
     async with running(path, clock) as pilot:
         await says(pilot, "Needs attention", "import_catalog  failed 0s ago: ValueError: row 7 has no price")
         await says(pilot, "PENDING", "RUNNING", "SLEEPING", "COMPLETED", "FAILED")
-        await says(pilot, "10 minutes", "1 done  2 failures", "charge_order", "resize_image")
+        await says(pilot, "last 10m: 1 done  2 failed attempts", "charge_order", "resize_image")
         await pilot.press("enter")
         await says(pilot, "filter error:ValueError", "by error")
         await until(pilot, lambda: rows_shown(pilot) == 1)
@@ -107,7 +107,7 @@ async def test_escape_leads_back_to_where_a_list_was_opened(
         reason = {"type": "KeyError", "message": "'day'"}
         engine.fail_run(run_id=task.run_id, reason=reason, claim_token=task.claim_token)
     async with running(path, clock) as pilot:
-        await says(pilot, "import_catalog  failed 2 times")
+        await says(pilot, "import_catalog  2 tasks failed")
         await pilot.press("enter")
         await says(pilot, "2 failed tasks", "filter error:KeyError")
         await pilot.press("enter")
@@ -128,9 +128,11 @@ async def test_the_numbers_of_the_overview_cover_ten_minutes_an_hour_or_a_day(
     async with running(path, clock, size=(200, 50)) as pilot:
         await says(pilot, "10 minutes 0 done")
         await pilot.press("t")
-        await says(pilot, "1 done  2 failures in 1h", "30 minutes ago", "3 in 1m ┤", "■ done", "■ failed")
+        await says(
+            pilot, "1 done  2 failed attempts in 1h", "30 minutes ago", "3 in 1m ┤", "■ done", "■ failed"
+        )
         await pilot.press("t")
-        await says(pilot, "1 done  2 failures in 1d", "12 hours ago", "3 in 1h ┤")
+        await says(pilot, "1 done  2 failed attempts in 1d", "12 hours ago", "3 in 1h ┤")
         await pilot.press("t")
         await says(pilot, "10 minutes 0 done")
 

@@ -8,6 +8,9 @@ from dura.presentation.cells import FAINT, Cell, cell
 from dura.records.error_counts import ErrorCounts
 from dura.text.display import number, plural, printable
 
+_LONGEST: Final = 120
+"""How many characters of an error are listed, so that three of them leave room in a dialog."""
+
 _TIMES: Final = "\N{MULTIPLICATION SIGN}"
 
 
@@ -31,7 +34,10 @@ def counted_errors(errors: ErrorCounts, tasks: int) -> list[Cell]:
         return []
     width = len(number(errors.commonest[0][1]))
     lines: list[Cell] = [
-        ((f"{number(count):>{width}}{_TIMES} ", "bold"), (_one_line(error), "red"))
+        (
+            (f"{number(count):>{width}}{_TIMES} ", "bold"),
+            (_one_line(error[:_LONGEST]) + "…" * (len(error) > _LONGEST), "red"),
+        )
         for error, count in errors.commonest
     ]
     notes = []

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 from typing import Final
 
+from dura.records.error_counts import ErrorCounts
 from dura.records.pacing import Debouncing, RateWait
 from dura.records.pools import StackFrame, StepInProgress
 
@@ -170,6 +171,8 @@ class OpenFailures:
     """For tasks that ask before undo, the reason of the latest failure with its traceback, as JSON text. Otherwise None."""
     with_undone_parent: tuple[str, ...] = ()
     """The ids of those tasks whose parent, or a further ancestor, has undone its steps."""
+    errors: ErrorCounts = field(default_factory=ErrorCounts)
+    """How many of the tasks have each error."""
     undone: int = 0
     """How many of the tasks have run their undo steps, so that a requeue would start them from scratch."""
     superseded: bool = False

@@ -393,6 +393,8 @@ class SeenTask:
     """The task's idempotency key, or None."""
     params: str | None = None
     """The same as `TaskRow.params`. This and the key are read only for the first 50 tasks of a list."""
+    error: str | None = None
+    """The type and message of its failure, shortened."""
 
 
 # --- runs, workers and queues -----------------------------------------------------------------------------------------

@@ -204,6 +204,8 @@ class Snapshot:
     failing_processes: tuple[FailingProcess, ...] = ()
     """The processes that fail the tasks which others complete. It is filled if you ask for `holdups`."""
     open_failures: tuple[OpenFailures, ...] = ()
+    older_failures: OpenFailures | None = None
+    """Like `open_failures`, and filled with them, but for the latest tasks that failed before the last day. Its `error_type` is empty."""
     asking: tuple[OpenFailures, ...] = ()
     """The tasks that ask before undo, by the type of their error. It is filled if you ask for `open_failures`."""
     other_arguments: tuple[TasksWithOtherArguments, ...] = ()

@@ -42,6 +42,8 @@ class Target(request.Target):
     """Whether the process of its worker is known to be gone."""
     acknowledged: bool = False
     """Whether it has failed, and that is acknowledged."""
+    error: str | None = field(default=None, compare=False)
+    """The type and message of its failure, if the row has them."""
     value: str = ""
     """The value of the state key in one line, as it is shown."""
     paused: bool = False

@@ -30,9 +30,11 @@ from textual.widgets import Input, OptionList, TextArea
 from dura.actions.request import Outcome, Request
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.group_errors import counted_errors
 from dura.presentation.naming import task_name
 from dura.presentation.printing import lines, to_text
 from dura.records import Snapshot, TaskDetail, Want
+from dura.records.error_counts import count_errors
 from dura_tui import format as fmt
 from dura_tui.actions.action import Action
 from dura_tui.actions.bulk import BulkOrder
@@ -114,6 +116,8 @@ class ActionDialog(Dialog[bool]):
         """What has become of targets that changed since they were seen."""
         self._unfit: Counter[str] = Counter()
         """Descriptions of targets that the action does not apply to."""
+        self._errors: list[Cell] = []
+        """The lines that count the targets' errors, if they differ."""
         self._acting = False
         self._return_to: Widget | None = None
         """The field that the user has left with Enter. Escape returns the focus to this field."""
@@ -275,6 +279,9 @@ class ActionDialog(Dialog[bool]):
         self._more = self._more or part.capped or full or len(self.targets) > MOST
         del self.targets[MOST:]
         self.found = full or part.following is None
+        if self.found:
+            errors = count_errors([target.error for target in self.targets if target.error is not None])
+            self._errors = counted_errors(errors, len(self.targets)) if errors.different > 1 else []
 
     def requests(self) -> tuple[Request, ...]:
         """What would be done now, one request for each target; none while something is missing."""
@@ -356,7 +363,12 @@ class ActionDialog(Dialog[bool]):
                     "bright_black",
                 ),
             ]
-        return [*lines, *_left_out("changed since", self._moved), *_left_out("does not apply", self._unfit)]
+        return [
+            *lines,
+            *self._errors,
+            *_left_out("changed since", self._moved),
+            *_left_out("does not apply", self._unfit),
+        ]
 
     def draw_keys(self) -> None:
         """Draw what depends on the focus: the keys in the bottom border, and the notes above them."""

@@ -19,7 +19,7 @@ s while 10,000 tasks a second end."""
 _LONGEST_SECONDS: Final = 15.0
 """The maximum age of the expensive parts, in seconds."""
 
-_EXPENSIVE: Final = ("throughput", "times", "failure_groups", "open_failures")
+_EXPENSIVE: Final = ("throughput", "times", "failure_groups", "open_failures", "older_failures", "asking")
 """The parts that take longer the more tasks have ended lately: numbers, and groups of failures."""
 
 
@@ -62,6 +62,8 @@ class SparingReader:
             times=older.times,
             failure_groups=older.failure_groups,
             open_failures=older.open_failures,
+            older_failures=older.older_failures,
+            asking=older.asking,
             truncated=(*found.truncated, *missing),
             hidden=found.hidden or older.hidden,
         )

@@ -21,6 +21,7 @@ from dura.presentation.task.detail import END_OF_CHAIN, FACTS, facts, summary, w
 from dura.presentation.task.error import (
     attempt_lines,
     call_lines,
+    error_lines,
     failed_attempt,
     leading_call,
     traceback_lines,
@@ -30,7 +31,16 @@ from dura.presentation.task.family import family_progress
 from dura.presentation.task.journal import log_lines, log_of, progress_line
 from dura.presentation.task.steps import givable_steps
 from dura.presentation.task.why import stack_lines
-from dura.records import Approval, Condition, Conversation, Progress, TaskDetail, TaskQuery, Want
+from dura.records import (
+    Approval,
+    Condition,
+    Conversation,
+    FailureGroup,
+    Progress,
+    TaskDetail,
+    TaskQuery,
+    Want,
+)
 from dura.states import State
 from dura.text.display import printable, prose_lines
 from dura_tui.actions.requests import Target
@@ -364,6 +374,11 @@ class DetailView(View):
             self._reading.put("", [])
             return
         if traceback := traceback_lines(fact.failure or ""):
+            if isinstance(self._below, FailureGroup):
+                # Leave out the message and the line that raised it, which are right above.
+                above = [plain(line) for line in error_lines(detail, self._now)]
+                while traceback and any(line.endswith(plain(traceback[-1]).strip()) for line in above):
+                    traceback = traceback[:-1]
             self._reading.put(fact.title, traceback, end=True)
         else:
             stored = _stored(fact)

@@ -148,6 +148,7 @@ def failed_in_group(group: FailureGroup, where: tuple[Condition, ...] = ()) -> S
                 params=task.params,
                 state=State.SLEEPING if task.undo_question else State.FAILED,
                 undo_question=task.undo_question,
+                error=task.error,
             )
             for task in (*(found.tasks if group.tasks else ()), *(found.asking if group.asking else ()))
         )

@@ -62,6 +62,7 @@ def _task(row: TaskRow) -> Target:
         waiting_run_id=row.run_id if _emitted(row.wake_event) else None,
         expires_at=row.due_at if row.state == State.RUNNING else None,
         acknowledged=row.acknowledged,
+        error=row.error,
     )
 
 

@@ -40,7 +40,7 @@ def has_bars(throughput: Throughput | None) -> bool:
 
 
 def small_chart(throughput: Throughput | None, period: Period) -> Cell:
-    """For example `10 minutes ▁▂▁▁▃▁▁█▁▂ 187 done  2 failures`."""
+    """For example `▁▂▁▁▃▁▁█▁▂ last 10m: 187 done  2 failed attempts`."""
     if throughput is None:
         return ()
     [bars] = settled_bars(_fit(throughput.completed, _SMALL_BARS), _fit(throughput.failed, _SMALL_BARS), 1)
@@ -49,7 +49,7 @@ def small_chart(throughput: Throughput | None, period: Period) -> Cell:
     shown = (("▁", FAINT) if piece == " " else (piece, style) for piece, style in filled)
     done, failures = settled_counts(throughput)
     failed = (f"  {failures}", "red") if any(throughput.failed) else ("", FAINT)
-    return ((PERIODS[period] + " " * bool(filled), FAINT), *shown, (f" {done}", ""), failed)
+    return (*shown, (f"{' ' * bool(filled)}last {period}:", FAINT), (f" {done}", ""), failed)
 
 
 class Chart(Widget):

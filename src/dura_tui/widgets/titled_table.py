@@ -32,8 +32,8 @@ def rule(title: str, note: Cell, width: int) -> Cell:
 class TitledTable(LiveTable[Record]):
     """A rule with a title, then lines that do not scroll, then the rows. The cursor's row can have lines below it.
 
-    The table has no scroll bar. Its rule counts the rows that are out of sight. If the rule has a note, its last line
-    does that instead.
+    The table has no scroll bar. Its rule counts the rows that are out of sight. If the rule has a note, the count
+    is below the rows, or beside the title if there is room for only one row.
     """
 
     def __init__(
@@ -133,8 +133,9 @@ class TitledTable(LiveTable[Record]):
         base, width = self._frame
         _, labelled, totals, above, below = self._parts
         if y == 0:
+            note, more = self._parts[0], () if self._has_footer else self._more()
             text = rule(
-                self._title, self._parts[0] if self._has_footer else self._more() or self._parts[0], width
+                f"{self._title}, {plain(more)}" if note and more else self._title, note or more, width
             )
         elif self._is_footer(y):
             text = ((" ", ""), *self._more())

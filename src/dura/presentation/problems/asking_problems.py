@@ -7,6 +7,7 @@ from typing import Final
 
 from dura.filters import to_line
 from dura.presentation.cells import plain
+from dura.presentation.group_errors import main_error
 from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter
 from dura.presentation.problems.undone_parents import with_undone_parents
 from dura.presentation.task.error import raised_at
@@ -54,12 +55,15 @@ def resuming_command(path: str, conditions: Sequence[Condition]) -> str:
 def _sentence(group: OpenFailures) -> str:
     """For example `asks before undo in 50 tasks: all NameError: name 'total' is not defined, at shop.py:31, ship(total)`."""
     error = printable(" ".join(group.latest_error.split()))
-    if group.tasks > 1:
+    is_mixed = group.errors.different > 1
+    if is_mixed:
+        error = main_error(group.errors)
+    elif group.tasks > 1:
         error = f"all {error}" if group.alike else f"the latest with {error}"
     if frame := raised_at(group.latest_reason or ""):
         place = StackFrame(
             path=frame.path, line=frame.line, function=frame.function, code=frame.code, own=True
         )
-        error += f", at {plain(where([place]))}"
+        error += f"{'; the latest failed' if is_mixed else ','} at {plain(where([place]))}"
     many = f"{bound(group.tasks, capped=group.capped)} {'task' if group.tasks == 1 else 'tasks'}"
     return f"{'asks' if len(group.names) == 1 else 'ask'} before undo in {many}: {error}"

@@ -7,14 +7,16 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
+from dura.presentation.group_errors import main_error
 from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter, seconds_since
 from dura.presentation.problems.undone_parents import with_undone_parents
 from dura.presentation.text import ago
 from dura.records import OpenFailures, Snapshot
 from dura.text.display import number, printable
+from dura.text.shown_time import time_of_day, zone
 
 _RECENT_SECONDS: Final = 900.0
-"""How long after the last failure a burst has a line of its own."""
+"""How long after the last failure an error ranks among the present problems."""
 
 _GOES_ON_SECONDS: Final = 60.0
 """How long after the last failure a burst may still be going on."""
@@ -25,20 +27,36 @@ _REQUEUE: Final = "requeue them, or acknowledge the failures"
 
 
 def failure_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """A line for each error that tasks fail with now, one for all that failed earlier, and notices for those that need no repair."""
+    """A line for each error that tasks have failed with, and notices for those that need no repair."""
     for superseded in (False, True):
         if usual := [each for each in snapshot.open_failures if each.usual and each.superseded == superseded]:
             yield _notice(usual, now)
-    earlier, seen = [], set()
-    for each in (each for each in snapshot.open_failures if not each.usual):
-        is_recent = seconds_since(each.latest_at, now) < _RECENT_SECONDS
-        if each.error_type not in seen and (is_recent or _is_own(each, "UndoFailed")):
-            yield _advised(_failure(each, snapshot, now), [each], snapshot.file.path)
-        else:
-            earlier.append(each)
-        seen.add(each.error_type)
-    if earlier:
-        yield _advised(_failed_earlier(earlier, now), earlier, snapshot.file.path)
+    for each in snapshot.open_failures:
+        if not each.usual:
+            problem = with_undone(_failure(each, snapshot, now), each.undone, each.tasks)
+            yield with_undone_parents(problem, [each], snapshot.file.path)
+
+
+def older_failure_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
+    """For example `export: 4 tasks failed 3d ago, and are not acknowledged: KeyError: 'day'`."""
+    if (older := snapshot.older_failures) is None:
+        return
+    ages = " to ".join(dict.fromkeys(ago(moment, now) for moment in (older.first_at, older.latest_at)))
+    noun, verb = ("task", "is") if older.tasks == 1 else ("tasks", "are")
+    yield Problem(
+        kind=Kind.FAILED,
+        severity=Severity.NOTICE,
+        weight=115,
+        key="older failures",
+        label=_names(older.names),
+        sentence=f"{bound(older.tasks, capped=older.capped)} {noun} failed {ages} ago, "
+        f"and {verb} not acknowledged: {main_error(older.errors)}",
+        is_clause=True,
+        view="failures",
+        filter="acknowledged:no ended>1d",
+        tasks=older.tasks,
+        actions=("acknowledge",),
+    )
 
 
 def with_undone(problem: Problem, undone: int, tasks: int) -> Problem:
@@ -54,33 +72,37 @@ def with_undone(problem: Problem, undone: int, tasks: int) -> Problem:
     return replace(problem, advice=advice, actions=("acknowledge",))
 
 
-def _advised(problem: Problem, groups: Sequence[OpenFailures], path: str) -> Problem:
-    problem = with_undone(problem, sum(each.undone for each in groups), problem.tasks)
-    return with_undone_parents(problem, groups, path)
-
-
 def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime) -> Problem:
-    """For example `import_catalog failed 3,000 times: KeyError: 'unit_price_net' (within 4m)`."""
+    """For example `import_catalog: 3,000 tasks failed: KeyError: 'unit_price_net' (within 4m)`."""
     # Of more than were read, the counters know the number.
     for group in snapshot.failure_groups.groups if failures.capped and snapshot.failure_groups else ():
         if group.key == failures.error_type and group.burst.tasks > failures.tasks:
             burst = group.burst
             alike = failures.alike and burst.alike
             failures = replace(
-                failures, tasks=burst.tasks, capped=burst.capped, first_at=burst.since, alike=alike
+                failures,
+                tasks=burst.tasks,
+                capped=burst.capped or group.tasks > burst.tasks,
+                first_at=burst.since,
+                alike=alike,
             )
     tasks, capped, error = failures.tasks, failures.capped, _error(failures)
     kind, severity, weight = Kind.FAILED, Severity.WARNING, 350 if tasks == 1 else 500 + min(tasks, 300)
+    is_recent = seconds_since(failures.latest_at, now) < _RECENT_SECONDS
+    if not is_recent:
+        weight = 150
     if _is_own(failures, "TaskFailed"):
-        weight = 340  # After the failures of the tasks that have caused it.
+        weight = 340 if is_recent else 149  # After the failures of the tasks that have caused it.
     if _is_own(failures, "UndoFailed"):
         kind, severity, weight = Kind.UNDO_FAILED, Severity.CRITICAL, 900
         whose = f" of {bound(tasks, capped=capped)} tasks" if tasks > 1 else ""
         sentence = f"could not undo the finished steps{whose}: {error}"
     elif tasks == 1:
         sentence = f"failed {ago(failures.latest_at, now)} ago: {error}"
+    elif is_recent:
+        sentence = f"{bound(tasks, capped=capped)} tasks failed: {error}{_when(failures, now)}"
     else:
-        sentence = f"failed {_times(tasks, capped=capped)}: {error}{_when(failures, now)}"
+        sentence = f"{bound(tasks, capped=capped)} tasks failed{_hours(failures)}: {error}"
     return Problem(
         kind=kind,
         severity=severity,
@@ -88,6 +110,7 @@ def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime) -> Probl
         key=failures.error_type,
         label=_names(failures.names),
         sentence=sentence,
+        is_clause=kind is Kind.FAILED and tasks > 1,
         view="failures",
         filter=_error_filter(failures),
         tasks=tasks,
@@ -100,33 +123,13 @@ def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime) -> Probl
 
 
 def _error(failures: OpenFailures) -> str:
-    """What the tasks failed with. A message that not all of them have is marked as the latest."""
+    """What the tasks failed with. If their messages differ only in ids, the latest is given."""
+    if failures.errors.different > 1:
+        return main_error(failures.errors)
     error, named = printable(failures.latest_error) or "no error was given", printable(failures.error_type)
     if failures.tasks == 1 or failures.alike:
         return error
     return f"{named}, most recently {error.removeprefix(f'{named}: ')}"
-
-
-def _failed_earlier(groups: Sequence[OpenFailures], now: datetime) -> Problem:
-    """For example `billing failed 12 times earlier, most recently 5h ago: ValueError, TimeoutError`."""
-    latest = max((each.latest_at for each in groups if each.latest_at is not None), default=None)
-    kinds, tasks = sorted({each.error_type for each in groups}), sum(each.tasks for each in groups)
-    times = _times(tasks, capped=groups[0].capped)
-    last = "" if times == "once" else "most recently "
-    return Problem(
-        kind=Kind.FAILED,
-        severity=Severity.WARNING,
-        weight=150,
-        key="earlier",
-        label=_names_in(groups),
-        sentence=f"failed {times} earlier, {last}{ago(latest, now)} ago: {_names(kinds)}",
-        view="failures",
-        filter=_error_filter(groups[0]) if len(kinds) == 1 else "",
-        tasks=tasks,
-        advice=_REQUEUE,
-        actions=("requeue", "acknowledge"),
-        subject=kinds[0] if len(kinds) == 1 and _error_filter(groups[0]) else "",
-    )
 
 
 def _notice(groups: Sequence[OpenFailures], now: datetime) -> Problem:
@@ -156,7 +159,7 @@ def _error_filter(failures: OpenFailures) -> str:
 
 
 def _when(failures: OpenFailures, now: datetime) -> str:
-    """How long a burst of failures has lasted, and when it ended unless it goes on."""
+    """How long the failures have lasted, and when they ended unless they go on."""
     since, latest = failures.first_at, failures.latest_at
     if since is None or latest is None:
         return ""
@@ -164,6 +167,15 @@ def _when(failures: OpenFailures, now: datetime) -> str:
     lasted = ago(since, now if goes_on else latest)
     ended = "" if goes_on else f", the last {ago(latest, now)} ago"
     return f" (within {'1s' if lasted == '0s' else lasted}{ended})"
+
+
+def _hours(failures: OpenFailures) -> str:
+    """For example `, 02:00 to 02:05 UTC`. It needs no date, since all failed in the last day."""
+    since, latest = failures.first_at, failures.latest_at
+    if since is None or latest is None:
+        return ""
+    first, last = time_of_day(since, seconds=False), time_of_day(latest, seconds=False)
+    return f" at {last}" if first == last else f", {first.removesuffix(f' {zone(latest)}')} to {last}"
 
 
 def _times(count: int, *, capped: bool) -> str:

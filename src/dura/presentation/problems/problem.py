@@ -92,6 +92,8 @@ class Problem:
     """The names of the monitor's actions that follow the advice."""
     subject: str = ""
     """The queue, schedule, process, type of error or task name that it is about, if any."""
+    is_clause: bool = False
+    """Whether the sentence has a subject of its own, as in `4 tasks failed`. In one line, a colon then follows the label."""
     is_early: bool = False
     """Whether the problem is a notice only because a worker is still expected to start.
 
@@ -101,7 +103,7 @@ class Problem:
     @property
     def text(self) -> Cell:
         """The whole sentence, for one line."""
-        return ((self.label, "bold"), (f" {self.sentence}", ""))
+        return ((self.label, "bold"), (f"{':' * self.is_clause} {self.sentence}", ""))
 
 
 def worst(problems: Iterable[Problem]) -> Severity | None:

@@ -17,7 +17,7 @@ from dura.presentation.problems.crash_loop import crash_loop
 from dura.presentation.problems.discrepancy_problems import discrepancy_problems
 from dura.presentation.problems.expectations import expectation_problems, without_replaced
 from dura.presentation.problems.expiring_leases import expiring_leases
-from dura.presentation.problems.failure_problems import failure_problems
+from dura.presentation.problems.failure_problems import failure_problems, older_failure_problems
 from dura.presentation.problems.headline import has_no_worker, headline
 from dura.presentation.problems.holdups import blocked_loop, holdup_problems, paused_by
 from dura.presentation.problems.mixed_code import mixed_code
@@ -92,6 +92,7 @@ def problems(
             may look for any of their kinds.
         watched: Whether a person watches the verdict as it changes, and so can extend a lease in time. An expiring
             lease is then a warning. Otherwise it is a notice, which changes no exit code and pages nobody.
+            That person is also reminded of failures from before the last day.
     """
     if snapshot.moved is not None:
         # Nothing else can be helped here.
@@ -115,6 +116,7 @@ def problems(
         *write_problems(snapshot),
         *process_problems(snapshot, now),
         *failure_problems(snapshot, now),
+        *(older_failure_problems(snapshot, now) if watched else ()),
         *asking_problems(snapshot),
         *_pauses(snapshot, now),
         *schedule_problems(snapshot, now),

@@ -13,6 +13,7 @@ from contextlib import closing
 from typing import Any, Final
 
 from dura.records import Condition, FailedTasks, FailureInfo, FailureKey, OpenFailures, SeenTask
+from dura.records.error_counts import count_errors
 from dura.reserved import ANSWER, UNDO_QUESTION
 from dura.store.core.connection import Row
 from dura.store.core.counts import ERROR, FAILED_AT, IS_LAST, MESSAGE, PERIOD
@@ -86,9 +87,9 @@ def failed_tasks(tx: ReadTransaction, key: FailureKey) -> FailedTasks:
                 if len(found) == _MOST_SEEN:
                     tx.truncated = True
                     break
-                found.append(record(SeenTask, row, name=row["task_name"]))
+                found.append(record(SeenTask, row, error=error_in(row), name=row["task_name"]))
     asking = tuple(
-        record(SeenTask, row, name=row["task_name"])
+        record(SeenTask, row, error=error_in(row), name=row["task_name"])
         for row in asking_attempts(tx, key.by, key.where)
         if group_key(row, key.by) == key.key
     )
@@ -105,6 +106,7 @@ def asking_tasks(tx: ReadTransaction) -> tuple[OpenFailures, ...]:
     found, undone = [], undone_parents(tx.rows, (str(row["task_id"]) for row in rows))
     for kind, alike in groups.items():
         latest = alike[0]
+        errors = count_errors([error_in(row) for row in alike])
         run = tx.first("SELECT failure_reason FROM runs WHERE run_id = ?", (latest["run_id"],))
         found.append(
             OpenFailures(
@@ -116,7 +118,8 @@ def asking_tasks(tx: ReadTransaction) -> tuple[OpenFailures, ...]:
                 capped=capped,
                 first_at=moment_of(alike[-1]["failed_at"]),
                 latest_at=moment_of(latest["failed_at"]),
-                latest_error=": ".join(str(part) for part in (latest["type"], latest["message"]) if part),
+                latest_error=error_in(latest),
+                errors=errors,
                 alike=len({row["message"] for row in alike}) == 1,
                 latest_reason=without_exception(str(run[0])) if run else None,
                 with_undone_parent=tuple(row["task_id"] for row in alike if row["task_id"] in undone),

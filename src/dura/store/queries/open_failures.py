@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import json
 from collections import Counter, defaultdict
-from collections.abc import Container, Iterator, Sequence
-from itertools import pairwise
+from collections.abc import Container, Sequence
 from typing import Final, Literal
 
 from dura.clock import FOREVER, add_seconds
 from dura.records import OpenFailures
+from dura.records.error_counts import count_errors
 from dura.records.outcomes import Ending
 from dura.reserved import CHILDREN_ENDED
 from dura.states import OutcomeKind
@@ -29,15 +29,15 @@ from dura.store.lifecycle.failure_reasons import (
 )
 from dura.store.lifecycle.lookup import UNACKNOWLEDGED
 from dura.store.lifecycle.undone_parents import undone_parents
-from dura.store.queries.failures import NO_TYPE
+from dura.store.queries.failures import NO_TYPE, error_in
 from dura.store.queries.give_ups import refusals
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
 from dura.store.queries.superseded import superseded
 
 _DAY_SECONDS: Final = 86_400.0
-_BURST_SECONDS: Final = 300.0
-"""Longest time between two failures of a burst."""
 _MOST: Final = 2_000
+_MOST_OLDER: Final = 500
+"""How many failed tasks from before the last day are searched."""
 
 _Excuse = Literal["refusal", "superseded"]
 
@@ -65,7 +65,7 @@ _HANDLED: Final = f"""
 
 
 def open_failures(tx: ReadTransaction) -> tuple[OpenFailures, ...]:
-    """Return those of the last day by the type of their error: the latest burst of each, and then all before it.
+    """Return those of the last day by the type of their error, the latest first.
 
     Refusals and superseded tasks, which raise no alarm, are in groups of their own.
     """
@@ -91,14 +91,33 @@ def open_failures(tx: ReadTransaction) -> tuple[OpenFailures, ...]:
     return tuple(
         _summary(
             kind,
-            part,
+            alike,
             undone,
             capped=tx.truncated or (len(alike) >= _MOST if kind == _UNDO_FAILED else is_full),
             excuse=excuse,
         )
         for (kind, excuse), alike in groups.items()
-        for part in _split(alike)
     )
+
+
+def older_failures(tx: ReadTransaction) -> OpenFailures | None:
+    """Return those from before the last day as one group, whatever their errors. Refusals and superseded tasks are left out."""
+    if "tasks_terminal" not in tx.indexes:
+        return None
+    until = add_seconds(tx.now, -_DAY_SECONDS)
+    reach = tx.first(
+        "SELECT min(terminal_at), count(*) FROM (SELECT terminal_at FROM tasks WHERE state = 'failed' AND terminal_at < ? "
+        "ORDER BY terminal_at DESC LIMIT ?) t",
+        (until, _MOST_OLDER),
+    )
+    if reach is None or not reach[1]:
+        return None
+    rows = _without_excused_children(_failed(tx, str(reach[0]), "t.terminal_at < :until", until=until))
+    usual = _usual(tx, rows)
+    rows = [row for row in rows if row["task_id"] not in usual]
+    rows.sort(key=lambda row: str(row["terminal_at"]), reverse=True)
+    capped = tx.truncated or reach[1] == _MOST_OLDER
+    return _summary("", rows, (), capped=capped, excuse=None) if rows else None
 
 
 def _usual(tx: ReadTransaction, rows: Sequence[Row]) -> dict[str, _Excuse]:
@@ -174,14 +193,6 @@ def _without_excused_children(rows: Sequence[Row]) -> list[Row]:
         kept = rest
 
 
-def _split(rows: Sequence[Row]) -> Iterator[Sequence[Row]]:
-    for index, (later, earlier) in enumerate(pairwise(moment_of(row["terminal_at"]) for row in rows), 1):
-        if later is None or earlier is None or (later - earlier).total_seconds() > _BURST_SECONDS:
-            yield from (rows[:index], rows[index:])
-            return
-    yield rows
-
-
 def _summary(
     kind: str, rows: Sequence[Row], undone: Container[str], *, capped: bool, excuse: _Excuse | None
 ) -> OpenFailures:
@@ -192,7 +203,8 @@ def _summary(
         capped=capped,
         first_at=moment_of(rows[-1]["terminal_at"]),
         latest_at=moment_of(rows[0]["terminal_at"]),
-        latest_error=": ".join(str(part) for part in (rows[0]["type"], rows[0]["message"]) if part),
+        latest_error=error_in(rows[0]),
+        errors=count_errors([error_in(row) for row in rows]),
         alike=len({row["message"] for row in rows}) == 1,
         usual=excuse is not None,
         superseded=excuse == "superseded",

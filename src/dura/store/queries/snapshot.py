@@ -28,7 +28,7 @@ from dura.store.queries.headline import unfinished_since
 from dura.store.queries.health.measuring import failing_tasks
 from dura.store.queries.health.symptoms import SAMPLE, recording_lags, symptoms
 from dura.store.queries.health.usual import usual_throughput
-from dura.store.queries.open_failures import open_failures
+from dura.store.queries.open_failures import older_failures, open_failures
 from dura.store.queries.pools import pools, registered_tasks
 from dura.store.queries.process_faults import failing_jobs, failing_processes
 from dura.store.queries.queues import counts, oldest_due, queues, ready, restrictions
@@ -132,6 +132,7 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, caches: Caches
         read("recording_lags", recording_lags, parts["pools"])
     if want.open_failures:
         read("open_failures", open_failures)
+        read("older_failures", older_failures)
         read("asking", asking_tasks)
     if want.other_arguments:
         read("discrepancies", tasks_with_discrepancies)
