@@ -5,7 +5,7 @@ import threading
 from contextlib import ExitStack
 from datetime import timedelta
 
-from dura import AsyncContext, Context, Dura, GiveUp, Limit
+from dura import AsyncContext, Context, Dura, Limit
 from dura.monitor import Monitor
 from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import Want
@@ -67,10 +67,10 @@ class Shop:
 
             ctx.step("write", write)
 
-        @app.task(name="parse")
+        @app.task(name="parse", attempts=1)
         def parse(row: int) -> None:
             if row % 2:
-                raise GiveUp("a bad row")
+                raise ValueError("a bad row")
 
         @app.task(name="paid_order", ask_before_undo=True, attempts=1)
         def paid_order(ctx: Context) -> None:

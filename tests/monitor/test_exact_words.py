@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from dura import ActionRefused, Context, GiveUp
+from dura import ActionRefused, Context
 from dura.filters import parse
 from dura.presentation.cells import plain
 from dura.presentation.task.why import advice, is_plain
@@ -16,16 +16,18 @@ site = test_pacing.site
 
 
 def test_a_message_of_some_failures_is_not_given_as_that_of_all(site):
-    @site.app.task(name="order")
+    @site.app.task(name="order", attempts=1)
     def order(message: str) -> None:
-        raise GiveUp(message)
+        raise ValueError(message)
 
     for message in ("the card has expired", "no such country"):
         site.clock.advance(1)
         order.spawn(message)
         site.work()
     [problem] = site.problems()
-    assert plain(problem.text) == "order failed 2 times: GiveUp, most recently no such country (within 1s)"
+    assert (
+        plain(problem.text) == "order failed 2 times: ValueError, most recently no such country (within 1s)"
+    )
 
 
 def test_failed_undos_are_counted(site):
