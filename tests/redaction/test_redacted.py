@@ -138,7 +138,7 @@ NAMES = {
     "task_name", "truncated", "wake_event", "worker_id", "by", "field", "values", "retry", "ending", "form", "to", "unreached",
     "paused_by", "moved", "holders", "in_use", "taken_over_by", "kind", "parent_id", "app", "cron", "tz", "missed", "overlap", "host", "version",
     "needs", "unknown", "description", "error_type", "subject", "pool_id", "worker_ids", "queues", "task_names", "async_names",
-    "undo_question", "undo_questions",
+    "undo_question", "undo_questions", "undo_steps",
     "schedules", "function", "notice_of", "task_ids", "removed_schedules", "topic", "stream", "sent_by",
     "given_by", "replaced_by", "undone_parent", "with_undone_parent",
     "example_task_id", "child_id", "latest_step", "left_names", "unfinished_since", "part",

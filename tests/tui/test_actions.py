@@ -255,11 +255,11 @@ async def test_r_begins_a_reason_and_enter_leads_from_it_to_the_end(
     async with running(path, clock) as pilot:
         await go_to(pilot, "3", str(run_of(path, shop.waiting)["run_id"]))
         await pilot.press("c")
-        await says(pilot, "y cancel · r reason · esc back")
+        await says(pilot, "y cancel the task · r reason · esc keep it")
         await pilot.press("r")
-        await says(pilot, "enter next · esc back")
+        await says(pilot, "enter next · esc keep it")
         await pilot.press(*"yesterday", "enter")
-        await says(pilot, "y cancel · r reason · esc edit")
+        await says(pilot, "y cancel the task · r reason · esc edit")
         await pilot.press("y")
         await says(pilot, "✓ cancelled charge_order")
     assert [entry["reason"] for entry in audit(path)] == ["yesterday"]

@@ -38,6 +38,7 @@ from dura.records.rows import (
     Question,
     SeenTask,
     Sleeper,
+    TaskAction,
     TaskDetail,
     TaskRow,
     Waiter,
@@ -223,6 +224,7 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     Sleeper: {"unfit": _text, "params": _json},
     StateRow: {"value": _state},
     StepRetry: {"reason": _text},
+    TaskAction: {"reason": _text},
     TaskDetail: {
         "params": _json,
         "meta": _json,

@@ -70,6 +70,12 @@ class _CancelDialog(PlanDialog):
     def first_field(self) -> Widget | None:
         return self._ways if self._undoes else None
 
+    def keys(self) -> list[str]:
+        # In other programs, "cancel" alone closes the dialog.
+        what, them = ("the task", "it") if len(self.targets) == 1 else ("the tasks", "them")
+        words = {"y cancel": f"y cancel {what}", "esc back": f"esc keep {them}"} if self.targets else {}
+        return [words.get(phrase, phrase) for phrase in super().keys()]
+
     def take_task(self, detail: TaskDetail) -> None:
         task, family, steps = detail.task, detail.family, detail.checkpoints
         self._family.display |= bool(family and family.live)

@@ -92,7 +92,7 @@ def _identity(detail: TaskDetail) -> Cell:
 def _progress(detail: TaskDetail, now: datetime) -> Cell:
     task = detail.task
     if not task.steps_declared:
-        undone = sum(step.name in detail.undo_steps and step.is_step for step in detail.checkpoints)
+        undone = sum(step.name in detail.undo_steps and not step.failed for step in detail.checkpoints)
         task = replace(task, steps_done=max(task.steps_done - undone, 0))
     steps = cell(str(task.steps_done))
     if task.steps_total is not None:

@@ -30,6 +30,8 @@ from dura.text.display import plural, printable, short_id
 _MARKS: Final[dict[str | None, tuple[str, str]]] = {
     OutcomeKind.FAILURE: ("✗", "red"),
     OutcomeKind.UNDO_FAILURE: ("✗", "red"),
+    OutcomeKind.FAILED_RESULT: ("✗", "red"),
+    OutcomeKind.FAILED_GROUP: ("✗", "red"),
     OutcomeKind.CANCELLED: ("⊘", FAINT),
     OutcomeKind.TIMER: ("◷", FAINT),
     OutcomeKind.STEP_SPAWN: ("+", FAINT),

@@ -9,7 +9,7 @@ from typing import Final
 
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.task import pacing
-from dura.presentation.task.steps import givable_steps
+from dura.presentation.task.steps import givable_steps, named_step
 from dura.presentation.text import ago, countdown, worker_process
 from dura.presentation.text import attempt_of as nth_attempt
 from dura.records import Cause, Reason, ResultForm, StackFrame, TaskDetail
@@ -191,8 +191,10 @@ def task_advice(detail: TaskDetail, path: str) -> str:
     if detail.can_skip_undo:
         line = f"dura requeue {quoted_path(path)} {short_id(detail.task.task_id)} --no-undo"
         return f"nothing was undone yet: correct the cause, then resume it with `{line}`; a plain requeue undoes its steps"
-    if steps and detail.task.state == State.FAILED:
-        return printable(f"requeue it, or give step {steps[0]!r} its result with `dura set-result`")
+    if detail.task.state == State.FAILED and (
+        causes := [step for step in steps if not _was_passed(step, detail)]
+    ):
+        return printable(f"requeue it, or give step {causes[0]!r} its result with `dura set-result`")
     is_given = any(step.given_by and step.name in steps for step in detail.checkpoints)
     if (
         is_given
@@ -203,6 +205,12 @@ def task_advice(detail: TaskDetail, path: str) -> str:
     ):
         return "correct the result with `dura set-result`, or start a worker with code that fits"
     return advice(chain[-1]) if chain else ""
+
+
+def _was_passed(name: str, detail: TaskDetail) -> bool:
+    """Whether a step has failed for good without being named by the task's error, so that the function may have gone on."""
+    has_failed = any(step.name == name and step.failed for step in detail.checkpoints)
+    return has_failed and all(named_step(run.failure_reason or "") != name for run in detail.attempts[-1:])
 
 
 def _parent_was_undone(parent_id: str) -> str:
