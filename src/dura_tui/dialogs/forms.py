@@ -74,7 +74,8 @@ class _CancelDialog(PlanDialog):
         # In other programs, "cancel" alone closes the dialog.
         what, them = ("the task", "it") if len(self.targets) == 1 else ("the tasks", "them")
         words = {"y cancel": f"y cancel {what}", "esc back": f"esc keep {them}"} if self.targets else {}
-        return [words.get(phrase, phrase) for phrase in super().keys()]
+        phrases = super().keys()
+        return [words.get(phrase, phrase) for phrase in phrases]
 
     def take_task(self, detail: TaskDetail) -> None:
         task, family, steps = detail.task, detail.family, detail.checkpoints
