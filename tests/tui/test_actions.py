@@ -296,9 +296,9 @@ async def test_wake_makes_a_backed_off_task_due_at_once(
 ) -> None:
     async with running(path, clock) as pilot:
         await go_to(pilot, "3", str(run_of(path, shop.backed_off)["run_id"]))
-        await says(pilot, "↻ backoff", "1m 30s", "w wake")
+        await says(pilot, "↻ retrying", "1m 30s", "w wake")
         await pilot.press("w")
-        await says(pilot, "Wake sync_crm", "when its backoff ends")
+        await says(pilot, "Wake sync_crm", "tried again at once")
         await pilot.press("y")
         await says(pilot, "✓ woke sync_crm")
     assert run_of(path, shop.backed_off)["state"] == "pending"

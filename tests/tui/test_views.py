@@ -185,7 +185,7 @@ async def test_sleeping_says_why_until_when_and_for_what(
     async with running(path, clock) as pilot:
         await pilot.press("3")
         await says(
-            pilot, "1m 30s", "↻ backoff", "5m 00s", "◷ delay", "10m", "◆ event", EVENT, "step approval"
+            pilot, "1m 30s", "↻ retrying", "5m 00s", "◷ delay", "10m", "◆ event", EVENT, "step approval"
         )
         await tick(pilot, clock, 95)
         await says(pilot, "overdue 5s")

@@ -116,14 +116,6 @@ class Differences:
             pieces += [(printable(f"{', ' if pieces else ''}{label}"), FAINT), (printable(text), "cyan")]
         return tuple(pieces)
 
-    def suffix(self, task: Listed, beside: str | None = None) -> Cell:
-        """A space and the one parameter that tells most tasks apart, for lists whose other columns need the room.
-
-        It is empty if none differs, or if the text `beside`, which the row shows anyway, has its value.
-        """
-        differing = self.cell(task) if self.tell_apart(task) else ()
-        return ((" ", ""), *differing[:2]) if differing and not is_told_by(beside, differing) else ()
-
 
 @lru_cache(2)
 def differences_in(context: CellContext, records: Callable[[Snapshot], Sequence[Listed]]) -> Differences:

@@ -103,6 +103,8 @@ class TaskRow:
     """The task's current round, from 1. Each `ctx.restart` begins a new round."""
     is_renewed: bool = False
     """For a running task, the same as `Lease.is_renewed`."""
+    failed_step: StepRetry | None = None
+    """If the task sleeps because its run has failed in a step, that step, which the next run tries again."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -92,7 +92,7 @@ def _then(task: TaskRow) -> Cell:
     if awaited not in (Awaited.RETRY, Awaited.STEP_RETRY):
         return cell(_THEN.get(awaited, "wait times out"), FAINT)
     attempt, limit = task.attempts, task.max_attempts if task.round == 1 else None
-    if retry := task.next_retry:
+    if retry := task.next_retry or task.failed_step:
         attempt, limit = retry.failures + 1, retry.attempts
     if attempt == 1 or not limit:
         return cell("retry", FAINT)

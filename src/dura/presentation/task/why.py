@@ -10,8 +10,7 @@ from typing import Final
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.task import pacing
 from dura.presentation.task.steps import givable_steps, named_step
-from dura.presentation.text import ago, countdown, worker_process
-from dura.presentation.text import attempt_of as nth_attempt
+from dura.presentation.text import ago, attempt_of, countdown, worker_process
 from dura.records import Cause, Reason, ResultForm, StackFrame, TaskDetail
 from dura.records.constants import MOST_UNREAD, UNFIT_PAYLOAD
 from dura.reserved import UNDO_QUESTION
@@ -349,7 +348,13 @@ def _working(reason: Reason, now: datetime) -> Cell:
         step = (printable(reason.step.step_name), "bold")
         if reason.step.since is not None and ago(reason.step.since, now) != ago(reason.since, now):
             lasted = (f" for {ago(reason.step.since, now)}, without progress{lasted[0]}", hung)
-        return (("has been in step ", hung), step, lasted, (attempt_of(reason), ""), (usually(reason), ""))
+        return (
+            ("has been in step ", hung),
+            step,
+            lasted,
+            (_later_attempt(reason), ""),
+            (usually(reason), ""),
+        )
     return (
         ("has shown no progress" if hung or reason.note else "has been running", hung),
         lasted,
@@ -357,11 +362,11 @@ def _working(reason: Reason, now: datetime) -> Cell:
     )
 
 
-def attempt_of(reason: Reason) -> str:
+def _later_attempt(reason: Reason) -> str:
     """For example `, attempt 3 of 12`; empty for the first."""
     step = reason.step
     return (
-        f", {nth_attempt(step.attempt or 1, step.attempts)}"
+        f", {attempt_of(step.attempt or 1, step.attempts)}"
         if step and step.attempts and (step.attempt or 1) > 1
         else ""
     )

@@ -35,6 +35,9 @@ from dura.store.queries.recent import failed_attempts
 _SAMPLE_1_3_0: Final = 2_000
 """Attempts that are read from a file without an index on failures."""
 
+_MOST_NAMED: Final = 50
+"""How many failed tasks of a group are read with their keys and parameters."""
+
 _MOST_SEEN: Final = 20_000
 """Maximum number of failed tasks that are returned for one group."""
 
@@ -64,7 +67,8 @@ def failures(tx: ReadTransaction, limit: int, params: ParamsCache) -> tuple[Fail
         tx,
         f"""
         r.run_id, r.task_id, (SELECT t.task_name FROM tasks t WHERE t.task_id = r.task_id) AS task_name, r.attempt,
-        r.failure_reason AS reason_text, (SELECT t.rowid FROM tasks t WHERE t.task_id = r.task_id) AS seq, {_ROUND} AS round
+        r.failure_reason AS reason_text, (SELECT t.rowid FROM tasks t WHERE t.task_id = r.task_id) AS seq, {_ROUND} AS round,
+        (SELECT t.idempotency_key FROM tasks t WHERE t.task_id = r.task_id) AS idempotency_key
         """,  # noqa: S608 - constants
         limit=limit,
         sample=_SAMPLE_1_3_0,
@@ -93,7 +97,12 @@ def failed_tasks(tx: ReadTransaction, key: FailureKey) -> FailedTasks:
         for row in asking_attempts(tx, key.by, key.where)
         if group_key(row, key.by) == key.key
     )
-    return FailedTasks(key=key, tasks=tuple(found), capped=tx.truncated, asking=asking)
+    capped = tx.truncated
+    with tx.completely():
+        tasks, asking = (
+            (*ParamsCache().named(tx, each[:_MOST_NAMED]), *each[_MOST_NAMED:]) for each in (found, asking)
+        )
+    return FailedTasks(key=key, tasks=tasks, capped=capped, asking=asking)
 
 
 def asking_tasks(tx: ReadTransaction) -> tuple[OpenFailures, ...]:

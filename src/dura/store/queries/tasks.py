@@ -41,7 +41,7 @@ from dura.store.queries.read_transaction import (
 )
 from dura.store.queries.recent import ended_tasks
 from dura.store.queries.runs import awaited_event
-from dura.store.queries.steps import RESUMES_AT, next_retries
+from dura.store.queries.steps import RESUMES_AT, failed_steps, next_retries
 from dura.store.queries.text_search import containing
 from dura.store.upkeep.retention import IS_KEPT, IS_KEPT_IN_VERSION_7
 from dura.store.upkeep.retention_rules import STORED_RULES, Cutoffs, rules_in
@@ -64,7 +64,8 @@ _ROWS: Final = f"""
                CROSS JOIN checkpoints c ON c.task_id = t.task_id AND c.checkpoint_name = s.value WHERE {IS_STEP})
            ELSE {STEPS_DONE} END AS steps_done,
            t.parent_id, t.ending, t.undoes, r.progress, {RESUMES_AT}, CAST({LATEST_FAILURE} AS TEXT) AS reason,
-           {ACKNOWLEDGED} AS acknowledged, {DEBOUNCE}, t.restarts + 1 AS round, r.claimed_by
+           {ACKNOWLEDGED} AS acknowledged, {DEBOUNCE}, t.restarts + 1 AS round,
+           CASE WHEN r.state = 'sleeping' THEN r.sleep_cause END AS cause, r.claimed_by
     FROM json_each(?) pick CROSS JOIN tasks t ON t.rowid = CAST(pick.value AS INTEGER)
     LEFT JOIN runs r ON r.run_id = t.last_attempt_run
 """  # noqa: S608 - constants
@@ -123,7 +124,7 @@ def task_rows(tx: ReadTransaction, rowids: Sequence[int], caches: Caches) -> tup
         rows = {row["seq"]: row for row in tx.rows(_ROWS, (json.dumps(rowids),))}
     found = [rows[rowid] for rowid in rowids if rowid in rows]
     expected = caches.step_totals.of(tx, {row["name"] for row in found if row["steps"] is None})
-    retries = next_retries(tx, found)
+    retries = next_retries(tx, found) | failed_steps(tx, found)
     renewing = renewing_workers(tx, {row["claimed_by"] for row in found if row["run_state"] == State.RUNNING})
     return tuple(
         _task_row(tx, row, expected, retries.get(row["task_id"]), params, renewing)
@@ -156,7 +157,8 @@ def _task_row(
         steps_declared=steps is not None,
         error=_error_line(row["reason"]),
         ending=_ending(row),
-        next_retry=retry,
+        next_retry=retry if row["resumes_at"] is not None else None,
+        failed_step=retry if row["resumes_at"] is None else None,
         is_renewed=runs and row["claimed_by"] in renewing and str(row["claim_expires_at"]) > tx.now,
         undo=_undo(row),
         params=params,

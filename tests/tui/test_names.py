@@ -1,0 +1,124 @@
+"""A task, its attempts and its waits have the same words in every view."""
+
+from __future__ import annotations
+
+import pytest
+
+from dura import Dura, Step, process_task
+from dura.monitor import Monitor
+from dura.presentation.cells import plain
+from dura.presentation.lists.runs import APPROVALS, SLEEPING
+from dura.presentation.naming import task_name
+from dura.presentation.table import CellContext
+from dura.presentation.task.detail import summary
+from dura.records import AuditQuery, FailureKey, Want
+from dura.redaction import Redaction
+from support import stores
+from tui.harness import ask, claim, rows_shown, running, says, until
+
+pytestmark = pytest.mark.server_screen
+
+
+def read(path, clock, **wanted):
+    with Monitor(path, clock=clock, redaction=Redaction()) as monitor:
+        return monitor.snapshot(Want(**wanted))
+
+
+def column(table, label, snapshot, **options):
+    (found,) = (each for each in table.columns if each.label == label)
+    context = CellContext(snapshot, snapshot.taken_at, **options)
+    return [plain(found.cell(row, context)) for row in table.records(snapshot)]
+
+
+def run_one(app, engine):
+    process_task(engine, handlers=app.handlers(), task=claim(engine))
+
+
+@pytest.fixture
+def app(path, engine):
+    app = Dura(path)
+    app.use(engine)
+    return app
+
+
+async def test_an_order_keeps_its_name_and_its_attempt_from_the_overview_to_the_audit(
+    app, path, engine, clock
+):
+    @app.task
+    def order(ctx, number):
+        ctx.step(Step("charge", attempts=7), int, "many")
+
+    short = order.options(key="order-4711").spawn(4711).task_id[-8:]
+    run_one(app, engine)
+    engine.emit_event(event_name="other", payload=1, actor="ann")
+    async with running(path, clock) as pilot:
+        await says(pilot, "order order-4711", "attempt 2 of 7")
+        await pilot.press("3")
+        await says(pilot, "↻ retrying", "order order-4711", "step charge, attempt 2 of 7")
+        await pilot.press("enter")
+        await says(pilot, f"order order-4711 {short}", "attempt 2 of 7   steps")
+        await pilot.press("w")
+        await says(pilot, "Wake order order-4711?")
+        await pilot.press("y")
+        await says(pilot, f"woke order order-4711 {short}")
+        await pilot.press("a")
+        await says(pilot, "2 entries", "CHANGE")
+        await pilot.press("slash", *"4711", "enter")
+        await until(pilot, lambda: rows_shown(pilot) == 1)
+        await says(pilot, "1 entry", f"wake order order-4711 {short}")
+
+
+def test_a_name_that_is_made_of_parameters_hides_secrets(app, path, engine, clock):
+    @app.task
+    def login(ctx, password):
+        ctx.wait_for_event("go")
+
+    task_id = login.spawn(password="hunter2").task_id
+    run_one(app, engine)
+    (waiter,) = read(path, clock, awaited=1).awaited[0].waiters
+    engine.cancel_task(task_id, actor="ann")
+    engine.spawn_task(name="login", params={"password": "hunter2"}, max_attempts=1)
+    run = claim(engine)
+    engine.fail_run(run_id=run.run_id, claim_token=run.claim_token, reason={"type": "KeyError"})
+    found = read(path, clock, audit_query=AuditQuery(), failed_tasks=FailureKey(by="error", key="KeyError"))
+    rows = (waiter, *found.audit_page.entries, *found.failed_tasks.tasks)
+    assert [task_name(row) for row in rows] == ["login passw…=[hidden]"] * 3
+
+
+def test_a_question_is_no_event_except_in_a_pipe(path, engine, clock):
+    task_id = engine.spawn_task(name="order", params=None).task_id
+    ask(engine, claim(engine), "Ship it?", {"type": "boolean"}, timeout=4 * 3600)
+    clock.advance(60)
+    found = read(path, clock, sleepers=1, task_id=task_id)
+    assert column(SLEEPING, "CAUSE", found) == ["◆ answer"]
+    assert column(SLEEPING, "CAUSE", found, full_ids=True) == ["◆ event"]
+    assert "waits for an answer, 3h 59m left: Ship it?" in plain(summary(found.task, found.taken_at)[1])
+
+
+def test_a_wait_for_children_is_no_event(app, path, engine, clock):
+    @app.task
+    def part(ctx, number):
+        return number
+
+    @app.task
+    def whole(ctx):
+        ctx.map(part, [1, 2])
+
+    whole.spawn()
+    run_one(app, engine)
+    assert column(SLEEPING, "CAUSE", read(path, clock, sleepers=1)) == ["◆ children"]
+
+
+def test_the_age_of_a_wait_is_not_that_of_its_task(app, path, engine, clock):
+    @app.task
+    def order(ctx):
+        ctx.wait_for_event("paid")
+
+    order.spawn()
+    clock.advance(40)
+    run_one(app, engine)
+    clock.advance(5)
+    assert column(APPROVALS, "AGE", read(path, clock, approvals=1)) == ["5s"]
+    with stores.plain(path) as connection:
+        connection.execute("UPDATE waits SET asked_at = NULL")  # As 2.4.0 stores it.
+    assert column(APPROVALS, "AGE", read(path, clock, approvals=1)) == ["≤45s"]
