@@ -441,6 +441,7 @@ def workers(store: Store) -> Lines:
                     rate(rates[worker]),
                     *counts,
                     store.ago(last),
+                    *(run[1] for run in runs[:1]),
                 ]
             )
         )
@@ -448,7 +449,7 @@ def workers(store: Store) -> Lines:
             f"● {name} {task_id[-8:]} {store.left(expires)} {store.ago(started)}"
             for _, name, task_id, expires, started in runs[:5]
         ]
-    caption = f"4 workers 4 unknown {at_least(plural(len(held), 'lease'), len(held) == 2000)} {rate(sum(rates.values()))} a minute"
+    caption = f"4 workers 4 unknown {at_least(plural(len(held), 'lease'), len(held) == 2000)} {rate(sum(rates.values()))} runs end a minute"
     file, log = os.stat(store.path).st_size, os.stat(f"{store.path}-wal").st_size
     return {
         "caption": [f"{caption}{' the newest settled runs only' if cut else ''}"],

@@ -95,10 +95,10 @@ WORKERS: Final[Table[WorkerRow]] = Table(
         Column("WORKER", 0, _worker, sort="worker", sort_key="worker_id"),
         Column("PRESENCE", 9, _presence, sort="presence", sort_key="presence"),
         count("HOLDS", "leases", 5, "blue", capped="leases_capped", sort="holds"),
-        Column("EXPIRES", 11, _first_expiry, min_width=78),
-        per_minute("PER MIN", "per_minute", min_width=90, sort="rate"),
-        count("DONE/H", "completed", 6, "green", capped="sampled", min_width=100, sort="done"),
-        count("FAILED/H", "failed", 8, "red", capped="sampled", min_width=110, sort="failed"),
+        Column("EXPIRES", 11, _first_expiry, min_width=90),
+        per_minute("PER MIN", "per_minute", min_width=100, sort="rate"),
+        count("DONE/H", "completed", 6, "green", capped="sampled", min_width=110, sort="done"),
+        count("FAILED/H", "failed", 8, "red", capped="sampled", min_width=118, sort="failed"),
         Column(
             "SINCE",
             7,
@@ -108,7 +108,7 @@ WORKERS: Final[Table[WorkerRow]] = Table(
             sort="seen",
             sort_key=lambda row: latest_first(row.last_seen),
         ),
-        Column("QUEUES", 12, _queues, min_width=124),
+        Column("QUEUES", 12, _queues, min_width=134),
         Column("DOING", 0, _doing, min_width=60),
     ),
 )

@@ -19,7 +19,7 @@ from dura.workers.stacks import STACK_SECONDS, next_stack_age, sleep_of, stack_o
 from dura.workers.worker import WorkerOptions
 
 _SLOW_SECONDS: Final = 1.0
-"""From this age on, a step is stored."""
+"""From this age on, an application's step is stored. A checkpoint is stored only together with its stack."""
 
 _LOGGED_SECONDS: Final = 15.0
 """How often a slow step that logs has the time of its last line stored. The monitor takes that as a sign of life."""
@@ -158,7 +158,7 @@ def _slow(
     slow = [
         key
         for key in steps
-        if wanted or key in stored or elapsed - key[0] >= (_SLOW_SECONDS if key[1] else STACK_SECONDS)
+        if wanted or key in stored or elapsed - key[0] >= (_SLOW_SECONDS if steps[key] else STACK_SECONDS)
     ]
     return {key: steps[key] for key in sorted(slow)[:_MOST_STEPS]}
 

@@ -68,7 +68,7 @@ class LiveTasks:
         self._tx, self._children = tx, children
         held, self.is_partial = leases_to_judge(tx, quiet_seconds=SLOW_SECONDS)
         """Whether a limit has kept tasks from being read."""
-        self._running = RunningTasks(tx, held, around.pools)
+        self._running = RunningTasks(tx, held, around.pools, around.workers)
         waits = [(lease, self._running.wait_of(lease)) for lease in held]
         self.ready = ReadyTasks(tx, around, self._running, waits)
         self.nodes = {task_id: Node([Wait(reason)]) for task_id, reason in self._running.crashing.items()}

@@ -60,6 +60,11 @@ class ReadyTasks:
         for lease, wait in held:
             self._by_worker[lease.worker_id].append(wait.reason)
             self._by_queue[lease.queue].append(wait.reason)
+        reasons = {lease.task_id: wait.reason for lease, wait in held}
+        for worker in around.workers:
+            if worker.stale and worker.stale.task_id in reasons:
+                self._by_worker[worker.worker_id].append(reasons[worker.stale.task_id])
+        self._stale = {worker.worker_id for worker in around.workers if worker.stale}
         self._known: dict[tuple[str, str], Wait] = {}
 
     def unserved(self, queue: str, name: str) -> Reason | None:
@@ -147,7 +152,8 @@ class ReadyTasks:
         moves = row.running or (row.out_per_minute and not self._active.isdisjoint(ids))
         stands = not moves and self._tx.age(row.oldest_due) >= LONG_WAIT_SECONDS
         if stands and all(self._tx.age(pool.started_at) >= LATE_SECONDS for pool in pools):
-            return Wait(replace(reason, cause=Cause.NOT_TAKEN, count=idle if pools else None))
+            free = max(idle - len(self._stale.intersection(ids)), 0)
+            return Wait(replace(reason, cause=Cause.NOT_TAKEN, count=free if pools else None))
         return Wait(reason)
 
     def _room(self, pool: PoolRow, name: str) -> tuple[int, list[Reason]]:

@@ -66,7 +66,7 @@ class RunningTasks:
         tx: ReadTransaction,
         leases: Sequence[Lease],
         pools: Sequence[PoolRow],
-        workers: Sequence[WorkerRow] = (),
+        workers: Sequence[WorkerRow],
     ) -> None:
         self._tx = tx
         self._pool_of = {worker: pool for pool in reversed(pools) for worker in pool.worker_ids}
