@@ -333,7 +333,7 @@ def queue_without_pool(shop, dice):
 def failed_task(shop, dice):
     shop.spawn("parse", 1)
     shop.settle()
-    return "failed", "failed once earlier", None, None
+    return "failed", "parse failed ", None, None
 
 
 def asking_orders(shop, dice):

@@ -26,7 +26,8 @@ def test_a_message_of_some_failures_is_not_given_as_that_of_all(site):
         site.work()
     [problem] = site.problems()
     assert (
-        plain(problem.text) == "order failed 2 times: ValueError, most recently no such country (within 1s)"
+        plain(problem.text)
+        == "order: 2 tasks failed: 1\N{MULTIPLICATION SIGN} ValueError: no such country, and 1 other message (within 1s)"
     )
 
 

@@ -137,39 +137,43 @@ def overview(store: Store) -> Lines:
 
 
 def _failing(store: Store) -> tuple[list[str], list[str]]:
-    """The lines about what fails now, what failed earlier today and what is retried, and those about errors that are new."""
-    problems, new, earlier, errors, whose = [], [], [], set(), set()
+    """The lines about what has failed and what is retried, and those about errors that are new."""
+    problems, new = [], []
     for (error,) in store.all(f"SELECT DISTINCT error FROM ({FAILED})"):
         [(since, _, _, attempts, names, _, _, all_attempts)] = store.all(BURST.format(FAILED), error)
         if attempts == all_attempts:
             new.append(f"{store.ago(since)} first {error} of {names}")
     for (error,) in store.all(f"SELECT DISTINCT error FROM ({_open(store)})"):
-        [(since, latest, tasks, _, names, messages, message, _)] = store.all(
-            BURST.format(_open(store)), error
+        of_error = f"FROM ({_open(store)}) WHERE error = ?"
+        [(since, latest, tasks, names, messages)] = store.all(
+            f"SELECT min(failed_at), max(failed_at), count(*), group_concat(DISTINCT name), count(DISTINCT message) {of_error}",
+            error,
         )
-        if _is_cut(store):  # Then the counters have the whole burst.
-            [(since, _, tasks, *_)] = store.all(BURST.format(FAILED), error)
+        message = store.one(f"SELECT message {of_error} ORDER BY failed_at DESC, run_id DESC", error)
+        is_bound = _is_cut(store)
+        [(began, _, in_burst, *_)] = store.all(BURST.format(FAILED), error)
+        if is_bound and in_burst > tasks:  # Then the counters have the whole burst.
+            since, tasks = began, in_burst
+            is_bound = tasks < store.one(f"SELECT sum(is_last) FROM ({FAILED}) WHERE error = ?", error)
+        many = f"{names} {'at least ' * is_bound}{tasks:,} tasks failed"
         lasted = store.ago(since)
         said = f"{error}: {message}" if messages == 1 else f"{error}, most recently {message}"
         if latest <= store.before(60):
             lasted = f"{store.ago(since, latest)}, the last {store.ago(latest)} ago"
-        if latest <= store.before(900):
-            since = store.before(0)
-        elif tasks == 1:
-            problems.append(f"{names} failed {store.ago(latest)} ago: {error}: {message}")
+        if tasks == 1:
+            problems.append(f"{names} failed {store.ago(latest)} ago: {said}")
+        elif latest <= store.before(900):
+            problems.append(f"{many}, {since[11:16]} to {latest[11:16]} UTC: {said}")
         else:
-            problems.append(f"{names} failed {tasks:,} times: {said} (within {lasted})")
-        if before := store.all(
-            f"SELECT failed_at, name FROM ({_open(store)}) WHERE error = ? AND failed_at < ?", error, since
-        ):
-            earlier += [at for at, _ in before]
-            whose |= {name for _, name in before}
-            errors.add(error)
-    if earlier:
-        named = ", ".join(sorted(whose)[:2]) + (f" and {len(whose) - 2} more" if len(whose) > 2 else "")
-        problems.append(
-            f"{named} failed {'at least ' * _is_cut(store)}{len(earlier):,} times earlier, most recently {store.ago(max(earlier))} ago: {', '.join(sorted(errors))}"
-        )
+            problems.append(f"{many}: {said} (within {lasted})")
+    [(tasks, since, latest, names)] = store.all(
+        f"SELECT count(*), min(failed_at), max(failed_at), group_concat(DISTINCT name) FROM ({_older(store)})"
+    )
+    ages = " to ".join(dict.fromkeys((store.ago(since), store.ago(latest))))
+    said = store.one(f"SELECT error || ': ' || message FROM ({_older(store)})")
+    problems.append(
+        f"{names} {'at least ' * (tasks == 500)}{tasks} tasks failed {ages} ago, and are not acknowledged: {said}"
+    )
     return [*problems, *_retried(store)], new
 
 
@@ -202,6 +206,10 @@ def _open(store: Store) -> str:
     return f"SELECT * FROM ({FAILED}) WHERE is_last AND failed_at >= '{store.before(86_400)}' ORDER BY failed_at DESC LIMIT 2000"
 
 
+def _older(store: Store) -> str:
+    return f"SELECT * FROM ({FAILED}) WHERE is_last AND failed_at < '{store.before(86_400)}' ORDER BY failed_at DESC LIMIT 500"
+
+
 def _is_cut(store: Store) -> bool:
     return bool(store.one(f"SELECT count(*) = 2000 FROM ({_open(store)})"))
 
@@ -231,7 +239,7 @@ def chart(store: Store, period: str) -> list[str]:
     highest = max(map(sum, zip(done, failed, strict=True))) * max(60 / seconds, 1)
     unit = "h" if seconds == 3600 else "min"
     return [
-        f"Throughput {compact(sum(done))} done {compact(sum(failed))} failures in {short}",
+        f"Throughput {compact(sum(done))} done {compact(sum(failed))} failed attempts in {short}",
         f"{rate(highest)}/{unit}", f"{rate(highest / 2)}/{unit}", "0", f"{period} ago {half} ago now",
     ]  # fmt: skip
 
@@ -367,7 +375,7 @@ def failures(store: Store) -> Lines:
         GROUP BY error ORDER BY 2 DESC, 3 DESC
         """
     )
-    latest = f"SELECT message FROM ({FAILED}) WHERE error = ? ORDER BY failed_at DESC, run_id DESC LIMIT 1"
+    latest = f"SELECT message FROM ({FAILED}) WHERE error = ? ORDER BY is_last DESC, failed_at DESC, run_id DESC LIMIT 1"
     failed, attempts = (
         plural(store.tasks("state = 'failed'"), "failed task"),
         sum(group[2] for group in groups),
@@ -381,6 +389,7 @@ def failures(store: Store) -> Lines:
             f"{compact(tasks)} {compact(attempts)} {error} {names} {store.ago(at)} {store.one(latest, error)}"
             for error, tasks, attempts, at, names in groups
         ],
+        "status": [f"{groups[0][4]}: {groups[0][1]:,} tasks failed, {groups[0][2]:,} failed attempts"],
     }
 
 

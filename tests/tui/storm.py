@@ -81,7 +81,7 @@ def _rows(clock: ManualClock, tasks: int) -> Iterator[tuple[str, dict[str, Any]]
         }  # fmt: skip
         for attempt in range(attempts):
             failed = attempt < len(errors)
-            run, error = ("failed", errors[attempt].format(number % 5)) if failed else (state, "")
+            run, error = ("failed", errors[attempt].format(number)) if failed else (state, "")
             claimed, (kind, _, message) = run not in ("pending", "sleeping"), error.partition(": ")
             yield "runs", {
                 "run_id": run_ids[attempt], "task_id": task_id, "attempt": attempt + 1, "state": run, "queue": queue,

@@ -11,7 +11,7 @@ import pytest
 from textual.message import Message
 
 import dura_tui.reading.feed
-from dura.records import Snapshot, StoreFile, Throughput, Want
+from dura.records import OpenFailures, Snapshot, StoreFile, Throughput, Want
 from dura_tui.reading.feed import Feed
 from dura_tui.reading.messages import NothingChanged, ReadFailed, SnapshotArrived
 from dura_tui.reading.sparing import SparingReader
@@ -112,12 +112,25 @@ def test_expensive_parts_are_read_less_often_and_again_when_they_are_asked_for(
     want = Want(throughput=True, times=True, failure_groups="error", queues=True)
     light = Want(queues=True)
     numbers = Throughput(bucket_seconds=10, ends_at=NOW, completed=(1,), failed=(0,))
-    source.gives = replace(EMPTY, throughput=numbers, truncated=("throughput",))
+    asking = (
+        OpenFailures(
+            error_type="E",
+            names=("order",),
+            tasks=1,
+            capped=False,
+            first_at=NOW,
+            latest_at=NOW,
+            latest_error="E",
+            alike=True,
+        ),
+    )
+    source.gives = replace(EMPTY, throughput=numbers, asking=asking, truncated=("throughput",))
     assert reader.snapshot(source, want, all_of_it=False).throughput == numbers
     source.gives = replace(EMPTY, ready=7)
     now[0] += 5
     found = reader.snapshot(source, want, all_of_it=False)
     assert (found.ready, found.throughput, found.truncated) == (7, numbers, ("throughput",))
+    assert found.asking == asking
     assert (reader.is_behind, reader.is_due) == (True, False)
     now[0] += 6
     assert reader.is_due

@@ -139,6 +139,13 @@ async def test_an_error_that_is_retried_looks_different_from_one_that_is_over(pa
         assert "✓ OSError" in unbroken(pilot)
 
 
+def test_tasks_that_are_retried_are_described_by_their_commonest_error(path, engine, clock):
+    fail(engine, clock, "sync", "HTTPError: 401", count=3, retry_in=100)
+    fail(engine, clock, "sync", "OSError: down", retry_in=100)
+    [problem] = problems(read(path, clock, with_verdict(Want())), clock())
+    assert problem.sentence.endswith(f": 3{X} HTTPError: 401, and 1 other message")
+
+
 def test_counted_messages_hold_no_secrets(path, engine, clock):
     fail(engine, clock, "sync", "OSError: password=hunter2 is wrong", count=2)
     fail(engine, clock, "sync", "OSError: down")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.text import at_least
 from dura.records.error_counts import ErrorCounts
 from dura.text.display import number, plural, printable
 
@@ -14,10 +15,10 @@ _LONGEST: Final = 120
 _TIMES: Final = "\N{MULTIPLICATION SIGN}"
 
 
-def main_error(errors: ErrorCounts, *, without: str = "") -> str:
+def main_error(errors: ErrorCounts, tasks: int = 0, *, without: str = "") -> str:
     """The commonest error, with its count and the number of the others if there are any.
 
-    `without` is a type of error that is shown elsewhere.
+    The count is a lower bound if the group has more `tasks` than were counted. `without` is a type of error that is shown elsewhere.
     """
     if not errors.commonest:
         return ""
@@ -25,7 +26,7 @@ def main_error(errors: ErrorCounts, *, without: str = "") -> str:
     text = _one_line(error.removeprefix(f"{without}: "))
     if errors.different == 1:
         return text
-    return f"{number(count)}{_TIMES} {text}, and {plural(errors.different - 1, 'other message')}"
+    return f"{at_least(number(count), errors.tasks < tasks)}{_TIMES} {text}, and {plural(errors.different - 1, 'other message')}"
 
 
 def counted_errors(errors: ErrorCounts, tasks: int) -> list[Cell]:

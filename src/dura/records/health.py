@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Literal
+
+from dura.records.error_counts import ErrorCounts
 
 SymptomKind = Literal["failing", "stuck", "growing", "slower", "overdue"]
 
@@ -68,3 +70,5 @@ class FailingTasks:
     """The longest time, in seconds, from the first to the latest failure of one task."""
     error: str
     """The type and message of the latest failure of a task with this name."""
+    errors: ErrorCounts = field(default_factory=ErrorCounts)
+    """How many of the tasks have each error."""

@@ -220,7 +220,7 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     Progress: {"note": _text},
     Question: {"text": _text, "details": _json},
     ScheduleRow: {"paused_reason": _text},
-    SeenTask: {"params": _json},
+    SeenTask: {"error": _text, "params": _json},
     Sleeper: {"unfit": _text, "params": _json},
     StateRow: {"value": _state},
     StepRetry: {"reason": _text},

@@ -49,7 +49,10 @@ def _failed_attempts(group: FailureGroup, context: CellContext) -> Cell:
 def _message(group: FailureGroup, _: CellContext) -> Cell:
     """What most of the tasks failed with, without the type that the group is named after."""
     latest = printable(group.latest_error.removeprefix(f"{group.key}: "))
-    return cell(main_error(group.errors, without=group.key) or f"{'latest: ' * (group.attempts > 1)}{latest}")
+    return cell(
+        main_error(group.errors, group.tasks, without=group.key)
+        or f"{'latest: ' * (group.attempts > 1)}{latest}"
+    )
 
 
 def _chart(label: str, width: int, field: str, min_width: int) -> Column:

@@ -125,7 +125,7 @@ def _failure(failures: OpenFailures, snapshot: Snapshot, now: datetime) -> Probl
 def _error(failures: OpenFailures) -> str:
     """What the tasks failed with. If their messages differ only in ids, the latest is given."""
     if failures.errors.different > 1:
-        return main_error(failures.errors)
+        return main_error(failures.errors, failures.tasks)
     error, named = printable(failures.latest_error) or "no error was given", printable(failures.error_type)
     if failures.tasks == 1 or failures.alike:
         return error

@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from dura.presentation.cells import plain
+from dura.presentation.group_errors import main_error
 from dura.presentation.problems.headline import only_failing
 from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter, text_filter
 from dura.presentation.task import why
@@ -123,7 +124,7 @@ def _failing(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
     """For example `book is failing in 40 tasks, the first for 15m: TimeoutError: the ledger timed out`."""
     failing = next((each for each in snapshot.failing if each.name == symptom.name), None)
     facts: dict[str, Any] = {"kind": Kind.RETRYING, "weight": 580, "key": f"retrying {symptom.name}"}
-    error = f": {printable(failing.error)}" if failing and failing.error else ""
+    error = f": {main_error(failing.errors) or printable(failing.error)}" if failing and failing.error else ""
     if symptom.tasks and failing is not None:
         tasks = bound(failing.tasks, capped=failing.capped)
         lasted = f"for {'at least ' * failing.capped}{ago(failing.since, now)}"

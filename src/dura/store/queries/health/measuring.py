@@ -15,15 +15,17 @@ from typing import Any, Final, NamedTuple
 
 from dura.ids import made_at
 from dura.records import CountRow, FailingTasks
+from dura.records.error_counts import count_errors
 from dura.records.health import Behind
 from dura.reserved import LIMIT_EVENT, POLL_EVENT, RATE_EVENT, WaitKind, wait_target
 from dura.states import LIVE, OutcomeKind, SleepCause, State
+from dura.store.core.counts import ERROR, MESSAGE
 from dura.store.core.statement import with_fragments
 from dura.store.lifecycle.outcome_sql import IS_NO_WRITE
 from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.queries.health.usual import LINE
 from dura.store.queries.read_transaction import LAST_CHARACTER, ReadTransaction, moment_of
-from dura.store.queries.recent import error_of, latest_failures, latest_tasks, timed_tasks
+from dura.store.queries.recent import latest_failures, latest_tasks, timed_tasks
 from dura.store.upkeep.series import DAY, Durations, text_at
 
 _OLDEST_OF_NAME: Final = 200
@@ -201,7 +203,7 @@ def failing_tasks(tx: ReadTransaction, counts: Sequence[CountRow], most: int) ->
     values = {"since": text_at(tx.moment.timestamp() - DAY), "limit": most}
     rows = tx.rows(
         f"""
-        SELECT f.task_name, f.run_id, f.failed_at,
+        SELECT f.task_name, f.failed_at, (SELECT {ERROR} || ': ' || {MESSAGE} FROM runs r WHERE r.run_id = f.run_id),
                (SELECT o.failed_at FROM runs o WHERE o.task_id = f.task_id AND +o.state = 'failed' AND +o.failed_at >= f.moved_at
                 ORDER BY o.attempt LIMIT 1)
         FROM (SELECT t.task_name, t.task_id, r.run_id, r.failed_at,
@@ -213,9 +215,10 @@ def failing_tasks(tx: ReadTransaction, counts: Sequence[CountRow], most: int) ->
         values,
     )
     by_name: defaultdict[str, list[tuple[float, float, Any, Any]]] = defaultdict(list)
-    for name, run_id, last, first in rows:
+    for name, last, error, first in sorted(rows, key=lambda row: str(row[1]), reverse=True):
         if first is not None:
-            by_name[str(name)].append((_age(tx, last), _age(tx, first), run_id, first))
+            text = str(error).removeprefix(": ").removesuffix(": ")
+            by_name[str(name)].append((_age(tx, last), _age(tx, first), text, first))
     if not by_name:
         return ()
     capped = tx.count(f"SELECT count(*) FROM ({latest}) r", values) == most  # noqa: S608 - constants
@@ -229,7 +232,8 @@ def failing_tasks(tx: ReadTransaction, counts: Sequence[CountRow], most: int) ->
             capped=capped and len(tasks) < live[name],
             since=moment_of(max(tasks, key=lambda each: each[1])[3]),
             seconds=max(first - last for last, first, *_ in tasks),
-            error=error_of(tx, "r.run_id = ?", min(tasks, key=lambda each: each[0])[2]),
+            error=tasks[0][2],
+            errors=count_errors([each[2] for each in tasks]),
         )
         for name, tasks in sorted(by_name.items(), key=lambda each: (-len(each[1]), each[0]))
     )
