@@ -41,6 +41,7 @@ async def test_no_list_loses_a_column_a_row_or_text_on_a_wider_terminal(path, en
     fill(engine)
     spawn_photos(engine)
     fail(engine)
+    engine.set_state(namespace="feeds", key="pages", value=list(range(25)))
     scheduled(engine, name="nightly")
     before: dict[LiveTable, list[int]] = {}
     async with running(path, clock, size=(119, 24)) as pilot:

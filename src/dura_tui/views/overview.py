@@ -138,8 +138,7 @@ class OverviewView(View):
                 table.came_back()  # No key can be meant for a row that has left.
         names = sorted(NAMES.records(snapshot), key=lambda total: -total.by_state.get(State.FAILED, 0))
         self.name_table.show_records(NAMES, names, context)
-        due_width = width - self._names_width if self._is_wide else width
-        due = due_next.due_rows(due_next.due_tasks(snapshot), self._differences, context, due_width)
+        due = due_next.due_rows(due_next.due_tasks(snapshot), self._differences, context, width)
         self.due_table.show_rows(due, now)
         self.due_table.show_around(labelled=self._is_wide and bool(self.due_table.keys))
         self.change_table.show_rows(

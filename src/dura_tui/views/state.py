@@ -10,6 +10,7 @@ from typing import Any, Final
 from textual import on
 from textual.app import ComposeResult
 from textual.containers import Horizontal
+from textual.geometry import Size
 
 from dura.filters import parse, texts, to_line
 from dura.presentation.cells import FAINT, cell
@@ -36,6 +37,12 @@ _MOST_KEYS: Final = 1_000
 """Keys that are deleted at once: each is read with its value."""
 _CHANGE_SECONDS: Final = 30.0
 """How long a changed value is marked."""
+_LEAST_VALUE: Final = Size(36, 4)
+"""The minimum width of the value beside the keys, and its minimum height below them."""
+_NAMESPACES_CELLS: Final = 30
+"""What the styles give the namespaces, with their margin."""
+_LEAST_KEYS: Final = 52
+"""The width from which the keys have all their columns."""
 _BEFORE_CELLS: Final = 60
 _KEY_COLUMNS: Final = FOUND_KEYS.columns[1:]
 """The column of the keys is as wide as their names need."""
@@ -153,6 +160,25 @@ class StateView(View):
         context = CellContext(self.snapshot, now)
         self.keys.show_rows([self._key_row(row, context) for row in shown], now)
         self._preview()
+        self._place_value()
+
+    def on_resize(self) -> None:
+        self._place_value()
+
+    def _place_value(self) -> None:
+        """On a wide screen, give the selected value the room that the lists leave, beside or below them."""
+        width = (
+            self.size.width
+            - (0 if self._part else _NAMESPACES_CELLS)
+            - max(self.keys.whole_width, _LEAST_KEYS)
+            - 1
+        )
+        height = self.size.height - max(self.keys.row_count, self.namespaces.row_count) - 2
+        beside = width >= _LEAST_VALUE.width
+        self._value.display = self.screen.has_class("-wide") and (beside or height >= _LEAST_VALUE.height)
+        self._value.set_class(not beside, "-below")
+        self._value.styles.width = min(width, self.size.width // 3) if beside else None
+        self._value.styles.height = None if beside else max(height, 0)
 
     def _lists(self, namespace: str) -> bool:
         return self._shows_reserved or not namespace.startswith(RESERVED)

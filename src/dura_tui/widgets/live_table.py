@@ -467,7 +467,9 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
         needed = self._needed.get(index, column.width or _MIN_ELASTIC_WIDTH)
         if column.zoned or not column.width:
             return needed
-        return column.width if column.right else min(needed, column.width)
+        # A table with a filling column may have a row of totals, which is not measured.
+        keeps_width = column.right and any(each.fills for each in self.all_columns)
+        return column.width if keeps_width else min(needed, column.width)
 
     def _make_room(self, rows: Sequence[Row[Record]]) -> None:
         """Choose the widths again if a column has a longer text than before, or must be shown or hidden."""
