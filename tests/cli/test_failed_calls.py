@@ -32,7 +32,7 @@ def test_calls_are_listed_under_their_step(dura: Command, engine: DurableEngine,
     ]
     assert re.search(r"1 failed +in steps hotel, flight", page)
     assert labels(page, "RUNS", "") == ["  ◐ run 4 sleeping", "  ✗ runs 2 to 3 failed", "  ✗ run 1 failed"]
-    assert page.count("attempt 4 of 5") == 1
+    assert page.count("attempt 4 of 5 is next") == 1
     assert "the latest 4 of 4" in page
     assert re.findall(r"^(\S.*of step \w+)  ", page, re.MULTILINE) == [
         "attempt 1 of step hotel",

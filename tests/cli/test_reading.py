@@ -125,7 +125,7 @@ def test_task_tells_everything(dura: Command, shop: Shop) -> None:
         '"order_id": "ord_1"',
         "reserve",
         "approved:ord_1",
-        "run 1/5",
+        "attempt 1 of 5",
     ):
         assert words in done.out
     detail = dura("task", shop.path, shop.waiting, "--json").json

@@ -41,6 +41,9 @@ class Store:
     def tasks(self, where: str = "TRUE") -> int:
         return int(self.one(f"SELECT count(*) FROM tasks WHERE {where}"))
 
+    def named(self, task_id: str) -> str:
+        return f"{self.one('SELECT task_name FROM tasks WHERE task_id = ?', task_id)} {task_id[-8:]}"
+
     def before(self, seconds: float) -> str:
         return to_text(self.now - timedelta(seconds=seconds))
 
@@ -109,7 +112,7 @@ def overview(store: Store) -> Lines:
     for action, target, at in store.all(
         "SELECT value ->> 'action', value ->> 'target', value ->> 'at' FROM state WHERE namespace = 'dura.audit'"
     ):
-        what = "paused images, because disk" if action == "pause" else f"requeued task {target[-8:]}"
+        what = "paused images, because disk" if action == "pause" else f"requeued {store.named(target)}"
         changes.append(f"{store.ago(at)} ann {what}")
     in_state = ", ".join([f"sum(state = '{state}')" for state in State][:5])
     names = store.all(f"SELECT queue, task_name, {in_state} FROM tasks GROUP BY 1, 2")
@@ -267,19 +270,20 @@ def sleeping(store: Store) -> Lines:
     found = store.all(
         """
         SELECT r.available_at, r.sleep_cause, t.task_name, t.task_id, t.queue, r.attempt, w.event_name, w.step_name,
-               w.question ->> 'question'
+               w.question ->> 'question', t.max_attempts
         FROM runs r JOIN tasks t ON t.task_id = r.task_id LEFT JOIN waits w ON w.run_id = r.run_id
         WHERE r.state = 'sleeping' ORDER BY r.available_at, r.rowid LIMIT 500
         """
     )
     lines = []
-    for due, cause, name, task_id, queue, attempt, event, step, question in found:
+    for due, cause, name, task_id, queue, attempt, event, step, question, limit in found:
+        run, of = (f"{attempt}/{limit}", f" of {limit}") if limit else (attempt, "")
         what = (
             {
-                "backoff": f"↻ backoff {name} {task_id[-8:]} {queue} {attempt} run {attempt}, after a failure",
-                "delay": f"◷ delay {name} {task_id[-8:]} {queue} {attempt} its start time",
+                "backoff": f"↻ retrying {name} {task_id[-8:]} {queue} {run} attempt {attempt}{of}",
+                "delay": f"◷ delay {name} {task_id[-8:]} {queue} {run} its start time",
             }.get(cause)
-            or f"◆ event {name} {task_id[-8:]} {queue} {attempt} {f'an answer: {question}' if question else event} step {step}"
+            or f"◆ {'answer' if question else 'event'} {name} {task_id[-8:]} {queue} {run} {f'an answer: {question}' if question else event} step {step}"
         )
         lines.append(f"{store.left(due)} {what}")
     asleep = store.tasks("state = 'sleeping'")
@@ -326,6 +330,8 @@ def tasks(store: Store) -> Lines:
             then, error = error, None
         if state in ("running", "sleeping"):
             words = {"backoff": "retry in {}", "delay": "starts in {}", "event": "an event"}
+            if cause == "event" and store.one("SELECT count(question) FROM waits WHERE task_id = ?", task_id):
+                words["event"] = "an answer"
             then = words.get(cause, "lease: {} left").format(store.left(due))
             if len(then) > 15:
                 then = re.sub(r"(\d+\w) \d+\w", r"\1", then)
@@ -520,11 +526,11 @@ def audit(store: Store) -> Lines:
     )
     lines = []
     for at, action, target, before, after, reason in found:
-        what = f"queue {target}" if action == "pause" else f"task {target[-8:]}"
+        what = f"queue {target}" if action == "pause" else store.named(target)
         lines.append(f"{at[11:19]} {action} {what} {before} → {after} ann {reason or ''}".strip())
     at, action, target, *_, reason = found[0]
     return {
         "caption": [f"{len(found)} entries"],
         "LiveTable": lines,
-        "status": [f"{at[:19].replace('T', ' ')} UTC {action} {target} by ann, because {reason}"],
+        "status": [f"because {reason} {at[:19].replace('T', ' ')} UTC {action} {target} by ann"],
     }

@@ -76,7 +76,12 @@ async def test_emit_previews_the_woken_runs_asks_and_wakes_them(
         await go_to(pilot, "5", f"awaited\0{EVENT}")
         await pilot.press("e")
         await says(
-            pilot, "Emit an event", EVENT, "Wakes 1 run", f"charge_order {shop.waiting[-8:]}", "step approval"
+            pilot,
+            "Emit an event",
+            EVENT,
+            "Wakes 1 run",
+            f"charge_order ord_1 {shop.waiting[-8:]}",
+            "step approval",
         )
         editor = pilot.app.focused
         assert isinstance(editor, TextArea)

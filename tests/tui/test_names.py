@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dura import Dura, Step, process_task
+from dura import Context, Dura, Step, process_task
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
 from dura.presentation.lists.runs import APPROVALS, SLEEPING
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.server_screen
 
 def read(path, clock, **wanted):
     with Monitor(path, clock=clock, redaction=Redaction()) as monitor:
-        return monitor.snapshot(Want(**wanted))
+        return monitor.snapshot(Want(complete=True, **wanted))
 
 
 def column(table, label, snapshot, **options):
@@ -45,7 +45,7 @@ async def test_an_order_keeps_its_name_and_its_attempt_from_the_overview_to_the_
     app, path, engine, clock
 ):
     @app.task
-    def order(ctx, number):
+    def order(ctx: Context, number):
         ctx.step(Step("charge", attempts=7), int, "many")
 
     short = order.options(key="order-4711").spawn(4711).task_id[-8:]
@@ -70,7 +70,7 @@ async def test_an_order_keeps_its_name_and_its_attempt_from_the_overview_to_the_
 
 def test_a_name_that_is_made_of_parameters_hides_secrets(app, path, engine, clock):
     @app.task
-    def login(ctx, password):
+    def login(ctx: Context, password):
         ctx.wait_for_event("go")
 
     task_id = login.spawn(password="hunter2").task_id
@@ -79,7 +79,9 @@ def test_a_name_that_is_made_of_parameters_hides_secrets(app, path, engine, cloc
     engine.cancel_task(task_id, actor="ann")
     engine.spawn_task(name="login", params={"password": "hunter2"}, max_attempts=1)
     run = claim(engine)
-    engine.fail_run(run_id=run.run_id, claim_token=run.claim_token, reason={"type": "KeyError"})
+    engine.fail_run(
+        run_id=run.run_id, claim_token=run.claim_token, reason={"type": "KeyError", "message": "x"}
+    )
     found = read(path, clock, audit_query=AuditQuery(), failed_tasks=FailureKey(by="error", key="KeyError"))
     rows = (waiter, *found.audit_page.entries, *found.failed_tasks.tasks)
     assert [task_name(row) for row in rows] == ["login passw…=[hidden]"] * 3
@@ -97,12 +99,12 @@ def test_a_question_is_no_event_except_in_a_pipe(path, engine, clock):
 
 def test_a_wait_for_children_is_no_event(app, path, engine, clock):
     @app.task
-    def part(ctx, number):
+    def part(ctx: Context, number):
         return number
 
     @app.task
-    def whole(ctx):
-        ctx.map(part, [1, 2])
+    def whole(ctx: Context):
+        ctx.map("parts", part, [1, 2])
 
     whole.spawn()
     run_one(app, engine)
@@ -111,7 +113,7 @@ def test_a_wait_for_children_is_no_event(app, path, engine, clock):
 
 def test_the_age_of_a_wait_is_not_that_of_its_task(app, path, engine, clock):
     @app.task
-    def order(ctx):
+    def order(ctx: Context):
         ctx.wait_for_event("paid")
 
     order.spawn()

@@ -85,7 +85,7 @@ DIALOGS: Final = (
     Scene("extend", "escape", "import_catalog", "x"),
     Scene("cancel", "escape c"),
     Scene("sorted", "escape s 2"),
-    Scene("wake", "3", "backoff", "w"),
+    Scene("wake", "3", "retrying", "w"),
     Scene("many-woken", "escape asterisk w"),
     Scene("answer", "escape u 8", "ord_18", "e"),
     Scene("answer-asked", '" a d a " ctrl+s'),

@@ -89,7 +89,7 @@ async def test_a_large_screen_shows_changes_and_times_and_workers_have_the_file(
 ) -> None:
     engine.cancel_task(shop.delayed, actor="ann")
     async with running(path, clock, size=(200, 50)) as pilot:
-        await says(pilot, f"ann cancelled task {shop.delayed[-8:]}", "first ValueError of import_catalog")
+        await says(pilot, f"ann cancelled remind {shop.delayed[-8:]}", "first ValueError of import_catalog")
         await says(pilot, "WAITED P50/P95", "0s / 0s")
         await pilot.press("9")
         await says(pilot, "web1:4711:1", "PostgreSQL" if is_server(engine.db_path) else "wal")
@@ -176,7 +176,7 @@ async def test_leases_count_down_and_say_what_happens_at_zero(
         await says(pilot, "overdue 4s", "fails", "48s")
         assert "-" not in "".join(line[:12] for line in text(pilot).splitlines()[4:8])
         await go_to(pilot, "2", table(pilot).keys[1])
-        await says(pilot, f"resize_image  {shop.running[-8:]}  worker web1:4711:1")
+        await says(pilot, f"resize_image resize_image  {shop.running[-8:]}  worker web1:4711:1")
 
 
 async def test_sleeping_says_why_until_when_and_for_what(
@@ -265,7 +265,7 @@ async def test_events_show_the_awaited_with_their_waiters_before_the_emitted(
             pilot,
             "◆ awaited",
             EVENT,
-            f"charge_order {shop.waiting[-8:]}",
+            f"charge_order ord_1 {shop.waiting[-8:]}",
             "✓ emitted",
             "catalog.ready",
             '{"rows": 3}',
@@ -327,7 +327,7 @@ async def test_a_row_that_has_left_the_list_says_so_in_words_for_terminals_that_
         await pilot.press("2")
         await until(pilot, lambda: len(table(pilot).keys) == 1)
         engine.cancel_task(shop.running)
-        await says(pilot, f"has left the list  resize_image  {shop.running[-8:]}")
+        await says(pilot, f"has left the list  resize_image resize_image  {shop.running[-8:]}")
         await tick(pilot, clock, 7)
         await gone(pilot, "has left the list")
 
@@ -417,7 +417,7 @@ async def test_a_view_is_chosen_from_the_list_by_its_key_or_enter_and_the_last_o
 async def test_help_lists_every_key(path: Address, shop: Shop, clock: ManualClock) -> None:
     async with running(path, clock, size=(110, 70 + len(KEYS))) as pilot:
         await pilot.press("question_mark")
-        await says(pilot, "● ", "running", "sleeps: backoff")
+        await says(pilot, "● ", "running", "↻  retrying")
         # An explanation that begins with the key's name does not repeat it.
         shown = unbroken(pilot).lower().replace(":", "")
         assert [key.help for key in KEYS if key.help.lower().replace(":", "") not in shown] == []

@@ -8,6 +8,7 @@ from typing import Final
 
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.naming import task_name
 from dura.presentation.table import CellContext, Column, Table, count, latest_first, per_minute
 from dura.presentation.task.steps import in_progress
 from dura.presentation.text import ago, successor
@@ -67,7 +68,7 @@ def _doing(worker: WorkerRow, context: CellContext) -> Cell:
         return cell(f"{how} {'lost' if run.was_taken else 'cancelled'} {printable(run.name)}", "yellow")
     if worker.holding and worker.presence != "gone":
         steps = (in_progress(lease.in_progress, context.now) for lease in worker.holding)
-        return next(filter(None, steps), cell(printable(worker.holding[0].name)))
+        return next(filter(None, steps), cell(task_name(worker.holding[0])))
     is_idle = worker.presence == "alive" and not worker.leases_capped and pool_of(worker, context.snapshot)
     return cell("idle", FAINT) if is_idle else EMPTY
 
@@ -131,7 +132,7 @@ def without_ended(snapshot: Snapshot) -> Table[WorkerRow]:
 def lease_cells(lease: Lease, context: CellContext) -> tuple[Cell, ...]:
     """A run below its worker, in the columns of `WORKERS`."""
     shown: dict[str, Cell] = {
-        "WORKER": (("  ● ", "blue"), (printable(lease.name), ""), (f" {context.id(lease.task_id)}", FAINT)),
+        "WORKER": (("  ● ", "blue"), (task_name(lease), ""), (f" {context.id(lease.task_id)}", FAINT)),
         "EXPIRES": cells.lease_countdown(lease.expires_at, context.now),
         "SINCE": cells.held_for(lease, context.now),
         "DOING": in_progress(lease.in_progress, context.now),

@@ -159,11 +159,12 @@ def _sleep(kind: Awaited, detail: TaskDetail, now: datetime) -> Cell:
             # Below the summary, the step has its next attempt and its error.
             call = leading_call(detail)
             is_told = call is not None and call.step_name == task.next_retry.step_name
-            step = (("at ", FAINT), (printable(f"step {task.next_retry.step_name}"), "cyan"))
+            step = (("for ", FAINT), (printable(f"step {task.next_retry.step_name}"), "cyan"))
             what = step if is_told else retry_wait(task.next_retry)
         case Awaited.HANDLER if detail.attempts and detail.attempts[-1].unfit:
             what = cell(unfit(detail.attempts[-1].unfit), "yellow")
-    cause = cause_cell(task)
+    # The line above says `retrying` already.
+    cause = cell("retry", FAINT) if kind in (Awaited.RETRY, Awaited.STEP_RETRY) else cause_cell(task)
     return (*cause, (" ", ""), *due, *what)
 
 

@@ -99,10 +99,10 @@ def failed_tasks(tx: ReadTransaction, key: FailureKey) -> FailedTasks:
     )
     capped = tx.truncated
     with tx.completely():
-        tasks, asking = (
+        failed, asking = (
             (*ParamsCache().named(tx, each[:_MOST_NAMED]), *each[_MOST_NAMED:]) for each in (found, asking)
         )
-    return FailedTasks(key=key, tasks=tasks, capped=capped, asking=asking)
+    return FailedTasks(key=key, tasks=failed, capped=capped, asking=asking)
 
 
 def asking_tasks(tx: ReadTransaction) -> tuple[OpenFailures, ...]:
