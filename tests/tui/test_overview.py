@@ -245,7 +245,10 @@ async def test_only_the_table_with_the_focus_shows_a_cursor(
             marked = [
                 each
                 for each in view(pilot).query(TitledTable)
-                if {segment.style.bgcolor for segment in each.render_line(each.top_lines)}
+                if {
+                    segment.style.reverse or segment.style.bgcolor
+                    for segment in each.render_line(each.top_lines)
+                }
                 != {each.rich_style.bgcolor}
             ]
             assert marked == [table(pilot)]
