@@ -151,6 +151,7 @@ async def main() -> None:
     """Let the demo run for a while, then create the images and the animation."""
     rename_shop()
     with (
+        patch("textual.constants.COLOR_SYSTEM", "truecolor"),  # Whatever terminal this runs in.
         patch("getpass.getuser", return_value="mia"),
         patch("socket.gethostname", return_value="office"),
         DemoStore() as demo,

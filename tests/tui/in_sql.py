@@ -114,7 +114,7 @@ def overview(store: Store) -> Lines:
     ):
         what = "paused images, because disk" if action == "pause" else f"requeued {store.named(target)}"
         changes.append(f"{store.ago(at)} ann {what}")
-    in_state = ", ".join([f"sum(state = '{state}')" for state in State][:5])
+    in_state = ", ".join([f"sum(state = '{state}')" for state in State])
     names = store.all(f"SELECT queue, task_name, {in_state} FROM tasks GROUP BY 1, 2")
     names += store.all(f"SELECT 'all', '', {in_state} FROM tasks")
     due = store.all(
@@ -132,11 +132,33 @@ def overview(store: Store) -> Lines:
         "Chart": chart(store, "10 minutes"),
         "due": [f"{store.left(expires)} ● {name} {NOTHING} lease ends" for expires, name in due],
         "names": [
-            " ".join(filter(None, [queue, name, *(compact(count) for count in counts if count)]))
+            " ".join(
+                filter(
+                    None, [queue, name, *(compact(count) for count in counts if count), *_times(store, name)]
+                )
+            )
             for queue, name, *counts in names
-        ],
+        ]
+        + [f"QUEUE NAME {' '.join(State).upper()} WAITED P50/P95 RAN P50/P95"],
         "changes": changes,
     }
+
+
+def _times(store: Store, name: str) -> list[str]:
+    """The median and the 95th percentile of how long the tasks of the last ten minutes waited, and ran."""
+    found = store.all(
+        """
+        SELECT julianday(r.started_at) - julianday(r.available_at), julianday(t.terminal_at) - julianday(r.started_at)
+        FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run
+        WHERE t.state = 'completed' AND t.task_name = ? AND t.terminal_at >= ?
+        """,
+        name,
+        store.before(600),
+    )
+    return [
+        " / ".join(duration(round(days[int(len(days) * share)] * 86_400, 2)) for share in (0.5, 0.95))
+        for days in map(sorted, zip(*found, strict=True))
+    ]
 
 
 def _failing(store: Store) -> tuple[list[str], list[str]]:
