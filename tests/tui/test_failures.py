@@ -377,9 +377,9 @@ async def test_the_latest_error_of_a_group_is_shown_below_the_list(
     fail(engine, "ValueError", steps=["load", "push"])
     async with running(path, clock) as pilot:
         await show(pilot, "TimeoutError")
-        await says(pilot, "✗ TimeoutError: boom", "in step push")
+        await says(pilot, "✗ TimeoutError: boom", "before step push finished")
         await pilot.press("j")
-        await says(pilot, "✗ ValueError: boom", "in step load")
+        await says(pilot, "✗ ValueError: boom", "before step load finished")
         await pilot.resize_terminal(200, 24)
         # There the whole task is beside the list.
         await until(pilot, lambda: text(pilot).count("✗ ValueError: boom") == 1)

@@ -1,0 +1,192 @@
+"""A task's page says what has happened to the task, when, and no more than the store knows."""
+
+from contextlib import nullcontext, suppress
+
+import pytest
+
+from dura import AsyncContext, Context, GiveUp, RetryStrategy, Step, process_task
+from dura.presentation.cells import plain
+from dura.presentation.task.detail import facts, summary
+from dura.presentation.task.error import error_lines
+from dura.presentation.task.family import family_progress
+from dura.presentation.task.why import task_advice
+from dura.presentation.text import at
+from dura.records import Want
+from monitor import test_pacing
+from support.stalled import throw
+from support.waiting import wait_until
+
+site = test_pacing.site
+
+
+def read(site, task):
+    return site.monitor.snapshot(Want(task_id=task.task_id)).task
+
+
+def lines(site, task):
+    """The columns WHAT, VALUE and AT."""
+    found = facts(read(site, task), site.clock(), with_values=False)
+    return [tuple(plain(fact.cells[column]).strip() for column in (0, 1, 4)) for fact in found]
+
+
+def labels(site, task):
+    return [line[0] for line in lines(site, task)]
+
+
+def place_of_error(site, task):
+    return plain(error_lines(read(site, task), site.clock())[-1])
+
+
+def later(site):
+    site.clock.advance(10)
+    return at(site.clock(), site.clock())
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_undo_steps_are_named_and_kept_apart_from_the_steps(site, is_async):
+    def order(ctx: Context) -> None:
+        ctx.step("reserve", str)
+        ctx.step("charge", str)
+        ctx.on_failure("refund", str)
+        raise GiveUp("refused")
+
+    async def async_order(ctx: AsyncContext) -> None:
+        await ctx.step("reserve", str)
+        await ctx.step("charge", str)
+        ctx.on_failure("refund", str)
+        raise GiveUp("refused")
+
+    task = site.app.task(name="order")(async_order if is_async else order).spawn()
+    with site.app.workers():
+        wait_until(lambda: site.engine.get_task(task.task_id).state == "failed")
+    assert labels(site, task)[:6] == ["STEPS", "✓ reserve", "✓ charge", "UNDO STEPS", "✓ refund", "RUNS"]
+    assert "the undo step refund ran" in place_of_error(site, task)
+    assert "steps 2 " in plain(summary(read(site, task), site.clock())[1])
+
+
+def test_an_undo_step_that_has_failed_does_not_change_the_count_of_steps(site):
+    @site.app.task(name="order")
+    def order(ctx: Context) -> None:
+        ctx.step("charge", str)
+        ctx.on_failure(Step("refund", attempts=1), lambda: throw(OSError("down")))
+        raise GiveUp("refused")
+
+    task = order.spawn()
+    site.work()
+    assert labels(site, task)[1:4] == ["✓ charge", "UNDO STEPS", "✗ refund"]
+    assert "steps 1 " in plain(summary(read(site, task), site.clock())[1])
+
+
+def test_a_wait_for_children_that_have_failed_is_not_ticked(site):
+    child = site.app.task(name="part")(lambda number: throw(GiveUp(str(number))))
+
+    @site.app.task(name="whole")
+    def whole(ctx: Context) -> None:
+        ctx.map("parts", child, [1])
+
+    task = whole.spawn()
+    site.work()
+    assert labels(site, task)[1:3] == ["✓ parts", "✗ result of parts"]
+
+
+def test_a_cancelled_task_lists_the_undo_steps_that_are_still_to_run(site):
+    @site.app.task(name="order")
+    def order(ctx: Context) -> None:
+        ctx.on_failure("unreserve", str)
+        ctx.on_failure("refund", str)
+        ctx.wait_for_event("packed")
+
+    task = order.spawn()
+    site.work()
+    assert "UNDO STEPS" not in labels(site, task)
+    site.engine.cancel_task(task.task_id, actor="ann")
+    assert labels(site, task)[2:7] == ["UNDO STEPS", "· refund", "· unreserve", "ACTIONS", "cancelled"]
+    site.work()
+    assert labels(site, task)[2:5] == ["UNDO STEPS", "✓ refund", "✓ unreserve"]
+
+
+def test_wakes_and_a_refusal_are_listed_with_the_times_at_which_they_happened(site):
+    errors = [OSError("down"), OSError("down")]
+    pause = RetryStrategy(kind="fixed", base_seconds=600)
+
+    @site.app.task(name="order")
+    def order(ctx: Context) -> None:
+        ctx.step(Step("charge", attempts=5, retry=pause), lambda: errors and throw(errors.pop()))
+        if not ctx.ask("review", "Ship it?"):
+            raise GiveUp("refused")
+
+    task, times = order.spawn(), [later(site)]
+    site.work()
+    for actor in ("ann", "bob"):
+        times.append(later(site))
+        site.engine.wake_task(task.task_id, actor=actor)
+        site.work()
+    assert lines(site, task)[2:8] == [
+        ("✗ attempt 1", "OSError: down", times[0]),
+        ("woken", "by ann", times[1]),
+        ("✗ attempt 2", "OSError: down", times[1]),
+        ("woken", "by bob", times[2]),
+        ("✓ attempt 3", "", times[2]),
+        ("◐ review", "asks Ship it?", times[2]),
+    ]
+    end = later(site)
+    site.engine.answer_question(task_id=task.task_id, answer=False, actor="eve")
+    site.work()
+    assert ("✓ review", "no, answered by eve", end) in lines(site, task)
+    assert ("✗ run 3 failed", "GiveUp: refused", end) in lines(site, task)
+
+
+def test_an_action_on_many_tasks_is_listed_for_those_that_it_changed(site):
+    *chosen, other = (site.engine.spawn_task(name="mail", params=None) for _ in range(3))
+    why = f'as "{other.task_id}", password=hunter2'
+    ids = [task.task_id for task in chosen]
+    assert test_pacing.dura(["cancel", str(site.engine.db_path), *ids, "--yes", "--reason", why]) == 0
+    for task in chosen:
+        [action] = read(site, task).actions
+        assert (action.action, action.reason) == ("cancel", why.replace("hunter2", "[hidden]"))
+    assert read(site, other).actions == ()
+
+
+@pytest.mark.parametrize("steps", [None, ["fetch", "load"]])
+def test_an_error_that_names_no_step_is_placed_neither_in_a_step_nor_before_one(site, steps):
+    engine = site.engine
+
+    def handler(_, task):
+        engine.checkpoint(
+            task_id=task.task_id, step_name="fetch", fn=lambda: steps or throw(OSError("inside"))
+        )
+        raise OSError("between")
+
+    task = engine.spawn_task(name="import", params=None, steps=steps, max_attempts=1)
+    process_task(engine, handlers={"import": handler}, task=engine.claim_task(worker_id="worker"))
+    place = place_of_error(site, task)
+    assert "before step load finished" in place if steps else "step" not in place
+
+
+def test_the_bar_of_a_family_says_that_it_counts_children(site):
+    child = site.app.task(name="part")(lambda number: number)
+
+    @site.app.task(name="whole")
+    def whole(ctx: Context) -> None:
+        ctx.map("parts", child, [1])
+        ctx.wait_for_event("go")
+
+    task = whole.spawn()
+    site.work()
+    assert plain(family_progress(read(site, task).family)).endswith(" 1 of 1 children ended")
+
+
+@pytest.mark.parametrize("is_caught", [False, True])
+def test_a_result_by_hand_is_advised_only_if_the_engine_takes_it(site, is_caught):
+    @site.app.task(name="order")
+    def order(ctx: Context) -> None:
+        with suppress(Exception) if is_caught else nullcontext():
+            ctx.step(Step("greet", attempts=1), lambda: throw(OSError("down")))
+        ctx.step("charge", str)
+        raise GiveUp("refused")
+
+    task, path = order.spawn(), str(site.engine.db_path)
+    site.work()
+    is_advised = "set-result" in task_advice(read(site, task), path)
+    is_taken = test_pacing.dura(["set-result", path, task.task_id, "greet", "--value", "1"]) == 0
+    assert is_advised == is_taken != is_caught
