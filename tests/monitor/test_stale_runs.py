@@ -16,6 +16,7 @@ from dura.presentation.problems.problem import Kind, Severity
 from dura.presentation.problems.verdict import alarms, problems, with_verdict
 from dura.presentation.table import CellContext
 from dura.records import Cause, Want
+from support.stores import rows
 from support.waiting import wait_until
 
 HERE = f"{socket.gethostname()}:{os.getpid()}"
@@ -40,7 +41,7 @@ def column(table, label, snapshot):
 
 
 @contextmanager
-def transcoding(engine, workers):
+def transcoding(path, engine, workers):
     """Yield a task's id, and for each call of its step the event that lets it return."""
     calls, stop = [], threading.Event()
 
@@ -63,7 +64,7 @@ def transcoding(engine, workers):
     )
     pool.start()
     try:
-        wait_until(lambda: calls)
+        wait_until(lambda: calls and rows(path, "SELECT 1 FROM dura_pools"))
         yield task.task_id, calls
     finally:
         stop.set()
@@ -72,8 +73,8 @@ def transcoding(engine, workers):
         pool.join()
 
 
-def test_a_step_that_outlasts_its_lease_is_a_warning_until_it_returns(engine, clock, look):
-    with transcoding(engine, 2) as (task_id, calls):
+def test_a_step_that_outlasts_its_lease_is_a_warning_until_it_returns(path, engine, clock, look):
+    with transcoding(path, engine, 2) as (task_id, calls):
         clock.advance(21)
         wait_until(lambda: len(calls) == 2 and "still in lost transcode" in column(WORKERS, "DOING", look()))
         [problem] = alarms_of(look())
@@ -102,8 +103,10 @@ def test_a_step_that_outlasts_its_lease_is_a_warning_until_it_returns(engine, cl
         assert alarms_of(look()) == []
 
 
-def test_a_worker_in_a_checkpoint_shows_its_name_and_is_not_idle_after_a_cancellation(engine, clock, look):
-    with transcoding(engine, 1) as (task_id, _):
+def test_a_worker_in_a_checkpoint_shows_its_name_and_is_not_idle_after_a_cancellation(
+    path, engine, clock, look
+):
+    with transcoding(path, engine, 1) as (task_id, _):
         clock.advance(6)
         wait_until(lambda: [step.step_name for step in look().leases[0].in_progress] == ["encode"])
         assert column(LEASES, "THEN", look()) == ["runs again"]
@@ -119,24 +122,25 @@ def test_living_workers_that_report_nothing_may_be_in_the_run_and_have_not_crash
         task = engine.claim_task(worker_id=f"{HERE}:loop_{number}", timeout_secs=2)
     [problem] = alarms_of(look())
     assert problem.kind is Kind.LEASE_EXPIRED
-    assert "it may be running 4 times" in problem.sentence
-    assert column(WORKERS, "DOING", look()) == ["may be in lost transcode"] * 3 + ["transcode"]
+    assert "it may be running twice" in problem.sentence
+    assert column(WORKERS, "DOING", look()) == ["may be in lost transcode", "transcode"]
     engine.complete_run(run_id=task.run_id, result=None, claim_token=task.claim_token)
     assert alarms_of(look()) == []
 
 
-def test_the_lease_of_an_application_is_called_renewed(engine, look):
-    app, gate = Dura(engine), threading.Event()
+def test_the_lease_of_an_application_is_called_renewed(path):
+    app, gate = Dura(path), threading.Event()
 
     @app.task
     def report() -> None:
         gate.wait()
 
-    with app.workers(1):
+    with closing(app), app.workers(1), Monitor(path) as monitor:
         try:
             report.spawn()
-            wait_until(lambda: column(LEASES, "THEN", look()) == ["renewed"])
-            assert look(task_id=look().leases[0].task_id).task.task.is_renewed
+            wait_until(lambda: column(LEASES, "THEN", monitor.snapshot(Want(leases=1))) == ["renewed"])
+            [lease] = monitor.snapshot(Want(leases=1)).leases
+            assert monitor.snapshot(Want(task_id=lease.task_id)).task.task.is_renewed
         finally:
             gate.set()
 
