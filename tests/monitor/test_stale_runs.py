@@ -135,7 +135,7 @@ def test_the_lease_of_an_application_is_called_renewed(path):
     def report() -> None:
         gate.wait()
 
-    with closing(app), app.workers(1), Monitor(path) as monitor:
+    with closing(app.engine), app.workers(1), Monitor(path) as monitor:
         try:
             report.spawn()
             wait_until(lambda: column(LEASES, "THEN", monitor.snapshot(Want(leases=1))) == ["renewed"])
