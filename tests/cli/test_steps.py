@@ -67,7 +67,7 @@ def test_retry_after_is_a_wait_with_its_step_and_its_reason(dura: Command, engin
         assert "after a failure" not in out
         assert "hunter2" not in out + dura(command, engine.db_path, *more, "--json").out
     *_, latest = happenings(detail_of(engine, task_id), engine.now())
-    assert "for step fetch, RetryAfter" in plain(latest.pieces)
+    assert "retrying step fetch, RetryAfter" in plain(latest.pieces)
 
 
 def test_many_tasks_that_wait_in_one_step_have_a_line_in_the_verdict(engine: DurableEngine) -> None:

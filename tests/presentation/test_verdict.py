@@ -376,7 +376,7 @@ def test_changes_are_those_of_ten_minutes_the_latest_first(
     process, gone = (worker.rpartition(":")[0] for worker in (ALIVE, dead))
     assert news(look()) == [
         "queue mail was paused by a program",
-        f"ann cancelled task {task[-8:]}, because paid",
+        f"ann cancelled job {task[-8:]}, because paid",
         f"worker {process} began to work",
         "first KeyError of imports",
         f"worker {gone} began to work",

@@ -243,12 +243,12 @@ async def test_cancel_is_left_with_escape_or_n_and_confirmed_with_an_arrow_and_e
         await go_to(pilot, "3", str(run_of(path, shop.waiting)["run_id"]))
         for leave in ("escape", "n"):
             await pilot.press("c")
-            await says(pilot, "Cancel charge_order?", "key ord_1", shop.waiting)
+            await says(pilot, "Cancel charge_order ord_1?", shop.waiting)
             await pilot.press(leave)
-            await gone(pilot, "Cancel charge_order?")
+            await gone(pilot, "Cancel charge_order ord_1?")
         assert run_of(path, shop.waiting)["state"] == "sleeping"
         await pilot.press("c")
-        await says(pilot, "Cancel charge_order?")
+        await says(pilot, "Cancel charge_order ord_1?")
         await pilot.press("right", "enter")
         await says(pilot, "✓ cancelled charge_order")
     assert run_of(path, shop.waiting)["state"] == "cancelled"
@@ -283,10 +283,10 @@ async def test_a_text_that_closes_a_question_runs_no_command_of_the_view_behind(
     async with running(path, clock) as pilot:
         await go_to(pilot, "3", str(run_of(path, shop.waiting)["run_id"]))
         await pilot.press("c")
-        await says(pilot, "Cancel charge_order?")
+        await says(pilot, "Cancel charge_order ord_1?")
         monkeypatch.setattr(typeahead, "_TEXT_SECONDS", LONGEST)
         await pilot.press(typed[0])
-        await gone(pilot, "Cancel charge_order?")
+        await gone(pilot, "Cancel charge_order ord_1?")
         await pilot.press(*typed[1:], "q", "4")
         assert len(pilot.app.screen_stack) == 1
         assert view(pilot).id == "sleeping"
@@ -325,7 +325,7 @@ async def test_an_action_that_does_not_fit_is_not_begun(
             assert len(pilot.app.screen_stack) == 1
         await go_to(pilot, "3", str(run_of(path, shop.waiting)["run_id"]))
         await pilot.press("w")
-        await says(pilot, "emit its event instead")
+        await says(pilot, "emit its event")
     assert audit(path) == []
 
 
