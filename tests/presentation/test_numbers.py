@@ -192,8 +192,17 @@ def test_failures_are_counted_by_error(store: Store) -> None:
         "json_extract(failure_reason, '$.type') FROM tasks t CROSS JOIN runs r ON r.run_id = t.last_attempt_run "
         "WHERE t.state = 'failed'"
     )
+    retrying = store.group(
+        "json_extract(failure_reason, '$.type') FROM tasks t CROSS JOIN runs r ON r.task_id = t.task_id "
+        "WHERE r.attempt = t.attempts - 1 AND r.state = 'failed' AND t.terminal_at IS NULL"
+    )
     for error, (failed, tried) in shown.items():
-        assert store.agrees(failed, tasks.get(error, 0)), error
+        if failed.startswith("↻"):
+            count = int(failed.lstrip("↻ ≥"))
+            assert error not in tasks
+            assert count <= retrying[error] if "≥" in failed else count == retrying[error]
+        else:
+            assert store.agrees(failed, tasks.get(error, 0)), error
         assert store.agrees(tried, attempts[error]), error
 
 

@@ -409,15 +409,27 @@ def failures(store: Store) -> Lines:
         sum(group[2] for group in groups),
     )
     oldest = store.one("SELECT min(failed_at) FROM runs WHERE state = 'failed'")
+    read = f"SELECT * FROM ({FAILED}) ORDER BY failed_at DESC LIMIT 500"
+    seen = {error for (error,) in store.all(f"SELECT error FROM ({read})")}
+    first, of_first, tried, _, whose = groups[0]
+    retried = store.one(
+        f"""
+        SELECT count(*) FROM ({read}) f JOIN runs x ON x.run_id = f.run_id JOIN tasks t ON t.task_id = x.task_id
+        WHERE f.error = ? AND t.terminal_at IS NULL AND t.attempts = x.attempt + 1
+        """,
+        first,
+    )
+    retrying = f"{'≥' * (tried > 500)}{retried} retrying, " * bool(retried)
     return {
         "caption": [
             f"{failed} by error {plural(attempts, 'failed attempt')}, back to {store.ago(oldest)} ago"
         ],
         "LiveTable": [
-            f"{compact(tasks)} {compact(attempts)} {error} {names} {store.ago(at)} {store.one(latest, error)}"
+            f"{compact(tasks)} {compact(attempts)} {error} {names} {store.ago(at)} "
+            f"{'latest: ' * (not tasks and error not in seen)}{store.one(latest, error)}"
             for error, tasks, attempts, at, names in groups
         ],
-        "status": [f"{groups[0][4]}: {groups[0][1]:,} tasks failed, {groups[0][2]:,} failed attempts"],
+        "status": [f"{whose}: {of_first:,} tasks failed, {retrying}{tried:,} failed attempts"],
     }
 
 

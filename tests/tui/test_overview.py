@@ -49,7 +49,8 @@ async def test_seven_problems_fit_on_a_small_screen_and_no_table_is_squeezed(
 ) -> None:
     pause_queues(engine, clock, 7)
     async with running(path, clock) as pilot:
-        await says(pilot, "─ Needs attention ─", "─ Due next ─", "─ Tasks ─", "job04")
+        await says(pilot, "─ Needs attention ─", "─ Due next ─", "─ Tasks ─", "job03")
+        assert line_of(pilot, "↓ 3 more") == line_of(pilot, "job03") + 1
         assert text(pilot).count(" is paused; 1 task waits") == 7
         assert "Recent changes" not in text(pilot)
 

@@ -1,9 +1,8 @@
 """Failed attempts in groups: by the type of their error, or by the step that they failed in.
 
 By error, the store has counters (see `counts`), so the numbers are exact however many attempts there are; only the messages
-and the retries come from the latest attempts. For anything else, and for a
-file without these counters, attempts are read: up to 5,000, the latest first. If there are more, the tasks that are failed now are read
-separately, so that tasks with many attempts do not hide others.
+and the retries come from the latest attempts. For anything else, and for a file without these counters, attempts are read: up to 5,000,
+the latest first. If there are more, the tasks that are failed now are read separately, so that tasks with many attempts do not hide others.
 """
 
 from __future__ import annotations
