@@ -261,11 +261,13 @@ def chart(store: Store, period: str) -> list[str]:
             "runs WHERE state = 'failed' AND failed_at",
         )
     )
-    highest = max(map(sum, zip(done, failed, strict=True))) * max(60 / seconds, 1)
-    unit = "h" if seconds == 3600 else "min"
+    most = max(map(sum, zip(done, failed, strict=True)))
+    highest, unit = most * max(60 / seconds, 1), "h" if seconds == 3600 else "min"
+    bar = {10: "10s", 60: "1m", 3600: "1h"}[seconds]
+    scale = [f"{most} in {bar}"] if most < 10 else [f"{rate(highest)}/{unit}", f"{rate(highest / 2)}/{unit}"]
     return [
         f"Throughput {compact(sum(done))} done {compact(sum(failed))} failed attempts in {short}",
-        f"{rate(highest)}/{unit}", f"{rate(highest / 2)}/{unit}", "0", f"{period} ago {half} ago now",
+        *scale, "0", f"{period} ago {half} ago now",
     ]  # fmt: skip
 
 

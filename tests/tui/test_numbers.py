@@ -47,7 +47,8 @@ def shown(pilot: Screen) -> Lines:
         if widget.region and widget.id not in ("title", "keys") and not is_of_task:
             left, top, right, bottom = widget.region.corners
             part = [
-                " ".join(re.sub("[▁-█│┤└─·■▲]", " ", line[left:right]).split()) for line in lines[top:bottom]
+                " ".join(re.sub("■ (?:done|failed|some failed) |[▁-█│┤└─·■▲]", " ", line[left:right]).split())
+                for line in lines[top:bottom]
             ]
             if part := [line for line in part if re.search(r"\d", line) and not _MORE.search(line)]:
                 found[widget.id or type(widget).__name__] = part

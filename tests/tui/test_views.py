@@ -126,7 +126,7 @@ async def test_the_numbers_of_the_overview_cover_ten_minutes_an_hour_or_a_day(
 ) -> None:
     clock.advance(1800)
     async with running(path, clock, size=(200, 50)) as pilot:
-        await says(pilot, "10 minutes 0 done")
+        await says(pilot, "last 10m: 0 done")
         await pilot.press("t")
         await says(
             pilot, "1 done  2 failed attempts in 1h", "30 minutes ago", "3 in 1m ┤", "■ done", "■ failed"
@@ -134,7 +134,7 @@ async def test_the_numbers_of_the_overview_cover_ten_minutes_an_hour_or_a_day(
         await pilot.press("t")
         await says(pilot, "1 done  2 failed attempts in 1d", "12 hours ago", "3 in 1h ┤")
         await pilot.press("t")
-        await says(pilot, "10 minutes 0 done")
+        await says(pilot, "last 10m: 0 done")
 
 
 async def test_the_tabs_count_only_what_needs_a_person_and_the_lists_have_all_rows(
