@@ -193,7 +193,7 @@ def test_a_terminal_with_sixteen_colours_uses_its_own(path: Address) -> None:
         styles = [set(style.split(";")) for style in terminal.shown().styles]
         assert any({"1", "36"} <= style for style in styles), "keys are cyan"
         assert not any({"1", "34"} <= style for style in styles), "dark blue on black"
-        assert {"7", "37", "40"} in styles, "the tab and the cursor are plainly reversed"
+        assert {"0", "7", "37", "40"} in styles, "the tab and the cursor are plainly reversed"
         assert not told & {38, 48}, "colours by number or by value"
     finally:
         terminal.end()
