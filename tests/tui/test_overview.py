@@ -283,7 +283,7 @@ async def test_the_large_chart_needs_45_rows_and_something_to_show_and_every_lin
         clock.advance(700)
         await pilot.press("r")
         await gone(pilot, "10 minutes ago")
-        await says(pilot, "10 minutes 0 done")
+        await says(pilot, "last 10m: 0 done")
 
 
 async def test_an_empty_store_says_how_to_begin(

@@ -377,7 +377,9 @@ class DetailView(View):
             if isinstance(self._below, FailureGroup):
                 # Leave out the message and the line that raised it, which are right above.
                 above = [plain(line) for line in error_lines(detail, self._now)]
-                while traceback and any(line.endswith(plain(traceback[-1]).strip()) for line in above):
+                while traceback and any(
+                    line.endswith(plain(traceback[-1]).strip().split(": ", 1)[-1]) for line in above
+                ):
                     traceback = traceback[:-1]
             self._reading.put(fact.title, traceback, end=True)
         else:
