@@ -434,7 +434,7 @@ async def test_no_number_of_enter_presses_does_an_action_or_closes_its_dialog(
             "set": "as JSON",
         }
         known |= {"spawn": "Type the name", "rerun": "Parameters", "send": "This one is kept"}
-        known |= {"set-result": "Result, as JSON"}
+        known |= {"set-result": "Result, as JSON", "cancel": "esc keep it"}
         await says(pilot, known.get(name, "esc back"))
         dialog, before = pilot.app.screen, dump(path)
         assert isinstance(dialog, ActionDialog)

@@ -51,7 +51,7 @@ async def test_a_failed_task_opens_on_its_error_and_the_line_that_raised_it(
         await go_to(pilot, "4", task_id)
         await pilot.press("enter")
         await says(pilot, "✗ KeyError: no price", "imports.py:41 in parse", 'int(row["price"])')
-        await says(pilot, "before step parse finished   run 1 of 1", "enter traceback")
+        await says(pilot, "before step parse finished   attempt 1 of 1", "enter traceback")
         await pilot.press("enter")
         await says(pilot, "why run 1 failed", "Traceback (most recent call last)")
 

@@ -76,15 +76,16 @@ def test_a_name_that_is_made_of_parameters_hides_secrets(app, path, engine, cloc
     task_id = login.spawn(password="hunter2").task_id
     run_one(app, engine)
     (waiter,) = read(path, clock, awaited=1).awaited[0].waiters
-    engine.cancel_task(task_id, actor="ann")
-    engine.spawn_task(name="login", params={"password": "hunter2"}, max_attempts=1)
+    engine.cancel_task(task_id, actor="ann", undo=False)
+    engine.spawn_task(name="logout", params={"password": "hunter2"}, max_attempts=1)
     run = claim(engine)
+    assert run.task_id != task_id
     engine.fail_run(
         run_id=run.run_id, claim_token=run.claim_token, reason={"type": "KeyError", "message": "x"}
     )
     found = read(path, clock, audit_query=AuditQuery(), failed_tasks=FailureKey(by="error", key="KeyError"))
     rows = (waiter, *found.audit_page.entries, *found.failed_tasks.tasks)
-    assert [task_name(row) for row in rows] == ["login passw…=[hidden]"] * 3
+    assert [task_name(row) for row in rows] == ["login passw…=[hidden]"] * 2 + ["logout passw…=[hidden]"]
 
 
 def test_a_question_is_no_event_except_in_a_pipe(path, engine, clock):

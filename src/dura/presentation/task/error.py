@@ -12,7 +12,7 @@ from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.task import calls
 from dura.presentation.task.attempts import has_rounds, limit_in_round
 from dura.presentation.task.steps import failure_of_step, named_step
-from dura.presentation.text import ago
+from dura.presentation.text import ago, attempt_of
 from dura.records import AttemptRow, FailedCall, TaskDetail
 from dura.states import SleepCause, State
 from dura.store.lifecycle.failure_reasons import of_advice
@@ -157,13 +157,15 @@ def attempt_lines(attempt: AttemptRow, detail: TaskDetail, now: datetime) -> lis
         # The steps that the task has now say nothing about an earlier run.
         name = named_step(reason)
         step, tries = (EMPTY if name is None else _in_step(name)), 0
-    times = f"run {attempt.attempt_in_round if has_rounds(detail) else attempt.attempt}"
+    number = attempt.attempt_in_round if has_rounds(detail) else attempt.attempt
+    times = f"run {number}"
     if tries:
         times = f"after {plural(tries, 'attempt')}"
     elif has_rounds(detail) and attempt.round != detail.attempts[-1].round:
         times = f"round {attempt.round}, {times}"
     elif (limit := limit_in_round(detail) if has_rounds(detail) else detail.task.max_attempts) is not None:
-        times += f" of {limit}"
+        # Runs also count the retries of steps.
+        times = times if detail.failed_calls else attempt_of(number, limit)
     when = (f"   {ago(attempt.ended_at, now)} ago", FAINT)
     return [*_raised(reason), (("  ", ""), *step, (f"   {times}" if step else times, ""), when)]
 
