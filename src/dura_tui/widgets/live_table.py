@@ -145,7 +145,11 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
         """The shown columns by their index in `all_columns`, with their widths."""
         self._needed: dict[int, int] = {}
         """The longest text so far of each column."""
-        self._unneeded = {index for index, column in enumerate(self.all_columns) if column.usual is not None}
+        self._unusual = {
+            index: set[str]() for index, each in enumerate(self.all_columns) if each.usual is not None
+        }
+        """For each column that has a usual cell, the keys of the rows with another one."""
+        self._unneeded = set(self._unusual)
         """The columns that are hidden because every row has the same unremarkable cell, `Column.usual`."""
         self._names: dict[int, frozenset[str]] = {}
         """The names seen so far in each column that is `named`.
@@ -493,11 +497,10 @@ class LiveTable(ScrolledLines, Generic[Record], can_focus=True):
             )
             for index, column in enumerate(self.all_columns)
         }
-        unneeded = {
-            index
-            for index, column in enumerate(self.all_columns)
-            if column.usual is not None and all(row.cells[index] == column.usual for row in rows)
-        }
+        for index, keys in self._unusual.items():
+            keys.intersection_update({row.key for row in rows} - {row.key for row in measured})
+            keys.update(row.key for row in measured if row.cells[index] != self.all_columns[index].usual)
+        unneeded = {index for index, keys in self._unusual.items() if not keys}
         if (needed, unneeded) != (self._needed, self._unneeded):
             self._needed, self._unneeded = needed, unneeded
             if self._widths:  # Else it has no size yet.
