@@ -7,7 +7,15 @@ from collections.abc import Collection, Iterator
 from dataclasses import replace
 from datetime import datetime
 
-from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter, seconds_since
+from dura.presentation.problems.problem import (
+    MORE_WORKERS,
+    Kind,
+    Problem,
+    Severity,
+    bound,
+    field_filter,
+    seconds_since,
+)
 from dura.records import Cause, Expectation, Holdup, Snapshot
 from dura.reserved import StateNamespace
 from dura.states import LIVE
@@ -108,7 +116,7 @@ def _words(each: Expectation, took: str, limit: str) -> tuple[str, str, str]:
         sentence = (
             f"was late: {tasks} {'started' if is_start else 'ended'} after {'' if is_one else 'up to '}{took}"
         )
-        advice = "start more workers" if is_start else "see with `dura task` where the time went"
+        advice = MORE_WORKERS if is_start else "see with `dura task` where the time went"
         return f"{sentence}, but should within {limit}", line, f"if that goes on, {advice}"
     sentence = f"is late: {tasks} {'has' if is_one else 'have'} not {'started' if is_start else 'ended'} within {limit}"
     advice = f"see with `dura why` what holds {'it' if is_one else 'them'} up"

@@ -10,6 +10,7 @@ from dura.presentation.cells import plain
 from dura.presentation.problems.expectations import allowed_wait
 from dura.presentation.problems.expiring_leases import EXTEND
 from dura.presentation.problems.problem import (
+    MORE_WORKERS,
     Kind,
     Problem,
     Severity,
@@ -322,5 +323,5 @@ def _backlog(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Iterator[Prob
         view="queues",
         filter=text_filter(queue.queue),
         tasks=queue.ready,
-        advice="raise the limit of the queue" if first.cause is Cause.QUEUE_LIMIT else "start more workers",
+        advice="raise the limit of the queue" if first.cause is Cause.QUEUE_LIMIT else MORE_WORKERS,
     )

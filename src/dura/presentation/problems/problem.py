@@ -12,6 +12,9 @@ from dura.presentation.cells import Cell
 from dura.records import Condition
 from dura.text.display import number
 
+MORE_WORKERS: Final = "start more workers"
+"""The advice that `stale_runs` replaces while a task outlasts its lease."""
+
 
 class Severity(StrEnum):
     """How much a problem matters. The values are part of the JSON, and never change."""

@@ -5,17 +5,14 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final
 
 from dura.presentation.cells import plain
-from dura.presentation.problems.problem import Kind, Problem, Severity
+from dura.presentation.problems.problem import MORE_WORKERS, Kind, Problem, Severity
 from dura.presentation.task import why
 from dura.presentation.text import worker_name
 from dura.records import Snapshot
 from dura.records.pools import StaleRun
 from dura.text.display import plural, printable
-
-_MORE_WORKERS: Final = "start more workers"
 
 
 def with_stale_runs(found: list[Problem], snapshot: Snapshot) -> list[Problem]:
@@ -30,7 +27,7 @@ def with_stale_runs(found: list[Problem], snapshot: Snapshot) -> list[Problem]:
     stale = [_problem(runs, snapshot) for runs in by_name.values()]
     if cause := next((each for each in stale if each.actions), None):
         instead = f"keep {cause.label} from outlasting its lease"
-        found = [replace(each, advice=each.advice.replace(_MORE_WORKERS, instead)) for each in found]
+        found = [replace(each, advice=each.advice.replace(MORE_WORKERS, instead)) for each in found]
     return found + stale
 
 

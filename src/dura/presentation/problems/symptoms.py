@@ -10,7 +10,15 @@ from typing import Any, Final
 from dura.presentation.cells import plain
 from dura.presentation.group_errors import main_error
 from dura.presentation.problems.headline import only_failing
-from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter, text_filter
+from dura.presentation.problems.problem import (
+    MORE_WORKERS,
+    Kind,
+    Problem,
+    Severity,
+    bound,
+    field_filter,
+    text_filter,
+)
 from dura.presentation.task import why
 from dura.presentation.text import ago
 from dura.records import Cause, Holdup, Reason, Snapshot, Symptom
@@ -36,7 +44,7 @@ _WAS: Final = {
 }
 
 _BEHIND: Final = {
-    "worker": ("for a worker", "start more workers"),
+    "worker": ("for a worker", MORE_WORKERS),
     "key": ("for a key", "raise the limit, or let its holders finish sooner"),
     "rate": ("for a rate limit", "raise the rate, or spawn fewer tasks"),
     "retry": ("to be tried again", "correct the cause, then wake them"),
@@ -154,7 +162,7 @@ def _slower(symptom: Symptom, *_: object) -> Problem:
         weight=330,
         key=f"slower {symptom.name}",
         view="tasks",
-        advice="start more workers if all are busy, or else " * bool(symptom.behind) + _SLOWER_ADVICE,
+        advice=f"{MORE_WORKERS} if all are busy, or else " * bool(symptom.behind) + _SLOWER_ADVICE,
     )
 
 
