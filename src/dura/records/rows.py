@@ -616,8 +616,8 @@ class Approval:
 
     @property
     def since(self) -> datetime | None:
-        """When the wait began, or when the task was spawned if that is not known."""
-        return self.question.asked_at if self.question else self.began_at or self.enqueued_at
+        """When the question was asked. For a wait for an event, it is when the task was spawned."""
+        return self.question.asked_at if self.question else self.enqueued_at
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

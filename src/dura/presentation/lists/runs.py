@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from datetime import datetime
 from functools import lru_cache
 from typing import Final
 
@@ -14,7 +14,6 @@ from dura.presentation.table import (
     CellContext,
     Column,
     Table,
-    age,
     attempt,
     free_text,
     latest_first,
@@ -240,7 +239,7 @@ def _by_urgency(snapshot: Snapshot) -> list[Approval]:
     def place(approval: Approval) -> tuple[bool, bool, str]:
         end = approval.timeout_at
         urgent = end is not None and (end - snapshot.taken_at).total_seconds() <= SOON_SECONDS
-        return approval.question is None, not urgent, str(end if urgent else approval.since)
+        return approval.question is None, not urgent, str(end if urgent else _began(approval))
 
     return sorted(snapshot.approvals, key=place)
 
@@ -257,8 +256,12 @@ def _waiting_task(approval: Approval, context: CellContext) -> Cell:
     return task_cell(approval, differences_in(context, APPROVALS.records))
 
 
+def _began(approval: Approval) -> datetime | None:
+    return approval.began_at or approval.since
+
+
 def _waited(approval: Approval, context: CellContext) -> Cell:
-    return cell(at_most(ago(approval.since, context.now), approval.began_at is not None), FAINT)
+    return cell(at_most(ago(_began(approval), context.now), approval.began_at is not None), FAINT)
 
 
 def _want_approvals(limit: int, where: tuple[Condition, ...]) -> Want:
@@ -289,7 +292,15 @@ APPROVALS: Final[Table[Approval]] = Table(
         task_id(100),
         text("STEP", "step_name", 14, min_width=90, sort="step"),
         text("QUEUE", "queue", 12, min_width=140, sort="queue"),
-        replace(age("AGE", "since", min_width=48, sort="age"), cell=_waited, width=8),
+        Column(
+            "AGE",
+            8,
+            _waited,
+            right=True,
+            min_width=48,
+            sort="age",
+            sort_key=lambda row: latest_first(_began(row)),
+        ),
         Column("PARAMS", 0, details_cell, min_width=150),
     ),
 )
