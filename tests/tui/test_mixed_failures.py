@@ -139,6 +139,16 @@ async def test_an_error_that_is_retried_looks_different_from_one_that_is_over(pa
         assert "✓ OSError" in unbroken(pilot)
 
 
+async def test_an_error_is_past_once_its_task_has_failed_with_another(path, engine, clock):
+    fail(engine, clock, "sync", "TimeoutError: slow", retry_in=1)
+    engine.fail_run(run_id=claim(engine).run_id, reason={"type": "ValueError", "message": "no price"})
+    async with running(path, clock) as pilot:
+        await pilot.press("7")
+        await says(pilot, "sync: 1 task failed")
+        assert "1 ValueError" in unbroken(pilot)
+        assert "past TimeoutError" in unbroken(pilot)
+
+
 def test_tasks_that_are_retried_are_described_by_their_commonest_error(path, engine, clock):
     fail(engine, clock, "sync", "HTTPError: 401", count=3, retry_in=100)
     fail(engine, clock, "sync", "OSError: down", retry_in=100)

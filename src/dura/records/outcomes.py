@@ -173,6 +173,11 @@ class Ending(NamedTuple):
         return f'{{"state":"{state}","reason":{reason},"claim":{json.dumps(claim)},"intact":true}}'
 
     @staticmethod
+    def names_claim(text: str, token: int) -> bool:
+        """Return whether `first_text` was given this claim. The column must be readable."""
+        return bool(decode(text).get("claim") == token)
+
+    @staticmethod
     def changed_text(text: str, **fields: object) -> str:
         """Return the column with new values for some fields of this class. A damaged column is returned unchanged.
 

@@ -105,6 +105,8 @@ class TaskRow:
     """For a running task, the same as `Lease.is_renewed`."""
     failed_step: StepRetry | None = None
     """If the task sleeps because its run has failed in a step, that step, which the next run tries again."""
+    is_stopping: bool = False
+    """True if the task was cancelled while it ran, and its function has yet to stop. Its undo steps come afterwards."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

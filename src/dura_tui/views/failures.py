@@ -40,8 +40,9 @@ class FailuresView(FilteredView[FailureGroup]):
     ABOUT = (
         "Failed attempts, grouped by the type of their error or by the step in which they failed. By step, "
         "or with a filter, only the latest 5,000 are grouped; counts that may be too low then have a ≥.",
-        "FAILED counts the tasks that are failed now. If there are none, ↻ counts those that are retrying, and ✓ "
-        "says that all have completed. MESSAGE is the commonest one; the others are counted below the list.",
+        "FAILED counts the tasks that are failed now. If there are none, ↻ counts those that are retrying, ✓ "
+        "says that all have completed, and 'past' that they went on, perhaps to another error or a cancellation. "
+        "MESSAGE is the commonest one; the others are counted below the list.",
         "TASK also names tasks that succeeded in a later attempt, "
         "which {requeue} leaves alone. A wide screen adds ATTEMPTS, which counts all failed attempts, and bars "
         "for those of the last hour (5 minutes each) and the last day (1 hour each).",

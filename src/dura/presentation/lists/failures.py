@@ -22,7 +22,10 @@ def _failed_tasks(group: FailureGroup, context: CellContext) -> Cell:
         return cell("✓", "green")
     if group.retrying and not group.tasks:
         return cell(f"↻ {at_least(compact(group.retrying), group.retrying_capped)}", "yellow")
-    number = at_least(compact(group.tasks), groups and groups.tasks_capped)
+    capped = groups and groups.tasks_capped
+    if not (group.tasks or group.asking or capped):
+        return cell("past", FAINT)
+    number = at_least(compact(group.tasks), capped)
     return cell(number, "bold red" if group.tasks else FAINT)
 
 

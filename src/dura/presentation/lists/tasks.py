@@ -68,7 +68,7 @@ def next_cell(task: TaskRow, context: CellContext) -> Cell:
         return cell("resume or undo?", "yellow")
     now = context.now
     if task.ending is not None:
-        return cell("undoing steps", "yellow")
+        return cell("stopping" if task.is_stopping else "undoing steps", "yellow")
     match awaited_by(task):
         case Awaited.NOTHING if task.state == State.COMPLETED and task.started_at and task.ended_at:
             return (

@@ -103,7 +103,8 @@ def _progress(detail: TaskDetail, now: datetime) -> Cell:
 def _next(detail: TaskDetail, now: datetime) -> Cell:
     task = detail.task
     if task.ending is not None:
-        return (*cell(undoing(task.ending), "yellow"), ("   ", ""), *_next_run(detail, now))
+        doing = "stopping, then undo steps, then cancelled" if task.is_stopping else undoing(task.ending)
+        return (*cell(doing, "yellow"), ("   ", ""), *_next_run(detail, now))
     return _next_run(detail, now)
 
 

@@ -58,10 +58,18 @@ IS_UNDO_STEP: Final = """
 """
 """Whether the task `t` has failed, and has called a step after its error, to undo another."""
 
+ASKS_BEFORE_UNDO: Final = f"""
+    (+t.state = 'sleeping' AND t.attempts > 1 AND (
+        SELECT 1 FROM waits u WHERE u.run_id = t.last_attempt_run AND u.step_name = '{UNDO_QUESTION}'
+        AND u.question IS NOT NULL) IS NOT NULL)
+"""  # noqa: S608 - a constant
+"""SQL for whether the task `t` is waiting to be told whether to resume or to undo its steps."""
+
 STEPS_DONE: Final = f"""(
     (SELECT COUNT(*) FROM checkpoints c WHERE c.task_id = t.task_id)
     - (SELECT COUNT(*) FROM checkpoints c WHERE c.task_id = t.task_id AND kind IS NOT NULL
-       AND ({has_kind(NOT_STEPS)} OR ({has_kind(FAILURES)} AND (t.state = 'failed' OR t.ending IS NOT NULL))))
+       AND ({has_kind(NOT_STEPS)}
+            OR ({has_kind(FAILURES)} AND (t.state = 'failed' OR t.ending IS NOT NULL OR {ASKS_BEFORE_UNDO}))))
 )"""  # noqa: S608 - constants
 """How many steps the task `t` has finished. As a difference, it reads only indexes, which is ten times as fast as reading the rows."""
 
@@ -87,13 +95,6 @@ _FAILED_STEP: Final = f"""
     (SELECT {sql_step("f.failure_reason")} FROM runs f
      WHERE f.run_id = t.last_attempt_run AND +f.state = 'failed')
 """  # noqa: S608 - constants
-
-ASKS_BEFORE_UNDO: Final = f"""
-    (+t.state = 'sleeping' AND t.attempts > 1 AND (
-        SELECT 1 FROM waits u WHERE u.run_id = t.last_attempt_run AND u.step_name = '{UNDO_QUESTION}'
-        AND u.question IS NOT NULL) IS NOT NULL)
-"""  # noqa: S608 - a constant
-"""SQL for whether the task `t` is waiting to be told whether to resume or to undo its steps."""
 
 _STEP: Final = f"""
     CASE WHEN t.state IN ('completed', 'cancelled') THEN NULL

@@ -143,6 +143,7 @@ def _task_row(
     steps = declared_steps(row["steps"])
     sleeps = row["state"] == row["run_state"] == State.SLEEPING
     runs = row["state"] == row["run_state"] == State.RUNNING
+    ending = _ending(row)
     return record(
         TaskRow,
         row,
@@ -156,7 +157,8 @@ def _task_row(
         steps_total=len(steps) if steps is not None else expected.get(row["name"]),
         steps_declared=steps is not None,
         error=_error_line(row["reason"]),
-        ending=_ending(row),
+        ending=ending,
+        is_stopping=runs and ending is not None and Ending.names_claim(row["ending"], row["claim_token"]),
         next_retry=retry if row["resumes_at"] is not None else None,
         failed_step=retry if row["resumes_at"] is None else None,
         is_renewed=runs and row["claimed_by"] in renewing and str(row["claim_expires_at"]) > tx.now,

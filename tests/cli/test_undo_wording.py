@@ -1,0 +1,70 @@
+"""The commands claim no more undoing than has happened."""
+
+from __future__ import annotations
+
+import pytest
+
+from dura import Context, Dura, GiveUp
+from dura.clock import system_clock
+from support.sandboxes import sandbox_on
+
+
+@pytest.fixture
+def sandbox(server):
+    with sandbox_on(server, system_clock()) as sandbox:
+        yield sandbox
+
+
+def test_a_cancelled_task_is_not_undoing_until_it_has_left_its_step(dura, sandbox):
+    app, seen = Dura("shop.db"), {}
+
+    def look(step):
+        store = app.engine.db_path
+        seen[step] = dura("task", store, task.task_id).out, dura("tasks", store).out
+
+    def pack():
+        app.engine.cancel_task(task_id=task.task_id)
+        look("pack")
+
+    @app.task
+    def order(ctx: Context):
+        ctx.step("charge", int)
+        ctx.on_failure("refund", look, "refund")
+        ctx.step("pack", pack)
+
+    task = order.spawn()
+    sandbox.drain()
+    assert task.status() == "cancelled"
+    assert all("stopping" in shown and "undoing " not in shown for shown in seen["pack"])
+    assert all("undoing " in shown and "stopping" not in shown for shown in seen["refund"])
+
+
+def test_a_requeue_does_not_call_a_step_undone_that_has_no_undo_step(dura, sandbox):
+    app = Dura("shop.db")
+
+    @app.task
+    def order(ctx: Context):
+        ctx.step("reserve", int)
+        ctx.step("charge", int)
+        ctx.on_failure("refund", int)
+        raise GiveUp("no carrier")
+
+    task = order.spawn()
+    sandbox.drain()
+    store = app.engine.db_path
+    assert "has run its undo steps, so it starts from scratch" in dura("requeue", store, task.task_id).out
+    assert "since the undo steps have run" in dura("audit", store).out
+
+
+def test_the_failed_step_of_a_task_that_asks_before_undo_does_not_count_as_done(dura, sandbox):
+    app = Dura("shop.db", ask_before_undo=True, attempts=1)
+
+    @app.task
+    def order(ctx: Context):
+        ctx.step("charge", int)
+        ctx.on_failure("refund", int)
+        ctx.step("pack", int, "no number")
+
+    task = order.spawn()
+    sandbox.drain()
+    assert "steps 1   waits for an answer" in dura("task", app.engine.db_path, task.task_id).out
