@@ -14,7 +14,7 @@ from datetime import timedelta
 
 import pytest
 
-from dura import DurableEngine, RetryStrategy
+from dura import DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.cli import main as dura
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
@@ -208,6 +208,19 @@ def test_a_dead_worker_counts_by_process_while_it_holds_runs(
     assert taken_over in news(look())
     clock.advance(600)
     assert taken_over not in news(look())
+
+
+def test_a_dead_worker_is_not_said_to_have_run_until_the_takeover(
+    engine: DurableEngine, clock: ManualClock, look: Look, dead: str
+) -> None:
+    engine.spawn_task(name="job", params=None)
+    claim(engine, worker_id=dead, timeout_secs=10)
+    clock.advance(50)
+    task = claim(engine, worker_id=ALIVE)
+    with pytest.raises(WorkflowSuspended):
+        engine.wait_for_event(run_id=task.run_id, task_id=task.task_id, step_name="paid", event_name="paid")
+    clock.advance(12)
+    assert f"worker {dead.rpartition(':')[0]} is gone: it lost job 12s ago" in lines(look())
 
 
 def test_a_dead_worker_without_another_leaves_its_runs_undone(

@@ -50,5 +50,5 @@ def _what(runs: list[LostRun], *, gone: bool) -> Cell:
     others = " and ".join(map(printable, sorted(successors)))
     return (
         ("is gone" if gone else "lost its lease", "yellow"),
-        (f": {others} took over {what}" if others else f": it ran {what}", ""),
+        (f": {others} took over {what}" if others else f": it {'lost' if gone else 'ran'} {what}", ""),
     )
