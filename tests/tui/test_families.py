@@ -12,6 +12,7 @@ import pytest
 
 from dura import Context, Dura, GiveUp, Question
 from dura.cli import main
+from dura.redaction import MARK
 from dura.testing import Sandbox
 from support.clocks import ManualClock
 from support.sandboxes import sandbox_on
@@ -160,6 +161,16 @@ async def test_the_dialog_can_let_the_children_go_on(store: Store, clock: Manual
         await says(pilot, "then it is cancelled")
     store.sandbox.drain()
     assert len(store.pages("sleeping")) == 2
+
+
+async def test_a_plan_names_a_descendant_and_hides_its_secrets(store: Store, clock: ManualClock) -> None:
+    parent = store.pages("sleeping")[0]
+    (done,), (left,) = rows(store.path, "SELECT task_id FROM tasks WHERE parent_id = ?", parent)
+    app.engine.cancel_task(done)
+    async with running(store.path, clock) as pilot:
+        await go_to(pilot, "4", parent)
+        await pilot.press("c")
+        await says(pilot, "The descendant picture", f"{MARK} {left[-8:]} will")
 
 
 async def test_each_of_several_questions_is_answered_on_its_line(store: Store, clock: ManualClock) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import Final, NamedTuple
@@ -34,7 +34,13 @@ class Sentence(NamedTuple):
 
 
 def sentences(
-    plans: Sequence[Plan], store: str, now: datetime, *, is_done: bool = False, names_task: bool = False
+    plans: Sequence[Plan],
+    store: str,
+    now: datetime,
+    *,
+    is_done: bool = False,
+    names_task: bool = False,
+    names: Mapping[str, str] | None = None,
 ) -> list[Sentence]:
     """What will happen to the tasks that an action names, and then to their descendants. Tasks with the same plan share a sentence.
 
@@ -44,7 +50,12 @@ def sentences(
         now: The store's time.
         is_done: Whether the action has been carried out.
         names_task: Whether a single task is named too, and not called "it".
+        names: By id, what the screens call the tasks. The others go by the names of their definitions.
     """
+
+    def called(task: TaskPlan) -> TaskPlan:
+        return replace(task, name=(names or {}).get(task.task_id, task.name))
+
     named = {plan.task.task_id: plan.task for plan in plans}
     family = {each.task_id: each for plan in plans for each in plan.family if each.task_id not in named}
     groups: dict[tuple[bool, str, Sentence], list[TaskPlan]] = {}
@@ -55,8 +66,9 @@ def sentences(
             groups.setdefault((task.task_id in named, task.name, phrase), []).append(task)
     found = []
     for (is_named, _, phrase), tasks in groups.items():
+        about = tasks if len(tasks) > 1 else [called(tasks[0])]
         subject = (
-            "It" if is_named and len(plans) == 1 and not names_task else _subject(tasks, is_named=is_named)
+            "It" if is_named and len(plans) == 1 and not names_task else _subject(about, is_named=is_named)
         )
         text = phrase.text
         if is_done and text.startswith(_CANCELLED):  # All else is yet to happen.
@@ -67,7 +79,9 @@ def sentences(
         for plan in plans
         if plan.obstacle
     ]
-    advice = [advice_for(task, store) for task in (named | family).values() if task.remedy is not None]
+    advice = [
+        advice_for(called(task), store) for task in (named | family).values() if task.remedy is not None
+    ]
     found += [Sentence(each, is_warning=True) for each in advice[:1]]
     if len(advice) > 1:
         found.append(

@@ -6,6 +6,7 @@ The plan stays above the bottom border while the fields scroll, and its warnings
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from math import inf
 from threading import Event, Thread
@@ -21,8 +22,10 @@ from dura.actions.tasks import PlannedRequest, Requeue
 from dura.checks import absolute
 from dura.errors import ActionRefused, EngineError
 from dura.presentation.cells import FAINT, Cell, cell
+from dura.presentation.naming import task_name
 from dura.presentation.plans import sentences
 from dura.presentation.printing import lines
+from dura.records import Want
 from dura.records.plans import Fate, Plan, TaskPlan
 from dura_tui import format as fmt
 from dura_tui.actions.operators import shortened
@@ -35,6 +38,8 @@ _NOTICE_SECONDS: Final = 0.5
 """A key that comes sooner after a warning has appeared was on its way before anybody could read it."""
 
 _PROGRESS_EVERY: Final = 200
+
+_MOST_NAMED: Final = 50
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +144,7 @@ class PlanDialog(TaskDialog):
         self, requests: Sequence[PlannedRequest], found: Sequence[Plan | ActionRefused | None]
     ) -> _Reading:
         plans = [each for each in found if isinstance(each, Plan)]
-        told = sentences(plans, absolute(self.store.path), self.store.now())
+        told = sentences(plans, absolute(self.store.path), self.store.now(), names=self._names(plans))
         warnings = [cell(f"! {each.text}", "yellow") for each in told if each.is_warning]
         return _Reading(
             plans={plan.task.task_id: plan for plan in plans},
@@ -147,6 +152,16 @@ class PlanDialog(TaskDialog):
             warnings=[*warnings, *_without_plan(requests, found)],
             others=[cell(each.text) for each in told if not (each.is_warning or self.shows_only_warnings)],
         )
+
+    def _names(self, plans: Sequence[Plan]) -> dict[str, str]:
+        """What the lists call the first tasks of the plans, by id. A plan is shown even if these cannot be read."""
+        tasks = [plan.task for plan in plans if len(plans) > 1 or plan.task.remedy is not None]
+        tasks += [each for plan in plans for each in plan.family]
+        if ids := tuple(each.task_id for each in tasks[:_MOST_NAMED]):
+            with suppress(EngineError, OSError), closing(self.store.open_source()) as source:
+                rows = source.snapshot(Want(chosen=ids, complete=True)).chosen
+                return {row.task_id: task_name(row, rows) for row in rows}
+        return {}
 
     def on_plan_dialog_progress(self, message: Progress) -> None:
         message.stop()

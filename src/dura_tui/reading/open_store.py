@@ -79,6 +79,8 @@ class OpenStore:
         """The last check."""
         self.late: list[ActionDone] = []
         """Outcomes of actions that ended while another store was shown. Their dialogs can only close when they are visible."""
+        self.open_source = open_source
+        """Opens the store for a read on another thread."""
         self._post = post
         self._clock = clock
         self.feed = Feed(open_source, self._read, refresh=settings.seconds, clock=self.now, first=first)
