@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from dura import Context, Dura, Step, process_task
+from dura import Context, Dura, Limit, Step, process_task
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
 from dura.presentation.lists.runs import APPROVALS, SLEEPING
 from dura.presentation.naming import task_name
+from dura.presentation.problems.verdict import problems
 from dura.presentation.table import CellContext
-from dura.presentation.task.detail import summary
+from dura.presentation.task.detail import summary, why_lines
 from dura.records import AuditQuery, FailureKey, Want
-from dura.redaction import Redaction
+from dura.redaction import MARK, Redaction
 from support import stores
 from tui.harness import ask, claim, rows_shown, running, says, until
 
@@ -125,3 +126,23 @@ def test_the_age_of_a_wait_is_not_that_of_its_task(app, path, engine, clock):
     with stores.plain(path) as connection:
         connection.execute("UPDATE waits SET asked_at = NULL")  # As 2.4.0 stores it.
     assert column(APPROVALS, "AGE", read(path, clock, approvals=1)) == ["≤45s"]
+
+
+def test_a_chain_names_its_tasks_only_on_the_screen_and_hides_secrets(app, path, engine, clock):
+    @app.task(limit=Limit("door"))
+    def login(ctx: Context, password):
+        ctx.wait_for_event("go")
+
+    holder = f"login {login.spawn('hunter2').task_id[-8:]}"
+    run_one(app, engine)
+    waiting = [login.options(key=f"user-{number}").spawn("hunter2").task_id for number in range(30)]
+    engine.claim_task(worker_id="other")
+    clock.advance(7200)
+    snapshot = read(path, clock, task_id=waiting[0], holdups=True)
+    assert "hunter2" not in repr(snapshot)
+    for named in (True, False):
+        chain = plain(why_lines(snapshot.task, clock(), "db", named=named)[0])
+        (problem,) = (each for each in problems(snapshot, clock(), named=named) if each.kind == "key_backlog")
+        assert chain.startswith(f"login {'user-0 ' * named}{waiting[0][-8:]} waits")
+        for said in (chain, problem.sentence):
+            assert (MARK in said, holder in said) == (named, not named)

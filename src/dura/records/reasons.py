@@ -116,6 +116,10 @@ class Reason:
     """True if the task has missed its deadline, and only waits to undo its steps."""
     undone_parent: str | None = None
     """If the task asks before undo, the id of its parent or a further ancestor that has undone its steps."""
+    idempotency_key: str | None = None
+    """The key under which the application knows the task."""
+    params: str | None = None
+    """The same as `TaskRow.params`."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -210,7 +210,7 @@ _VALUES: Final[dict[type, dict[str, Hide]]] = {
     Passage: {"value": _json},
     PausedQueue: {"reason": _text},
     PoolRow: {"serving_error": _text},
-    Reason: {"note": _text},
+    Reason: {"note": _text, "params": _json},
     RegisteredTask: {"form": lambda rules, _, form: hide_in_form(rules, form), "about": _text},
     ResultForm: {"form": lambda rules, _, form: hide_in_form(rules, form)},
     StackFrame: {"code": _text},

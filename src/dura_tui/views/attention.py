@@ -66,7 +66,7 @@ class ProblemTable(TitledTable[Problem]):
 
     def show_problems(self, snapshot: Snapshot, now: datetime, width: int, *, has_headline: bool) -> None:
         """Judge a snapshot, and show its problems in a table of this width."""
-        found = as_shown(problems(snapshot, now, watched=True))
+        found = as_shown(problems(snapshot, now, watched=True, named=True))
         labels = told_apart({each.label for each in found}, max(width // 4, 8))
         column = max(map(cell_len, labels.values()), default=0) + _AFTER_LABEL
         if self.key is not None and all(each.key != self.key for each in found):

@@ -259,7 +259,7 @@ class DetailView(View):
         self._last = detail
         for line, cells in zip(self._summary, summary(detail, now), strict=True):
             line.put(to_text(((" ", ""), *cells)))
-        found = facts(detail, now)
+        found = facts(detail, now, named=True)
         self.table.show_rows(
             [Row(fact.key, fact.cells, fact, is_heading=fact.is_heading) for fact in found], now
         )
@@ -285,7 +285,7 @@ class DetailView(View):
             self.table.move_to(key)
 
     def _draw_why(self, detail: TaskDetail, now: datetime) -> None:
-        sentence, *rest = why_lines(detail, now, dura_app(self).operator.path) or [EMPTY]
+        sentence, *rest = why_lines(detail, now, dura_app(self).operator.path, named=True) or [EMPTY]
         wrapped = wrap(sentence, max(self.size.width - 2, 20))
         # The end of a chain matters more than its middle.
         shown = wrapped if len(wrapped) <= _WHY_LINES else [wrapped[0], cell("…"), *wrapped[2 - _WHY_LINES :]]

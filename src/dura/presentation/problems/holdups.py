@@ -131,7 +131,7 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
     if end.cause is Cause.CRASHES:
         others = f", as {'has' if tasks == 2 else 'have'} {plural(tasks - 1, 'other')}" if tasks > 1 else ""
         sentence = f"has lost its worker {end.count} times{others}: {'one of them' if others else 'it'} may be what kills them"
-        return Severity.CRITICAL, plain(why.who(end)), sentence, "leases", ""
+        return Severity.CRITICAL, plain(why.who(*why.unnamed([end]))), sentence, "leases", ""
     if end.cause is Cause.LEASE_EXPIRED:
         others = f", as did {plural(tasks - 1, 'other task')}" if tasks > 1 else ""
         sentence = (
@@ -247,7 +247,7 @@ def _line(holdup: Holdup, now: datetime) -> Problem:
         key=f"key {first.subject}",
         label=f"{bound(count, capped=holdup.capped)} {'task' if count == 1 else 'tasks'}",
         sentence=f"{'waits' if count == 1 else 'wait'} for key {printable(first.subject)}, "
-        f"the oldest {ago(holdup.waiting_since, now)}: {plain(why.sentence(holdup.chain[1:] or holdup.chain, now))}",
+        f"the oldest {ago(holdup.waiting_since, now)}: {plain(why.named_sentence(holdup.chain[1:] or holdup.chain, now))}",
         view="sleeping",
         filter=field_filter("name", first.name),
         task_id=end.task_id,
@@ -319,7 +319,7 @@ def _backlog(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Iterator[Prob
         key=f"queue {queue.queue}",
         label=printable(queue.queue),
         sentence=f"{how}: {waiting}{more}"
-        + (f"; {plain(why.sentence(holdup.chain[1:], now))}" if is_slow else ""),
+        + (f"; {plain(why.named_sentence(holdup.chain[1:], now))}" if is_slow else ""),
         view="queues",
         filter=text_filter(queue.queue),
         tasks=queue.ready,

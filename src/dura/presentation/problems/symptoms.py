@@ -231,7 +231,7 @@ def _line(symptom: Symptom, snapshot: Snapshot, now: datetime) -> Problem:
         sentence, advice = f"{sentence}; {_times(cause)}", _SLOWER_ADVICE
         facts["actions"] = ()
     elif not why.is_plain(chain[1:]) or (chain[1:] and symptom.kind == "stuck"):
-        sentence += f"; {plain(why.sentence(chain[1:], now))}"
+        sentence += f"; {plain(why.named_sentence(chain[1:], now))}"
     return _warning(symptom, sentence, advice=advice, **facts)
 
 

@@ -39,6 +39,7 @@ from dura.presentation.problems.symptoms import MANY_RETRIES, with_symptoms
 from dura.presentation.problems.takeovers import takeovers
 from dura.presentation.problems.write_problems import write_problems
 from dura.presentation.task.steps import retry_wait
+from dura.presentation.task.why import unnamed
 from dura.presentation.text import ago, worker_process
 from dura.records import Cause, Snapshot, Want
 from dura.records.pools import BLOCKED_SECONDS, living
@@ -81,7 +82,7 @@ def with_verdict(want: Want) -> Want:
 
 
 def problems(
-    snapshot: Snapshot, now: datetime, *, merged: bool = True, watched: bool = False
+    snapshot: Snapshot, now: datetime, *, merged: bool = True, watched: bool = False, named: bool = False
 ) -> list[Problem]:
     """What an operator should know, the worst first. Notices are no alarm.
 
@@ -93,6 +94,7 @@ def problems(
         watched: Whether a person watches the verdict as it changes, and so can extend a lease in time. An expiring
             lease is then a warning. Otherwise it is a notice, which changes no exit code and pages nobody.
             That person is also reminded of failures from before the last day.
+        named: Whether chains call tasks by their keys and parameters too. Checks, metrics and alerts must not hold those.
     """
     if snapshot.moved is not None:
         # Nothing else can be helped here.
@@ -108,6 +110,9 @@ def problems(
             )
         ]
     snapshot = without_replaced(snapshot)
+    if not named:
+        holdups = tuple(replace(each, chain=unnamed(each.chain)) for each in snapshot.holdups)
+        snapshot = replace(snapshot, holdups=holdups)
     found = [
         *holdup_problems(snapshot, now),
         *expectation_problems(snapshot, now),

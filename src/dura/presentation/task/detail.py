@@ -248,10 +248,11 @@ def _at_it_since(detail: TaskDetail) -> datetime | None:
 # --- the facts -------------------------------------------------------------------------------------------------------
 
 
-def facts(detail: TaskDetail, now: datetime, *, with_values: bool = True) -> list[Fact]:
+def facts(detail: TaskDetail, now: datetime, *, with_values: bool = True, named: bool = False) -> list[Fact]:
     """Steps in order (done, waiting, ahead) with their calls, undo steps, actions, the family, runs with the newest first, data.
 
-    Without `with_values`, the data lack the parameters, the result and the metadata.
+    Without `with_values`, the data lack the parameters, the result and the metadata. With `named`, other tasks
+    are called by their keys and parameters too.
     """
     data = list(_data(detail, with_values))
     lines = list(_steps_with_calls(detail, now))
@@ -261,7 +262,7 @@ def facts(detail: TaskDetail, now: datetime, *, with_values: bool = True) -> lis
     if undo_steps := [fact for fact in lines if fact.step in detail.undo_steps]:
         steps += [section("UNDO STEPS"), *undo_steps]
     return [
-        *_end_of_chain(detail),
+        *_end_of_chain(detail, named),
         section("STEPS"),
         *with_actions(steps, detail, now),
         *discrepancy_facts(detail, now),
@@ -318,7 +319,7 @@ def _unfinished(name: str, failed: Sequence[FailedCall]) -> Fact:
     )
 
 
-def why_lines(detail: TaskDetail, now: datetime, path: str) -> list[Cell]:
+def why_lines(detail: TaskDetail, now: datetime, path: str, *, named: bool = False) -> list[Cell]:
     """Return the lines that explain a task: its chain, the line of code at the chain's end, and advice.
 
     If the chain adds nothing to the summary, only the advice of the task's failure is returned, if it has
@@ -332,7 +333,7 @@ def why_lines(detail: TaskDetail, now: datetime, path: str) -> list[Cell]:
         advice = failure_advice(detail)
         return [cell(f"→ {advice}", FAINT)] if advice else []
     end = detail.why[-1]
-    lines = [why.sentence(detail.why, now)]
+    lines = [(why.named_sentence if named else why.sentence)(detail.why, now)]
     if end.stack:
         lines.append((("  at ", FAINT), *why.where(end.stack)))
     if advice := why.task_advice(detail, path):
@@ -340,9 +341,10 @@ def why_lines(detail: TaskDetail, now: datetime, path: str) -> list[Cell]:
     return lines
 
 
-def _end_of_chain(detail: TaskDetail) -> Iterator[Fact]:
+def _end_of_chain(detail: TaskDetail, named: bool) -> Iterator[Fact]:
     """The line that leads to the last task of the chain; in a circle, to the next one."""
-    others = [each for each in detail.why if each.task_id != detail.task.task_id]
+    chain = detail.why if named else why.unnamed(detail.why)
+    others = [each for each in chain if each.task_id != detail.task.task_id]
     if others:
         end = others[0] if detail.why[-1].task_id == detail.task.task_id else others[-1]
         yield Fact(

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.naming import task_name
 from dura.presentation.task import pacing
 from dura.presentation.task.steps import givable_steps, named_step
 from dura.presentation.text import ago, attempt_of, countdown, worker_process
@@ -64,7 +66,17 @@ _ACTIONS: Final = {
 }
 
 
+def unnamed(chain: Sequence[Reason]) -> tuple[Reason, ...]:
+    """The chain without the keys and parameters of its tasks, for texts that scripts read or that leave the screen."""
+    return tuple(replace(each, idempotency_key=None, params=None) for each in chain)
+
+
 def sentence(chain: Sequence[Reason], now: datetime) -> Cell:
+    """`named_sentence` without keys and parameters, as commands print it."""
+    return named_sentence(unnamed(chain), now)
+
+
+def named_sentence(chain: Sequence[Reason], now: datetime) -> Cell:
     """For example `order 17 waits for key deploy:prod, held by release 9, which has been in step upload for 2h (usually 3s)`."""
     if not chain:
         return EMPTY
@@ -102,7 +114,7 @@ def asks_before_undo(reason: Reason) -> bool:
 def who(reason: Reason) -> Cell:
     """The task that a reason is about."""
     return (
-        (printable(reason.name), "bold"),
+        (task_name(reason), "bold"),
         (f" {short_id(reason.task_id)}" if reason.task_id else "", FAINT),
     )
 

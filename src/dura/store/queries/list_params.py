@@ -7,15 +7,16 @@ import time
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
+from itertools import islice
 from typing import Final, TypeVar
 
-from dura.records import AuditRow, SeenTask, Waiter
+from dura.records import AuditRow, Reason, SeenTask, Waiter
 from dura.store.core.connection import Row
 from dura.store.queries.families import LONGEST_PARAMS
 from dura.store.queries.read_transaction import OutOfTimeError, ReadTransaction, name_of
 from dura.stored_json.jsontext import parts
 
-_About = TypeVar("_About", AuditRow, SeenTask, Waiter)
+_About = TypeVar("_About", AuditRow, Reason, SeenTask, Waiter)
 
 _LONGEST_READ: Final = 2_000_000
 """Parameters of up to this many characters are read whole, to find the short values behind long ones."""
@@ -63,8 +64,17 @@ class ParamsCache:
             if each.task_id in tasks:
                 row, text = tasks[each.task_id]
                 key = None if row["idempotency_key"] is None else str(row["idempotency_key"])
-                found[place] = replace(each, name=name_of(row["task_name"]), idempotency_key=key, params=text)
+                # A reason without a name is about all tasks of its queue.
+                name = each.name if isinstance(each, Reason) else name_of(row["task_name"])
+                found[place] = replace(each, name=name, idempotency_key=key, params=text)
         return tuple(found)
+
+    def named_groups(
+        self, tx: ReadTransaction, groups: Sequence[Sequence[_About]]
+    ) -> list[tuple[_About, ...]]:
+        """Return `named` for each group, with the statements of one call."""
+        found = iter(self.named(tx, [each for group in groups for each in group]))
+        return [tuple(islice(found, len(group))) for group in groups]
 
     def _read(self, tx: ReadTransaction, runs: dict[int, tuple[str, str]]) -> None:
         deadline = time.monotonic() + _SECONDS_FOR_LONG

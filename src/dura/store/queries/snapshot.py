@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Concatenate, ParamSpec
 
-from dura.records import Snapshot, StoreFile, Want
+from dura.records import Holdup, Snapshot, StoreFile, Want
 from dura.states import LIVE
 from dura.store.queries.conditions import known_words
 from dura.store.queries.discrepancies import tasks_with_discrepancies, tasks_with_other_arguments
@@ -120,7 +120,7 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, caches: Caches
     else:
         read("oldest_due", oldest_due)
     if want.holdups:
-        read("holdups", holdups, _surroundings(parts))
+        read("holdups", _named_holdups, _surroundings(parts), caches)
         read("failing_jobs", failing_jobs)
         read("failing_processes", failing_processes, parts["pools"], parts["workers"])
         read("mixed_code", caches.code.mixed, parts["pools"])
@@ -169,7 +169,7 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, caches: Caches
     if has_chain:
         with tx.part("task"):
             chain = why(tx, parts["task"].task.task_id, _surroundings(parts))
-            parts["task"] = replace(parts["task"], why=chain)
+            parts["task"] = replace(parts["task"], why=caches.params.named(tx, chain))
     if want.namespaces:
         read("namespaces", namespaces)
     if want.namespace is not None and want.state_key is None:
@@ -215,3 +215,9 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, caches: Caches
 
 def _surroundings(parts: dict[str, Any]) -> Surroundings:
     return Surroundings(*(parts[name] for name in Surroundings._fields))
+
+
+def _named_holdups(tx: ReadTransaction, around: Surroundings, caches: Caches) -> tuple[Holdup, ...]:
+    found = holdups(tx, around)
+    chains = caches.params.named_groups(tx, [each.chain for each in found])
+    return tuple(replace(each, chain=chain) for each, chain in zip(found, chains, strict=True))
