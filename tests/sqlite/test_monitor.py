@@ -35,10 +35,10 @@ from support.stores import Address, plain
 from tui.harness import fill
 from tui.test_queues import found
 
-STATEMENTS, OF_LARGER_VIEWS = 40, {"overview": 216, "leases": 51}
+STATEMENTS, OF_LARGER_VIEWS = 40, {"overview": 216, "leases": 52}
 """That a look at a view may ask; the overview counts two outcomes in each of sixty buckets of time, and judges
 three minutes of a store in which no pool records. Leases also finds out which steps hang, which leases are renewed,
-and which workers are still in a run that they have lost."""
+which workers are still in a run that they have lost, and what their tasks are called."""
 
 # Fixtures of the shared tests.
 look = test_verdict.look

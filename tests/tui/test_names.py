@@ -8,6 +8,7 @@ from dura import Context, Dura, Limit, Step, process_task
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
 from dura.presentation.lists.runs import APPROVALS, SLEEPING
+from dura.presentation.lists.workers import lease_cells, lost_cells
 from dura.presentation.naming import task_name
 from dura.presentation.problems.verdict import problems
 from dura.presentation.table import CellContext
@@ -146,3 +147,17 @@ def test_a_chain_names_its_tasks_only_on_the_screen_and_hides_secrets(app, path,
         assert chain.startswith(f"login {'user-0 ' * named}{waiting[0][-8:]} waits")
         for said in (chain, problem.sentence):
             assert (MARK in said, holder in said) == (named, not named)
+
+
+def test_held_and_lost_runs_are_named_without_secrets(path, engine, clock):
+    engine.spawn_task(name="login", params={"password": "hunter2"})
+    claim(engine, worker_id="first", timeout_secs=10)
+    clock.advance(60)
+    claim(engine, worker_id="second")
+    snapshot = read(path, clock, workers=True, leases=1)
+    first, second = sorted(snapshot.workers, key=lambda each: each.worker_id)
+    context, name = CellContext(snapshot, clock()), task_name(snapshot.leases[0])
+    assert MARK in name
+    assert "hunter2" not in repr(snapshot)
+    for row in (lost_cells(first.lost[0], context), lease_cells(second.holding[0], context)):
+        assert name in "".join(map(plain, row))

@@ -436,7 +436,7 @@ class Lease:
     in_progress: tuple[StepInProgress, ...] = ()
     """The steps that are executing now."""
     params: str | None = None
-    """The same as `TaskRow.params`. It is None in the leases of a `WorkerRow`."""
+    """The same as `TaskRow.params`. In a `WorkerRow`, it is read only if the workers were asked for."""
     round: int = 1
     """The task's current round, from 1."""
     excused: int = 0
@@ -522,6 +522,10 @@ class LostRun:
     name: str
     """The task's name."""
     loss: Loss
+    idempotency_key: str | None = None
+    """The key under which the application knows the task."""
+    params: str | None = None
+    """The same as `TaskRow.params`. This and the key are read only for the first five runs of a worker."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -110,7 +110,7 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
             return ""
         now = self.snapshot.taken_at
         if isinstance(record, LostRun):
-            return printable(f"{record.name}  {short_id(record.task_id)}  lost by {who_lost(record.loss)}")
+            return printable(f"{label(record)}  lost by {who_lost(record.loss)}")
         if isinstance(record, Lease):
             step = plain(in_progress(record.in_progress, now))
             return printable(f"{label(record)}{step and f'  in {step}'}")

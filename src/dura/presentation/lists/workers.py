@@ -144,7 +144,7 @@ def lost_cells(run: LostRun, context: CellContext) -> tuple[Cell, ...]:
     """A run that the worker has lost, in the columns of `WORKERS`."""
     then = f" → {printable(successor(run.loss))}" if run.loss.taken_over_by else ""
     shown: dict[str, Cell] = {
-        "WORKER": (("  ✗ ", "yellow"), (printable(run.name), ""), (then, FAINT)),
+        "WORKER": (("  ✗ ", "yellow"), (task_name(run), ""), (then, FAINT)),
         "SINCE": cell(ago(run.loss.at, context.now)),
     }
     return tuple(shown.get(column.label, EMPTY) for column in WORKERS.columns)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, Concatenate, ParamSpec
+from typing import Any, Concatenate, Final, ParamSpec
 
-from dura.records import Holdup, Snapshot, StoreFile, Want
+from dura.records import Holdup, Snapshot, StoreFile, Want, WorkerRow
 from dura.states import LIVE
 from dura.store.queries.conditions import known_words
 from dura.store.queries.discrepancies import tasks_with_discrepancies, tasks_with_other_arguments
@@ -43,6 +43,9 @@ from dura.store.queries.why.ready import Surroundings
 from dura.store.queries.workers import workers
 
 P = ParamSpec("P")
+
+_NAMED_LOST: Final = 5
+"""How many of the runs that a worker has lost get their keys and parameters."""
 
 
 def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, caches: Caches) -> Snapshot:
@@ -109,6 +112,8 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, caches: Caches
         read("failed_tasks", failed_tasks, want.failed_tasks)
     if want.workers or want.queues or reasons:
         read("workers", workers)
+    if want.workers:
+        read("workers", _named_workers, parts["workers"], caches)
     if want.pools or want.workers or want.queues or want.symptoms or reasons:
         read("pools", pools)
     if want.registered:
@@ -221,3 +226,14 @@ def _named_holdups(tx: ReadTransaction, around: Surroundings, caches: Caches) ->
     found = holdups(tx, around)
     chains = caches.params.named_groups(tx, [each.chain for each in found])
     return tuple(replace(each, chain=chain) for each, chain in zip(found, chains, strict=True))
+
+
+def _named_workers(
+    tx: ReadTransaction, found: tuple[WorkerRow, ...], caches: Caches
+) -> tuple[WorkerRow, ...]:
+    held = caches.params.named_groups(tx, [each.holding for each in found])
+    lost = caches.params.named_groups(tx, [each.lost[:_NAMED_LOST] for each in found])
+    return tuple(
+        replace(each, holding=holding, lost=first + each.lost[_NAMED_LOST:])
+        for each, holding, first in zip(found, held, lost, strict=True)
+    )
