@@ -12,7 +12,7 @@ from dura.presentation.lists.workers import lease_cells, lost_cells
 from dura.presentation.naming import task_name
 from dura.presentation.problems.verdict import problems
 from dura.presentation.table import CellContext
-from dura.presentation.task.detail import summary, why_lines
+from dura.presentation.task.detail import facts, summary, why_lines
 from dura.records import AuditQuery, FailureKey, Want
 from dura.redaction import MARK, Redaction
 from support import stores
@@ -161,3 +161,25 @@ def test_held_and_lost_runs_are_named_without_secrets(path, engine, clock):
     assert "hunter2" not in repr(snapshot)
     for row in (lost_cells(first.lost[0], context), lease_cells(second.holding[0], context)):
         assert name in "".join(map(plain, row))
+
+
+def test_relatives_are_named_as_in_the_lists(app, path, engine, clock):
+    @app.task
+    def page(ctx: Context, title):
+        pass
+
+    @app.task
+    def book(ctx: Context):
+        ctx.map("pages", page, ["intro", "outro"])
+
+    def relatives(task_id):
+        found = facts(read(path, clock, task_id=task_id).task, clock(), named=True)
+        return {each.relative.task_id: plain(each.cells[1]).split()[:2] for each in found if each.relative}
+
+    parent = book.options(key="book-7").spawn().task_id
+    run_one(app, engine)
+    children = relatives(parent)
+    assert sorted(title for title, _ in children.values()) == ["intro", "outro"]
+    for child, (_, shown_id) in children.items():
+        assert shown_id == child[-8:]
+        assert relatives(child) == {parent: ["book-7", parent[-8:]]}

@@ -18,7 +18,7 @@ from dura.presentation.task.attempts import attempt_facts, fails_at_expiry, has_
 from dura.presentation.task.discrepancies import discrepancy_facts
 from dura.presentation.task.error import failure_advice, leading_call, step_under_way
 from dura.presentation.task.fact import Fact, section, step_key
-from dura.presentation.task.family import about, branches, whose
+from dura.presentation.task.family import about, branches, identity, whose
 from dura.presentation.task.periods import periods
 from dura.presentation.task.steps import (
     abandonment,
@@ -266,7 +266,7 @@ def facts(detail: TaskDetail, now: datetime, *, with_values: bool = True, named:
         section("STEPS"),
         *with_actions(steps, detail, now),
         *discrepancy_facts(detail, now),
-        *_relatives(detail, now),
+        *_relatives(detail, now, named),
         *attempt_facts(detail, now),
         *([section("DATA"), *data] if data else ()),
     ]
@@ -430,20 +430,25 @@ def _wait(wait: Waiter, now: datetime) -> Fact:
     return Fact(key, shown, title, told, question=question)
 
 
-def _relatives(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
+def _relatives(detail: TaskDetail, now: datetime, named: bool) -> Iterator[Fact]:
     parent, family = detail.parent, detail.family
     if (reported := detail.reported) is not None and (parent is None or parent.task_id != reported.task_id):
         yield section("NOTICE OF")
         error = reported.error if reported.state == State.FAILED else None
-        yield _relative(reported, "", cell(printable(error or reported.state), "red" if error else ""), now)
+        end = cell(printable(error or reported.state), "red" if error else "")
+        yield _relative(reported, "", identity(reported, (), named=named) + end, now)
     if parent is not None:
         yield section("PARENT")
         waits = f", waits for {what_remains(parent.remaining)}" if parent.remaining else ""
-        yield _relative(parent, "", cell(printable(f"{parent.state}{waits}")), now)
+        yield _relative(
+            parent, "", identity(parent, (), named=named) + cell(printable(f"{parent.state}{waits}")), now
+        )
     if family is not None:
         yield section("CHILDREN")
         for branch, member in zip(branches(family.tree), family.tree, strict=True):
-            yield _relative(member.task, branch, about(member, family.tree), now)
+            yield _relative(
+                member.task, branch, identity(member.task, family.tree, named=named) + about(member), now
+            )
         if (more := family.children - sum(member.depth == 1 for member in family.tree)) > 0:
             task_id = detail.task.task_id
             how = cell(f"the filter parent:{short_id(task_id)} lists all", FAINT)
@@ -459,7 +464,7 @@ def _relative(task: TaskRow, branch: str, what: Cell, now: datetime) -> Fact:
     )
     shown = (
         ((f"  {branch}", FAINT), glyph, (printable(task.name), "")),
-        ((f"{short_id(task.task_id)} ", FAINT), *what),
+        what,
         EMPTY,
         cell(lasted),
         cell(at(task.ended_at or task.started_at, now), FAINT),

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from dura.presentation import cells
-from dura.presentation.cells import EMPTY, FAINT, Cell, cell
-from dura.presentation.naming import with_id
+from dura.presentation.cells import EMPTY, FAINT, Cell, cell, plain
+from dura.presentation.naming import task_cell, with_id
 from dura.presentation.parameters import Differences
 from dura.presentation.text import at_least, children, what_remains
 from dura.records import Descendant, Family, TaskDetail, TaskRow
@@ -57,14 +57,22 @@ def branches(tree: Sequence[Descendant]) -> Iterator[str]:
         trunk += "│ " if following == member.depth else "  "
 
 
-def about(member: Descendant, tree: Sequence[Descendant] = ()) -> Cell:
-    """What tells a child from the others of its name in the tree: parameters, then why it has failed, or its own children."""
-    task = member.task
+def identity(task: TaskRow, tree: Sequence[Descendant], *, named: bool) -> Cell:
+    """What follows a relative's name: if `named`, its key and parameters as in the lists, and then its id."""
+    shown_id = cell(f"{short_id(task.task_id)} ", FAINT)
     differences = Differences(each.task for each in tree if each.task.name == task.name)
-    params = differences.cell(task, labelled=True)
-    params += cell("  ") if params else EMPTY
+    if named:
+        rest = plain(task_cell(task, differences)[1:]).strip()
+        return (*cell(f"{rest} "), *shown_id) if rest else shown_id
+    params = differences.cell(task, labelled=True) if tree else EMPTY
+    return (*shown_id, *params, *cell("  ")) if params else shown_id
+
+
+def about(member: Descendant) -> Cell:
+    """Why a child has failed, what it waits for, or its own children."""
+    task = member.task
     if task.state == State.FAILED:
-        return (*params, (printable(task.error or ""), "red"))
+        return cell(printable(task.error or ""), "red")
     if task.remaining is not None:
-        return (*params, (f"waits for {what_remains(task.remaining)}", "magenta"))
-    return (*params, (children(member.children) if member.children else "", FAINT))
+        return cell(f"waits for {what_remains(task.remaining)}", "magenta")
+    return cell(children(member.children) if member.children else "", FAINT)
