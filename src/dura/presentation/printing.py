@@ -98,7 +98,7 @@ class Page:
 
     def table(self, table: Table[Any], snapshot: Snapshot) -> None:
         """Print a list."""
-        context = CellContext(snapshot, full_ids=self.piped)
+        context = CellContext(snapshot, full_ids=self.piped, is_printed=True)
         rows = [list(table.cells(record, context)) for record in table.records(snapshot)]
         needed = [
             max((cell_len(plain(row[place])) for row in rows), default=0)

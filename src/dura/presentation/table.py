@@ -22,11 +22,20 @@ Record = TypeVar("Record")
 class CellContext:
     """What cells need besides their record."""
 
-    def __init__(self, snapshot: Snapshot, now: datetime | None = None, *, full_ids: bool = False) -> None:
+    def __init__(
+        self,
+        snapshot: Snapshot,
+        now: datetime | None = None,
+        *,
+        full_ids: bool = False,
+        is_printed: bool = False,
+    ) -> None:
         """`now` is by default when the snapshot was taken; ids are cut to their last eight characters unless `full_ids`."""
         self.snapshot = snapshot
         self.now = now or snapshot.taken_at
         self.full_ids = full_ids
+        self.is_printed = is_printed or full_ids
+        """Whether the reader has no cursor, and so needs a task's id for the next command."""
 
     def id(self, identifier: str) -> str:
         """An id as it is shown here."""

@@ -46,7 +46,7 @@ def _event(line: EventLine, context: CellContext) -> Cell:
 
 
 def _waiter(waiter: Waiter, context: CellContext) -> Cell:
-    if not context.full_ids:
+    if not context.is_printed:
         return with_id(waiter)
     return ((printable(waiter.name), ""), (f" {context.id(waiter.task_id)}", FAINT))
 
