@@ -185,6 +185,8 @@ def of_hint(name: str, hint: Any) -> st.SearchStrategy[Any]:
         [inner] = [each for each in get_args(hint) if each is not types.NoneType]
         return st.none() | of_hint(name, inner)
     if get_origin(hint) is tuple:
+        if ... not in get_args(hint):
+            return st.tuples(*(of_hint("", each) for each in get_args(hint)))
         item = get_args(hint)[0]
         if name == "where":
             return st.just(())

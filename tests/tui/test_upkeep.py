@@ -153,8 +153,9 @@ async def test_on_a_low_terminal_a_dialog_begins_with_what_it_is_about_and_keeps
             about = "feeds/cursor"
         monitor(pilot).main.action_act("cancel" if name == "many" else name)
         await until(pilot, lambda: len(pilot.app.screen_stack) == 2)
-        await says(pilot, about, "esc back")
-        assert "╰" in next(line for line in text(pilot).splitlines() if "esc back" in line)
+        back = "esc keep" if name in ("cancel", "many") else "esc back"
+        await says(pilot, about, back)
+        assert "╰" in next(line for line in text(pilot).splitlines() if back in line)
 
 
 def test_a_cleanup_is_stopped_between_two_transactions_and_says_what_is_left(
