@@ -33,7 +33,7 @@ def test_a_task_that_could_be_spawned_can_fail_with_any_error(engine: DurableEng
 def test_a_step_is_refused_before_it_runs_and_earlier_ones_are_undone(
     engine: DurableEngine, name: str
 ) -> None:
-    app, done = Dura(engine.db_path), list[str]()
+    app, done = Dura(engine.db_path, attempts=1), list[str]()
     app.use(engine)
 
     @app.task(attempts=1)
@@ -42,7 +42,7 @@ def test_a_step_is_refused_before_it_runs_and_earlier_ones_are_undone(
         ctx.on_failure(name, done.append, "undo")
         ctx.step(f"{name}!", done.append, "step")
 
-    with app.workers(1), pytest.raises(TaskFailed, match="PostgreSQL"):
+    with app.workers(1), pytest.raises(TaskFailed, match=r"before it came to the on_failure.*PostgreSQL"):
         order.spawn().result(60)
     with pytest.raises(NotStorable):
         engine.checkpoint(
