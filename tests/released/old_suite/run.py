@@ -67,7 +67,7 @@ EDITS = {
 """Replacements in the release's tests. Without them, a few private names in shared helpers would cost most tests."""
 
 _STEP_NAMES = {"Tracing(tracer_provider=": "Tracing(use_step_names=True, tracer_provider="}
-OPTIONS = {"d281aee7": _STEP_NAMES, "3d700cba": _STEP_NAMES}
+OPTIONS = dict.fromkeys(("d281aee7", "3d700cba", "d42fff8"), _STEP_NAMES)
 """Replacements that set the options with which the programs of a release keep its behaviour."""
 
 
