@@ -94,8 +94,19 @@ def factory(loop, coroutine, **options):
     return asyncio.Task(coroutine, loop=loop, **options)
 
 
+EARLIER_THREADS = set()
+
+
+@pytest.fixture(autouse=True)
+def note_earlier_threads():
+    """The pool of an earlier test may still be ending."""
+    EARLIER_THREADS.update(threading.enumerate())
+    yield
+    EARLIER_THREADS.clear()
+
+
 def has_pool():
-    return any(each.name == "dura-workers" for each in threading.enumerate())
+    return any(each.name == "dura-workers" for each in set(threading.enumerate()) - EARLIER_THREADS)
 
 
 async def until(condition):
