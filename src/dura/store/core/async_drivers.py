@@ -6,10 +6,8 @@ Other coroutines run on the same thread meanwhile, so the caller must hold no lo
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
-
-from sqlalchemy.util import await_only
 
 from dura.store.core.frameworks import driver_connection, sqlalchemy_connection
 
@@ -18,14 +16,14 @@ R = TypeVar("R")
 
 def off_loop(function: Callable[[], R]) -> R:
     """Call a blocking function on another thread."""
-    return await_only(asyncio.to_thread(function))
+    return _wait(asyncio.to_thread(function))
 
 
 def on_aiosqlite(given: object, function: Callable[[Any], R]) -> R:
     """Do what `call_on_its_thread` does, for a `Session` or `Connection` on aiosqlite."""
     connection = sqlalchemy_connection(given)
     try:
-        return await_only(call_on_its_thread(driver_connection(connection), function))
+        return _wait(call_on_its_thread(driver_connection(connection), function))
     except asyncio.CancelledError:
         # The function goes on, and nobody learns its result. SQLAlchemy treats its own statements alike.
         connection.invalidate()
@@ -37,3 +35,9 @@ async def call_on_its_thread(driver: Any, function: Callable[[Any], R]) -> R:
     # aiosqlite logs what it is given, and the `repr` of a `partial` would show values.
     result: R = await driver._execute(lambda: function(driver._conn))  # noqa: SLF001
     return result
+
+
+def _wait(awaitable: Awaitable[R]) -> R:
+    from sqlalchemy.util import await_only  # SQLAlchemy is optional.
+
+    return await_only(awaitable)
