@@ -201,6 +201,8 @@ def test_failures_are_counted_by_error(store: Store) -> None:
             count = int(failed.lstrip("↻ ≥"))
             assert error not in tasks
             assert count <= retrying[error] if "≥" in failed else count == retrying[error]
+        elif failed == "past":
+            assert error not in {*tasks, *retrying}
         else:
             assert store.agrees(failed, tasks.get(error, 0)), error
         assert store.agrees(tried, attempts[error]), error

@@ -412,7 +412,7 @@ def failures(store: Store) -> Lines:
     )
     oldest = store.one("SELECT min(failed_at) FROM runs WHERE state = 'failed'")
     read = f"SELECT * FROM ({FAILED}) ORDER BY failed_at DESC LIMIT 500"
-    seen = {error for (error,) in store.all(f"SELECT error FROM ({read})")}
+    seen = dict(store.all(f"SELECT error, count(*) FROM ({read}) GROUP BY error"))
     first, of_first, tried, _, whose = groups[0]
     retried = store.one(
         f"""
@@ -427,7 +427,8 @@ def failures(store: Store) -> Lines:
             f"{failed} by error {plural(attempts, 'failed attempt')}, back to {store.ago(oldest)} ago"
         ],
         "LiveTable": [
-            f"{compact(tasks)} {compact(attempts)} {error} {names} {store.ago(at)} "
+            f"{'past' if not tasks and seen.get(error) == attempts else compact(tasks)} "
+            f"{compact(attempts)} {error} {names} {store.ago(at)} "
             f"{'latest: ' * (not tasks and error not in seen)}{store.one(latest, error)}"
             for error, tasks, attempts, at, names in groups
         ],

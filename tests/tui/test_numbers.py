@@ -105,7 +105,7 @@ async def test_every_number_is_what_sql_finds(
         await pilot.press("7", "t")
         await says(pilot, "before any step")
         for line in shown(pilot)["LiveTable"]:
-            tasks, attempts, name, *_ = line.split()
+            tasks, attempts, name, *_ = line.replace("past", "0", 1).split()
             of_name = f"FROM ({FAILED}) WHERE name = ?"
             for number, count in ((tasks, "sum(is_last)"), (attempts, "count(*)")):
                 exact = store.one(f"SELECT {count} {of_name}", name)

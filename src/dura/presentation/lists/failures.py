@@ -23,7 +23,7 @@ def _failed_tasks(group: FailureGroup, context: CellContext) -> Cell:
     if group.retrying and not group.tasks:
         return cell(f"↻ {at_least(compact(group.retrying), group.retrying_capped)}", "yellow")
     capped = groups and groups.tasks_capped
-    if not (group.tasks or group.asking or capped):
+    if not (group.tasks or group.asking or capped or group.retrying_capped):
         return cell("past", FAINT)
     number = at_least(compact(group.tasks), capped)
     return cell(number, "bold red" if group.tasks else FAINT)
