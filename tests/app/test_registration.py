@@ -85,7 +85,7 @@ def test_an_idle_pool_is_listed_and_stays_so_after_its_stop(app: Dura, engine: D
         )
         assert (pool.concurrency, pool.queues, pool.schedules) == (7, ("default", "mail"), ("daily",))
         assert (pool.task_names, pool.async_names) == (("climb", "post", "send"), ("climb",))
-        assert ["alive 0 idle" in line and "default, mail" in line for line in listed(engine)] == [True, True]
+        assert ["alive 0" in line and "default, mail idle" in line for line in listed(engine)] == [True, True]
     assert ["○ stopped" in line for line in listed(engine)] == [True, True]
 
 

@@ -205,6 +205,7 @@ app.run(queues=["default"])
 """
 
 
+@pytest.mark.session
 def test_a_death_before_the_refund_and_a_deploy_without_the_option_ship_nothing(path, done):
     died = subprocess.run(
         [sys.executable, "-c", KILLED, str(path)], capture_output=True, text=True, timeout=120, check=False
@@ -381,8 +382,9 @@ def test_an_operator_who_follows_the_advice_ships_only_what_was_not_refunded(sho
 def test_no_requeue_is_advised_for_the_failed_child_of_a_refunded_order(shop):
     shop.app.answer(shop.order(lambda shop, ctx: result(ctx, shop.fragile, False)), "fail")
     shop.recover_late()
-    [advice] = shop.advice("ConnectionError")
-    assert "parent was undone" in advice
+    [advice] = shop.advice("parent was undone")
+    [of_parent] = set(shop.advice("ConnectionError")) - {advice}
+    assert of_parent.startswith("acknowledge the failure")
     child = re.search(r"id:([\w-]+)", advice)[1]
     for words in (["why", child], ["task", child]):
         assert "its parent was undone" in shop.command(*words)
