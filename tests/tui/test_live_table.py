@@ -255,3 +255,11 @@ async def test_text_that_looks_like_markup_is_shown_as_it_is() -> None:
         shown_text = "\n".join(strip.text for strip in pilot.app.screen._compositor.render_strips())
         for words in ("[bold red]x[/]", "[/nope]", "[@click=app.bell]y[/]", "[b]"):
             assert words in shown_text
+
+
+async def test_the_scroll_bar_goes_when_the_rows_shrink_to_fit_exactly() -> None:
+    async with shown(names(30)) as (table, pilot):
+        for count, has_bar in ((11, False), (12, True), (11, False)):
+            table.show_rows(rows(names(count)), NOW)
+            await settled(pilot.app)
+            assert (table.show_vertical_scrollbar, table.vertical_scrollbar.display) == (has_bar, has_bar)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rich.style import Style
-from textual.geometry import Region
+from textual.geometry import Region, Size
 from textual.scroll_view import ScrollView
 from textual.strip import Strip
 
@@ -23,3 +23,8 @@ class ScrolledLines(ScrollView):
         """Move the bar to the present position, since Textual does not move a bar that is hidden."""
         if shown:
             self.vertical_scrollbar.position = self.scroll_y
+
+    def watch_virtual_size(self, size: Size) -> None:
+        """Remove the bar if the lines now fit exactly. Textual takes that for no change, and would keep it."""
+        if size.height == self.container_size.height:
+            self.show_vertical_scrollbar = False
