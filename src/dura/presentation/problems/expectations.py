@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 from datetime import datetime
@@ -21,6 +20,7 @@ from dura.reserved import StateNamespace
 from dura.states import LIVE
 from dura.text.display import printable
 from dura.text.durations import duration, exact_duration
+from dura.text.shell import quoted
 
 
 def without_replaced(snapshot: Snapshot) -> Snapshot:
@@ -101,7 +101,9 @@ def _words(each: Expectation, took: str, limit: str) -> tuple[str, str, str]:
     if each.part == "every":
         sentence = f"is silent: no task has arrived in the last {took}, but one is expected every {limit}"
         if each.missing:
-            retire = f"dura delete-state PATH {StateNamespace.EXPECTATIONS} {printable(shlex.quote(each.names[0]))}"
+            retire = (
+                f"dura delete-state PATH {StateNamespace.EXPECTATIONS} {printable(quoted(each.names[0]))}"
+            )
             return (
                 sentence,
                 "",
