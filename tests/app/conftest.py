@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from dura import Dura
+from dura import Dura, DurableEngine
 from dura.testing import Sandbox
 from support.sandboxes import sandbox_on
 
@@ -22,6 +22,16 @@ def sandbox(server: LocalServer | None) -> Iterator[Sandbox]:
         yield sandbox
         for apps in sandbox._apps.values():
             assert apps[0].engine.check() == ()
+
+
+@pytest.fixture
+def real(path, clock):
+    """An application outside of a sandbox, for tests with workers."""
+    app = Dura(path)
+    app.use(DurableEngine(path, clock=clock))
+    yield app
+    assert app.engine.check() == ()
+    app.engine.close()
 
 
 @pytest.fixture

@@ -7,19 +7,10 @@ from contextvars import ContextVar
 
 import pytest
 
-from dura import AsyncContext, Context, Dura, DurableEngine, Step, StepFailed, StoreBusy, TaskFailed
+from dura import AsyncContext, Context, Step, StepFailed, StoreBusy, TaskFailed
 from dura.app.running.abandoned import Abandoned
 from dura.current import current
 from support.waiting import wait_until
-
-
-@pytest.fixture
-def real(path, clock):
-    app = Dura(path)
-    app.use(DurableEngine(path, clock=clock))
-    yield app
-    assert app.engine.check() == ()
-    app.engine.close()
 
 
 @pytest.fixture

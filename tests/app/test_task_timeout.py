@@ -10,8 +10,6 @@ import pytest
 from dura import (
     AsyncContext,
     Context,
-    Dura,
-    DurableEngine,
     Every,
     InvalidValue,
     Limit,
@@ -26,15 +24,6 @@ from support.waiting import wait_until
 
 SHORT = 0.02
 AT_ONCE = RetryStrategy(kind="fixed", base_seconds=0)
-
-
-@pytest.fixture
-def real(path, clock):
-    app = Dura(path)
-    app.use(DurableEngine(path, clock=clock))
-    yield app
-    assert app.engine.check() == ()
-    app.engine.close()
 
 
 @pytest.fixture(params=["app", "real"], ids=["sandbox", "workers"])
