@@ -6,7 +6,7 @@ It needs `pip install . fastapi uvicorn 'sqlalchemy[asyncio]' aiosqlite` in the 
 "tea", and watch it in `dura-tui shop.db`. For PostgreSQL, install '.[postgres]' and asyncpg too, and set SHOP_DATABASE to an
 address such as postgresql://shop@localhost/shop.
 
-There is no login. The customer chooses a random id for an order, and whoever knows that id can look at the order.
+There is no login. The customer chooses a random id for an order. Anyone with that id can see the order.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""A bad week of the shop, with an operator who has only the `dura` command and never sees the ledger."""
+"""Simulates a week of faults in a shop. The operator uses only the `dura` command, and cannot read the ledger."""
 
 from __future__ import annotations
 
