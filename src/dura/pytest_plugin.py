@@ -1,4 +1,7 @@
-"""The plugin that pytest loads by itself. It imports the rest of dura only for a test that uses dura."""
+"""The plugin that pytest loads by itself. It imports the rest of dura only for a test that uses dura.
+
+`dura.testing` may import this module before pytest does. This word keeps pytest from warning of that: PYTEST_DONT_REWRITE
+"""
 
 from __future__ import annotations
 

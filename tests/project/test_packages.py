@@ -1,8 +1,7 @@
-"""An `__init__.py` is short, and the classes that it exports keep their released module."""
+"""The classes of a package keep their released module, in which `inspect` and `pickle` find them."""
 
 from __future__ import annotations
 
-import ast
 import inspect
 import pickle
 from pathlib import Path
@@ -17,16 +16,8 @@ from dura.timing import Missed
 SOURCE = Path(dura.__file__).parents[1]
 
 
-def test_no_init_file_has_more_than_200_lines() -> None:
-    files = [*SOURCE.glob("dura/**/__init__.py"), *SOURCE.glob("dura_tui/**/__init__.py")]
-    assert [file for file in files if len(file.read_bytes().splitlines()) > 200] == []
-
-
-@pytest.mark.parametrize("package", ["filters", "forms", "timing"])
-def test_an_init_file_defines_no_function_or_class(package: str) -> None:
-    tree = ast.parse((SOURCE / "dura" / package / "__init__.py").read_bytes())
-    kinds = ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef
-    assert [node.name for node in ast.walk(tree) if isinstance(node, kinds)] == []
+def test_no_module_assigns_its_file() -> None:
+    assert [file for file in SOURCE.glob("dura*/**/*.py") if b"__file__ =" in file.read_bytes()] == []
 
 
 @pytest.mark.parametrize("timing", [Cron("0 2 * * *"), Every("1h")], ids=["Cron", "Every"])

@@ -16,7 +16,7 @@ from dura.store.lifecycle import discrepancies
 from dura.store.lifecycle.discrepancies import NewDiscrepancy
 from dura.store.operations import attempts
 from dura.store.operations.checkpoints import Holder
-from dura.testing.sandbox import _on_thread, _run_async
+from dura.testing import _on_thread, _run_async
 
 QUEUE = "stalled"
 

@@ -48,7 +48,13 @@ _LAZY: Final = {
     "pools": ("BlockedLoop", "PoolRow", "RegisteredTask", "StackFrame", "StepInProgress"),
     "progress": ("Progress", "Remaining"),
     "queues": (
-        "AddedSchedules", "KeyLimit", "PausedQueue", "QueueLimit", "QueueRow", "ScheduledTask", "ScheduleRow",
+        "AddedSchedules",
+        "KeyLimit",
+        "PausedQueue",
+        "QueueLimit",
+        "QueueRow",
+        "ScheduledTask",
+        "ScheduleRow",
     ),
     "reasons": ("Cause", "Holdup", "OpenFailures", "Reason"),
     "requests": ("TASK_SORTS", "AuditQuery", "Condition", "FailureKey", "TaskQuery", "Want"),
@@ -88,7 +94,7 @@ _LAZY: Final = {
     "store_file": ("StoreFile", "StoreServer"),
     "task_info": ("AttemptInfo", "FullTaskInfo"),
     "write_faults": ("WriteFault",),
-}  # fmt: skip
+}
 """Names by their modules, which are loaded when they are first used."""
 
 if TYPE_CHECKING:

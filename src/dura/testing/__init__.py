@@ -18,16 +18,513 @@ off, for example through `PYTEST_DISABLE_PLUGIN_AUTOLOAD`.
 
 from __future__ import annotations
 
-from contextlib import suppress
+import asyncio
+import sys
+import tempfile
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future
+from contextlib import ExitStack, suppress
+from contextvars import copy_context
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, ParamSpec, Self, TypeVar
 
-from dura.testing import sandbox as _sandbox
+from dura.address import is_server, without_password
+from dura.app.application import Dura
+from dura.app.declaring import providers
+from dura.app.handle import Handle
+from dura.app.running.run_end import watching_failures
+from dura.app.task import Task, as_task
+from dura.checks import check_path
+from dura.current import CurrentClaim, current, new_thread
+from dura.engine import DurableEngine
+from dura.errors import EngineError
+from dura.records.dry_run import DeployReport
+from dura.redaction import Redaction
+from dura.states import TERMINAL
+from dura.store.core.settlement import Settlement
+from dura.testing.immediate import watch_commits
+from dura.testing.live_failures import LiveFailures
+from dura.testing.provider import TemporaryStores
+from dura.testing.replay_check import ReplayCheck
 from dura.testing.replay_check import ReplayDiverged as ReplayDiverged
-from dura.testing.sandbox import Sandbox as Sandbox
-from dura.testing.sandbox import UnsafeDeploy as UnsafeDeploy
-from dura.testing.sandbox import check_deploy as check_deploy
+from dura.text.durations import Duration, in_seconds
+from dura.workers import django_connections
+from dura.workers.aio.spare_loop import SpareLoop, run_without_pool, shared_loop
+from dura.workers.aio.store_calls import call_at_once
+from dura.workers.executor import run_handler, settle
+from dura.workers.journal import write_journals
+from dura.workers.log_capture import start_storing, stop_storing
+from dura.workers.maintenance.deadline_watch import end_late_tasks, seconds_to_deadline
 
 with suppress(ImportError):  # `Sandbox` works without pytest.
-    from dura.testing.plugin import dura_sandbox as dura_sandbox
+    from dura.pytest_plugin import dura_sandbox as dura_sandbox
 
-# This package is the `__module__` of `Sandbox` and `UnsafeDeploy`, so `inspect.getsource` reads its `__file__`.
-__file__ = _sandbox.__file__
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_MOST_RUNS: Final = 100_000
+"""The most runs that one `drain` executes, in case a task spawns itself for ever."""
+
+_MOST_MOVES: Final = 500
+"""How often `check_replay` moves the clock, in case a task polls or restarts for ever."""
+
+_NEVER_SECONDS: Final = 1000 * 365 * 86_400.0
+
+_CLOSE_SECONDS: Final = 5.0
+
+
+class Sandbox:
+    """A context manager in which every `Dura` uses a temporary store, and a clock that only you move.
+
+    Tasks that are not async run on the test's thread. Progress and logs are stored when a task ends or waits,
+    and not while it is running.
+
+    **Async tasks.** They run on other threads, and share an event loop that ends with the sandbox. That loop is
+    not the test's, and it stands still while no task runs. If a task leaves an asyncio task or an unfinished
+    async generator behind, the sandbox ends them and replaces the loop. An open `serving` hook prevents that, so
+    open a client that has background tasks in such a hook. A task that runs while another async task is still
+    executing, as when a step waits for its result, gets a separate loop.
+
+    **Results.** `handle.result()` drains the sandbox, and never waits:
+
+    - If the task has failed, it raises `TaskFailed`, with your own exception as the cause.
+    - If the task needs time, an answer, a message or an event, it raises `EventTimeout` at once.
+    - If the task or one of its children waits for another attempt, it raises `EventTimeout`, which names the
+      step or the function, and has its last exception as the cause.
+    - If the task or one of its children asks before its undo steps, it raises `EventTimeout`, which says so and
+      has the exception as the cause. Continue with `app.answer(handle, "again")`, or with `"fail"`.
+
+    These causes are for the test's code. Code inside a task gets the same causes as it does with real
+    workers. `handle.stream()` drains too. If the task has to wait, it yields the items so far, and then
+    raises `EventTimeout`.
+
+    **Immediate mode.** While `immediate` is true, these rules apply:
+
+    - `spawn`, `aspawn` and Django's `enqueue` return when the task has ended or has to wait. The result of
+      `enqueue` already has the final status.
+    - A task that another task spawns runs when the first task has ended or has to wait, and before the test's
+      own call returns.
+    - After an exception, further attempts follow without pauses. The exception is logged, and only `result()`
+      raises it.
+    - If the test answers a question, emits an event, sends a message or calls `cancel`, the task continues
+      before the call returns.
+    - A task that meets a delay, a sleep, `RetryAfter`, a rate or debouncing waits for `advance`, because the
+      clock does not move by itself.
+    - A task that is spawned in a transaction runs after the commit, and never after a rollback. The sandbox
+      notices the commits of `app.transaction()`, of Django's `atomic()` and of SQLAlchemy. Call `drain` after
+      a commit that you make directly on a connection of `sqlite3` or psycopg.
+
+    **Transactions.** A task that is spawned through `app.using(connection)` can run after the commit. With a
+    SQLAlchemy `Session` that is bound to the test's open `Connection`, it can run after `session.commit()`.
+    To follow your transaction, the sandbox attaches a temporary file to an SQLite connection. On PostgreSQL,
+    it uses a temporary table and one more connection. The sandbox accepts a connection to any database, so a
+    test cannot tell you that your real store is in another database than the connection.
+
+    **Mocks.** A mock of `unittest.mock` may stand for a step's function. It has no annotation, so the step
+    returns what the mock returns, also in replays, if that is another mock or a value of any type that dura can
+    store. With `Step(returns=...)`, the value must have that type. If a real function of a step or a task
+    returns a mock, its result is None, provided that its annotation allows None.
+
+    **freezegun.** It changes the time that your own code reads, and not the sandbox's clock. Set `now` if
+    the two must agree. Timeouts of steps and tasks, and asyncio's timers, keep running in real time.
+
+    **Django.** A `TestCase`, or a test with pytest-django's `db`, never commits. A task can therefore run
+    when your outermost `atomic()` block has ended, or at once if you spawn it outside of such a block.
+    Callbacks of `transaction.on_commit` still need `captureOnCommitCallbacks(execute=True)`.
+
+    A task that is not async sees the test's rows, because it uses the test's connection. So does an async
+    task that uses the async ORM or `sync_to_async`. A task sees only committed rows if it uses the ORM in
+    `asyncio.to_thread`, or if an async test calls `drain` or `spawn`. Test these two cases with
+    `TransactionTestCase` or `django_db(transaction=True)`.
+
+    Args:
+        now: The time at which the clock starts. The default is 1 January 2026, 09:00 UTC.
+        immediate: If true, each task runs as soon as it is spawned and committed.
+
+    Attributes:
+        now: The present time of all stores in the sandbox.
+        immediate: Whether the sandbox is in immediate mode. A test may change it.
+        run_schedules: While this is true, which is the default, the schedules of the applications that the
+            test has used spawn their tasks.
+    """
+
+    def __init__(
+        self, now: datetime = datetime(2026, 1, 1, 9, tzinfo=UTC), *, immediate: bool = False
+    ) -> None:
+        self.immediate = immediate
+        self.now = now
+        self.run_schedules = True
+        self._folder = tempfile.TemporaryDirectory(prefix="dura-test-")
+        self._apps: dict[str, list[Dura]] = {}
+        """By their paths. Those with the same path share a store, as versions of a program do."""
+        self._engines: dict[str, DurableEngine] = {}
+        self._stack = ExitStack()
+        self._failures = LiveFailures()
+        self._loop = SpareLoop()
+        self._checks: dict[str, ReplayCheck] | None = None
+        """By run, once `check_replay` was called. A task that fails or restarts gets a new run, and may then go another way."""
+
+    def __enter__(self) -> Self:
+        self._stack.callback(self._remove_folder)
+        provider = TemporaryStores(
+            self, self._engines, self._open_store, self._drain_unasked, self._failures, self._stack
+        )
+        self._stack.enter_context(providers.for_process(provider))
+        watch_commits(self._stack)
+        self._stack.enter_context(django_connections.exempting_this_thread())
+        # An open connection would keep Django from dropping its test database.
+        self._stack.callback(django_connections.close_for_async, _CLOSE_SECONDS)
+        start_storing(self)
+        self._stack.callback(stop_storing, self)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with self._stack:
+            if self._loop.is_open:  # It closes first, since its hooks may use a store.
+                _on_thread(list(self._engines.values()), self._loop.close)
+
+    def _remove_folder(self) -> None:
+        # Windows cannot remove a file to which the test still has a connection of its own.
+        with suppress(PermissionError):
+            self._folder.cleanup()
+
+    def _open_store(self, app: Dura) -> DurableEngine:
+        others = self._apps.setdefault(app.path, [])
+        if app not in others:
+            others.append(app)
+        if app.path not in self._engines:
+            engine = DurableEngine(self._new_address(app), clock=lambda: self.now, synchronous="NORMAL")
+            self._engines[app.path] = engine
+            self._stack.callback(_close, engine)
+        return self._engines[app.path]
+
+    def _new_address(self, app: Dura) -> str:
+        name = "store.db" if is_server(shown := without_password(app.path)) else Path(shown).name
+        return str(Path(self._folder.name, f"{list(self._apps).index(app.path)}-{name}"))
+
+    def add(self, app: Dura) -> None:
+        """Start the schedules of an application that the test has not used yet.
+
+        A second `Dura` on the same path shares the store, and stands for a new version of the program.
+        """
+        _ = app.engine
+        self._spawn_scheduled()
+
+    def drain(self) -> int:
+        """Run tasks until none is due, without moving the clock.
+
+        An exception of a task is stored, as a worker would store it, and only `handle.result()` raises it.
+
+        The clock stands still while a step is executing. If a step hangs, this call therefore waits until the
+        step returns, or, in an async task, until a timeout ends it. The task's deadline does not end it, so
+        test such deadlines with real workers.
+
+        Returns:
+            How many times the call has taken up a task, so each replay counts too.
+
+        Raises:
+            EngineError: There is still work after 100,000 runs, as when a task spawns itself for ever.
+        """
+        runs = 0
+        with providers.postponing():
+            self._spawn_scheduled()
+            self._loop.left_runs.wake()
+            while any(self._run_one(apps) for apps in list(self._apps.values())):
+                runs += 1
+                if runs > _MOST_RUNS:
+                    raise EngineError(
+                        f"there is still work after {_MOST_RUNS} runs: does a task spawn itself for ever?"
+                    )
+        return runs
+
+    def _drain_unasked(self) -> int:
+        """Run the due tasks for `Sandbox(immediate=True)`, unless a transaction of dura is still open."""
+        engines = list(self._engines.values())
+        if any(each.database.in_transaction() for each in engines):
+            return 0
+        # Ordinary tasks can neither use Django's ORM nor start an event loop on a thread that has one.
+        return _on_thread(engines, self.drain) if _has_event_loop() else self.drain()
+
+    def advance(self, duration: Duration | None = None, /, **units: float) -> int:
+        """Move the clock forward, and run each task that becomes due on the way, at its due time.
+
+        Args:
+            duration: A number of seconds, a `timedelta`, or text such as `"15m"`.
+            **units: The keywords of a `timedelta`, as in `advance(days=1)`.
+
+        Returns:
+            How many times the call has taken up a task, as for `drain`.
+        """
+        if not isinstance(duration, timedelta):
+            duration = timedelta(seconds=in_seconds(duration or 0))
+        until = self.now + duration + timedelta(**units)
+        runs = self.drain()
+        # A task that waits without end is due in the year 9999. Adding that time to `now` could overflow.
+        while (due := self._next_due()) is not None and due <= (until - self.now).total_seconds():
+            self.now += timedelta(seconds=max(due, 0))
+            runs += self.drain()
+        self.now = max(self.now, until)
+        return runs + self.drain()
+
+    def check_replay(self, task: Task[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """Spawn `task`, interrupt it after every step, and check that its replays go the same way.
+
+        The call moves the clock, at most 500 times, until the task ends, asks a question, or waits without a
+        timeout. The check then stays on for all tasks with a context, so you can answer the question and
+        continue with `drain` or `advance`.
+
+        The check finds these mistakes:
+
+        - A replay makes other calls, passes other arguments, or returns something else.
+        - The function reads the wall clock between steps, itself or through a library's function such as
+          Django's `timezone.now()`. What `logging` and other libraries read for themselves does not count.
+        - A step changes a list or another object that the task's function has made, assigns to one of the
+          function's variables with `nonlocal`, or sets a context variable. The message names the step and the
+          variable. A step may change objects that outlive the function, such as a global variable or a fake
+          client of your test. It may also fill an empty attribute that the code tests before it assigns it,
+          as a client does that logs in at its first use.
+
+        It misses these mistakes:
+
+        - Mistakes in branches that your test does not take.
+        - Changes inside the objects of libraries, and context variables that a library sets.
+        - Code that depends on the order of a set. All replays of the check happen in one process, where a set
+          keeps its order.
+
+        Args:
+            task: The task to check.
+            *args: The task's arguments.
+            **kwargs: The task's keyword arguments.
+
+        Returns:
+            The task's handle.
+
+        Raises:
+            ReplayDiverged: The check has found a mistake. The error names the file and the line.
+        """
+        task = as_task(task, "check_replay")
+        self._checks = self._checks or {}
+        handle, engine = task.spawn(*args, **kwargs), task.definition.app.engine
+        self.drain()
+        for _ in range(_MOST_MOVES):
+            due = engine.seconds_until_due()
+            if due is None or due > _NEVER_SECONDS or handle.status() in TERMINAL or engine.open_questions():
+                break
+            self.advance(seconds=max(due, 0))
+        return handle
+
+    def _next_due(self) -> float | None:
+        found = [
+            due for apps in self._apps.values() if (due := apps[0].engine.seconds_until_due()) is not None
+        ]
+        found += [left for each in self._engines.values() if (left := seconds_to_deadline(each)) is not None]
+        return min(found + self._spawn_scheduled(), default=None)
+
+    def _spawn_scheduled(self) -> list[float]:
+        """Spawn the tasks of schedules that are due. Returns the seconds until each application's next due time."""
+        if not self.run_schedules:
+            return []
+        deployed = {(path, app.name): app for path, apps in self._apps.items() for app in apps}.values()
+        return [left for app in deployed if (left := app._upkeep_now()) is not None]  # noqa: SLF001
+
+    def _run_one(self, apps: list[Dura]) -> bool:
+        engine = apps[0].engine
+        task = engine.claim_task(worker_id="test")
+        if task is None and seconds_to_deadline(engine) is not None:
+            for each in apps:
+                each.register_rules()  # A task that misses its deadline here causes a notice too.
+        handlers = {} if task else {name: one for each in apps for name, one in each.handlers().items()}
+        while task is None and end_late_tasks(engine, engine.database.now(), handlers):
+            task = engine.claim_task(worker_id="test")
+        if task is None:
+            return False
+        # The latest version of a program is the one that is deployed.
+        app = next((app for app in reversed(apps) if task.name in app.tasks), None)
+        if app is None:
+            engine.defer_run(run_id=task.run_id, claim_token=task.claim_token)
+            return True
+        app.register_rules()
+        handler = app.handlers()[task.name]
+        definition, claim = handler.definition, CurrentClaim(engine, task)
+        execute = partial(_run_async if definition.is_async else run_handler, claim, handler)
+        if self._checks is not None and definition.takes_context and not claim.notes.ending:
+            claim.pool = claim.policy = check = self._checks.setdefault(task.run_id, ReplayCheck())
+            execute = partial(check.watch, task, definition, execute)
+        execute = partial(self._in_sandbox, claim, execute)
+        # On a thread of its own, since the test may have an event loop itself.
+        settle(claim, _on_thread([engine], execute) if definition.is_async else execute())
+        write_journals(engine)
+        return True
+
+    def _in_sandbox(self, claim: CurrentClaim, execute: Callable[[], R]) -> R:
+        before, loop = watching_failures.set(self._failures.watcher(claim)), shared_loop.set(self._loop)
+        try:
+            return execute()
+        finally:
+            shared_loop.reset(loop)
+            watching_failures.reset(before)
+
+
+class UnsafeDeploy(AssertionError):  # noqa: N818 - a failed test
+    """`check_deploy` has found that a stored task could repeat an effect or get stuck, or could not decide.
+
+    Attributes:
+        report: The `DeployReport`, which has the findings.
+    """
+
+    def __init__(self, report: DeployReport) -> None:
+        from dura.presentation.dry_run import report_lines
+
+        super().__init__("\n".join(report_lines(report)))
+        self.report = report
+
+
+def check_deploy(
+    app: Dura,
+    *,
+    store: str | Path | None = None,
+    filter: str = "",  # noqa: A002
+    allow: Iterable[str] = (),
+    timeout: Duration = 10.0,
+) -> DeployReport:
+    """Replay a store's unfinished tasks against the code of `app`, as `dura replay` does.
+
+    The check calls no step and writes nothing. Unlike the command, this function leaves the rest of the
+    process alone. It therefore cannot stop the code between steps from writing through a thread or a
+    `DurableEngine` of its own.
+
+    It checks only the code up to where each task stands. A task that asks before its undo steps is judged by
+    what the answer `again` would do. If its function would fail by accident again, it is undecided.
+
+    These kinds of findings are unsafe. To accept a finding, pass the name that its entry mentions to `allow`.
+
+    - `renamed`: A new step or spawn would be made in the place of one that the task has finished or begun.
+      Allow the new step.
+    - `inserted`: A new call would be made before something that the task has recorded. Allow the new step, or
+      `restart`.
+    - `past_rounds`: One line, as in a loop, would make several new calls before something that the task has
+      recorded. Allow the new steps.
+    - `removed_patch`: The code no longer calls a `ctx.patched` that is false for the task. The task has stored
+      that answer, or it began before another task stored the patch as its first call. Allow the patch.
+    - `asked_again`: A question would be asked again, because it has changed or has another name. Allow the
+      question.
+    - `waits_again`: A sleep or another wait would begin again, because it has another name. Allow the new
+      wait.
+    - `stranded`: The task waits for an event or a message that the code does not wait for. Allow the old
+      wait.
+    - `lost_undo`: The task has registered an undo step, but the new code does not register it before the
+      place that the task has reached. Allow the undo step.
+    - `unknown_name`: The application has no task of this name. Allow the task.
+    - `unfit`: Parameters, a stored result or the result of a child do not fit. For a child, allow its spawn.
+    - `unfit_message`: An unread message would be set aside. Allow the receive.
+
+    These kinds are undecided:
+
+    - `needs_result`, `raises`, `writes` and `hangs`: The replay ends early, because the function needs the
+      result of a new call, raises an exception, writes through `app.engine` or a transaction, or exceeds the
+      timeout. Allow the task. Beyond the place that the task has reached, only a hang or an unintended
+      exception counts as undecided. After three tasks of one name have hung, the other tasks of that name
+      count as undecided without being replayed.
+    - `unreadable`: The task's rows are damaged.
+
+    These kinds are safe:
+
+    - `removed`: A recorded call is not made any more.
+    - `other_arguments`: A spawn now has other arguments, but would get the task that it spawned with the old
+      ones.
+
+    Args:
+        app: The application whose code is checked.
+        store: The file or address of the store. The default is the application's store, which in a `Sandbox`
+            is the sandbox's store.
+        filter: A filter that chooses the tasks to replay. By default, all unfinished tasks are replayed.
+        allow: The whole names of the steps, patches or tasks whose findings you accept. `*` stands for any
+            text.
+        timeout: How long a function may take between two calls of the context before its task counts as
+            undecided, as a duration. The default is 10 seconds.
+
+    Returns:
+        The report, if the deploy is safe.
+
+    Raises:
+        UnsafeDeploy: An effect could repeat, a task could get stuck, or the check cannot decide.
+        StoreError: The store does not exist, or cannot be read.
+    """
+    from dura.app.dry_run.survey import replay_tasks
+
+    clock = None
+    if store is None and isinstance(sandbox := providers.of_sandbox(), TemporaryStores):
+        # Opening it through the application would make that the deployed version.
+        database = (sandbox.opened.get(app.path) or app.engine).database
+        store, clock = database.address, database.options["clock"]
+    report = replay_tasks(
+        app, check_path(app.path if store is None else store, "store"), filter=filter, allow=allow, timeout=timeout,
+        redaction=Redaction.from_environment(), clock=clock,
+    )  # fmt: skip
+    if not report.is_safe:
+        raise UnsafeDeploy(report)
+    return report
+
+
+def _close(engine: DurableEngine) -> None:
+    """Close a store, after the threads that still have it open have ended."""
+    for wait in engine.database.at_pool_end:
+        wait()
+    engine.close()
+
+
+def _run_async(claim: CurrentClaim, handler: Any) -> Settlement | None:
+    async def run() -> Any:
+        django_connections.renew_for_async()
+        return await handler.run(claim.engine, claim, call_at_once)
+
+    current.set(claim)
+    settlement: Settlement | None = run_without_pool(run())
+    return settlement
+
+
+def _on_thread(engines: list[DurableEngine], execute: Callable[[], R]) -> R:
+    outcome: Future[R] = Future()
+
+    def work() -> None:
+        try:
+            outcome.set_result(execute())
+        except BaseException as error:  # noqa: BLE001 - it is raised in the test
+            outcome.set_exception(error)
+        finally:
+            for engine in engines:
+                engine.close()
+            django_connections.close()
+
+    def start_and_join(target: Callable[[], None]) -> None:
+        thread = new_thread("dura-sandbox", target)
+        thread.start()
+        thread.join()
+
+    async def work_in_context() -> None:
+        await asyncio.to_thread(start_and_join, partial(copy_context().run, work))
+
+    if django_connections.in_atomic_block() and not _has_event_loop():
+        # The async ORM then queries on this thread, whose connection alone sees the rows of a `TestCase`.
+        asgiref = sys.modules["asgiref.sync"]
+        noted = vars(asgiref.SyncToAsync.threadlocal)
+        before = noted.copy()
+        try:
+            asgiref.async_to_sync(work_in_context)()
+        finally:
+            # asgiref would send this thread's next `async_to_sync` to the sandbox's loop, which stands still.
+            noted.clear()
+            noted.update(before)
+    else:
+        start_and_join(work)
+    return outcome.result()
+
+
+def _has_event_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True

@@ -6,7 +6,7 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
-_OPTIONAL: Final = ("dura.contrib", "dura.pytest_plugin", "dura.testing.plugin")
+_OPTIONAL: Final = ("dura.contrib", "dura.pytest_plugin")
 """These would pull Django, pytest and others into each bundle. A program that uses one of them imports it."""
 
 

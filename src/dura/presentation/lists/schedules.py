@@ -13,7 +13,7 @@ from dura.records import ScheduleRow, Want
 from dura.states import TERMINAL
 from dura.text.display import number, plural, printable
 from dura.text.shown_time import in_zone, zone
-from dura.timing.kinds import unknown_rule
+from dura.timing import unknown_rule
 
 
 def facts(row: ScheduleRow) -> list[str]:

@@ -24,7 +24,7 @@ from dura.records.pools import living
 from dura.records.queues import OVERDUE_SECONDS
 from dura.records.rows import strangers
 from dura.text.display import plural, printable
-from dura.timing.kinds import unknown_rule
+from dura.timing import unknown_rule
 
 _DEPLOY_SECONDS: Final = 300.0
 """How long after the start of a pool those with other code are expected to be replaced."""

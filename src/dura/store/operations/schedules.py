@@ -36,8 +36,7 @@ from dura.store.lifecycle import held_slots
 from dura.store.lifecycle.lookup import replaced_by
 from dura.store.lifecycle.spawn import NewTask, spawn
 from dura.stored_json.codec import decode, encode, record_of
-from dura.timing import Cron, Every, Missed, Overlap, times_to_run
-from dura.timing.kinds import unknown_rule
+from dura.timing import Cron, Every, Missed, Overlap, times_to_run, unknown_rule
 
 _RECENT: Final = 10
 """How many of its tasks a schedule remembers."""
