@@ -127,7 +127,7 @@ def test_store_is_made_again_after_its_tables_were_dropped(address, database, se
         assert engine.check() == ()
 
 
-@pytest.mark.parametrize("fixture", ["store-1.3.0.db", "store-f67ff24.sql", "store-11dd368.sql"])
+@pytest.mark.parametrize("fixture", ["store-1.3.0.db", "store-2.0.0.sql", "store-2.1.0-dev.sql"])
 def test_old_store_is_hidden_before_and_after_its_upgrade(tmp_path, fixture):
     old, path = ROOT / "tests" / "fixtures" / fixture, tmp_path / "old.db"
     if old.suffix == ".db":

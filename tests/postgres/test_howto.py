@@ -86,7 +86,7 @@ def test_store_is_moved_backed_up_and_restored(tmp_path: Path, administrator: ps
 def test_going_back_from_an_upgrade_gives_the_store_of_the_old_release(
     tmp_path: Path, administrator: psycopg.Connection
 ) -> None:
-    restore("store-11dd368-postgres", f"{ADDRESS}?sslmode=prefer&schema=dura")
+    restore("store-2.1.0-dev-postgres", f"{ADDRESS}?sslmode=prefer&schema=dura")
     described = f"pg_dump --schema=dura {ADDRESS} | grep -v '^\\\\'"  # without the random keys of psql
     before = shell(described, tmp_path)
     with pytest.raises(StoreNeedsUpgrade):

@@ -104,7 +104,7 @@ def test_an_upgrade_keeps_the_tasks_and_stops_older_programs(path: str, tmp_path
 
 
 def test_an_upgrade_that_deadlocks_with_a_reader_is_repeated(path: str) -> None:
-    restore("store-11dd368-postgres", path)
+    restore("store-2.1.0-dev-postgres", path)
     with ThreadPoolExecutor(1) as pool, plain(path) as reader:
         reader.execute("BEGIN")
         reader.execute("SET LOCAL deadlock_timeout = '10s'")
@@ -125,7 +125,7 @@ def test_an_upgrade_that_deadlocks_with_a_reader_is_repeated(path: str) -> None:
 def test_readers_refuse_an_older_store_until_their_advice_is_followed(
     path: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    restore("store-11dd368-postgres", path)
+    restore("store-2.1.0-dev-postgres", path)
     with Monitor(path) as monitor:
         with pytest.raises(StoreNeedsUpgrade) as refused:
             monitor.snapshot()
@@ -138,7 +138,7 @@ def test_readers_refuse_an_older_store_until_their_advice_is_followed(
 
 
 async def test_the_monitor_shows_an_older_store_once_it_is_upgraded(path: str, clock: ManualClock) -> None:
-    restore("store-11dd368-postgres", path)
+    restore("store-2.1.0-dev-postgres", path)
     async with running(path, clock, size=(200, 50)) as pilot:
         await until(pilot, lambda: f"duraupgrade'{path}'" in "".join(text(pilot).split()))
         DurableEngine(path).close()
@@ -146,7 +146,7 @@ async def test_the_monitor_shows_an_older_store_once_it_is_upgraded(path: str, c
 
 
 def test_an_upgrade_gives_the_new_table_the_owner_and_the_grants_of_the_others(path: str) -> None:
-    restore("store-11dd368-postgres", path)
+    restore("store-2.1.0-dev-postgres", path)
     name = Server(path).schema
     for statement in (
         f'CREATE ROLE "Owner of {name}"',

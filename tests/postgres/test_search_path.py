@@ -136,7 +136,7 @@ def test_an_existing_store_stays_with_a_warning_until_its_advice_is_followed(
 def test_an_upgrade_behind_a_pooler_lifts_the_statement_timeout_only_for_itself(
     server: LocalServer, path: str
 ) -> None:
-    restore("store-11dd368-postgres", path)
+    restore("store-2.1.0-dev-postgres", path)
     name = Server(path).schema
     run(
         path,

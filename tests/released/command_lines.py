@@ -29,7 +29,7 @@ try:
 except ModuleNotFoundError:  # The releases before 2.1 run this too, when they are recorded.
     from dura_tui.arguments import make_parser
 
-_SCRIPT_11DD368 = """
+_SCRIPT_2_1_DEV = """
     dura status STORE --limit 100 --json
     dura tasks STORE --limit 200 --json
     dura task STORE @failed --json
@@ -103,7 +103,7 @@ _SCRIPT_11DD368 = """
     dura copy STORE OTHER
 """
 
-_SCRIPT_F67FF24 = """
+_SCRIPT_2_0 = """
     dura status STORE --limit 100 --json
     dura tasks STORE --json
     dura task STORE @failed --json
@@ -171,7 +171,7 @@ _SCRIPT_2_1 = f"""
     dura rerun STORE @noticed round_=2 --json
     dura acknowledge STORE @async_noticed --json
     dura acknowledge STORE @completed
-    {_SCRIPT_11DD368.strip()}
+    {_SCRIPT_2_1_DEV.strip()}
 """
 
 _SCRIPT_2_2 = f"""
@@ -232,11 +232,11 @@ _SCRIPT_2_4 = f"""
 """
 
 _EARLIER_SCRIPTS = {
-    "2a0f60b4": _SCRIPT_2_3,
-    "ce679442": _SCRIPT_2_2,
-    "80f67b9": _SCRIPT_2_1,
-    "11dd368": _SCRIPT_11DD368,
-    "f67ff24": _SCRIPT_F67FF24,
+    "2.3.0": _SCRIPT_2_3,
+    "2.2.0": _SCRIPT_2_2,
+    "2.1.0": _SCRIPT_2_1,
+    "2.1.0-dev": _SCRIPT_2_1_DEV,
+    "2.0.0": _SCRIPT_2_0,
 }
 """Each script is run in order on the store of its release. `@case` is the id of a task. OTHER and BACKUP are files that do not
 exist at first."""

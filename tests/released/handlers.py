@@ -1,4 +1,4 @@
-"""Tasks of the engine in every state. Every release since f67ff24 can run this module."""
+"""Tasks of the engine in every state. Every release since 2.0.0 can run this module."""
 
 from __future__ import annotations
 

@@ -8,9 +8,21 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 
+COMMITS = {
+    "2.0.0": "f67ff24",
+    "2.1.0-dev": "11dd368",
+    "2.1.0": "d42fff8",
+    "2.2.0-dev": "9799747f",
+    "2.2.0": "3d700cba",
+    "2.3.0": "d281aee7",
+    "2.4.0": "7d50e732",
+}
+"""The commit of each release. A `-dev` release came out between two versions, and still carries the earlier number."""
 
-def missing(commit: str) -> str | None:
-    """Why a commit cannot be read, and what to do about it; None if it can."""
+
+def missing(version: str) -> str | None:
+    """Why a release cannot be read, and what to do about it; None if it can."""
+    commit = COMMITS[version]
     if shutil.which("git") is None:
         return f"The commit {commit} cannot be read, since git is not installed. Install git."
     done = subprocess.run(
@@ -24,7 +36,7 @@ def missing(commit: str) -> str | None:
     return None
 
 
-def extract(commit: str, folder: Path, *paths: str) -> None:
-    """Write the files of a commit, or only those under some paths, into a folder."""
-    archive = subprocess.check_output(["git", "archive", commit, *paths], cwd=ROOT)
+def extract(version: str, folder: Path, *paths: str) -> None:
+    """Write the files of a release, or only those under some paths, into a folder."""
+    archive = subprocess.check_output(["git", "archive", COMMITS[version], *paths], cwd=ROOT)
     subprocess.run(["tar", "x", "-C", folder], input=archive, check=True)

@@ -22,33 +22,36 @@ TESTS = FIXTURES.parent
 def main() -> None:
     parser = argparse.ArgumentParser(description="Record what a release has written or offers.")
     commands = parser.add_subparsers(dest="what", required=True)
-    commands.add_parser("stores", help="stores with unfinished tasks").add_argument("commit")
-    commands.add_parser("surface", help="names, flags, output and settings").add_argument("commit")
+    for what, about in (
+        ("stores", "stores with unfinished tasks"),
+        ("surface", "names, flags, output and settings"),
+    ):
+        commands.add_parser(what, help=about).add_argument("version", choices=history.COMMITS)
     newest = commands.add_parser("checksums", help="the SQL of the newest version, until it has landed")
     newest.add_argument("version", choices=[str(VERSION)])
     arguments = parser.parse_args()
     if arguments.what == "checksums":
         _write_json("checksums", checksums.recorded() | {str(VERSION): checksums.present()[str(VERSION)]})
         return
-    if problem := history.missing(arguments.commit):
+    if problem := history.missing(arguments.version):
         sys.exit(problem)
     with tempfile.TemporaryDirectory() as folder:
-        history.extract(arguments.commit, Path(folder))
+        history.extract(arguments.version, Path(folder))
         if arguments.what == "stores":
-            _record_stores(Path(folder), arguments.commit)
+            _record_stores(Path(folder), arguments.version)
         else:
-            _write_json(f"surface-{arguments.commit}", _run(Path(folder), "surface", arguments.commit))
+            _write_json(f"surface-{arguments.version}", _run(Path(folder), "surface", arguments.version))
 
 
-def _record_stores(release: Path, commit: str) -> None:
+def _record_stores(release: Path, version: str) -> None:
     file = release / "store.db"
-    _write_store(f"store-{commit}", _run(release, "begin", str(file)), dumps.dump_file(file))
+    _write_store(f"store-{version}", _run(release, "begin", str(file)), dumps.dump_file(file))
     if (release / "src/dura/store/postgres").exists():
         from postgres.server import LocalServer
 
         with LocalServer(fsync="off") as server:
             world = _run(release, "begin", f"{server.url}&schema={dumps.SCHEMA}")
-            _write_store(f"store-{commit}-postgres", world, dumps.dump_server(server.url))
+            _write_store(f"store-{version}-postgres", world, dumps.dump_server(server.url))
 
 
 def _run(release: Path, module: str, *arguments: str) -> Any:

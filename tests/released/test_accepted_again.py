@@ -1,4 +1,4 @@
-"""What worked under 11dd368 and was refused by d42fff8 works."""
+"""What worked under 2.1.0-dev and was refused by 2.1.0 works."""
 
 import pytest
 

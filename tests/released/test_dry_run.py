@@ -29,7 +29,7 @@ from support.stores import Address, dump, files_beside, rows
 if TYPE_CHECKING:
     from postgres.server import LocalServer
 
-FORMATS = [*(pytest.param(each, marks=pytest.mark.sqlite) for each in ("1.3.0", "f67ff24")), *RELEASES]
+FORMATS = [*(pytest.param(each, marks=pytest.mark.sqlite) for each in ("1.3.0", "2.0.0")), *RELEASES]
 
 NOT_SAFE = {"changed_code": "inserted", "unfit_payload": "unfit", "spawn_on_the_failure_path": "renamed"}
 """By case, the kind of its finding under today's code. The last case no longer raises the exception whose handler has spawned a task."""
@@ -83,7 +83,7 @@ def test_an_old_store_is_read_as_its_upgrade_would_be(
 def test_the_command_asks_for_an_upgrade_until_its_advice_is_followed(
     path, server, upgrade, effect, capsys, monkeypatch
 ):
-    restore(store_of("11dd368", server), path)
+    restore(store_of("2.1.0-dev", server), path)
     monkeypatch.setattr(sys, "path", list(sys.path))
     monkeypatch.setitem(sys.modules, "recorded", module := ModuleType("recorded"))
 

@@ -63,7 +63,7 @@ def schema_after_opening(address: Address) -> set[Any]:
 def test_upgraded_store_equals_a_new_one(
     path: Address, tmp_path: Path, server: LocalServer | None, variant: str
 ) -> None:
-    restore("store-11dd368" if server is None else "store-11dd368-postgres", path)
+    restore("store-2.1.0-dev" if server is None else "store-2.1.0-dev-postgres", path)
     if variant == "first":
         with plain(path) as store:
             for statement in EARLIEST_FILE if server is None else EARLIEST_SERVER:

@@ -24,10 +24,10 @@ pytestmark = pytest.mark.core
 
 
 @pytest.fixture
-def f67ff24(tmp_path: Path) -> Iterator[sqlite3.Connection]:
+def old_program(tmp_path: Path) -> Iterator[sqlite3.Connection]:
     """A connection that was opened before the upgrade."""
     path = tmp_path / "store.db"
-    restore("store-f67ff24", path)
+    restore("store-2.0.0", path)
     with plain(path) as old:
         old.execute("SELECT * FROM runs").fetchall()
         with closing(DurableEngine(path)) as engine:
@@ -35,48 +35,48 @@ def f67ff24(tmp_path: Path) -> Iterator[sqlite3.Connection]:
             assert engine.check() == ()
 
 
-def test_f67ff24_cannot_claim(f67ff24: sqlite3.Connection) -> None:
+def test_2_0_0_cannot_claim(old_program: sqlite3.Connection) -> None:
     with pytest.raises(sqlite3.IntegrityError, match="start it again with the new dura"):
-        f67ff24.execute(
+        old_program.execute(
             "UPDATE runs SET state = 'running', claimed_by = 'old', claim_expires_at = available_at, claim_token = claim_token + 1, "
             "started_at = available_at WHERE state = 'pending'"
         )
 
 
-def test_f67ff24_cannot_commit_a_change_of_state(f67ff24: sqlite3.Connection) -> None:
+def test_2_0_0_cannot_commit_a_change_of_state(old_program: sqlite3.Connection) -> None:
     with pytest.raises(sqlite3.IntegrityError, match="start it again with the new dura"):
-        f67ff24.execute(
+        old_program.execute(
             "UPDATE state SET value = CAST(value + ? AS TEXT) WHERE namespace = 'dura.counts' AND key = ?",
             (-1, '["handlers","handler","running"]'),
         )
 
 
 @pytest.mark.parametrize(("value", "kind"), [("1", None), (None, "timeout")])
-def test_f67ff24_stores_the_step_in_hand(
-    f67ff24: sqlite3.Connection, value: str | None, kind: str | None
+def test_2_0_0_stores_the_step_in_hand(
+    old_program: sqlite3.Connection, value: str | None, kind: str | None
 ) -> None:
-    f67ff24.execute(
+    old_program.execute(
         "INSERT INTO checkpoints (task_id, checkpoint_name, state, owner_run_id, updated_at) "
         "SELECT task_id, 'late', ?, run_id, started_at FROM runs WHERE state = 'running'",
         (value,),
     )
-    assert f67ff24.execute("SELECT kind FROM checkpoints WHERE checkpoint_name = 'late'").fetchall() == [
+    assert old_program.execute("SELECT kind FROM checkpoints WHERE checkpoint_name = 'late'").fetchall() == [
         (kind,)
     ]
 
 
 def test_the_fences_let_the_smallest_new_token_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "store.db"
-    restore("store-f67ff24", path)
+    restore("store-2.0.0", path)
     monkeypatch.setattr(claiming._random, "getrandbits", lambda _: 0)
-    with closing(DurableEngine(path, clock=World.load("store-f67ff24").now)) as engine:
+    with closing(DurableEngine(path, clock=World.load("store-2.0.0").now)) as engine:
         first = claim(engine)
         engine.give_back_run(run_id=first.run_id, claim_token=first.claim_token)
         assert claim(engine).run_id == first.run_id
     assert rows(path, "PRAGMA user_version") == [(VERSION,)]
 
 
-def test_11dd368_is_refused_by_the_check_that_begins_each_of_its_writes(path: Address) -> None:
+def test_2_1_0_dev_is_refused_by_the_check_that_begins_each_of_its_writes(path: Address) -> None:
     def may_write(old: sqlite3.Connection) -> bool:
         if isinstance(path, Path):
             newer = "SELECT 1 FROM state WHERE namespace = 'dura.schema' AND key = 'version' AND CAST(value AS INTEGER) > 7"
@@ -90,7 +90,7 @@ def test_11dd368_is_refused_by_the_check_that_begins_each_of_its_writes(path: Ad
             return False
         return True
 
-    restore("store-11dd368" if isinstance(path, Path) else "store-11dd368-postgres", path)
+    restore("store-2.1.0-dev" if isinstance(path, Path) else "store-2.1.0-dev-postgres", path)
     with plain(path) as old:
         assert may_write(old)
         DurableEngine(path).close()

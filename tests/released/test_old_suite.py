@@ -99,6 +99,7 @@ def test_the_exceptions_must_be_exactly_the_tests_that_fail(
 
 
 def test_without_git_or_the_commit_there_is_advice(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    assert "cannot be read" in history.missing("no-such-commit")
+    monkeypatch.setitem(history.COMMITS, "0.0.0", "no-such-commit")
+    assert "cannot be read" in history.missing("0.0.0")
     monkeypatch.setenv("PATH", str(tmp_path))
-    assert "Install git" in history.missing("d42fff8")
+    assert "Install git" in history.missing("2.1.0")

@@ -39,9 +39,9 @@ except StoreTooNew:
 
 
 def test_it_cannot_serve_a_task_that_has_asked_and_its_own_tasks_owe_what_they_did(path, tmp_path):
-    if problem := history.missing("d281aee7"):
+    if problem := history.missing("2.3.0"):
         pytest.skip(problem)
-    history.extract("d281aee7", tmp_path, "src")
+    history.extract("2.3.0", tmp_path, "src")
     app, effects, has_bug = Dura(path, attempts=1, ask_before_undo=True), [], True
 
     @app.task(name="order")

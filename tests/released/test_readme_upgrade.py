@@ -19,11 +19,11 @@ from support.stores import Address, rows
 
 CHARGE = '    paid = ctx.step("charge"'
 ANNOUNCE = '    ctx.step("announce", app.emit, f"placed:{order_id}")\n'
-"""Under 11dd368 this step stored None. Today `emit` returns a bool."""
+"""Under 2.1.0-dev this step stored None. Today `emit` returns a bool."""
 
 
 @pytest.mark.parametrize("first_step", ["", ANNOUNCE], ids=["as printed", "with emit as a step"])
-@pytest.mark.parametrize("release", ["11dd368", "d42fff8", "3d700cba", "d281aee7", "7d50e732"])
+@pytest.mark.parametrize("release", ["2.1.0-dev", "2.1.0", "2.2.0", "2.3.0", "2.4.0"])
 def test_waiting_orders_finish_and_no_effect_is_repeated(
     release: str, first_step: str, path: Address, tmp_path: Path
 ) -> None:
@@ -52,9 +52,9 @@ def test_waiting_orders_finish_and_no_effect_is_repeated(
 
 
 def test_today_s_example_finishes_the_orders_that_it_began_under_2_4_0(path: Address, tmp_path: Path) -> None:
-    if problem := history.missing("7d50e732"):
+    if problem := history.missing("2.4.0"):
         pytest.skip(problem)
-    history.extract("7d50e732", tmp_path, "src")
+    history.extract("2.4.0", tmp_path, "src")
     [program] = blocks(history.ROOT / "README.md", "python")
     (tmp_path / "shop.py").write_text(program.text, "utf-8")
 

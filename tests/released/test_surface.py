@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 
 
 COLLISIONS = {
-    "f67ff24": {
+    "2.0.0": {
         "dura tasks STORE --json": (".truncated:bool",),
         "dura-tui STORE --json": (".events[].payload:str", ".approvals[].params:str", ".tasks."),
     },
-    "11dd368": dict.fromkeys(
+    "2.1.0-dev": dict.fromkeys(
         ("dura:Dura.emit", "dura:Transaction.emit", "dura.app.transactions:Writer.emit"), ("returns None",)
     ),
 }
@@ -34,9 +34,9 @@ COLLISIONS = {
 
 @pytest.fixture(params=sorted(FIXTURES.glob("surface-*.json")), ids=lambda file: file.stem)
 def released(request: pytest.FixtureRequest) -> Any:
-    commit = request.param.stem.removeprefix("surface-")
-    surface = json.loads(request.param.read_text("utf-8")) | {"commit": commit}
-    for name, changed in COLLISIONS.get(commit, {}).items():
+    version = request.param.stem.removeprefix("surface-")
+    surface = json.loads(request.param.read_text("utf-8")) | {"version": version}
+    for name, changed in COLLISIONS.get(version, {}).items():
         facts = surface["names" if name in surface["names"] else "outputs"]
         facts[name] = [each for each in facts[name] if not each.startswith(changed)]
     return surface
@@ -58,7 +58,7 @@ def test_names_and_parameters_are_kept(released: Any) -> None:
     assert_kept(released["names"], found.get)
 
 
-def test_a_record_is_made_of_the_fields_that_it_had_in_f67ff24() -> None:
+def test_a_record_is_made_of_the_fields_that_it_had_in_2_0_0() -> None:
     made = maker(ClaimedTask)("run", "task", 1, "job", [2], 3, "mail", 4, 5)
     assert (made.run_id, made.params, made.queue, made.deferrals) == ("run", [2], "mail", 5)
 
@@ -70,11 +70,11 @@ def test_commands_and_flags_are_kept(released: Any) -> None:
 def test_exit_codes_and_json_fields_are_kept(released: Any, tmp_path: Path, monkeypatch) -> None:
     # `dura check` has a note only with such a SQLite, as it had when it was recorded.
     monkeypatch.setattr("dura.store.sqlite.upkeep.has_reset_bug", lambda _: True)
-    assert_kept(released["outputs"], command_lines.outputs(tmp_path, released["commit"]).get)
+    assert_kept(released["outputs"], command_lines.outputs(tmp_path, released["version"]).get)
 
 
 def test_json_fields_of_a_copy_are_kept(tmp_path: Path, server: LocalServer | None) -> None:
-    restore("store-f67ff24", file := tmp_path / "store.db")
+    restore("store-2.0.0", file := tmp_path / "store.db")
     command_lines.run("dura", "upgrade", str(file))
     target = "--abort" if server is None else server.new_address()
     code, printed = command_lines.run("dura", "copy", str(file), target, "--json")
@@ -87,7 +87,7 @@ def test_a_file_with_every_setting_is_accepted(released: Any) -> None:
 
 
 def test_environment_variables_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    restore("store-f67ff24", tmp_path / "store.db")
+    restore("store-2.0.0", tmp_path / "store.db")
     for variable, shown in (("DURA_HIDE", False), ("DURA_SHOW", True)):
         monkeypatch.setenv(variable, "items")
         code, printed = command_lines.run("dura", "state", str(tmp_path / "store.db"), "shop", "stock")

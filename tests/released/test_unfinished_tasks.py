@@ -26,8 +26,8 @@ from support.stores import Address, rows
 if TYPE_CHECKING:
     from postgres.server import LocalServer
 
-SINCE_2_2 = RELEASES[RELEASES.index("ce679442") :]
-SINCE_2_4 = RELEASES[RELEASES.index("2a0f60b4") + 1 :]
+SINCE_2_2 = RELEASES[RELEASES.index("2.2.0") :]
+SINCE_2_4 = RELEASES[RELEASES.index("2.4.0") :]
 
 
 @dataclass(frozen=True)
@@ -113,7 +113,7 @@ def of(
         yield of
 
 
-@pytest.fixture(params=[pytest.param("f67ff24", marks=pytest.mark.sqlite), *RELEASES])
+@pytest.fixture(params=[pytest.param("2.0.0", marks=pytest.mark.sqlite), *RELEASES])
 def finished(request: pytest.FixtureRequest, of: Callable[[str], Finished]) -> Finished:
     return of(request.param)
 
@@ -193,7 +193,7 @@ def test_schedules_go_on_and_their_tasks_know_their_times(
     expected = [f"{step} 2026-03-0{day} 00:00:00+00:00" for day in (1, 2) for step in ("begin", "end")]
     assert finished.recorded.ledger["nightly"] == expected[:1]
     assert finished.world.ledger["nightly"] == expected
-    if release != "11dd368":
+    if release != "2.1.0-dev":
         assert finished.world.ledger["digest"] == ["ada acme 2026-03-02 00:00:00+00:00"]
     if release in SINCE_2_2:
         assert finished.recorded.ledger["stocktaking"] == expected[:1]
@@ -257,4 +257,4 @@ def test_a_stored_notice_rule_holds_before_any_pool_has_started(
             run_id=claim(engine, queue="bare").run_id, reason={"type": "OSError"}, retryable=False
         )
     told = rows(path, "SELECT task_name FROM tasks WHERE meta LIKE ?", f"%{task_id}%")
-    assert told == ([] if release == "11dd368" else [("tell",)])
+    assert told == ([] if release == "2.1.0-dev" else [("tell",)])

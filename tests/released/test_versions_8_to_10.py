@@ -28,7 +28,7 @@ def version(request: pytest.FixtureRequest) -> int:
 @pytest.fixture
 def old(path: Address, version: int) -> Address:
     """With the unfinished tasks of an earlier release."""
-    restore("store-11dd368" if isinstance(path, Path) else "store-11dd368-postgres", path)
+    restore("store-2.1.0-dev" if isinstance(path, Path) else "store-2.1.0-dev-postgres", path)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(schema_version, "VERSION", version)
         DurableEngine(path).close()

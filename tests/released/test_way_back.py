@@ -22,7 +22,7 @@ def follow(text, folder):
 
 @pytest.fixture
 def store(tmp_path):
-    restore("store-11dd368", file := tmp_path / "shop.db")
+    restore("store-2.1.0-dev", file := tmp_path / "shop.db")
     return file
 
 
@@ -39,7 +39,7 @@ def test_going_back_gives_exactly_the_store_of_the_old_release(store, tmp_path):
     # A program that was killed has left its last commit in the log.
     killed = "import os, sqlite3, sys; sqlite3.connect(sys.argv[1], isolation_level=None).execute(sys.argv[2]); os._exit(0)"
     change = "UPDATE tasks SET queue = 'late'"
-    restore("store-11dd368", expected := tmp_path / "expected.db")
+    restore("store-2.1.0-dev", expected := tmp_path / "expected.db")
     for file in (store, expected):
         subprocess.run([BIN / "python", "-c", killed, file, change], check=True)
     assert "shop-before.db" in follow("--backup", tmp_path)

@@ -12,8 +12,8 @@ from typing import Any
 
 FIXTURES = Path(__file__).parents[1] / "fixtures"
 
-RELEASES = ("11dd368", "80f67b9", "9799747f", "ce679442", "2a0f60b4", "a8cc78ec")
-"""The commits whose stores have the tasks of cases.py, on both databases."""
+RELEASES = ("2.1.0-dev", "2.1.0", "2.2.0-dev", "2.2.0", "2.3.0", "2.4.0")
+"""The releases whose stores have the tasks of cases.py, on both databases."""
 
 HOUR = 3600
 MIDNIGHT = datetime(2026, 3, 1, tzinfo=UTC)

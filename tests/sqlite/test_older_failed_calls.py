@@ -20,7 +20,7 @@ def calls_of_all(path: Path, clock: ManualClock) -> list[FailedCall]:
 
 
 def test_failed_calls_look_the_same_before_and_after_the_upgrade(path: Path, clock: ManualClock) -> None:
-    restore("store-80f67b9", path)
+    restore("store-2.1.0", path)
     before = calls_of_all(path, clock)
     assert before
     assert all(call.error_type and call.ended_at and call.began_at is None for call in before)

@@ -214,7 +214,7 @@ def test_attempts_of_steps_are_found_by_their_task(
 def test_the_preview_of_a_cleanup_reads_no_outcomes_of_a_store_that_lacks_their_index(
     path: Path, clock: ManualClock
 ) -> None:
-    restore("store-11dd368", path)
+    restore("store-2.1.0-dev", path)
     found = plans(path, clock, wanted(Want(removable=clock())))
     assert any("parent_id" in sql for sql in found)
     assert scans(found) == []

@@ -26,16 +26,16 @@ def printed_by(release: str) -> Settings:
     return parse(re.sub(r"(?m)^#(?=[a-z-]+ = )", "", printed), release)
 
 
-def test_the_settings_of_11dd368_change_nothing() -> None:
-    settings = printed_by("11dd368")
+def test_the_settings_of_2_1_0_dev_change_nothing() -> None:
+    settings = printed_by("2.1.0-dev")
     assert (settings.keymap.as_textual(), settings.warning) == ({}, "")
 
 
-async def test_with_the_settings_of_f67ff24_the_monitor_says_what_p_does_and_asks_before_it_pauses(
+async def test_with_the_settings_of_2_0_0_the_monitor_says_what_p_does_and_asks_before_it_pauses(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     scheduled(engine)
-    async with running(path, clock, settings=printed_by("f67ff24")) as pilot:
+    async with running(path, clock, settings=printed_by("2.0.0")) as pilot:
         [warning] = pilot.app._notifications
         assert "give p to pause, which pauses a queue or a schedule" in warning.message
         await pilot.press("h")

@@ -19,8 +19,8 @@ from released import history
 from released.old_suite.pruning import fingerprints, prune
 from released.world import FIXTURES
 
-RELEASES = {"7d50e732": "a8cc78ec", "d281aee7": "2a0f60b4", "3d700cba": "ce679442", "d42fff8": "80f67b9"}
-"""The newest first, each with the commit at which its interface was recorded."""
+RELEASES = ("2.4.0", "2.3.0", "2.2.0", "2.1.0")
+"""The newest comes first."""
 
 REPEATED = "a later release has the same test"
 
@@ -67,7 +67,7 @@ EDITS = {
 """Replacements in the release's tests. Without them, a few private names in shared helpers would cost most tests."""
 
 _STEP_NAMES = {"Tracing(tracer_provider=": "Tracing(use_step_names=True, tracer_provider="}
-OPTIONS = dict.fromkeys(("d281aee7", "3d700cba", "d42fff8"), _STEP_NAMES)
+OPTIONS = dict.fromkeys(("2.3.0", "2.2.0", "2.1.0"), _STEP_NAMES)
 """Replacements that set the options with which the programs of a release keep its behaviour."""
 
 
@@ -88,7 +88,7 @@ def run_release(release: str, known: set[str], arguments: list[str]) -> int:
     """Run the tests whose fingerprints are not yet in `known`, and add those. Returns pytest's exit code."""
     with tempfile.TemporaryDirectory(prefix="dura-released-") as folder:
         tree = Path(folder).resolve()
-        tests = prepare(tree, release, RELEASES[release])
+        tests = prepare(tree, release)
         reasons = {name: reason for name, reason in tests.items() if name.split("/")[1] in FOLDERS}
         for file in {name.partition("::")[0] for name in reasons}:
             found = fingerprints((tree / file).read_text("utf-8"))
@@ -99,7 +99,7 @@ def run_release(release: str, known: set[str], arguments: list[str]) -> int:
         return run_pytest(tree, [name for name, reason in reasons.items() if reason is None], arguments)
 
 
-def prepare(tree: Path, release: str, surface: str) -> dict[str, str | None]:
+def prepare(tree: Path, release: str) -> dict[str, str | None]:
     """Fill a folder with a release, without its source and its private tests. Returns what `prune` does."""
     history.extract(release, tree)
     shutil.rmtree(tree / "src")
@@ -109,7 +109,7 @@ def prepare(tree: Path, release: str, surface: str) -> dict[str, str | None]:
         for old, new in (EDITS | OPTIONS.get(release, {})).items():
             text = text.replace(old, new)
         file.write_text(text, "utf-8")
-    names = json.loads((FIXTURES / f"surface-{surface}.json").read_text("utf-8"))["names"]
+    names = json.loads((FIXTURES / f"surface-{release}.json").read_text("utf-8"))["names"]
     tests = prune(tree / "tests", {*names, *ALSO_PUBLIC})
     for name in ("stand_ins.py", "excepting.py"):
         shutil.copy(Path(__file__).with_name(name), tree / "tests")
