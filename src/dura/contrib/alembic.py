@@ -7,19 +7,18 @@ shares with the store. On PostgreSQL it sees them with `include_schemas=True`, o
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextlib import closing
 from typing import Any, Final
 
 from sqlalchemy import false, func, inspect, select
 from sqlalchemy.engine import Connection
 
 from dura import InvalidValue
+from dura.store.core.tables import IN_FILES, ON_SERVERS
 from dura.store.sqlite import versions
 
 __all__ = ["hide_store"]
 
-_ONLY_IN_FILES: Final = {"failure_counts", versions.FENCE_TABLE}
-_ONLY_ON_SERVERS: Final = {"failure_count_shards", "task_count_shards", "pool_locks"}
+_TABLES_BY_DIALECT: Final = {"sqlite": IN_FILES, "postgresql": ON_SERVERS, None: IN_FILES | ON_SERVERS}
 
 
 def hide_store(
@@ -43,7 +42,7 @@ def hide_store(
             f"hide_store needs the Connection that context.configure gets, not {type(connection).__name__}"
         )
     # A query here would begin a transaction, and Alembic would then not commit its migrations.
-    tables = _table_names(None if connection is None else connection.dialect.name)
+    tables = _TABLES_BY_DIALECT.get(None if connection is None else connection.dialect.name, ())
 
     def is_included(name: str | None, kind: str, parents: Mapping[str, Any]) -> bool:
         if (
@@ -55,13 +54,6 @@ def hide_store(
         return include_name is None or include_name(name, kind, parents)
 
     return is_included
-
-
-def _table_names(dialect: str | None) -> set[str]:
-    with closing(versions.newest_schema()) as model:
-        in_both = versions.own_tables(model) - _ONLY_IN_FILES
-    in_files, on_servers = in_both | _ONLY_IN_FILES, in_both | _ONLY_ON_SERVERS
-    return {"sqlite": in_files, "postgresql": on_servers, None: in_files | on_servers}.get(dialect, set())
 
 
 def _is_in_a_store(connection: Connection, table: str, schema: str | None) -> bool:

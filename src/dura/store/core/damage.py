@@ -15,6 +15,7 @@ from dura.clock import from_text
 from dura.errors import UNREADABLE, DamagedValue, raised_by_dura
 from dura.reserved import StateNamespace
 from dura.retry import delay_seconds
+from dura.store.core import tables
 from dura.store.core.connection import Connection
 from dura.store.core.statement import Statement
 from dura.stored_json.codec import decode
@@ -22,28 +23,9 @@ from dura.stored_json.codec import decode
 Stream = Callable[[str], Iterable[Any]]
 """Yields the rows of a query without holding them all in memory."""
 
-TABLES: Final = (
-    "tasks", "runs", "checkpoints", "events", "waits", "state", "step_attempts", "dura_rate_slots", "dura_schedules",
-    "dura_messages", "dura_items", "dura_failed_calls", "dura_series", "dura_discrepancies",
-)  # fmt: skip
+TABLES: Final = tuple(name for name, table in tables.ALL.items() if table.is_content)
 
-_JSON: Final = frozenset({
-    "tasks.params", "tasks.completed_payload", "tasks.retry_strategy", "tasks.steps", "runs.result", "runs.failure_reason",
-    "checkpoints.state", "events.payload", "state.value", "tasks.first_params", "tasks.owed", "tasks.meta",
-    "checkpoints.params", "waits.rate", "dura_messages.value", "dura_items.value", "dura_schedules.value",
-    "dura_failed_calls.error", "dura_series.ran", "dura_series.took", "checkpoints.unused_params",
-    "dura_discrepancies.unused",
-    "step_attempts.result_form", "dura_messages.refused_by", "waits.payload_form", "runs.unfit_payload",
-    "tasks.kept_times", "tasks.earlier_calls", "checkpoints.failure_path", "tasks.requeued_from",
-})  # fmt: skip
-
-_KEYS: Final = frozenset({
-    "tasks.task_id", "runs.run_id", "checkpoints.task_id", "checkpoints.checkpoint_name", "events.event_name", "waits.task_id",
-    "waits.step_name", "state.namespace", "state.key", "step_attempts.task_id", "step_attempts.step_name",
-    "dura_messages.task_id", "dura_items.task_id", "dura_failed_calls.task_id", "dura_failed_calls.step_name",
-    "dura_rate_slots.rate_key", "dura_schedules.name", "dura_series.task_name", "dura_discrepancies.task_id",
-})  # fmt: skip
-"""Columns that identify a row to people."""
+_JSON: Final = {f"{name}.{column}" for name, table in tables.ALL.items() for column in table.all_json}
 
 _TYPES: Final[dict[type, str]] = {str: "text", bytes: "a BLOB", int: "a whole number", float: "a number"}
 
@@ -150,13 +132,13 @@ def damaged(connection: Connection, stream: Stream, most: int) -> list[str]:
 
 def _damaged(connection: Connection, stream: Stream) -> Iterator[str]:
     for table in TABLES:
-        columns = columns_of(connection, table)
+        columns, keys = columns_of(connection, table), tables.ALL[table].key
         # Counters are compared with the tasks instead.
         which = f"WHERE namespace != '{StateNamespace.COUNTS}'" if table == "state" else ""
         for number, *row in stream(f"SELECT rowid, * FROM {table} {which}"):  # noqa: S608 - constants
             for column, value in zip(columns, row, strict=True):
                 if fault := column.fault(value):
-                    key = [str(part) for each, part in zip(columns, row, strict=True) if each.path in _KEYS]
+                    key = [str(part) for each, part in zip(columns, row, strict=True) if each.name in keys]
                     yield f"{column.path} {fault}, in row {number} ({', '.join(key)})"
 
 

@@ -75,6 +75,7 @@ _DESCRIPTORS: Final = 4
 
 _NO_UTF_8: Final = "Could not decode to UTF-8 column"
 _NO_JSON_OF_A_BLOB: Final = "JSON cannot hold BLOB values"
+_MALFORMED_JSON: Final = "malformed JSON"
 
 _UNKNOWN: Final = "SQLite could not work on {path}: {text} ({name}). Run `dura check` on the file."
 
@@ -89,6 +90,8 @@ def translate(error: sqlite3.Error, path: str) -> StoreError:
         return damaged_store(path, f"a value in column {column!r} is not UTF-8 text")
     if code == sqlite3.SQLITE_ERROR and str(error) == _NO_JSON_OF_A_BLOB:
         return damaged_store(path, "a BLOB stands where text belongs")
+    if code == sqlite3.SQLITE_ERROR and str(error) == _MALFORMED_JSON:
+        return damaged_store(path, "a value is not JSON")
     name: str = getattr(error, "sqlite_errorname", type(error).__name__)
     primary = -1 if code is None else code & 0xFF
     kind, message = _KINDS.get(primary, StoreError), _MESSAGES.get(primary, _UNKNOWN)

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from dura.reserved import CHILDREN_ENDED, ENDED, LIMIT_STEP, StateNamespace
 from dura.states import State
+from dura.store.core import tables
 from dura.store.core.connection import Connection
 from dura.store.core.counts import counting_trigger, rebuild
 from dura.store.core.damage import Column, any_text, columns_of
@@ -82,7 +83,7 @@ def _examined(columns: Sequence[Column], row: Sequence[Any]) -> DamagedRun:
 
 def _matters(column: Column, value: Any) -> bool:
     """Whether the damaged value stops the run. One of the wrong type does, because SQLite refuses to change its row."""
-    return column.name not in ("steps", "retry_strategy") or not isinstance(value, column.type)
+    return column.name not in tables.ALL[column.table].optional_json or not isinstance(value, column.type)
 
 
 def fail_damaged_runs(tx: Transaction, found: Sequence[DamagedRun]) -> list[DamagedRun]:

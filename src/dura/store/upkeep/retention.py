@@ -26,6 +26,7 @@ from typing import Any, Final, NamedTuple
 from dura.clock import add_seconds
 from dura.reserved import ENDED, StateNamespace
 from dura.states import TERMINAL
+from dura.store.core import tables
 from dura.store.core.connection import Connection
 from dura.store.core.counts import counts, uncount_failures_of
 from dura.store.core.damage import any_text, fetch
@@ -44,15 +45,10 @@ BATCH: Final = 100
 PAUSE: Final = 0.003
 """Seconds between two transactions. Other processes poll for the write lock, and would otherwise seldom find it free."""
 
-_BELONGINGS: Final = (
-    "checkpoints",
-    "step_attempts",
-    "dura_failed_calls",
-    "dura_discrepancies",
-    "dura_messages",
-    "dura_items",
-    "runs",
+_BELONGINGS: Final = tuple(
+    name for name, table in reversed(tables.ALL.items()) if table.belongs_to_task and name != "waits"
 )
+"""The tables in which a task's rows are removed in batches, with its runs last. Its waits are removed at once."""
 
 _CHOSEN: Final = "SELECT t.task_id FROM json_each(?) CROSS JOIN tasks t ON t.rowid = CAST(value AS INTEGER)"
 _NOTED: Final = "SELECT key AS task_id FROM state WHERE rowid = ?"
