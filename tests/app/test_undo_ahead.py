@@ -27,6 +27,16 @@ class Till:
     def register(self, ctx, record):
         protect(ctx, record)
 
+class Wrapper:
+    def __init__(self, ctx):
+        self.ctx = ctx
+
+    def __getattr__(self, name):
+        return getattr(self.ctx, name)
+
+    def secure(self, record):
+        self.on_failure("refund", record, "refund")
+
 def check(rates):
     return rates["tax"]
 """
@@ -49,6 +59,7 @@ OWING = {
     "above another module": f"import billing\n{CHARGE}\n{BUG}\nbilling.protect(ctx, record)",
     "in a helper's name": f"import billing\n{CHARGE}\nbilling.<protetc|protect>(ctx, record)",
     "above a method": f"import billing\n{CHARGE}\n{BUG}\nbilling.Till().secure(ctx, record)",
+    "above a wrapper": f"import billing\n{CHARGE}\n{BUG}\nbilling.Wrapper(ctx).secure(record)",
     "in a nested function": f"async def pay():\n    {CHARGE}\n    {BUG}\n    {REFUND}\nawait pay()",
     "in an import": f"{CHARGE}\nimport <jsno|json>\n{REFUND}",
     "in the helper's module": f"{CHARGE}\nfrom <broken_|>billing import protect\nprotect(ctx, record)",
