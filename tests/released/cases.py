@@ -18,7 +18,7 @@ from typing import Any, Literal
 
 import dura
 from dura import EventTimeout, GiveUp, Question, RetryAfter, StepFailed, TaskFailed
-from released.program import HAS_2_1, HAS_2_2, HAS_2_3, HAS_2_4, Calls, Case
+from released.program import HAS_2_1, HAS_2_2, HAS_2_3, HAS_2_4, HAS_2_5, Calls, Case
 from released.world import HOUR, MIDNIGHT, VALUE, until
 
 CASES: dict[str, Case] = {}
@@ -40,6 +40,7 @@ case_of_2_1 = partial(case, possible=HAS_2_1)
 case_of_2_2 = partial(case, possible=HAS_2_2)
 case_of_2_3 = partial(case, possible=HAS_2_3)
 case_of_2_4 = partial(case, possible=HAS_2_4)
+case_of_2_5 = partial(case, possible=HAS_2_5)
 
 
 @dataclass
@@ -820,3 +821,60 @@ async def cancelled_in_its_first_step(c: Calls) -> None:
 @case_of_2_4("", "a", spawned="last", options={"expect": dura.Expect(start_within="1m")} if HAS_2_4 else {})
 async def expected(c: Calls) -> None:
     await c.do("a")
+
+
+# --- wrapped failures, hidden undo steps and children of undone tasks in 2.5 ----------------------------------------------
+
+
+@case_of_2_5(
+    "charge ship", "ship", actions={"go": "decide again"}, options={"attempts": 1, "ask_before_undo": True}
+)
+async def asking_about_a_wrapped_failure(c: Calls) -> None:
+    await c.do("charge")
+    await c.undo("refund")
+    try:
+        await c.do("ship", OSError("unreachable"), times=1, attempts=1)
+    except StepFailed as error:
+        raise RuntimeError("not shipped") from error
+
+
+@case_of_2_5(
+    "charge",
+    "refund",
+    state="cancelled",
+    actions={"early": "cancel", "go": "requeue"},
+    options={
+        "attempts": 2,
+        "retry": dura.RetryStrategy(kind="fixed", base_seconds=0),
+        "ask_before_undo": True,
+    },
+)
+async def undo_step_behind_a_bug(c: Calls) -> None:
+    """No run of the release reaches `on_failure`, so the cancelled task fails with `UndoFailed`."""
+    await c.do("charge")
+    if c.world.recording:
+        _ = {"number": 1}["numbr"]
+    await c.undo("refund")
+    await c.do("ship")
+
+
+async def _give_up_on_a_child(c: Calls) -> None:
+    """The release begins to undo the task. The last undo step, which today's code runs, notes the child's state."""
+    child = await c.spawn(c.tasks["child"].options(delay=HOUR), *c.items("late"))
+    await c.on_failure("look", lambda: c.effect(child.status()))
+    await c.undo("refund", RetryAfter(60), times=1)
+    with suppress(TimeoutError):
+        await c.result(child, 1)
+    raise GiveUp("too slow")
+
+
+@case_of_2_5(
+    "refund", "refund cancelled", state="failed", result="GiveUp", options={"undo_cancels_children": True}
+)
+async def undone_with_its_child(c: Calls) -> None:
+    await _give_up_on_a_child(c)
+
+
+@case_of_2_5("refund", "refund sleeping late", state="failed", result="GiveUp")
+async def undone_without_its_child(c: Calls) -> None:
+    await _give_up_on_a_child(c)

@@ -231,7 +231,16 @@ _SCRIPT_2_4 = f"""
     {_SCRIPT_2_3.strip()}
 """
 
+_SCRIPT_2_5 = f"""
+    dura task STORE @undone_without_its_child --json
+    dura task STORE @undo_step_behind_a_bug --json
+    dura task STORE @asking_about_a_wrapped_failure --json
+    dura tasks STORE --sort took --json
+    {_SCRIPT_2_4.strip()}
+"""
+
 _EARLIER_SCRIPTS = {
+    "2.4.0": _SCRIPT_2_4,
     "2.3.0": _SCRIPT_2_3,
     "2.2.0": _SCRIPT_2_2,
     "2.1.0": _SCRIPT_2_1,
@@ -270,7 +279,7 @@ def outputs(folder: Path, release: str) -> dict[str, list[str]]:
         patch.dict(os.environ, XDG_CONFIG_HOME=str(folder)),
         patch.object(sys, "path", list(sys.path)),  # `dura replay` adds the working folder.
     ):
-        for line in map(str.strip, _EARLIER_SCRIPTS.get(release, _SCRIPT_2_4).strip().splitlines()):
+        for line in map(str.strip, _EARLIER_SCRIPTS.get(release, _SCRIPT_2_5).strip().splitlines()):
             code, printed = run(*(meanings.get(word, word) for word in line.split()))
             fields = _fields(json.loads(printed), "") if printed and "--json" in line else ()
             found[line] = [f"exit {code}", *sorted(set(fields))]

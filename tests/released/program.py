@@ -22,6 +22,9 @@ HAS_2_3 = hasattr(getattr(dura, "FullTaskInfo", None), "replaced_by")
 HAS_2_4 = hasattr(dura, "Expect")
 """Whether it has those of dura 2.4."""
 
+HAS_2_5 = hasattr(Dura, "aworkers")
+"""Whether it has those of dura 2.5."""
+
 QUEUES = ("default", "killed", "crashing")
 
 
