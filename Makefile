@@ -35,7 +35,7 @@ LEAVING_NO_FILES := tests/support/leaving_no_files.sh
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-rest test-all test-postgres test-hosted test-borrowed test-macos test-windows test-versions lowest postgres check check-all samples suites samples-as-nobody suites-as-nobody static test-root fmt format lint type imports compat test-released test-rolling constraints site images pictures schema ceilings keys soak bench bench-quick clean
+.PHONY: help demo test test-rest test-all test-postgres test-hosted test-borrowed test-macos test-windows test-versions lowest postgres check check-all samples suites samples-as-nobody suites-as-nobody static test-root fmt format lint type imports compat test-released test-rolling constraints site reference images pictures schema ceilings keys soak bench bench-quick clean
 
 help: ## Show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -175,6 +175,9 @@ constraints: ## Update constraints.txt, and check that the core has wheels every
 site: $(STAMP) ## Build the manual as a searchable site in build/site; a broken link fails
 	@$(INSTALL) --group site
 	@$(BIN)/python docs/make_site.py
+
+reference: $(STAMP) ## Update the tables of calls, commands and columns in docs/reference
+	$(BIN)/python docs/reference_tables.py
 
 keys: $(STAMP) ## Update the table of keys in docs/monitor.md
 	$(BIN)/python docs/keys.py

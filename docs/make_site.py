@@ -1,7 +1,7 @@
 """Builds the manual as a searchable site in `build/site`, with an `llms.txt` for coding assistants: `make site`.
 
 The pages keep the places that they have in the repository, so their links are the same on the site. A broken link fails the build.
-`reference_pages.py` fills the copies of the pages that describe the Python API, the commands and the schema.
+`reference_pages.py` replaces the short tables of the Python API, the commands and the schema with the full texts.
 """
 
 from __future__ import annotations

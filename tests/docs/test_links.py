@@ -7,14 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from docs.pages import DOCS, PAGES, PUBLIC_API, ROOT
+from docs.pages import DOCS, PAGES, ROOT
 
 pytestmark = pytest.mark.core
 
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
-
-GENERATED = {DOCS / "reference" / name for name in (*PUBLIC_API["PAGES"], "cli.md", "schema.md")}
-"""Most of their headings exist only on the site, so `make site` checks the links to them."""
 
 
 def links(page: Path) -> list[str]:
@@ -44,7 +41,7 @@ def test_links_lead_somewhere(page: Path) -> None:
         target, anchor = target_of(page, link)
         assert target.exists(), f"{page}: {link}"
         assert target.is_relative_to(ROOT), f"{page}: {link} leads out of the tree"
-        if anchor and target not in GENERATED:
+        if anchor:
             assert anchor in anchors(target), f"{page}: {link} has no such heading"
 
 

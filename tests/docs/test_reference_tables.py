@@ -1,0 +1,62 @@
+"""The short tables of the reference are current, and agree with what Python and `--help` say."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from importlib import import_module
+from pkgutil import resolve_name
+
+from docs.pages import DOCS, PUBLIC_API
+from dura.cli.commands import COMMANDS
+
+REFERENCE = DOCS / "reference"
+
+
+def sections(page, level):
+    _, *parts = re.split(rf"(?m)^{level} `?(.+?)`?$", (REFERENCE / page).read_text("utf-8"))
+    return dict(zip(parts[::2], parts[1::2], strict=True))
+
+
+def test_tables_are_current(monkeypatch):
+    monkeypatch.syspath_prepend(DOCS)
+    tables = import_module("reference_tables")
+    pages = {name: (REFERENCE / name).read_text("utf-8") for name in tables.PAGES}
+    assert all(PUBLIC_API["GENERATED"].search(page) for page in pages.values())
+    assert [name for name, page in pages.items() if tables.with_tables(page) != page] == [], (
+        "run `make reference`"
+    )
+
+
+def test_signatures_have_the_parameters_and_defaults_that_python_finds():
+    compared = set()
+    described = sections("app.md", "###") | sections("engine.md", "###") | sections("monitor-api.md", "###")
+    for name in described.keys() & PUBLIC_API["public_names"]():
+        owner = resolve_name(PUBLIC_API["NOT_EXPORTED"].get(name, name))
+        section = described[name].split("\n## ")[0]
+        for row, call, listed in re.findall(
+            r"(?m)^(\| )?`(?:async )?(?:with )?(\w+)\((.*?)\)(?:`| -> )", section
+        ):
+            real = inspect.signature(getattr(owner, call) if row else owner).parameters.values()
+            real = [each for each in real if each.name != "self"]
+            names = {**vars(import_module("datetime")), "time": import_module("time"), "Any": object}
+            shown = inspect.signature(eval(f"lambda {listed}: None", names)).parameters.values()
+            assert [(each.name, each.kind) for each in shown] == [(each.name, each.kind) for each in real], (
+                name,
+                call,
+            )
+            for ours, theirs in zip(shown, real, strict=True):
+                if theirs.default is theirs.empty or isinstance(theirs.default, int | float | str | None):
+                    assert ours.default == theirs.default, (name, call, ours.name)
+            compared.add(call)
+    assert {"Dura", "task", "Step", "step", "register_type", "spawn_many", "snapshot"} <= compared
+
+
+def test_each_command_has_the_options_of_its_help(monkeypatch):
+    monkeypatch.setenv("PYTHON_COLORS", "0")
+    described = sections("cli.md", "##")
+    for name, command in COMMANDS.items():
+        options = command.parser().format_help().split("\noptions:\n")[1]
+        flags = set(re.findall(r"(?m)^  (--[\w-]+)", options))
+        assert flags
+        assert flags <= set(re.findall(r"`(--[\w-]+)", described[f"dura {name}"])), name
