@@ -7,6 +7,7 @@ Only the latest task of a name keeps its `debounce_key`, so finding it costs the
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Final
 
 from dura.clock import FOREVER, add_seconds
@@ -14,7 +15,7 @@ from dura.records import TaskRef
 from dura.reserved import DEBOUNCE_LOCK
 from dura.states import SleepCause
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.new_task import NewTask
+from dura.store.lifecycle.new_task import RULE_COLUMNS, NewTask
 
 _LATEST: Final = """
     SELECT t.task_id, t.last_attempt_run, t.terminal_at IS NULL AND t.first_started_at IS NULL AND t.attempts = 1,
@@ -22,6 +23,12 @@ _LATEST: Final = """
     FROM tasks t INDEXED BY tasks_debounced CROSS JOIN runs r ON r.run_id = t.last_attempt_run
     WHERE t.debounce_key = ? AND t.task_name = ?
 """
+
+_MERGED: Final = ("params", "meta", *RULE_COLUMNS)
+"""The columns that the latest spawn decides."""
+
+_MERGED_WHEN_DUE: Final = tuple(column for column in _MERGED if column != "limit_only_running")
+"""A task that is due already holds or awaits its slot in the way that `limit_only_running` has decided."""
 
 
 def join(tx: Transaction, new: NewTask) -> TaskRef | None:
@@ -38,10 +45,11 @@ def join(tx: Transaction, new: NewTask) -> TaskRef | None:
                 deadline = None
             else:
                 deadline = max(deadline, add_seconds(tx.now, new.deadline_seconds))
+            columns = _MERGED if is_delayed else _MERGED_WHEN_DUE
             tx.execute(
-                "UPDATE tasks SET params = ?, meta = ?, limit_key = ?, limit_count = ?, deadline_at = ?, "
+                f"UPDATE tasks SET {' = ?, '.join(columns)} = ?, deadline_at = ?, "  # noqa: S608 - constants
                 "debounce_spawns = debounce_spawns + 1 WHERE task_id = ?",
-                (new.params, new.meta, new.limit_key, new.limit_count, deadline, task_id),
+                (*attrgetter(*columns)(new), deadline, task_id),
             )
             if is_delayed:
                 start = min(max(min(quiet, until), own_start), deadline or FOREVER)

@@ -53,6 +53,10 @@ class Rules(NamedTuple):
     limit_only_running: int | None = None
 
 
+RULE_COLUMNS: Final = tuple(field for field in Rules._fields if field != "deadline_seconds")
+"""The fields of `Rules` that are stored unchanged, each in the column of `tasks` with its name."""
+
+
 class Use(NamedTuple):
     """What becomes of one field of `NewTask`."""
 
@@ -65,6 +69,9 @@ class Use(NamedTuple):
 
 
 USES: Final = {
+    **dict.fromkeys(RULE_COLUMNS, Use(inserted=True, replacement=True, rerun=False)),
+    # A rerun inherits this one rule, since the caller of `spawn_task` may have chosen it.
+    "max_reclaims": Use(inserted=True, replacement=True, rerun=True),
     "task_id": Use(inserted=True, replacement=False, rerun=False),
     "last_attempt_run": Use(inserted=True, replacement=False, rerun=False),
     "task_name": Use(inserted=True, replacement=True, rerun=True),
@@ -74,14 +81,9 @@ USES: Final = {
     "max_attempts": Use(inserted=True, replacement=True, rerun=True),
     "queue": Use(inserted=True, replacement=True, rerun=True),
     "steps": Use(inserted=True, replacement=True, rerun=True),
-    "max_reclaims": Use(inserted=True, replacement=True, rerun=True),
-    "undoes": Use(inserted=True, replacement=True, rerun=False),
     "parent_id": Use(inserted=True, replacement=True, rerun=False),
     "parent_step": Use(inserted=True, replacement=True, rerun=False),
-    "limit_key": Use(inserted=True, replacement=True, rerun=False),
-    "limit_count": Use(inserted=True, replacement=True, rerun=False),
     "by_name": Use(inserted=True, replacement=True, rerun=False),
-    "limit_only_running": Use(inserted=True, replacement=True, rerun=False),
     "priority": Use(inserted=False, replacement=True, rerun=True),
     "delay_seconds": Use(inserted=False, replacement=False, rerun=False),
     "not_before": Use(inserted=False, replacement=False, rerun=False),
