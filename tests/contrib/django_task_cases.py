@@ -6,6 +6,7 @@ They give `@task` none of dura's options, so that they also run on Django 6.0.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import json
 import logging
 import re
@@ -35,6 +36,7 @@ from dura import InvalidValue, Limit
 from dura.cli import main
 from dura.contrib.django import get_app
 from dura.contrib.django.framework import InvalidTask, base, signals
+from dura.contrib.django.options import OPTIONS
 from dura.contrib.sentry import Sentry
 from dura.records import Want
 from dura.testing import Sandbox
@@ -622,3 +624,9 @@ def test_a_steps_retry_is_pointed_out_only_if_the_task_was_given_one_attempt(
     order.enqueue()
     dura_sandbox.advance(seconds=2)
     assert caplog.text.count("although its task has attempts=1") == warnings
+
+
+def test_each_option_of_app_task_is_a_field_of_dura_task_unless_django_decides_it():
+    parameters = inspect.signature(dura.Dura.task).parameters.values()
+    options = {each.name for each in parameters if each.kind is each.KEYWORD_ONLY}
+    assert set(OPTIONS) == options - {"name", "queue", "priority"}
