@@ -33,3 +33,19 @@ def present() -> dict[str, dict[str, str]]:
         checksum = hashlib.sha256(script.read_text("utf-8").encode()).hexdigest()
         found.setdefault(str(version), {})[script.relative_to(_STORE).as_posix()] = checksum
     return found
+
+
+def extended(before: dict[str, dict[str, str]], now: dict[str, dict[str, str]]) -> dict[str, dict[str, str]]:
+    """Add the versions that have no checksums yet. Exits if a script of a recorded version has changed."""
+    changed = [
+        f"{script} (version {version})"
+        for version in before
+        for script, checksum in now.get(version, {}).items()
+        if before[version].get(script) != checksum
+    ]
+    if changed:
+        raise SystemExit(
+            f"Changed: {', '.join(changed)}. A store never runs a script twice, so take the change back. Only if that version "
+            "has not landed yet, delete its entry from tests/fixtures/checksums.json and run `make schema`."
+        )
+    return before | {version: scripts for version, scripts in now.items() if version not in before}

@@ -12,7 +12,6 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from dura.store.core.schema_version import VERSION
 from released import checksums, dumps, history
 from released.world import FIXTURES
 
@@ -27,11 +26,10 @@ def main() -> None:
         ("surface", "names, flags, output and settings"),
     ):
         commands.add_parser(what, help=about).add_argument("version", choices=history.COMMITS)
-    newest = commands.add_parser("checksums", help="the SQL of the newest version, until it has landed")
-    newest.add_argument("version", choices=[str(VERSION)])
+    commands.add_parser("checksums", help="the SQL of a version that has none yet")
     arguments = parser.parse_args()
     if arguments.what == "checksums":
-        _write_json("checksums", checksums.recorded() | {str(VERSION): checksums.present()[str(VERSION)]})
+        _write_json("checksums", checksums.extended(checksums.recorded(), checksums.present()))
         return
     if problem := history.missing(arguments.version):
         sys.exit(problem)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from dura.store.core.schema_version import VERSION
 from released import checksums
 
 pytestmark = pytest.mark.core
@@ -12,14 +11,17 @@ pytestmark = pytest.mark.core
 
 def test_migrations_and_functions_change_only_with_a_new_version() -> None:
     recorded, present = checksums.recorded(), checksums.present()
-    changed = [
-        f"{script} (version {version})"
-        for version, scripts in present.items()
-        for script, checksum in scripts.items()
-        if recorded.get(version, {}).get(script) != checksum
-    ]
-    assert not changed, (
-        f"Changed: {', '.join(changed)}. Put the change into a new migration. Only if version {VERSION} has not landed yet, "
-        f"record it: PYTHONPATH=src:tests .venv/bin/python -m released.record checksums {VERSION}"
-    )
+    assert checksums.extended(recorded, present) == recorded, "run `make schema`"
     assert recorded.keys() == present.keys()
+
+
+def test_recording_adds_a_new_version_and_keeps_the_others() -> None:
+    before = {"1": {"1.sql": "a", "functions.sql": "b"}}
+    new = {"2": {"2.sql": "c", "functions.sql": "d"}}
+    assert checksums.extended(before, {"1": {"1.sql": "a"}} | new) == before | new
+
+
+@pytest.mark.parametrize("script", ["1.sql", "added.sql"])
+def test_recording_refuses_a_change_to_a_recorded_version(script: str) -> None:
+    with pytest.raises(SystemExit, match=script):
+        checksums.extended({"1": {"1.sql": "a"}}, {"1": {"1.sql": "a", script: "b"}})

@@ -17,7 +17,7 @@ from dura.errors import (
 )
 from dura.log import logger_of
 from dura.reserved import StateNamespace
-from dura.store.core import schema_version
+from dura.store.core import schema_version, tables
 from dura.store.core.counts import has_triggers, rebuild
 from dura.store.core.transaction import Transaction
 from dura.store.sqlite import versions
@@ -224,14 +224,9 @@ def _record_version(connection: sqlite3.Connection, tx: Transaction, before: int
         (str(schema_version.VERSION), tx.now),
     )
     header = [tx.execute(f"PRAGMA {field}").fetchone()[0] for field in ("application_id", "user_version")]
-    if header in ([0, 0], [APPLICATION_ID, before]) and _holds_only_a_store(connection):
+    if header in ([0, 0], [APPLICATION_ID, before]) and versions.own_tables(connection) <= tables.IN_FILES:
         tx.execute(f"PRAGMA application_id={APPLICATION_ID}")
         tx.execute(f"PRAGMA user_version={schema_version.VERSION}")
-
-
-def _holds_only_a_store(connection: sqlite3.Connection) -> bool:
-    with closing(versions.newest_schema()) as newest:
-        return versions.own_tables(connection) <= {*versions.own_tables(newest), versions.FENCE_TABLE}
 
 
 def _check_library(path: str) -> None:

@@ -1,0 +1,341 @@
+-- The tables and indexes of a store of format 18. This file is only for reading: dura creates its stores itself.
+-- `make schema` generates it from the scripts in src/dura/store/sqlite, which also have everything else.
+
+CREATE TABLE checkpoints (
+    task_id TEXT NOT NULL,
+    checkpoint_name TEXT NOT NULL,
+    state TEXT,
+    owner_run_id TEXT,
+    updated_at TEXT NOT NULL,
+    kind TEXT,
+    was TEXT,
+    child_id TEXT,
+    microseconds INTEGER,
+    params TEXT,
+    unused_params TEXT,
+    unused_at TEXT,
+    given_by TEXT,
+    slept_since TEXT,
+    slept_until TEXT,
+    failure_path TEXT,
+    patched_by TEXT,
+    PRIMARY KEY (task_id, checkpoint_name)
+) STRICT;
+CREATE INDEX checkpoints_child ON checkpoints (child_id) WHERE child_id IS NOT NULL;
+CREATE INDEX checkpoints_kind ON checkpoints (task_id, kind) WHERE kind IS NOT NULL;
+CREATE INDEX checkpoints_unused ON checkpoints (unused_at) WHERE unused_at IS NOT NULL;
+
+CREATE TABLE dura_discrepancies (
+    task_id TEXT NOT NULL,
+    kind TEXT NOT NULL,
+    step_name TEXT NOT NULL,
+    restarts INTEGER NOT NULL,
+    noted_at TEXT NOT NULL,
+    child_id TEXT,
+    unused TEXT,
+    PRIMARY KEY (task_id, kind, step_name)
+) STRICT;
+CREATE INDEX dura_discrepancies_noted ON dura_discrepancies (noted_at);
+
+CREATE TABLE dura_failed_calls (
+    task_id TEXT NOT NULL,
+    position INTEGER NOT NULL,
+    run_id TEXT NOT NULL,
+    step_name TEXT NOT NULL,
+    number INTEGER NOT NULL,
+    began_at TEXT NOT NULL,
+    ended_at TEXT NOT NULL,
+    error TEXT NOT NULL,
+    rewound INTEGER,
+    PRIMARY KEY (task_id, position)
+) STRICT;
+CREATE UNIQUE INDEX dura_failed_calls_step ON dura_failed_calls (task_id, step_name, run_id, number, ended_at);
+
+CREATE TABLE dura_items (
+    task_id TEXT NOT NULL,
+    number INTEGER NOT NULL,
+    stream TEXT NOT NULL,
+    restarts INTEGER NOT NULL,
+    step_name TEXT NOT NULL,
+    ordinal INTEGER,
+    since INTEGER,
+    published_at TEXT NOT NULL,
+    value TEXT,
+    PRIMARY KEY (task_id, number)
+) STRICT;
+CREATE INDEX dura_items_step ON dura_items (task_id, restarts, step_name, number) WHERE since IS NULL;
+
+CREATE TABLE dura_messages (
+    task_id TEXT NOT NULL,
+    number INTEGER NOT NULL,
+    topic TEXT NOT NULL,
+    key TEXT,
+    sent_at TEXT NOT NULL,
+    sent_by TEXT,
+    read_at TEXT,
+    step_name TEXT,
+    timeout_at TEXT,
+    refusal TEXT,
+    value TEXT NOT NULL,
+    refused_by TEXT,
+    offered_until TEXT,
+    wake_at TEXT,
+    wakes INTEGER NOT NULL DEFAULT 0,
+    PRIMARY KEY (task_id, number)
+) STRICT;
+CREATE INDEX dura_messages_offered ON dura_messages (offered_until, task_id, number) WHERE offered_until IS NOT NULL;
+CREATE INDEX dura_messages_refused ON dura_messages (task_id, offered_until, number) WHERE refused_by IS NOT NULL;
+CREATE INDEX dura_messages_step ON dura_messages (task_id, step_name) WHERE step_name IS NOT NULL;
+CREATE INDEX dura_messages_unread ON dura_messages (task_id, topic, number) WHERE read_at IS NULL;
+CREATE INDEX dura_messages_wake ON dura_messages (wake_at) WHERE wake_at IS NOT NULL;
+CREATE UNIQUE INDEX dura_messages_key ON dura_messages (task_id, key) WHERE key IS NOT NULL;
+
+CREATE TABLE dura_pools (
+    pool_id TEXT PRIMARY KEY,
+    host TEXT NOT NULL,
+    pid INTEGER NOT NULL,
+    version TEXT NOT NULL,
+    lock_number TEXT,
+    file TEXT,
+    workers TEXT NOT NULL,
+    concurrency INTEGER,
+    queues TEXT,
+    tasks TEXT NOT NULL,
+    schedules TEXT NOT NULL,
+    started_at TEXT NOT NULL,
+    seen_at TEXT NOT NULL,
+    stopped_at TEXT,
+    missed_at TEXT,
+    blocked TEXT,
+    definitions TEXT NOT NULL,
+    fingerprints TEXT,
+    draining_at TEXT,
+    stop_asked_at TEXT,
+    serving_failure TEXT
+) STRICT;
+
+CREATE TABLE dura_rate_slots (
+    rate_key TEXT NOT NULL,
+    position INTEGER NOT NULL,
+    cost INTEGER NOT NULL,
+    free_at TEXT NOT NULL,
+    PRIMARY KEY (rate_key, position)
+) STRICT;
+CREATE INDEX dura_rate_slots_free ON dura_rate_slots (free_at);
+
+CREATE TABLE dura_schedules (
+    name TEXT PRIMARY KEY,
+    task_name TEXT NOT NULL,
+    due_at TEXT,
+    value TEXT NOT NULL,
+    stuck_on TEXT
+) STRICT;
+CREATE INDEX dura_schedules_due ON dura_schedules (task_name, due_at);
+CREATE INDEX dura_schedules_stuck ON dura_schedules (task_name) WHERE stuck_on IS NOT NULL;
+
+CREATE TABLE dura_series (
+    task_name TEXT NOT NULL,
+    began_at TEXT NOT NULL,
+    ended_at TEXT NOT NULL,
+    arrived INTEGER NOT NULL,
+    most_arrived INTEGER NOT NULL,
+    completed INTEGER NOT NULL,
+    failed INTEGER NOT NULL,
+    failed_attempts INTEGER NOT NULL,
+    cancelled INTEGER NOT NULL,
+    owed INTEGER NOT NULL,
+    running INTEGER NOT NULL,
+    waited_seconds INTEGER NOT NULL,
+    failing_seconds INTEGER NOT NULL,
+    life_seconds INTEGER NOT NULL,
+    ran TEXT NOT NULL,
+    took TEXT NOT NULL,
+    PRIMARY KEY (task_name, ended_at)
+) STRICT;
+
+CREATE TABLE events (
+    event_name TEXT PRIMARY KEY,
+    payload TEXT,
+    emitted_at TEXT NOT NULL,
+    emitted_by TEXT
+) STRICT;
+CREATE INDEX events_emitted ON events (emitted_at);
+
+CREATE TABLE failure_counts (
+    period TEXT NOT NULL,
+    error TEXT NOT NULL,
+    task_name TEXT NOT NULL,
+    tasks INTEGER NOT NULL,
+    attempts INTEGER NOT NULL,
+    first_at TEXT NOT NULL,
+    last_at TEXT NOT NULL,
+    last_run TEXT NOT NULL,
+    message TEXT,
+    PRIMARY KEY (period, error, task_name)
+) STRICT;
+CREATE INDEX failure_counts_unused ON failure_counts (attempts) WHERE attempts = 0;
+
+CREATE TABLE runs (
+    run_id TEXT PRIMARY KEY,
+    task_id TEXT NOT NULL,
+    attempt INTEGER NOT NULL,
+    state TEXT NOT NULL,
+    claimed_by TEXT,
+    claim_expires_at TEXT,
+    available_at TEXT NOT NULL,
+    wake_event TEXT,
+    event_payload TEXT,
+    started_at TEXT,
+    completed_at TEXT,
+    failed_at TEXT,
+    result TEXT,
+    failure_reason TEXT,
+    priority INTEGER NOT NULL DEFAULT 0,
+    queue TEXT NOT NULL DEFAULT 'default',
+    claim_token INTEGER NOT NULL DEFAULT 0,
+    reclaims INTEGER NOT NULL DEFAULT 0,
+    sleep_cause TEXT,
+    deferrals INTEGER NOT NULL DEFAULT 0,
+    unfit TEXT,
+    unreached TEXT,
+    progress TEXT,
+    log TEXT,
+    lost TEXT,
+    activity TEXT,
+    stack_wanted_at TEXT,
+    deaths TEXT,
+    shared_claim INTEGER,
+    unfit_payload TEXT,
+    UNIQUE (task_id, attempt),
+    CHECK (attempt >= 1),
+    CHECK (state = 'pending' OR state = 'running' OR state = 'sleeping' OR state = 'completed' OR state = 'failed' OR state = 'cancelled'),
+    CHECK ((claim_expires_at IS NOT NULL) = (state = 'running')),
+    CHECK (state != 'running' OR (claimed_by IS NOT NULL AND claim_token > 0 AND started_at IS NOT NULL)),
+    CHECK ((sleep_cause IS NOT NULL) = (state = 'sleeping')),
+    CHECK (sleep_cause IS NULL OR sleep_cause = 'delay' OR sleep_cause = 'backoff' OR sleep_cause = 'event' OR sleep_cause = 'sleep' OR sleep_cause = 'deferred'),
+    CHECK ((wake_event IS NOT NULL) = (sleep_cause IS NOT NULL AND (sleep_cause = 'event' OR sleep_cause = 'sleep'))),
+    CHECK (event_payload IS NULL),
+    CHECK ((completed_at IS NOT NULL) = (state = 'completed')),
+    CHECK ((result IS NOT NULL) = (state = 'completed')),
+    CHECK ((failed_at IS NOT NULL) = (state = 'failed')),
+    CHECK ((failure_reason IS NOT NULL) = (state = 'failed')),
+    CHECK (reclaims >= 0 AND deferrals >= 0)
+) STRICT;
+CREATE INDEX runs_failed ON runs (failed_at) WHERE state = 'failed';
+CREATE INDEX runs_lost ON runs (lost) WHERE lost IS NOT NULL;
+CREATE INDEX runs_pending ON runs (queue, priority DESC, available_at) WHERE state = 'pending';
+CREATE INDEX runs_running ON runs (claim_expires_at) WHERE state = 'running';
+CREATE INDEX runs_sleeping ON runs (available_at) WHERE state = 'sleeping';
+
+CREATE TABLE state (
+    namespace TEXT NOT NULL,
+    key TEXT NOT NULL,
+    value TEXT NOT NULL,
+    updated_at TEXT NOT NULL,
+    PRIMARY KEY (namespace, key)
+) STRICT;
+
+CREATE TABLE step_attempts (
+    task_id TEXT NOT NULL,
+    step_name TEXT NOT NULL,
+    failures INTEGER NOT NULL DEFAULT 0,
+    pauses INTEGER NOT NULL DEFAULT 0,
+    due_at TEXT,
+    reason TEXT,
+    abandoned INTEGER NOT NULL DEFAULT 0,
+    abandoned_at TEXT,
+    abandoned_by TEXT,
+    allowed INTEGER,
+    begun_at TEXT,
+    result_form TEXT,
+    abandoned_until TEXT,
+    PRIMARY KEY (task_id, step_name)
+) STRICT;
+
+CREATE TABLE tasks (
+    task_id TEXT PRIMARY KEY,
+    task_name TEXT NOT NULL,
+    params TEXT NOT NULL,
+    state TEXT NOT NULL,
+    attempts INTEGER NOT NULL DEFAULT 0,
+    max_attempts INTEGER,
+    retry_strategy TEXT,
+    enqueue_at TEXT NOT NULL,
+    first_started_at TEXT,
+    last_attempt_run TEXT,
+    completed_payload TEXT,
+    terminal_at TEXT,
+    idempotency_key TEXT,
+    queue TEXT NOT NULL DEFAULT 'default',
+    steps TEXT,
+    max_reclaims INTEGER,
+    deadline_at TEXT,
+    undoes INTEGER NOT NULL DEFAULT 0 CHECK (undoes = 0 OR undoes = 1),
+    ending TEXT,
+    parent_id TEXT,
+    parent_step TEXT,
+    limit_key TEXT,
+    limit_count INTEGER CHECK (limit_count > 0),
+    has_place INTEGER CHECK (has_place = 1),
+    scheduled_for TEXT,
+    restarts INTEGER NOT NULL DEFAULT 0,
+    first_params TEXT,
+    by_name INTEGER NOT NULL DEFAULT 0,
+    kept_for TEXT,
+    owed TEXT,
+    acknowledged_run TEXT,
+    meta TEXT,
+    debounce_key TEXT,
+    debounce_until TEXT,
+    debounce_spawns INTEGER,
+    has_items INTEGER,
+    has_refusals INTEGER,
+    limit_only_running INTEGER,
+    spared INTEGER,
+    cancellation TEXT,
+    keeps_children INTEGER,
+    earlier_calls TEXT,
+    kept_times TEXT,
+    spawned_by_undo INTEGER,
+    requeued_from TEXT,
+    first_claim INTEGER,
+    CHECK (state = 'pending' OR state = 'running' OR state = 'sleeping' OR state = 'completed' OR state = 'failed' OR state = 'cancelled'),
+    CHECK ((terminal_at IS NOT NULL) = (state = 'completed' OR state = 'failed' OR state = 'cancelled')),
+    CHECK ((completed_payload IS NOT NULL) = (state = 'completed')),
+    CHECK (attempts >= 1),
+    CHECK (max_attempts IS NULL OR attempts <= max_attempts),
+    CHECK (max_reclaims IS NULL OR max_reclaims >= 0)
+) STRICT;
+CREATE INDEX tasks_children ON tasks (parent_id, parent_step, terminal_at) WHERE parent_id IS NOT NULL;
+CREATE INDEX tasks_deadline ON tasks (deadline_at) WHERE deadline_at IS NOT NULL AND terminal_at IS NULL AND ending IS NULL;
+CREATE INDEX tasks_debounced ON tasks (debounce_key) WHERE debounce_key IS NOT NULL;
+CREATE INDEX tasks_live ON tasks (task_name, enqueue_at) WHERE terminal_at IS NULL;
+CREATE INDEX tasks_spared ON tasks (task_name, (state || ''), terminal_at) WHERE spared = 1;
+CREATE INDEX tasks_terminal ON tasks (state, terminal_at) WHERE terminal_at IS NOT NULL;
+CREATE INDEX tasks_undoing ON tasks (task_name) WHERE ending IS NOT NULL AND terminal_at IS NULL;
+CREATE INDEX tasks_with_place ON tasks (limit_key) WHERE has_place = 1 AND terminal_at IS NULL;
+CREATE UNIQUE INDEX tasks_key ON tasks (idempotency_key) WHERE idempotency_key IS NOT NULL;
+
+CREATE TABLE waits (
+    run_id TEXT NOT NULL,
+    step_name TEXT NOT NULL,
+    task_id TEXT NOT NULL,
+    event_name TEXT NOT NULL,
+    timeout_at TEXT,
+    question TEXT,
+    asked_at TEXT,
+    gives_up_at TEXT,
+    unreached INTEGER,
+    rate TEXT,
+    gathered INTEGER,
+    priority INTEGER,
+    payload_form TEXT,
+    line_queue TEXT,
+    line_priority INTEGER,
+    PRIMARY KEY (run_id, step_name)
+) STRICT;
+CREATE INDEX waits_event_name ON waits (event_name);
+CREATE INDEX waits_for_places ON waits (event_name, line_queue, line_priority DESC) WHERE line_queue IS NOT NULL;
+CREATE INDEX waits_line ON waits (event_name, priority DESC) WHERE priority IS NOT NULL;
+CREATE INDEX waits_turns ON waits (event_name, timeout_at) WHERE rate IS NOT NULL;
+CREATE UNIQUE INDEX waits_step ON waits (task_id, step_name);
