@@ -8,12 +8,14 @@ import threading
 import time
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from dura.engine import DurableEngine
 from dura.errors import EngineError, StoreError
 from dura.locks import LATE_PATCH, Lock, is_patched_late
 from dura.log import logger_of
+from dura.store.core.pace import Pace
 from dura.store.lifecycle.lookup import ended
 from dura.store.operations.streams import last_numbers
 
@@ -26,6 +28,12 @@ _WAIT_SECONDS: Final = 0.2
 
 _PAUSE_FACTOR: Final = 10
 """While streams are read: the longest pause after a look, as a multiple of the time that the look took."""
+
+_PAUSE_PER_TASK: Final = 0.0001
+"""A look reads every awaited task, so each adds these seconds to the shortest pause."""
+
+_LINGER_SECONDS: Final = 0.025
+"""How long the connection stays open when nobody waits, for a caller that is spawning its next task."""
 
 _END_SECONDS: Final = 1.0
 
@@ -48,6 +56,7 @@ class Endings:
         self._watcher: threading.Thread | None = None
         self._woken = Lock()
         """Released to wake the watching thread. Not an event: an interrupted `Event.set` may leave the event's own lock held."""
+        self._pace = Pace()
         self._pid = os.getpid()
 
     def future(self, task_id: str, after: int | None = None) -> Future[None]:
@@ -61,6 +70,9 @@ class Endings:
         if self._watcher is None and is_patched_late():
             raise EngineError(f"waiting for task {task_id} would freeze this process: {LATE_PATCH}")
         future: Future[None] = Future()
+        if after is None:
+            future.add_done_callback(partial(self._note_end, time.monotonic()))
+            self._pace.expect()
         with self._lock:
             self._waiting.setdefault(task_id, {})[future] = after
             if self._watcher is None or not self._watcher.is_alive():
@@ -69,6 +81,9 @@ class Endings:
                 self._watcher.start()
         self._wake()
         return future
+
+    def _note_end(self, began: float, future: Future[None]) -> None:
+        self._pace.note_end(time.monotonic() - began, answered=not future.cancelled())
 
     def _wake(self) -> None:
         with suppress(RuntimeError):  # It is awake already.
@@ -83,7 +98,7 @@ class Endings:
 
     def _watch(self) -> None:
         next_look, pause = 0.0, _WAIT_SECONDS
-        with self._engine.database.watcher() as watcher:
+        with self._engine.database.watcher(self._pace) as watcher:
             while self._is_wanted():
                 try:
                     timeout, pause = pause, _WAIT_SECONDS
@@ -100,9 +115,9 @@ class Endings:
 
     def _is_wanted(self) -> bool:
         """Whether somebody waits. If not, wait a while for a new caller."""
-        if not self._waiting:
+        if not self._woken.acquire(timeout=0 if self._waiting else _LINGER_SECONDS) and not self._waiting:
             self._engine.close()
-        self._woken.acquire(timeout=0 if self._waiting else _IDLE_SECONDS)
+            self._woken.acquire(timeout=_IDLE_SECONDS)
         with self._lock:
             if self._waiting and not self._exiting:
                 return True
@@ -114,6 +129,7 @@ class Endings:
         """Returns whether any stream is read."""
         with self._lock:
             task_ids, readers = self._awaited()
+        self._pace.least = len(task_ids) * _PAUSE_PER_TASK
         over, numbers = self._engine.database.read(
             lambda connection: (
                 ended(connection, task_ids, self._engine.db_path),

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
 from time import monotonic
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
 
 from dura.address import without_password
 from dura.clock import Clock, microseconds, present, system_clock
@@ -28,6 +28,9 @@ from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import DueCheckTimer, Transaction, claims_version
 from dura.store.core.work_signal import WorkSignal
 from dura.store.core.write_queue import WriteQueue, WriteRequest, by_operation
+
+if TYPE_CHECKING:
+    from dura.store.core.pace import Pace
 
 Q = TypeVar("Q")
 R = TypeVar("R")
@@ -272,8 +275,8 @@ class Backend(ABC):
         )
 
     @abstractmethod
-    def watcher(self) -> AbstractContextManager[Watcher]:
-        """Notice commits, inside the block."""
+    def watcher(self, pace: Pace) -> AbstractContextManager[Watcher]:
+        """Notice commits, inside the block. `pace` shortens the pauses between two looks."""
 
     @abstractmethod
     def pool_lock(self) -> PoolLock:

@@ -12,8 +12,8 @@ import math
 import threading
 from collections.abc import Collection
 from contextlib import suppress
-from time import monotonic, sleep
-from typing import Final
+from time import monotonic
+from typing import TYPE_CHECKING, Final
 
 import psycopg
 
@@ -24,6 +24,9 @@ from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.connection_pool import LONGEST_PAUSE
 from dura.store.postgres.permits import Permits, Shares, give_back
 from dura.store.postgres.server import Server
+
+if TYPE_CHECKING:
+    from dura.store.core.pace import Pace
 
 NOTIFY: Final = "SELECT pg_notify(current_schema(), ?) WHERE pg_current_xact_id_if_assigned() IS NOT NULL"
 """Only if something was written, or pools whose claims find nothing would wake each other."""
@@ -63,9 +66,10 @@ def _open_session(server: Server) -> ServerConnection | None:
 class Listener:
     """Waits for notifications of commits. Those that get lost are made up for by the poll interval of its users."""
 
-    def __init__(self, server: Server, shares: Shares, *, for_items: bool) -> None:
+    def __init__(self, server: Server, shares: Shares, pace: Pace, *, for_items: bool) -> None:
         """`for_items`: whether a notification of items ends a pause."""
         self._server, self._shares, self._for_items = server, shares, for_items
+        self._pace = pace
         self._permit: list[Permits] = []
         self._connection: ServerConnection | None = None
         self._polls_until = 0.0
@@ -109,9 +113,9 @@ class Listener:
     def _wait_for_items(self, seconds: float) -> bool:
         """Pause, but not beyond a notification of items. Other ones only make the listener look for longer."""
         if self._connection is None or not self._for_items:
-            sleep(seconds)
+            self._pace.sleep(seconds)
             return False
-        until = monotonic() + seconds
+        until = monotonic() + self._pace.pause(seconds)
         while (left := until - monotonic()) > 0 and self._connection.wait(left):
             payloads = [each.payload for each in self._connection.driver.notifies(timeout=0)]
             self._busy_until = monotonic() + NOTIFY_SECONDS + _BUSY_PAUSE

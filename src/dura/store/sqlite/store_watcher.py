@@ -8,10 +8,10 @@ confirmed the write, so the version is read after 1 ms first, and then after pau
 from __future__ import annotations
 
 import os
-import time
 from typing import Final, Self
 
 from dura.store.core.backend import Backend
+from dura.store.core.pace import Pace
 from dura.system.watched_file import WatchedFile
 
 _FIRST_PAUSE: Final = 0.001
@@ -24,7 +24,8 @@ _LONGEST_PAUSE: Final = 1.0
 class StoreWatcher:
     """Waits for commits of other connections. A context manager, which closes its file descriptor."""
 
-    def __init__(self, database: Backend) -> None:
+    def __init__(self, database: Backend, pace: Pace | None = None) -> None:
+        self._pace = pace or Pace()
         self._database = database
         # SQLite follows symbolic links, and keeps the log beside the file itself.
         self._log = WatchedFile(f"{os.path.realpath(database.path)}-wal")
@@ -42,14 +43,14 @@ class StoreWatcher:
     def wait(self, timeout: float) -> bool:
         """Wait up to `timeout` seconds for a commit. Returns whether there was one since the last call.
 
-        The call after a commit pauses for 25 ms, whatever is written, unless its timeout is shorter.
+        The call after a commit pauses for 25 ms, whatever is written, unless its timeout or its pace is shorter.
 
         Raises:
             StoreError: The store cannot be read.
         """
         pause = min(self._pause, timeout)
-        if self._is_due:
-            time.sleep(pause)
+        if self._is_due or not self._log.watching:
+            self._pace.sleep(pause)
         elif self._log.wait(pause):
             # The commit becomes visible a moment later, so the next call reads the version.
             self._pause, self._is_due = _FIRST_PAUSE, True
@@ -64,7 +65,7 @@ class StoreWatcher:
         if changed or not self._log.watching:
             self._pause = _BUSY_PAUSE
         else:
-            self._pause = 2 * max(pause, _FIRST_PAUSE) if self._is_due else 2 * self._pause
+            self._pause = 2 * max(self._pace.pause(pause), _FIRST_PAUSE) if self._is_due else 2 * self._pause
         self._is_due = changed
         return changed
 
