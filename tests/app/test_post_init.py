@@ -143,6 +143,37 @@ def test_new_steps_get_the_stored_fields(app, sandbox, file, kind, cls, source):
         assert handle.result() == 5
 
 
+@pytest.mark.parametrize("source", ["argument", "step", "event"])
+def test_a_replay_tries_a_refused_value_at_most_twice(app, sandbox, file, source):
+    found_file = []
+
+    @dataclass
+    class Counted(Upload):
+        def __post_init__(self):
+            found_file.append(self.path.exists())
+            super().__post_init__()
+
+    def find() -> Counted:
+        return Counted(file)
+
+    @app.task
+    def archive(ctx: Context, upload: Counted | None) -> int:
+        if source == "step":
+            upload = ctx.step("find", find)
+        elif source == "event":
+            upload = ctx.wait_for_event("uploaded", Counted)
+        ctx.step("remove", remove, upload.path)
+        ctx.sleep("rest", 1)
+        return upload.size
+
+    app.emit("uploaded", Counted(file))
+    handle = archive.spawn(Counted(file) if source == "argument" else None)
+    sandbox.drain()
+    found_file.clear()
+    sandbox.advance(1)
+    assert (handle.result(), found_file) == (5, [False, False])
+
+
 def test_a_task_takes_and_returns_a_nested_value_whose_file_is_gone(app, file):
     @app.task
     def count(batch: Batch) -> tuple[int, Batch]:

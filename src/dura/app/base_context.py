@@ -330,16 +330,21 @@ class BaseContext:
             if stored is SKIPPED:
                 return run.placeholder(step.name)
         try:
-            if type(value := decode(stored.value)) in step.codec.as_is:
-                return value
-            # By the step's name, the error knows whether it may quote the value.
-            return step.codec.load(value, f"step {step.name!r}")
-        except Unfit:
-            pass
-        try:
-            # If no run has used this result yet, an operator may have supplied it.
-            was_used = run.replay.has_used(step.name)
-            return run.reread(step.codec.load, decode(stored.value), f"step {step.name!r}", was_used=was_used)
+            try:
+                if type(value := decode(stored.value)) in step.codec.as_is:
+                    return value
+                # By the step's name, the error knows whether it may quote the value.
+                return step.codec.load(value, f"step {step.name!r}")
+            except Unfit as refusal:
+                # If no run has used this result yet, an operator may have supplied it.
+                was_used = run.replay.has_used(step.name)
+                return run.reread(
+                    step.codec.load,
+                    decode(stored.value),
+                    f"step {step.name!r}",
+                    refusal=refusal,
+                    was_used=was_used,
+                )
         except Unfit as error:
             if run.unfit_values is not None and run.collects_undos:
                 return run.unfit_values.placeholder(error)
@@ -363,10 +368,10 @@ class BaseContext:
         """
         try:
             return load(payload)
-        except Unfit:
+        except Unfit as refusal:
             if not self._run.replay.has_used(name):
                 raise
-        return self._run.reread(load, payload)
+            return self._run.reread(load, payload, refusal=refusal)
 
     def _receiving(self, name: str, kind: Any, topic: str, timeout: Duration | None) -> Wait:
         """The wait for the next message of a topic."""

@@ -51,18 +51,27 @@ reread_classes: Final[set[type]] = set()
 these instances to the spawns that it repeats."""
 
 
-def reread(load: Callable[..., R], /, *args: Any, accept: Callable[[Unfit], None] | None = None) -> R:
+def reread(
+    load: Callable[..., R],
+    /,
+    *args: Any,
+    refusal: Unfit | None = None,
+    accept: Callable[[Unfit], None] | None = None,
+) -> R:
     """Load a value that has passed the code of its classes before.
 
     Args:
         load: Loads the value.
         args: The arguments of `load`.
+        refusal: What `load` has raised, if the caller has tried it already.
         accept: Allows instances that are not complete, and is called with the error if there are any.
 
     Raises:
         Unfit: The value does not fit its type, or it is not complete and `accept` is None.
     """
     try:
+        if refusal is not None:
+            raise refusal
         return load(*args)
     except Unfit as error:
         found: list[Skipped] = []

@@ -110,10 +110,10 @@ class Admission:
         try:
             try:
                 args, kwargs = task.parameters.load(params)
-            except Unfit:
+            except Unfit as refusal:
                 if not (has_begun := run.replay.has_begun()) and run.claim.notes.by_name:
                     raise  # The arguments have never been checked.
-                args, kwargs = run.reread(task.parameters.load, params, was_used=has_begun)
+                args, kwargs = run.reread(task.parameters.load, params, refusal=refusal, was_used=has_begun)
             self._args, self._kwargs = args, kwargs
             self._rules = task.rules(args, kwargs) if run.claim.notes.by_name else _ONLY_UNDOES
             self._demand = (
