@@ -93,7 +93,8 @@ def stray_workers(connection: Connection, task_id: str, now: str) -> dict[str, b
     rows = connection.execute(
         "SELECT abandoned_by FROM step_attempts WHERE task_id = ? AND abandoned > 0", (task_id,)
     )
-    workers = {worker for (worker,) in rows} | set(_interrupted(connection, task_id).values())
+    workers = {worker for (worker,) in rows}
+    workers.update(_interrupted(connection, task_id, undo_answer.find(connection, task_id)).values())
     return dict.fromkeys(filter(None, workers), False) | heartbeat_ended(connection, workers, now)
 
 
@@ -106,10 +107,10 @@ def set_result(
     asking = undo_answer.find(tx.connection, task_id)
     if why := _task_objection(task, asking):
         raise task.refused(action, why)
-    steps = _steps(tx, task)
+    steps = _steps(tx, task, asking)
     if (step := next((each for each in steps if name in (each.name, each.first_name)), None)) is None:
-        raise task.refused(action, _unknown(tx, task, steps))
-    if why := _objection(tx, task, step, steps):
+        raise task.refused(action, _unknown(tx, task, steps, asking))
+    if why := _objection(tx, task, step, steps, asking):
         raise task.refused(action, why)
     if step.worker is not None and step.worker not in gone:
         why = f"a call of this step may still execute on worker {step.worker}. Wait until it has returned, or stop that worker."
@@ -147,7 +148,7 @@ def _task_objection(task: Task, asking: Asking | None) -> str | None:
 # --- the steps of a task ----------------------------------------------------------------------------------------------
 
 
-def _steps(tx: Transaction, task: Task) -> list[_Step]:
+def _steps(tx: Transaction, task: Task, asking: Asking | None) -> list[_Step]:
     """All steps of a task that the store knows."""
     ids = (task.run.task_id,)
     # The sources that are left out here do not tell whether a call is a step. `_interrupted` adds the slow
@@ -177,7 +178,7 @@ def _steps(tx: Transaction, task: Task) -> list[_Step]:
         (*ids, task.run.attempt - 1),
     ).fetchall():
         _rename(steps, step_in(decode(reason)), calls.failed_in.get(run_id, ()))
-    for name, worker in _interrupted(tx.connection, *ids).items():
+    for name, worker in _interrupted(tx.connection, *ids, asking).items():
         if not any(name in (each.name, each.first_name) and each.outcome for each in steps.values()):
             step = steps.setdefault(name, _Step(name, name))
             step.worker = step.worker or worker
@@ -220,9 +221,8 @@ def _join_doubt(steps: dict[str, _Step], name: str, begun_at: str, *, is_parked:
         step.first_name = steps.pop(same[0]).first_name
 
 
-def _interrupted(connection: Connection, task_id: str) -> dict[str, str | None]:
+def _interrupted(connection: Connection, task_id: str, asking: Asking | None) -> dict[str, str | None]:
     """The steps that were executing when the task was taken from its worker, as far as they are known, with that worker."""
-    asking = undo_answer.find(connection, task_id)
     row = connection.execute(
         "SELECT r.lost, r.activity, r.claim_token FROM tasks t JOIN runs r ON r.run_id = COALESCE(?, t.last_attempt_run) "
         "WHERE t.task_id = ? AND r.lost IS NOT NULL",
@@ -245,8 +245,8 @@ def _interrupted(connection: Connection, task_id: str) -> dict[str, str | None]:
     return slow | {name: lost.get("worker") for (name,) in marked}
 
 
-def _unknown(tx: Transaction, task: Task, steps: list[_Step]) -> str:
-    names = [repr(each.name) for each in steps if _objection(tx, task, each, steps) is None]
+def _unknown(tx: Transaction, task: Task, steps: list[_Step], asking: Asking | None) -> str:
+    names = [repr(each.name) for each in steps if _objection(tx, task, each, steps, asking) is None]
     finished = [repr(each.name) for each in steps if each.outcome and not (each.outcome.kind or each.unfit)]
     text = "it has no such step, or has not begun it. "
     text += (
@@ -264,7 +264,9 @@ def _listed(names: list[str]) -> str:
 # --- whether a step can be given a result -----------------------------------------------------------------------------
 
 
-def _objection(tx: Transaction, task: Task, step: _Step, steps: list[_Step]) -> str | None:
+def _objection(
+    tx: Transaction, task: Task, step: _Step, steps: list[_Step], asking: Asking | None
+) -> str | None:
     outcome = step.outcome
     if step.wait is not None:
         kind = wait_target(step.wait).kind
@@ -278,15 +280,15 @@ def _objection(tx: Transaction, task: Task, step: _Step, steps: list[_Step]) -> 
         return f"it has gone on with the result that {outcome.given_by} has given." if is_used else None
     if outcome.kind not in (OutcomeKind.FAILURE, OutcomeKind.TIMEOUT, OutcomeKind.CANCELLED):
         return "this step has finished, and its result is never overwritten."
-    if outcome.row not in _repeated_by_requeue(tx, task):
+    if outcome.row not in _repeated_by_requeue(tx, task, asking):
         return "this step has ended without a result, and the function has gone on from there."
     return None if step.has_function else "this step has only waited. Requeue the task to let it wait again."
 
 
-def _repeated_by_requeue(tx: Transaction, task: Task) -> set[int]:
+def _repeated_by_requeue(tx: Transaction, task: Task, asking: Asking | None) -> set[int]:
     """The failures that have ended the task. They still count while the task waits for a worker with other results that were given."""
     run = task.run
-    if (asking := undo_answer.find(tx.connection, run.task_id)) is not None or task.state == State.FAILED:
+    if asking is not None or task.state == State.FAILED:
         failed_run = run.run_id if asking is None else asking.failed_run
         past = Past.read(tx.connection, run.task_id, failed_run, takes_context=task.undoes)
         return {each.row for each in past.last_failures()}
