@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
-from typing import Final, Protocol, TypeVar
+from functools import partial, wraps
+from typing import Concatenate, Final, ParamSpec, Protocol, TypeVar
 
 from dura.app.replay.state import Replay, Stop
 from dura.current import CurrentClaim
@@ -19,7 +19,9 @@ from dura.store.operations import history
 from dura.store.operations.checkpoints import Holder
 from dura.store.operations.insisting import Tries
 
+P = ParamSpec("P")
 R = TypeVar("R")
+S = TypeVar("S", bound="ClaimedStore")
 
 logger = logger_of("dura.app")
 
@@ -40,6 +42,19 @@ class Owner(Protocol):
         """End the run, and leave it to workers that can read its stored values."""
 
 
+def ends_run(method: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P], R]:
+    """Make a method end the run and raise `Stop` if it meets one of the errors in `LOST`."""
+
+    @wraps(method)
+    def call(store: S, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        try:
+            return method(store, *args, **kwargs)
+        except LOST as error:
+            raise store.lose(error) from error
+
+    return call
+
+
 class ClaimedStore:
     """Reads and writes for one claim. `owner` is a weak reference, so that a run does not wait for the garbage collector."""
 
@@ -53,26 +68,20 @@ class ClaimedStore:
     holder: Holder
     replay: Replay
 
+    @ends_run
     def read(self, query: Callable[[Connection], R]) -> R:
-        """Run a query. One of the errors in `LOST` ends the run, and raises `Stop`."""
-        try:
-            return self.engine.database.read(query)
-        except LOST as error:
-            raise self.lose(error) from error
+        """Run a query."""
+        return self.engine.database.read(query)
 
+    @ends_run
     def write(self, operation: Callable[[Transaction], R]) -> R:
-        """Commit an operation. One of the errors in `LOST` ends the run, and raises `Stop`."""
-        try:
-            return self.engine.database.write(operation)
-        except LOST as error:
-            raise self.lose(error) from error
+        """Commit an operation."""
+        return self.engine.database.write(operation)
 
+    @ends_run
     def guarded(self, call: Callable[..., R], *args: object) -> R:
-        """Make any other call that uses the store. Errors have the same effect as in `read` and `write`."""
-        try:
-            return call(*args)
-        except LOST as error:
-            raise self.lose(error) from error
+        """Make any other call that uses the store."""
+        return call(*args)
 
     def insisting(self, step: str, write: Callable[[], R]) -> R:
         """Store what has become of a step. It has had its effect: an outage, a lock or a full disk is no reason to repeat that.
