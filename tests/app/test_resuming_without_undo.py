@@ -10,6 +10,7 @@ from dura import (
     Context,
     Dura,
     GiveUp,
+    Monitor,
     StepFailed,
     TaskFailed,
     process_task,
@@ -17,6 +18,7 @@ from dura import (
 from dura.actions.perform import perform
 from dura.actions.request import Status, Target
 from dura.actions.tasks import Requeue
+from dura.records import Want
 from support.claims import claim
 from support.kinds import both_kinds, task_of
 
@@ -193,6 +195,8 @@ def test_a_cancelled_task_does_not_resume(sandbox, app, how):
     app.engine.cancel_task(handle.task_id, undo=how != "at once")
     sandbox.advance(hours=1)
     assert_refused(app, handle, "it was cancelled")
+    with Monitor(app.engine.db_path, clock=app.engine.now) as monitor:
+        assert not monitor.snapshot(Want(task_id=handle.task_id)).task.can_skip_undo
 
 
 @pytest.mark.parametrize("how", ["stop", "kill"])

@@ -6,7 +6,7 @@ before it calls the first undo step. So neither a crash nor a stop can hide a ca
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from dura.records.open_calls import Source
 from dura.records.outcomes import Ending
@@ -40,19 +40,33 @@ def objection_to_resuming(connection: Connection, task_id: str, *, goes_back: bo
         return None
     text, owed, state, cancellation, run_id = row
     ending = Ending.if_readable(text) or Ending(is_cancelled=False, reason={})
+    objection = objection_to_skipping_undo(
+        ending,
+        was_cancelled=state == State.CANCELLED or cancellation is not None,
+        has_called=lambda: _has_called(connection, task_id, run_id, steps_under(readable(owed), "steps")),
+    )
+    if objection is None and goes_back:
+        return "it would repeat steps that were not undone. Without undoing them, it can only resume with all its finished steps"
+    return objection
+
+
+def objection_to_skipping_undo(
+    ending: Ending, *, was_cancelled: bool, has_called: Callable[[], bool]
+) -> str | None:
+    """Apply the rule of `objection_to_resuming` to a task that the caller has read.
+
+    `has_called` tells whether the task's history shows a call of an undo step. It is asked last, since it may be slow.
+    """
     if ending.unknown:
         return f"{ending.unknown}. Use that release"
     instead = "A plain requeue lets it undo its steps"
     if ending.is_undone:
         return "its steps were undone. A plain requeue begins it from scratch"
     # A task that is cancelled while it undoes its steps keeps the `ending` of its failure.
-    if ending.is_cancelled or state == State.CANCELLED or cancellation is not None:
+    if ending.is_cancelled or was_cancelled:
         return f"it was cancelled, so it does not resume. {instead}"
-    undo_steps = steps_under(readable(owed), "steps")
-    if not ending.is_intact or _has_called(connection, task_id, run_id, undo_steps):
+    if not ending.is_intact or has_called():
         return f"one of its undo steps may have been called. {instead}"
-    if goes_back:
-        return "it would repeat steps that were not undone. Without undoing them, it can only resume with all its finished steps"
     return None
 
 

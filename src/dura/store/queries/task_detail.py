@@ -30,6 +30,7 @@ from dura.store.lifecycle.failure_reasons import steps_under, without_exception
 from dura.store.lifecycle.transitions import LONGEST_LOG
 from dura.store.lifecycle.undone_parents import undone_parents
 from dura.store.lifecycle.waking import IS_STEP_WAIT
+from dura.store.operations.intact import objection_to_skipping_undo
 from dura.store.queries import families
 from dura.store.queries.conditions import PARKED
 from dura.store.queries.conversation import conversation, has_conversations
@@ -90,7 +91,7 @@ def task_detail(tx: ReadTransaction, task_id: str, caches: Caches) -> TaskDetail
     row = tx.first(
         f"""
         SELECT rowid AS seq, substr(params, 1, ?) AS params, substr(completed_payload, 1, ?) AS result, steps,
-               retry_strategy AS retry, max_reclaims, limit_key, restarts, ending, owed,
+               retry_strategy AS retry, max_reclaims, limit_key, restarts, ending, owed, cancellation,
                substr(meta, 1, ?) AS meta, {has_children} AS has_children
         FROM tasks WHERE task_id = ?
         """,  # noqa: S608 - constants
@@ -152,11 +153,13 @@ def _undo_steps(row: Row) -> tuple[str, ...]:
 
 
 def _can_skip_undo(row: Row, checkpoints: Sequence[CheckpointRow]) -> bool:
-    """Whether a requeue without undo steps is worth offering. `operations/intact.py` decides."""
+    """Whether a requeue without undo steps is worth offering. The requeue also sees undo steps that were begun but have no outcome."""
     ending, owed = Ending.if_readable(row["ending"]), steps_under(json_of(row["owed"]), "steps")
-    if ending is None or ending.is_undone or ending.is_cancelled:
-        return False
-    return ending.is_intact and not any(step.name in owed for step in checkpoints)
+    return ending is not None and not objection_to_skipping_undo(
+        ending,
+        was_cancelled=row["cancellation"] is not None,
+        has_called=lambda: any(step.name in owed for step in checkpoints),
+    )
 
 
 def _family(tx: ReadTransaction, task_id: str, caches: Caches) -> Family:
