@@ -21,6 +21,7 @@ from dura.records.outcomes import FAILURES
 from dura.reserved import RATE_STEP, RESERVED, RESERVED_END, UNDO_QUESTION, StateNamespace
 from dura.states import State
 from dura.store.lifecycle.failure_reasons import sql_step
+from dura.store.lifecycle.lookup import UNACKNOWLEDGED
 from dura.store.lifecycle.outcomes import has_kind
 from dura.store.lifecycle.waking import IS_STEP_WAIT, SEVERAL_EVENTS
 from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction, declared_steps
@@ -43,7 +44,7 @@ PARKED: Final = (
 )
 """Whether the run `r` sleeps on the event of the wait `w`."""
 
-ACKNOWLEDGED: Final = "(t.state = 'failed' AND COALESCE(t.acknowledged_run = t.last_attempt_run, FALSE))"
+ACKNOWLEDGED: Final = f"(t.state = 'failed' AND NOT COALESCE({UNACKNOWLEDGED}, TRUE))"
 """Whether an operator has acknowledged the failure of the task `t`."""
 
 IS_STEP: Final = f"NOT {has_kind(NOT_STEPS)}"
