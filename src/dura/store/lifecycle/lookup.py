@@ -165,6 +165,12 @@ def replaced_by(ending: str | None) -> str | None:
     return None if found is None else found.replaced_by
 
 
+def is_undone(ending: str | None) -> bool:
+    """Whether the task with this `ending` (JSON) has finished undoing its steps."""
+    found = None if ending is None else Ending.if_readable(ending)
+    return found is not None and found.is_undone
+
+
 def readable(text: str | None) -> Any:
     """A stored value, or None if it is damaged. A task with such a value can still be requeued."""
     try:

@@ -14,7 +14,6 @@ from typing import Final, Literal
 from dura.clock import FOREVER, add_seconds
 from dura.records import OpenFailures
 from dura.records.error_counts import count_errors
-from dura.records.outcomes import Ending
 from dura.reserved import CHILDREN_ENDED
 from dura.states import OutcomeKind
 from dura.store.core.connection import Row
@@ -27,7 +26,7 @@ from dura.store.lifecycle.failure_reasons import (
     sql_origin_facts,
     sql_possible_give_up,
 )
-from dura.store.lifecycle.lookup import UNACKNOWLEDGED
+from dura.store.lifecycle.lookup import UNACKNOWLEDGED, is_undone
 from dura.store.lifecycle.undone_parents import undone_parents
 from dura.store.queries.failures import NO_TYPE, error_in
 from dura.store.queries.give_ups import refusals
@@ -123,7 +122,7 @@ def older_failures(tx: ReadTransaction) -> OpenFailures | None:
 def _usual(tx: ReadTransaction, rows: Sequence[Row]) -> dict[str, _Excuse]:
     """Return the ids of the tasks that raise no alarm, each with the reason."""
     # A nightly job that always gives up would never reach the number at which refusals warn.
-    judged = (row for row in rows if not row["schedule_key"] or _is_undone(row))
+    judged = (row for row in rows if not row["schedule_key"] or is_undone(row["ending"]))
     gave_up = refusals(tx, (row for row in judged if is_give_up(json_of(row["exception"]))))
     found: dict[str, _Excuse] = dict.fromkeys(gave_up, "refusal")
     ids = superseded(tx, rows)
@@ -133,11 +132,6 @@ def _usual(tx: ReadTransaction, rows: Sequence[Row]) -> dict[str, _Excuse]:
             row["task_id"] for row in rows if row["failed_parent"] in ids and not row["ending"]
         } - found.keys()
     return found
-
-
-def _is_undone(row: Row) -> bool:
-    ending = Ending.if_readable(row["ending"]) if row["ending"] else None
-    return ending is not None and ending.is_undone
 
 
 def _failed(tx: ReadTransaction, since: str, condition: str = "TRUE", **values: str) -> list[Row]:
@@ -208,7 +202,7 @@ def _summary(
         alike=len({row["message"] for row in rows}) == 1,
         usual=excuse is not None,
         superseded=excuse == "superseded",
-        undone=sum(map(_is_undone, rows)),
+        undone=sum(is_undone(row["ending"]) for row in rows),
         with_undone_parent=tuple(row["task_id"] for row in rows if row["task_id"] in undone),
         namesake=origin_in({"type": kind})
         not in {Origin.APPLICATION, *(origin_in(dict(row)) for row in rows)},

@@ -11,13 +11,12 @@ from typing import Any, Final
 from dura.clock import add_seconds, from_text
 from dura.errors import InvalidValue
 from dura.records import AddedSchedules, PoolRow, ScheduledTask, ScheduleRow
-from dura.records.outcomes import Ending
 from dura.records.pools import living
 from dura.records.queues import OVERDUE_SECONDS
 from dura.reserved import StateNamespace, schedules_of_key
 from dura.states import TERMINAL
 from dura.store.core.connection import Row
-from dura.store.lifecycle.lookup import UNACKNOWLEDGED
+from dura.store.lifecycle.lookup import UNACKNOWLEDGED, is_undone
 from dura.store.queries.read_transaction import ReadTransaction, distinct, json_of, moment_of
 from dura.store.queries.text_search import Binder, contains
 from dura.text import letters
@@ -237,13 +236,12 @@ def _timing(
 def _task(spawned: Any, states: Mapping[str, Row]) -> ScheduledTask:
     task_id = _field(spawned, "task_id") or ""
     row = states.get(task_id)
-    ending = Ending.if_readable(row[3]) if row is not None and row[3] else None
     return ScheduledTask(
         task_id=task_id,
         spawned_at=moment_of(_field(spawned, "at")),
         state=None if row is None else str(row[1]),
         failed_at=moment_of(_field(spawned, "failed_at") if row is None else row[2]),
-        undone=ending is not None and ending.is_undone,
+        undone=row is not None and is_undone(row[3]),
     )
 
 
