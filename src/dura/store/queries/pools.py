@@ -81,6 +81,11 @@ def renewing_workers(tx: ReadTransaction, worker_ids: Set[str]) -> set[str]:
     }
 
 
+def is_renewed(tx: ReadTransaction, worker_id: str, expires_at: str, renewing: Set[str]) -> bool:
+    """Whether a lease is being renewed: one of the `renewing_workers` holds it, and has not let it expire."""
+    return worker_id in renewing and expires_at > tx.now
+
+
 def steps_in_progress(activity: str | None, claim_token: int) -> tuple[StepInProgress, ...]:
     """Read `runs.activity`, the step that began first at the top. It is empty if an earlier claim wrote it."""
     stored = _object(json_of(activity))

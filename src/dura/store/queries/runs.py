@@ -19,7 +19,7 @@ from dura.store.queries.conditions import matches
 from dura.store.queries.families import remaining
 from dura.store.queries.list_params import ParamsCache
 from dura.store.queries.pacing import DEBOUNCE, RATE, debounce_in, rate_in
-from dura.store.queries.pools import renewing_workers, steps_in_progress
+from dura.store.queries.pools import is_renewed, renewing_workers, steps_in_progress
 from dura.store.queries.presence import presences
 from dura.store.queries.questions import questions_of
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of, record
@@ -70,7 +70,7 @@ def _leases(
         record(
             Lease,
             row,
-            is_renewed=row["worker_id"] in renewing and str(row["expires_at"]) > tx.now,
+            is_renewed=is_renewed(tx, row["worker_id"], str(row["expires_at"]), renewing),
             held_exact=_is_first_claim(row),
             excused=excused_kills(row),
             progress=progress_of(row["progress"]),

@@ -29,7 +29,7 @@ from dura.store.queries.endangered import LeaseWatch
 from dura.store.queries.list_params import ParamsCache
 from dura.store.queries.mixed_code import CodeComparison
 from dura.store.queries.pacing import DEBOUNCE, debounce_in
-from dura.store.queries.pools import renewing_workers
+from dura.store.queries.pools import is_renewed, renewing_workers
 from dura.store.queries.queues import counts
 from dura.store.queries.read_transaction import (
     LAST_ROWID,
@@ -161,7 +161,7 @@ def _task_row(
         is_stopping=runs and ending is not None and Ending.names_claim(row["ending"], row["claim_token"]),
         next_retry=retry if row["resumes_at"] is not None else None,
         failed_step=retry if row["resumes_at"] is None else None,
-        is_renewed=runs and row["claimed_by"] in renewing and str(row["claim_expires_at"]) > tx.now,
+        is_renewed=runs and is_renewed(tx, row["claimed_by"], str(row["claim_expires_at"]), renewing),
         undo=_undo(row),
         params=params,
         debounce=debounce_in(row),
