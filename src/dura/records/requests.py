@@ -264,6 +264,13 @@ class Want:
     """
 
 
+def states_of_order(query: TaskQuery) -> tuple[str, ...]:
+    """Return the states to which a query's order narrows its list. There are none if a condition names states."""
+    if any(each.names_states for each in query.conditions):
+        return ()
+    return SORTED_STATES.get(query.sort.removeprefix("-"), ())
+
+
 def check_types(value: Any, hint: Any, what: str) -> None:
     """Check that a request, and everything in it, has the types of its fields.
 

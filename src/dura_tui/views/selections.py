@@ -9,6 +9,7 @@ from typing import Any, Final
 from dura.filters import to_line
 from dura.presentation.task.attempts import run_number
 from dura.records import Condition, FailureGroup, FailureKey, Snapshot, TaskQuery, TaskRow, Want
+from dura.records.requests import states_of_order
 from dura.states import State
 from dura.text.display import plural, printable
 from dura_tui.actions.requests import Found, Selection, Target
@@ -106,8 +107,8 @@ def listed(
 def all_tasks(query: TaskQuery, title: str, count: int | None) -> Selection:
     """All tasks that match a query, read page by page; an order may narrow them to some states."""
     sort = "due" if query.sort.removeprefix("-") == "due" else "newest"
-    if query.sort.endswith("took") and not any(each.names_states for each in query.conditions):
-        query = replace(query, state="completed")
+    if sort == "newest" and (states := states_of_order(query)):
+        query = replace(query, where=(Condition(field="state", values=states), *query.where))
     asked = replace(query, sort=sort, limit=PAGE, after=None)
 
     def finds(snapshot: Snapshot, part: str | None) -> Found | None:

@@ -12,7 +12,7 @@ from dura.presentation.parameters import Differences
 from dura.presentation.table import CellContext, Column
 from dura.presentation.task.steps import retry_wait
 from dura.records import Condition, TaskPage, TaskQuery, TaskRow, Want
-from dura.records.requests import SORTED_STATES
+from dura.records.requests import states_of_order
 from dura.text.display import printable, short_id
 from dura_tui.actions.requests import Selection, Target
 from dura_tui.settings.view_filters import total
@@ -97,8 +97,7 @@ class TasksView(PagedView[TaskRow, TaskQuery]):
 
     @property
     def states(self) -> tuple[str, ...]:
-        named = any(found.names_states for found in self.where)
-        return () if named else SORTED_STATES.get(self.query_now.sort.removeprefix("-"), ())
+        return states_of_order(self.query_now)
 
     @property
     def sorts(self) -> dict[str, Column]:

@@ -33,7 +33,7 @@ from typing import Any, Final, NamedTuple
 from dura.errors import InvalidValue
 from dura.ids import ID_LENGTH, pasted_id
 from dura.records import TASK_SORTS, Condition, TaskPage, TaskQuery
-from dura.records.requests import SORTED_STATES
+from dura.records.requests import states_of_order
 from dura.states import TERMINAL, State
 from dura.store.queries.conditions import ERROR, STEPS_DONE, end_bound, matches, single_value
 from dura.store.queries.questions import questions_of
@@ -62,7 +62,7 @@ _MOST_QUEUES: Final = 500
 
 
 def task_page(tx: ReadTransaction, query: TaskQuery, caches: Caches) -> TaskPage:
-    """Return a page of tasks. Without a condition on the state, some orders list only their `SORTED_STATES`.
+    """Return a page of tasks. Some orders list only the states that `states_of_order` returns.
 
     Raises:
         InvalidValue: The query has an unknown state, field or sort, or a page of another list.
@@ -75,8 +75,7 @@ def task_page(tx: ReadTransaction, query: TaskQuery, caches: Caches) -> TaskPage
         raise InvalidValue(f"limit must be 1 or more, not {query.limit!r}")
     sort = {"-newest": "oldest", "-oldest": "newest"}.get(query.sort, query.sort)
     conditions = query.conditions
-    states = SORTED_STATES.get(sort.removeprefix("-"))
-    if states and not any(condition.names_states for condition in conditions):
+    if states := states_of_order(query):
         conditions += (Condition(field="state", values=states),)
     search = _search(tx, conditions)
     limit = min(query.limit, tx.at_most(_LARGEST_PAGE))
