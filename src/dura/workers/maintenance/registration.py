@@ -70,6 +70,7 @@ class Registration:
         self._seen_at: str | None = None
         """When the row was last known to be right; None if it has to be written."""
         self._has_pruned = False
+        """The pruning in `_begin` does not count, since only this pool's row makes the rows of its predecessors outdated."""
         self._faults = FaultReport(database, self._test_writing)
         self._failures = self._pause = 0
         """Writes that have failed in a row, and how many calls of `renew` to let pass before the next."""
