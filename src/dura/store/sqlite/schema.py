@@ -224,9 +224,14 @@ def _record_version(connection: sqlite3.Connection, tx: Transaction, before: int
         (str(schema_version.VERSION), tx.now),
     )
     header = [tx.execute(f"PRAGMA {field}").fetchone()[0] for field in ("application_id", "user_version")]
-    if header in ([0, 0], [APPLICATION_ID, before]) and versions.own_tables(connection) <= tables.IN_FILES:
+    if header in ([0, 0], [APPLICATION_ID, before]) and _holds_only_a_store(connection):
         tx.execute(f"PRAGMA application_id={APPLICATION_ID}")
         tx.execute(f"PRAGMA user_version={schema_version.VERSION}")
+
+
+def _holds_only_a_store(connection: sqlite3.Connection) -> bool:
+    with closing(versions.newest_schema()) as newest:  # It also has the store's view.
+        return versions.own_tables(connection) <= versions.own_tables(newest) | tables.IN_FILES
 
 
 def _check_library(path: str) -> None:
