@@ -24,7 +24,7 @@ from dura import (
     StoreNotFound,
     StoreTooNew,
 )
-from dura.store.core import schema_version
+from dura.store.core import schema_version, tables
 from dura.store.core.damage import columns_of
 from dura.store.postgres import schema
 from dura.store.postgres.server import Server
@@ -163,7 +163,8 @@ def test_an_upgrade_gives_the_new_table_the_owner_and_the_grants_of_the_others(p
         rows(path, statement)
     DurableEngine(path).close()
     rights = "SELECT relowner::regrole::text, unnest(relacl)::text FROM pg_class WHERE oid = '{}'::regclass ORDER BY 2"
-    for table, suffix in product(schema._ADDED_TABLES, ("", "_rowid_seq")):
+    added = [name for name, table in tables.ALL.items() if table.since > 7]
+    for table, suffix in product(added, ("", "_rowid_seq")):
         assert rows(path, rights.format(f"{table}{suffix}")) == rows(
             path, rights.format(f"checkpoints{suffix}")
         )

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
+from json import JSONDecodeError
 from types import MappingProxyType
 from typing import Any
 
@@ -349,6 +350,9 @@ class BaseContext:
             if run.unfit_values is not None and run.collects_undos:
                 return run.unfit_values.placeholder(error)
             raise run.end.leave_to_others(error) from error
+        except JSONDecodeError as error:
+            run.end.stop_if_damaged(error)  # The function must not take it for a failure of the step.
+            raise
 
     def _payload(self, name: str, stored: Stored, default: Any, load: Callable[[Any], Any]) -> Any:
         """The payload of an event that was waited for, or the default."""

@@ -42,7 +42,7 @@ def hide_store(
             f"hide_store needs the Connection that context.configure gets, not {type(connection).__name__}"
         )
     # A query here would begin a transaction, and Alembic would then not commit its migrations.
-    tables = _TABLES_BY_DIALECT.get(None if connection is None else connection.dialect.name, ())
+    tables = _TABLES_BY_DIALECT.get(None if connection is None else connection.dialect.name, frozenset())
 
     def is_included(name: str | None, kind: str, parents: Mapping[str, Any]) -> bool:
         if (

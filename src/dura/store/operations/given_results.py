@@ -27,6 +27,7 @@ from dura.store.core.audit import Actor, record
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.failure_reasons import is_final, step_in
+from dura.store.lifecycle.lookup import readable
 from dura.store.lifecycle.outcomes import forget, write
 from dura.store.lifecycle.undo_question import FAIL
 from dura.store.lifecycle.waking import make_pending
@@ -190,7 +191,7 @@ def _steps(tx: Transaction, task: Task, asking: Asking | None) -> list[_Step]:
     if (unfit := unfit_payload(tx.connection, task.run.run_id)) is not None and unfit.step in steps:
         steps[unfit.step].unfit = unfit
     (declared,) = tx.execute("SELECT steps FROM tasks WHERE task_id = ?", ids).fetchone()
-    unfinished = (name for name in decode(declared) or () if name not in steps or not steps[name].outcome)
+    unfinished = (name for name in readable(declared) or () if name not in steps or not steps[name].outcome)
     if (task.state == State.FAILED or task.run.attempt > 1) and (name := next(unfinished, None)) is not None:
         steps.setdefault(name, _Step(name, name))  # A handler of the engine records no failed calls.
     return list(steps.values())
@@ -230,7 +231,9 @@ def _interrupted(connection: Connection, task_id: str, asking: Asking | None) ->
     ).fetchone()
     if row is None:
         return {}
-    lost, activity = decode(row[0]), decode(row[1]) or {}
+    lost, activity = readable(row[0]), readable(row[1]) or {}
+    if lost is None:
+        return {}
     # After a later claim, the step has been called again.
     worker = lost.get("worker") if activity.get("claim") == row[2] else None
     slow = {

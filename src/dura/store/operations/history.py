@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping, Sequence
 from itertools import takewhile
 from typing import Any, Final
 
-from dura.errors import LeaseLost, TaskNotFound
+from dura.errors import UNREADABLE, LeaseLost, TaskNotFound, raised_by_dura
 from dura.records.outcomes import CANCELLED, Attempts, Entry, History, Owed, Stored
 from dura.retry import unknown_strategy
 from dura.states import OutcomeKind, SleepCause, State
@@ -19,6 +19,7 @@ from dura.store.core.damage import fetch
 from dura.store.core.statement import with_fragments
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import kept_times, mailbox
+from dura.store.lifecycle.lookup import readable
 from dura.store.lifecycle.outcomes import forget, write
 from dura.store.lifecycle.transitions import cancel, fail, require_held
 from dura.store.lifecycle.waking import IS_STEP_WAIT, make_pending
@@ -41,7 +42,11 @@ def read_history(connection: Connection, task_id: str, run_id: str) -> History:
     row = connection.execute(_RUN, (run_id,)).fetchone()
     if row is None:
         raise TaskNotFound.of(task_id)
-    history = History(unreached=decode(row[0]) or (), owed=row[1] and record_of(Owed, decode(row[1])))
+    try:
+        owed = row[1] and record_of(Owed, decode(row[1]))
+    except raised_by_dura(*UNREADABLE) as error:
+        raise ValueError(f"tasks.owed: {error}") from error  # The backend makes a DamagedValue of it.
+    history = History(unreached=(row[0] and readable(row[0])) or (), owed=owed)
     if row[2]:
         history.published = published_between_steps(connection, task_id)
     if row[3]:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
-from dura.errors import ActionRefused, AlreadyAnswered, InvalidValue, TaskNotFound
+from dura.errors import UNREADABLE, ActionRefused, AlreadyAnswered, InvalidValue, TaskNotFound, raised_by_dura
 from dura.forms import fit_answer
+from dura.log import logger_of
 from dura.records import OpenQuestion
 from dura.reserved import ANSWER
 from dura.states import OutcomeKind, State
@@ -18,6 +19,8 @@ from dura.store.operations.asked import checksum, checksum_of_content
 from dura.store.operations.events import emit
 from dura.stored_json.codec import decode, encode
 from dura.stored_json.notes import without_notes
+
+logger = logger_of("dura")
 
 _QUESTIONS: Final = """
     SELECT w.task_id, t.task_name, w.step_name, w.question, w.asked_at, w.timeout_at, w.event_name, w.unreached, w.run_id
@@ -37,7 +40,15 @@ def open_questions(connection: Connection, task_id: str | None, now: str) -> lis
         """,  # noqa: S608 - constants
         {"task": task_id, "answer": ANSWER, "end": ANSWER + chr(0x10FFFF), "now": now},
     )
-    return [_question(row) for row in rows]
+    found = []
+    for row in rows:
+        try:
+            found.append(_question(row))
+        except raised_by_dura(*UNREADABLE):
+            if task_id is not None:
+                raise
+            logger.warning("the question of task %s is damaged, and is not listed. Run `dura check`.", row[0])
+    return found
 
 
 def _question(row: tuple[Any, ...]) -> OpenQuestion:
