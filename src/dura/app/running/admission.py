@@ -155,9 +155,7 @@ class Admission:
             return
         store = run.store
         if store.read(partial(lacks_limit, task_id=run.task_id, key=key, count=limit.count)) and store.write(
-            partial(
-                apply_limit, holder=store.holder, key=key, count=limit.count, only_running=limit.only_running
-            )
+            partial(apply_limit, holder=store.holder, rules=run.definition.rules(self._args, self._kwargs))
         ):
             raise run.end.park()
 
