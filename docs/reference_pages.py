@@ -41,7 +41,7 @@ def fill(folder: Path, *, plain: bool) -> None:
         if part["subject"] == "commands":
             return _commands()
         if part["subject"] == "tables":
-            return store_tables(with_indexes=True)
+            return _tables()
         return "\n\n".join(map(describe, public_api.names_in(part["subject"])))
 
     for page in (folder / name for name in PAGES):
@@ -85,21 +85,6 @@ def public_members(name: str) -> list[Any]:
 def shows_constructor(found: Any) -> bool:
     """The constructor of a record would only repeat its fields."""
     return found.name not in _MADE_BY_DURA and not found.canonical_path.startswith("dura.records.")
-
-
-def store_tables(*, with_indexes: bool) -> str:
-    """A list of the tables of a store, and a section with the columns of each."""
-    descriptions = tomllib.loads(DESCRIPTIONS.read_text("utf-8"))
-    with tempfile.TemporaryDirectory() as folder:
-        path = Path(folder) / "fresh.db"
-        DurableEngine(path).close()
-        with closing(sqlite3.connect(path)) as store:
-            sections = [
-                _table(store, name, described, with_indexes=with_indexes)
-                for name, described in descriptions.items()
-            ]
-    links = ", ".join(f"[`{name}`](#{name})" for name in descriptions)
-    return "\n".join([f"## Tables and columns\n\n{links}\n", *sections]).rstrip()
 
 
 @cache
@@ -161,7 +146,20 @@ def _commands() -> str:
     return "\n".join(f"## {name}\n\n```text\n{text.rstrip()}\n```\n" for name, text in helps.items())
 
 
-def _table(store: sqlite3.Connection, table: str, described: dict[str, Any], *, with_indexes: bool) -> str:
+@cache
+def _tables() -> str:
+    """A list of the tables of a store, and a section with the columns of each."""
+    descriptions = tomllib.loads(DESCRIPTIONS.read_text("utf-8"))
+    with tempfile.TemporaryDirectory() as folder:
+        path = Path(folder) / "fresh.db"
+        DurableEngine(path).close()
+        with closing(sqlite3.connect(path)) as store:
+            sections = [_table(store, name, described) for name, described in descriptions.items()]
+    links = ", ".join(f"[`{name}`](#{name})" for name in descriptions)
+    return "\n".join([f"## Tables and columns\n\n{links}\n", *sections]).rstrip()
+
+
+def _table(store: sqlite3.Connection, table: str, described: dict[str, Any]) -> str:
     columns = store.execute('SELECT name, type, "notnull", pk FROM pragma_table_info(?)', (table,)).fetchall()
     indexes = store.execute(
         "SELECT sql FROM sqlite_master WHERE type = 'index' AND tbl_name = ? AND sql IS NOT NULL", (table,)
@@ -175,5 +173,5 @@ def _table(store: sqlite3.Connection, table: str, described: dict[str, Any], *, 
     return (
         f"### `{table}`\n\n{described['about'].strip()}\n\nThe primary key is `({key})`.\n\n"
         f"| Column | Type | Meaning |\n| --- | --- | --- |\n{''.join(rows)}"
-        + (f"\n```sql\n{statements}```\n" if statements and with_indexes else "")
+        + (f"\n```sql\n{statements}```\n" if statements else "")
     )

@@ -9,6 +9,7 @@ import argparse
 import json
 import os
 import re
+import tomllib
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from datetime import timedelta
@@ -19,18 +20,21 @@ from unittest import mock
 
 import griffe
 import public_api
-from reference_pages import NEUTRAL_ENVIRONMENT, PAGES, find, public_members, shows_constructor, store_tables
+from reference_pages import DESCRIPTIONS, NEUTRAL_ENVIRONMENT, PAGES, find, public_members, shows_constructor
 
 from dura.cli.commands import COMMANDS
 from dura.cli.exits import MEANINGS
 from dura.presentation.documents import _PROPERTIES as IN_JSON
 from dura_tui.command.arguments import make_parser
 
-_MANY = 6
-"""A call with so many described arguments gets a table of them. An argument of so many commands is described once."""
+_WITH_OPTIONS = ("dura.Dura", "dura.Dura.task", "dura.Task.options", "dura.Step")
+"""The calls whose arguments get a table."""
 
-_BRIEF = 50
-"""A summary of fewer characters, such as "A duration.", takes the next sentence too."""
+_REPEATING = {"dura.AsyncContext": "dura.Context", "dura.Transaction": "dura.Writer"}
+"""Classes that have the calls of another, which are listed only there."""
+
+_SHARED = 6
+"""An argument that so many commands describe alike is described once."""
 
 _Kind = griffe.ParameterKind
 _STARS = {_Kind.var_positional: "*", _Kind.var_keyword: "**"}
@@ -53,14 +57,10 @@ def _part(subject: str) -> str:
     if subject == "commands":
         return _commands()
     if subject == "tables":
-        return store_tables(with_indexes=False)
-    names = public_api.names_in(subject)
-    if "dura.EngineError" in names:
-        return _table(("Error", "Derives from", "Attributes", "Meaning"), map(_error_row, names))
-    sections = [_section(name, name) for name in names]
-    if "dura.records" in names:
-        sections += [_section(each.canonical_path, each.name) for each in _nested_records()]
-    return _joined(*sections)
+        described = tomllib.loads(DESCRIPTIONS.read_text("utf-8"))
+        rows = [(_code(name), _listed(table["columns"])) for name, table in described.items()]
+        return _joined("## Tables and columns", _table(("Table", "Columns"), rows))
+    return _api(public_api.names_in(subject))
 
 
 def _commands() -> str:
@@ -68,8 +68,7 @@ def _commands() -> str:
         parsers = {name: command.parser() for name, command in COMMANDS.items()}
         monitor = make_parser()
     uses = Counter(row for parser in parsers.values() for row in _flag_rows(parser))
-    shared = [row for row, count in uses.items() if count >= _MANY]
-    heads = ("Argument", "Meaning")
+    shared = [row for row, count in uses.items() if count >= _SHARED]
     parts = ["## dura"]
     for group, commands in groupby(COMMANDS.values(), lambda command: command.group):
         rows = [(f"[`{each.name}`](#dura-{each.name})", _escaped(each.summary)) for each in commands]
@@ -78,18 +77,19 @@ def _commands() -> str:
         "### Exit codes",
         _table(("Code", "Meaning"), ((str(code.value), text) for code, text in MEANINGS.items())),
     ]
-    parts += ["### Shared arguments", _table(heads, shared)]
+    parts += ["### Shared arguments", _items(shared)]
     for name, parser in parsers.items():
         rows = _flag_rows(parser)
-        also = ", ".join(row[0] for row in rows if row in shared)
+        also = ", ".join(
+            _code(row[0].strip("`").split()[0]) for row in rows if row in shared and row[0] != "`PATH`"
+        )
         parts += [
             f"## dura {name}",
             _code(" ".join(parser.usage.split())),
-            _summary(COMMANDS[name].about),
-            _table(heads, (row for row in rows if row not in shared)),
-            also and f"[Shared arguments](#shared-arguments): {also}.",
+            _items(row for row in rows if row not in shared),
+            also and f"[Shared](#shared-arguments): {also}.",
         ]
-    return _joined(*parts, "## dura-tui", _summary(monitor.description), _table(heads, _flag_rows(monitor)))
+    return _joined(*parts, "## dura-tui", _summary(monitor.description), _items(_flag_rows(monitor)))
 
 
 def _flag_rows(parser: argparse.ArgumentParser) -> list[tuple[str, str]]:
@@ -98,15 +98,54 @@ def _flag_rows(parser: argparse.ArgumentParser) -> list[tuple[str, str]]:
         if action.dest != "help" and action.help != argparse.SUPPRESS:
             value = action.metavar or "|".join(action.choices or ()) or action.dest.upper()
             written = f"{', '.join(action.option_strings)} {'' if action.nargs == 0 else value}"
-            rows.append((_code(written.strip()), _escaped(action.help % vars(action))))
+            rows.append((_code(written.strip()), _first_clause(action.help % vars(action))))
     return rows
 
 
-def _error_row(name: str) -> tuple[str, ...]:
+def _first_clause(text: str) -> str:
+    """The help of an argument up to its first semicolon or example, and its default."""
+    first = re.split(r"(?:; |, for example )(?![^(]*\))", text)[0]
+    return _escaped(" ".join([first, *re.findall(r"\(default.*?\)", text[len(first) :])]))
+
+
+def _api(names: list[str]) -> str:
+    """A line for each function, record and small class, and a section for each other class."""
+    modules, calls, records, sections = [], [], [], []
+    for name in names:
+        found = find(name)
+        if found.is_module:
+            modules.append(_option_keys(found))
+        elif found.is_attribute:
+            calls.append((_code(name), _about(found)))
+        elif _is_record(found):
+            records.append((_code(name), _fields(name)))
+        elif name in _WITH_OPTIONS or _methods(name):
+            sections.append(_section(name))
+        else:
+            is_called = found.is_function or _described(found, "parameters") or "dataclass" in found.labels
+            calls.append((_signature(found, name) if is_called else _code(name), _about(found)))
+    if "dura.records" in names:
+        records += [(_code(each.name), _fields(each.canonical_path)) for each in _nested_records()]
+    return _joined(*modules, _items(calls), _table(("Class", "Fields or values"), records), *sections)
+
+
+def _is_record(found: Any) -> bool:
+    if not found.is_class or _described(found, "parameters") or found.name == "Question":
+        return False
+    return "dataclass" in found.labels or bool({"StrEnum", "TypedDict"} & set(map(str, found.bases)))
+
+
+def _fields(name: str) -> str:
+    """In italics, the properties that JSON lacks."""
     found = find(name)
-    title = _signature(found) if _described(found, "parameters") else _code(found.name)
-    attributes = ", ".join(_code(each.name) for each in _attributes(name))
-    return title, ", ".join(map(_code, found.bases)), attributes, _about(found)
+    if "StrEnum" in map(str, found.bases):
+        return _listed(f'"{each}"' for each in resolve_name(name))
+    in_json = {kind.__name__: names for kind, names in IN_JSON.items()}.get(found.name, ())
+    fields = [
+        f"*`{each.name}`*" if "property" in each.labels and each.name not in in_json else _code(each.name)
+        for each in _attributes(name)
+    ]
+    return ", ".join([*fields, *(_signature(each, each.name) for each in _methods(name))])
 
 
 def _nested_records() -> list[Any]:
@@ -126,44 +165,44 @@ def _nested_records() -> list[Any]:
     return sorted(nested.values(), key=lambda each: each.name)
 
 
-def _section(name: str, title: str) -> str:
-    found, heading = find(name), f"### `{title}`"
-    if found.is_module:
-        return _module(found)
-    if found.is_attribute:
-        return _joined(heading, _code(f"{found.name} = {found.value}"), _about(found))
-    if found.is_class and "StrEnum" in map(str, found.bases):
-        rows = [
-            (_code(each.name), _code(each.value), _about(found[each.name])) for each in resolve_name(name)
-        ]
-        return _joined(heading, _about(found), _table(("Member", "Value", "Meaning"), rows))
-    is_request = name.endswith(("Want", "Query", "Condition"))  # The only records that programs make.
-    is_called = found.is_function or is_request or (shows_constructor(found) and _parameters(found))
-    arguments = _described(found, "parameters") if is_called else {}
-    attributes = [_attribute_row(found, each) for each in _attributes(name) if each.name not in arguments]
-    methods = [each for each in public_members(name) if each.is_function]
+def _section(name: str) -> str:
+    found, methods = find(name), _methods(name)
+    arguments = _described(found, "parameters")
+    attributes = _listed(each.name for each in _attributes(name) if each.name not in arguments)
     parts = [
-        heading,
-        _signature(found) if is_called else "",
+        f"### `{name}`",
+        _signature(found, name) if shows_constructor(found) and _parameters(found) else "",
         _about(found),
-        _arguments(found) if arguments else "",
-        _table(("Field", "Type", "Meaning"), (row for row in attributes if any(row[1:]))),
-        _table(("Call", "Meaning"), ((_signature(each), _about(each)) for each in methods)),
+    ]
+    if name in _WITH_OPTIONS:
+        parts.append(_options(found))
+    if other := _REPEATING.get(name):
+        awaited = _listed(each.name for each in methods if "async" in each.labels)
+        methods = [each for each in methods if not each.inherited and "async" not in each.labels]
+        parts.append(f"It has the calls of `{other}`. These are coroutines: {awaited}.")
+    parts += [
+        attributes and f"Attributes: {attributes}.",
+        _items((_signature(each, each.name), _about(each)) for each in methods),
     ]
     for method in methods:
-        if len(_described(method, "parameters")) >= _MANY:
-            parts += [f"#### `{title}.{method.name}`", _arguments(method)]
+        if f"{name}.{method.name}" in _WITH_OPTIONS:
+            parts += [f"#### `{name}.{method.name}`", _options(method)]
     return _joined(*parts)
 
 
-def _module(found: Any) -> str:
-    """Its summary and its tables of options and checks. The rules of all records are needed in full."""
-    text = found.docstring.value
-    if found.path == "dura.records":
-        return text
+def _option_keys(module: Any) -> str:
+    """The first column of the tables of options in a module's docstring, after the paragraph that introduces each."""
+    tables = re.findall(r"(?m)^(.+)\n\n\| (?:Key|Option) .+\n.+((?:\n\|.+)+)", module.docstring.value)
     return _joined(
-        _about(found), *re.findall(r"(?<=\n\n)(?:.+\n)+\n\| (?:Key|Option|Check) .+(?:\n\|.+)+", text)
+        *(
+            f"{title.strip('*:')}: {', '.join(row.split('|')[1].strip() for row in rows.strip().splitlines())}."
+            for title, rows in tables
+        )
     )
+
+
+def _methods(name: str) -> list[Any]:
+    return [each for each in public_members(name) if each.is_function]
 
 
 def _attributes(name: str) -> list[Any]:
@@ -175,36 +214,12 @@ def _attributes(name: str) -> list[Any]:
     return list(attributes.values())
 
 
-def _attribute_row(owner: Any, attribute: Any) -> tuple[str, ...]:
-    """With the whole first paragraph, since `help` does not show the description of a field."""
-    name = _code(attribute.name)
-    if "dataclass" in owner.labels and "property" in attribute.labels:
-        in_json = any(
-            kind.__name__ == owner.name and attribute.name in names for kind, names in IN_JSON.items()
-        )
-        name += " (property, also in JSON)" if in_json else " (property)"
-    text = (
-        attribute.docstring.value
-        if attribute.docstring
-        else _described(owner, "attributes").get(attribute.name, "")
-    )
-    return name, _code(attribute.annotation), _first_paragraph(text)
-
-
-def _arguments(call: Any) -> str:
-    """The docstring may also describe keys of `**options`, which the signature lacks."""
+def _options(call: Any) -> str:
     meanings = _described(call, "parameters")
     rows = [
-        (
-            _code(_STARS.get(each.kind, "") + each.name),
-            _code(each.annotation),
-            _code(_default(each)),
-            _summary(meanings.pop(each.name, "")),
-        )
-        for each in _parameters(call)
+        (_code(each.name), _code(_default(each)), _summary(meanings[each.name])) for each in _parameters(call)
     ]
-    rows += [(_code(name), "", "", _summary(text)) for name, text in meanings.items()]
-    return _table(("Argument", "Type", "Default", "Meaning"), rows)
+    return _table(("Argument", "Default", "Meaning"), rows)
 
 
 def _described(found: Any, kind: str) -> dict[str, str]:
@@ -220,7 +235,7 @@ def _described(found: Any, kind: str) -> dict[str, str]:
     }
 
 
-def _signature(call: Any) -> str:
+def _signature(call: Any, name: str) -> str:
     """With defaults and the type of the result, but without the types of the arguments."""
     words: list[str] = []
     for kind, parameters in groupby(_parameters(call), lambda each: each.kind):
@@ -231,16 +246,18 @@ def _signature(call: Any) -> str:
         ]
         if kind is _Kind.positional_only:
             words.append("/")
-    text = f"{call.name}({', '.join(words)})"
+    text = f"{name}({', '.join(words)})"
     keyword = "async " if "async" in call.labels else ""
     if any(str(each.value).endswith("contextmanager") for each in call.decorators):
         return _code(f"{keyword}with {text}")
-    return _code(f"{keyword}{text} -> {call.returns}" if call.is_function else text)
+    return _code(
+        f"{keyword}{text} -> {call.returns}" if call.is_function and str(call.returns) != "None" else text
+    )
 
 
 def _parameters(call: Any) -> list[Any]:
     is_bound = call.is_class or (call.parent.is_class and "staticmethod" not in call.labels)
-    return list(call.parameters)[1 if is_bound else 0 :]
+    return [each for each in list(call.parameters)[1 if is_bound else 0 :] if not each.name.startswith("_")]
 
 
 def _default(parameter: Any) -> str:
@@ -263,16 +280,15 @@ def _about(found: Any) -> str:
 
 
 def _summary(text: str) -> str:
-    """The first sentence, and the others of its paragraph that state a default."""
-    summary, *others = re.split(r"(?<=[^.]\.) (?=[^`]*(?:`[^`]*`[^`]*)*$)", _first_paragraph(text))
+    """The first sentence, the second if the first only gives a type, and one that says where a default comes from."""
+    paragraph = " ".join(text.split("\n\n")[0].split())
+    summary, *others = re.split(r"(?<=[^.]\.) (?=[^`]*(?:`[^`]*`[^`]*)*$)", paragraph)
     for sentence in others:
-        if len(summary) < _BRIEF or re.search("[Bb]y default|[Tt]he default is", sentence):
+        if re.fullmatch(r"An? (duration|integer)(,[^.]*)?\.", summary) or sentence.startswith(
+            "The default is th"
+        ):
             summary += f" {sentence}"
-    return summary
-
-
-def _first_paragraph(text: str) -> str:
-    return _escaped(" ".join(text.split("\n\n")[0].split()))
+    return _escaped(summary)
 
 
 def _escaped(text: str) -> str:
@@ -282,6 +298,14 @@ def _escaped(text: str) -> str:
 
 def _code(text: object) -> str:
     return f"`{text}`" if text else ""
+
+
+def _listed(names: Iterable[str]) -> str:
+    return ", ".join(map(_code, names))
+
+
+def _items(rows: Iterable[tuple[str, str]]) -> str:
+    return "\n".join(f"- {term}: {meaning}".removesuffix(": ") for term, meaning in rows)
 
 
 def _table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

@@ -13,8 +13,8 @@ from dura.cli.commands import COMMANDS
 REFERENCE = DOCS / "reference"
 
 
-def sections(page, level):
-    _, *parts = re.split(rf"(?m)^{level} `?(.+?)`?$", (REFERENCE / page).read_text("utf-8"))
+def sections(page):
+    _, *parts = re.split(r"(?m)^## (.+)$", (REFERENCE / page).read_text("utf-8"))
     return dict(zip(parts[::2], parts[1::2], strict=True))
 
 
@@ -30,31 +30,31 @@ def test_tables_are_current(monkeypatch):
 
 def test_signatures_have_the_parameters_and_defaults_that_python_finds():
     compared = set()
-    described = sections("app.md", "###") | sections("engine.md", "###") | sections("monitor-api.md", "###")
-    for name in described.keys() & PUBLIC_API["public_names"]():
-        owner = resolve_name(PUBLIC_API["NOT_EXPORTED"].get(name, name))
-        section = described[name].split("\n## ")[0]
-        for row, call, listed in re.findall(
-            r"(?m)^(\| )?`(?:async )?(?:with )?(\w+)\((.*?)\)(?:`| -> )", section
-        ):
-            real = inspect.signature(getattr(owner, call) if row else owner).parameters.values()
-            real = [each for each in real if each.name != "self"]
+    for page in ("app.md", "engine.md", "monitor-api.md"):
+        for line in (REFERENCE / page).read_text("utf-8").splitlines():
+            if line.startswith("### `"):
+                owner = line.split("`")[1]
+            if not (found := re.match(r"(?:- )?`(?:async )?(?:with )?([\w.]+)\((.*?)\)(?:`| -> )", line)):
+                continue
+            call, listed = found.groups()
+            name = call if "." in call else f"{PUBLIC_API['NOT_EXPORTED'].get(owner, owner)}.{call}"
+            real = inspect.signature(resolve_name(name)).parameters.values()
+            real = [each for each in real if each.name != "self" and not each.name.startswith("_")]
             names = {**vars(import_module("datetime")), "time": import_module("time"), "Any": object}
             shown = inspect.signature(eval(f"lambda {listed}: None", names)).parameters.values()
             assert [(each.name, each.kind) for each in shown] == [(each.name, each.kind) for each in real], (
-                name,
-                call,
+                name
             )
             for ours, theirs in zip(shown, real, strict=True):
                 if theirs.default is theirs.empty or isinstance(theirs.default, int | float | str | None):
-                    assert ours.default == theirs.default, (name, call, ours.name)
-            compared.add(call)
+                    assert ours.default == theirs.default, (name, ours.name)
+            compared.add(name.rpartition(".")[2])
     assert {"Dura", "task", "Step", "step", "register_type", "spawn_many", "snapshot"} <= compared
 
 
 def test_each_command_has_the_options_of_its_help(monkeypatch):
     monkeypatch.setenv("PYTHON_COLORS", "0")
-    described = sections("cli.md", "##")
+    described = sections("cli.md")
     for name, command in COMMANDS.items():
         options = command.parser().format_help().split("\noptions:\n")[1]
         flags = set(re.findall(r"(?m)^  (--[\w-]+)", options))
