@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from benchmarks.environments import ROOT, Environments, Unavailable, cache_folder, git
+from benchmarks.environments import ROOT, Environments, Unavailable, cache_folder, check_program, git
 from benchmarks.report import publish, report
 from benchmarks.results import Results, load_results
 from benchmarks.row import ROUNDS, SCALES, Row
@@ -82,7 +82,17 @@ def _systems(row: Row, options: argparse.Namespace) -> list[System]:
     if wanted is None:
         wanted = [] if options.against else [peer.id for peer in row.peers]
     earlier = [row.ours.at(options.against)] if options.against else []
-    return [row.ours, *earlier, *(peer for peer in row.peers if peer.id in wanted)]
+    return [row.ours, *earlier, *(peer for peer in row.peers if peer.id in wanted and _is_installed(peer))]
+
+
+def _is_installed(peer: System) -> bool:
+    if peer.program is not None:
+        try:
+            check_program(peer.program)
+        except Unavailable as reason:
+            say(f"{peer.title} is left out: {reason}. See benchmarks/README.md.")
+            return False
+    return True
 
 
 def _options() -> argparse.Namespace:

@@ -27,7 +27,7 @@ class Bar:
     figures: str
     """The line below the title."""
     speedup: float | None
-    """How many times faster dura is: below 1 if it is slower, and None if the measurement failed."""
+    """How many times better dura is: below 1 if it is worse, and None if the measurement failed."""
     outcome: Outcome | None
     label: str
 
@@ -43,9 +43,9 @@ def chart(bars: Sequence[Bar], note: str) -> str:
 
     equal = x_of(0)
     parts = [
-        _text(_MARGIN, 32, "How many times faster or slower dura is", size=18, weight="bold"),
-        _text(equal - 8, _TOP - 10, "dura is slower", colour=_COLOURS["worse"], anchor="end"),
-        _text(equal + 8, _TOP - 10, "dura is faster", colour=_COLOURS["better"]),
+        _text(_MARGIN, 32, "How many times better or worse dura is", size=18, weight="bold"),
+        _text(equal - 8, _TOP - 10, "dura is worse", colour=_COLOURS["worse"], anchor="end"),
+        _text(equal + 8, _TOP - 10, "dura is better", colour=_COLOURS["better"]),
     ]
     for power in range(least, most + 1):
         x = x_of(power)

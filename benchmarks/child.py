@@ -35,11 +35,11 @@ def main() -> None:
         metrics = workload.run(store, **spec["options"])
     if spec["second"]:
         return
-    if not spec["server"] and not getattr(workload, "ONLY_READS", False):
+    if spec["opens_sqlite"] and not getattr(workload, "ONLY_READS", False):
         watch.verify(spec["journal"])
     answer = {
         "metrics": {name: float(f"{value:.5g}") for name, value in metrics.items()},
-        "sqlite": "" if spec["server"] else sys.modules["sqlite3"].sqlite_version,
+        "sqlite": sys.modules["sqlite3"].sqlite_version if spec["opens_sqlite"] else "",
         "python": platform.python_version(),
     }
     print(json.dumps(answer), flush=True)

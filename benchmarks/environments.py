@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -12,7 +13,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from benchmarks.systems import System
+from benchmarks.listening import NO_TELEMETRY, OFFLINE
+from benchmarks.systems import Program, System
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 """The checkout."""
@@ -35,6 +37,34 @@ def cache_folder() -> Path:
     if chosen:
         return Path(chosen)
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "dura-benchmarks"
+
+
+def check_program(program: Program) -> None:
+    """Check that `PATH` has the pinned version of a server, and that it can be kept off the network.
+
+    Raises:
+        Unavailable: One of these does not hold.
+    """
+    path = shutil.which(program.name)
+    if path is None:
+        raise Unavailable(f"`{program.name}` is not in PATH; install {program.source}")
+    try:
+        told = subprocess.check_output(
+            [path, "--version"], env=os.environ | NO_TELEMETRY, text=True, timeout=30
+        ).strip()
+    except (OSError, subprocess.SubprocessError) as error:
+        raise Unavailable(f"{path} does not run ({error})") from error
+    if program.version not in re.split(r"[\s,()]", told):
+        raise Unavailable(f"{path} has another version ({told}); install {program.source}")
+    with open(path, "rb") as file:
+        if file.read(2) == b"#!":  # The script's memory would be measured, and the server would outlive it.
+            raise Unavailable(f"{path} is a script; put the folder of the server itself into PATH")
+    try:
+        subprocess.run([*OFFLINE, "true"], capture_output=True, timeout=30, check=True)
+    except (OSError, subprocess.SubprocessError) as error:
+        raise Unavailable(
+            "it needs Linux with `unshare`, `ip` and user namespaces, to keep its server off the network"
+        ) from error
 
 
 def _identity(python: str) -> str | None:

@@ -65,7 +65,7 @@ def report(results: Results) -> str:
             line
             for row in ROWS.values()
             if row.id in results.rows
-            for line in _comparisons(row, results.rows[row.id], len(row.measures))
+            for line in _comparisons(row, results.rows[row.id], row.measures)
         ]
     )
 
@@ -77,7 +77,7 @@ def publish(results: Results, page: Path) -> None:
         for file, mark in ((page, "summary"), (page, "losses"), (page.parent / DETAILS, "results")):
             _replace_part(file, mark, "No results yet: run `make bench`.")
         return
-    headlines = [_headline(name, rows[name]) for name in HEADLINES if name in rows]
+    headlines = list(_headlines(rows))
     _replace_part(page, "summary", _summary(headlines, list(rows.values())))
     _replace_part(page, "losses", _losses(rows))
     _replace_part(page.parent / DETAILS, "results", _details(rows))
@@ -94,11 +94,15 @@ def _replace_part(page: Path, mark: str, part: str) -> None:
     page.write_text(f"{before}{begin}\n\n{part}\n\n{end}{after}", "utf-8")
 
 
-def _headline(name: str, result: RowResult) -> Comparison:
-    """The row's comparison with the fastest other product, or with dura itself if the row has none."""
-    lines = list(_comparisons(ROWS[name], result, 1))
-    lines = [line for line in lines if line.other_product] or lines
-    return replace(min(lines, key=lambda line: line.speedup or math.inf), what=HEADLINES[name])
+def _headlines(rows: dict[str, RowResult]) -> Iterator[Comparison]:
+    """Each one's comparison with the best other product, or with dura itself if its row has none."""
+    for headline, title in HEADLINES.items():
+        name, _, key = headline.partition(":")
+        if name in rows:
+            measure = next(each for each in ROWS[name].measures if key in ("", each.key))
+            lines = list(_comparisons(ROWS[name], rows[name], [measure]))
+            lines = [line for line in lines if line.other_product] or lines
+            yield replace(min(lines, key=lambda line: line.speedup or math.inf), what=title)
 
 
 def _in_words(line: Comparison) -> str:
@@ -106,9 +110,10 @@ def _in_words(line: Comparison) -> str:
         return "no comparison"
     if line.outcome == "tie":
         return "tie"
+    better, worse = ("smaller", "larger") if line.unit == "bytes" else ("faster", "slower")
     if line.outcome == "better":
-        return f"{line.speedup:.1f} times faster"
-    return f"{1 / line.speedup:.1f} times slower"
+        return f"{line.speedup:.1f} times {better}"
+    return f"{1 / line.speedup:.1f} times {worse}"
 
 
 def _bar(line: Comparison) -> Bar:
@@ -172,13 +177,15 @@ def _details(rows: dict[str, RowResult]) -> str:
 
 def _published_lines(rows: dict[str, RowResult]) -> list[Comparison]:
     return [
-        line for name, row in rows.items() for line in _comparisons(ROWS[name], row, ROWS[name].published)
+        line
+        for name, row in rows.items()
+        for line in _comparisons(ROWS[name], row, ROWS[name].measures[: ROWS[name].published])
     ]
 
 
-def _comparisons(row: Row, result: RowResult, measures: int) -> Iterator[Comparison]:
+def _comparisons(row: Row, result: RowResult, measures: Sequence[Measure]) -> Iterator[Comparison]:
     ours, *peers = result.series
-    for measure in row.measures[:measures]:
+    for measure in measures:
         what = ", ".join(filter(None, (row.title, measure.title)))
         mine = _values(ours, measure)
         reference = measure.reference_title or measure.reference

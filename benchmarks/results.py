@@ -35,7 +35,7 @@ class Series:
     failures: list[str] = field(default_factory=list)
     python: str = ""
     sqlite: str = ""
-    """The version; empty on PostgreSQL."""
+    """The version; empty if a server keeps the store."""
 
     def values(self, key: str) -> list[float | None]:
         """One number of each round."""

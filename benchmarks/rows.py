@@ -10,6 +10,7 @@ from benchmarks.systems import (
     ABSURD,
     APP,
     APP_ON_SERVER,
+    CALLS,
     CHAT,
     CHAT_ON_SERVER,
     DBOS,
@@ -27,6 +28,8 @@ from benchmarks.systems import (
     PGQUEUER_BATCHES,
     POTATOQ,
     RELEASE,
+    RESTATE,
+    TEMPORAL,
     WEB,
     System,
 )
@@ -123,6 +126,21 @@ def _conversations(prefix: str, title: str, ours: System, *peers: System) -> tup
 
 
 PUBLISHED: Final = (
+    Row(
+        "result",
+        "From request to result, `Dura`",
+        "result",
+        (
+            Measure("seconds", "seconds", "one caller"),
+            Measure("rate", "rate", "100 callers"),
+            Measure("memory", "bytes", "memory"),
+        ),
+        CALLS,
+        (RESTATE, TEMPORAL),
+        sized={"tiny": {"callers": 3}, "quick": {"callers": 100}, "full": {"seconds": 3.0}},
+        published=3,
+        most_rounds=6,
+    ),
     Row(
         "steps",
         "Five-step tasks, `Dura`",
@@ -348,6 +366,9 @@ PUBLISHED: Final = (
 )
 
 HEADLINES: Final = {
+    "result:seconds": "From a request to its result, five steps",
+    "result:rate": "Results for 100 callers, five steps",
+    "result:memory": "Memory of server and worker, 100 callers",
     "steps": "Tasks of five steps",
     "async-steps": "Async tasks of five steps",
     "postgres-steps": "Tasks of five steps, on PostgreSQL",
@@ -361,7 +382,7 @@ HEADLINES: Final = {
     "answer": "From a message to its answer",
     "recovery": "Recovery after a killed process",
 }
-"""The rows that the page shows first, with their titles there. Each is shown by its first measure, a rate or a time."""
+"""The rows that the page shows first, with their titles there. Each is shown by the measure after the colon, or by its first."""
 
 
 def _growth(shape: str, title: str, size: int, *, in_turn: bool = False) -> Row:

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from benchmarks import machine
 from benchmarks.environments import ROOT, Environments, git
+from benchmarks.listening import OFFLINE
 from benchmarks.results import RowResult, Series
 from benchmarks.row import Row
 from benchmarks.systems import System
@@ -128,6 +129,7 @@ class Runner:
             "adapter": system.adapter,
             "journal": system.journal,
             "server": server,
+            "opens_sqlite": not server and system.program is None,
             "sync_delay": row.sync_delay,
             "workload": row.workload,
             "options": row.options_for(system, self._scale),
@@ -136,6 +138,8 @@ class Runner:
             "second": False,
         }
         command = [self._environments.interpreter(system), "-m", "benchmarks.child", json.dumps(spec)]
+        if system.program is not None:
+            command = [*OFFLINE, *command]
         disk = self._environments.slow_disk(row.sync_delay) if row.sync_delay else {}
         return MeasuredProcess(command, self._environments.variables(system) | disk)
 

@@ -7,6 +7,17 @@ from typing import Final
 
 
 @dataclass(frozen=True)
+class Program:
+    """A server that pip cannot install. Its system is left out if it is not in `PATH`."""
+
+    name: str
+    version: str
+    """What `--version` must print, among other words."""
+    source: str
+    """Where to get it."""
+
+
+@dataclass(frozen=True)
 class System:
     """A task queue, in one configuration."""
 
@@ -28,6 +39,8 @@ class System:
     """Whether its store is on PostgreSQL."""
     ignores_python: bool = False
     """Whether it runs on older versions of Python than its package allows."""
+    program: Program | None = None
+    """The system's own server, which keeps its store."""
 
     def at(self, commit: str) -> System:
         """The same system with the source of a commit."""
@@ -40,6 +53,8 @@ _POTATOQ: Final = "26.1a8"
 _DBOS: Final = "3.9.0"
 _ABSURD: Final = "0.5.1"
 _PGQUEUER: Final = "1.6.0"
+_RESTATE: Final = "1.8.1"
+_TEMPORAL: Final = "1.31.0"
 
 ENGINE: Final = System(
     "engine", "dura", "dura", 12_000, ("textual==8.2.8", "rich==15.0.0", "cronsim==2.9", _PSYCOPG), ours=True
@@ -97,4 +112,21 @@ PGQUEUER_BATCHES: Final = replace(
     title=f"pgqueuer {_PGQUEUER}, batches of 100",
     adapter="pgqueuer_batches",
     pace=15_000,
+)
+CALLS: Final = replace(APP, id="calls", adapter="dura_calls")
+RESTATE: Final = System(
+    "restate",
+    f"Restate {_RESTATE}",
+    "restate",
+    1_000,
+    ("restate-sdk==1.5.5", "granian==2.8.10", "aiohttp==3.14.5", "uvloop==0.24.0"),
+    program=Program("restate-server", _RESTATE, f"@restatedev/restate-server@{_RESTATE} from npm"),
+)
+TEMPORAL: Final = System(
+    "temporal",
+    f"Temporal {_TEMPORAL}, dev server",
+    "temporal",
+    100,
+    ("temporalio==1.38.0", "uvloop==0.24.0"),
+    program=Program("temporal", _TEMPORAL, "temporalio-cli=1.7.0 from conda-forge"),
 )

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractContextManager
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, ClassVar, Final, Protocol
 
 Step = Callable[[str, Callable[[], Any]], Any]
@@ -18,6 +18,14 @@ AsyncJob = Callable[[Any, AsyncStep], Awaitable[None]]
 
 CONCURRENCY: Final = 100
 """How many async handlers run at the same time."""
+
+Call = Callable[[], Awaitable[int]]
+"""Requests a task and waits for its result: the sum of `STEPS` steps, each of which calls `echo` with its number."""
+
+STEPS: Final = 5
+
+Ports = dict[str, int]
+"""Where the processes of a system listen, by names of its own."""
 
 
 class Adapter(Protocol):
@@ -70,6 +78,26 @@ class Chat(Protocol):
 
     def read(self, conversation: str) -> AsyncIterator[float]:
         """All tokens of a conversation, as they come."""
+
+
+class Calls(Protocol):
+    """The `System` of the modules for callers that wait for results, in place of `spawn` and `pool`."""
+
+    def run(self, main: Coroutine[Any, Any, Any]) -> Any:
+        """Run a coroutine on the system's kind of event loop."""
+
+    def server(self) -> AbstractContextManager[tuple[list[int], Ports]]:
+        """Run the system's server, if it has one, while the block runs. Gives the ids of its processes, and the ports."""
+
+    async def work(self, ports: Ports) -> None:
+        """Execute tasks until the process is killed."""
+
+    def client(self, ports: Ports) -> AbstractAsyncContextManager[Call]:
+        """Connect, as soon as the server has started."""
+
+
+async def echo(number: int) -> int:
+    return number
 
 
 def no_steps(name: str, compute: Callable[[], Any]) -> Any:

@@ -5,15 +5,14 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from pathlib import Path
+from contextlib import contextmanager
 from typing import Any
 
 from benchmarks.adapters import Chat
+from benchmarks.memory import resident_bytes
 from benchmarks.store import Store
 
 
@@ -40,16 +39,9 @@ def run(store: Store) -> dict[str, float]:
         while line := await asyncio.to_thread(sys.stdin.readline):
             ids = await system.start(json.loads(line))
             store.watch.read_back(mine=False)
-            usage = {"threads": threading.active_count(), "memory": _resident_bytes()}
+            usage = {"threads": threading.active_count(), "memory": resident_bytes(os.getpid())}
             print(json.dumps({"ids": ids, "durability": store.watch.durability(), **usage}), flush=True)
 
     with store.open() as system, system.serving():
         asyncio.run(serve(system))
     return {}
-
-
-def _resident_bytes() -> int:
-    """Of now; `getrusage` knows only the peak."""
-    with suppress(FileNotFoundError):
-        return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    return 1024 * int(subprocess.check_output(["ps", "-o", "rss=", "-p", str(os.getpid())]))

@@ -26,7 +26,7 @@ ROWS_OF_EACH_WORKLOAD = (
     ("steps", "async-steps", "waiting"),
     ("processes", "spawn", "web-spawns", "requests"),
     ("latency", "recovery", "dry-run"),
-    ("start", "help"),
+    ("start", "help", "result"),
     ("claims", "first-screen", "monitor"),
     ("async-waiting", "replay", "turns", "growth-children", "in-turn-messages"),
     ("rates", "monitor-cursor"),
@@ -111,6 +111,49 @@ def test_connection_is_not_closed_while_it_is_read_back(options, harness, monkey
     watch.read_back(mine=False)
     owner.join()
     assert watch.durability() == {"synchronous": ["FULL"], "journal": ["memory"]}
+
+
+@pytest.mark.parametrize(
+    ("script", "reason"),
+    [
+        (None, "`restate-server` is not in PATH; install @restatedev/restate-server@"),
+        ("echo restate-server {version}0", "has another version"),
+        ("echo restate-server {version}", "is a script"),
+        ("exit 1", "does not run"),
+    ],
+)
+def test_peer_without_its_pinned_server_is_left_out(script, reason, harness, tmp_path, monkeypatch, capsys):
+    command, row, restate = harness("__main__"), harness("rows").ROWS["result"], harness("systems").RESTATE
+    if script:
+        program = tmp_path / "restate-server"
+        program.write_text(f"#!/bin/sh\n{script.format(version=restate.program.version)}\n")
+        program.chmod(0o755)
+        if not os.access(program, os.X_OK):
+            pytest.skip("programs cannot run from the temporary folder")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert command._systems(row, command._parser().parse_args([])) == [row.ours]
+    first, second = capsys.readouterr().err.splitlines()
+    assert first.startswith(f"{restate.title} is left out: ")
+    assert reason in first
+    assert "`temporal` is not in PATH" in second
+
+
+def test_page_installs_the_pinned_servers(harness):
+    for peer in harness("rows").ROWS["result"].peers:
+        assert f" {peer.program.source.split()[0]}\n" in details_of(PAGE)
+
+
+def test_each_headline_of_a_row_has_its_own_best_peer(page, harness):
+    row = row_result(harness, "seconds", dura=[1], quick=[2], small=[9])
+    for series, rate, memory in zip(row.series, (100, 300, 10), (1e6, 8e6, 4e6), strict=True):
+        series.rounds[0] |= {"rate": rate, "memory": memory}
+    harness("report").publish(harness("results").Results({"result": row}), page)
+    lines = [line.split("|") for line in page.read_text("utf-8").splitlines() if line.startswith("|")]
+    assert [(cells[3].strip(), cells[5].strip()) for cells in lines[2:]] == [
+        ("quick", "2.0 times faster"),
+        ("quick", "**3.0 times slower**"),
+        ("small", "4.0 times smaller"),
+    ]
 
 
 def test_process_that_fails_is_not_timed(harness: Any) -> None:
