@@ -30,6 +30,7 @@ def public_names(tree: Path) -> list[str]:
         for page in pages
         if page.name != "architecture.md"
     )
+    text = re.sub(r"(?s)<!-- generated.*?<!-- end of generated", "", text)  # See `_in_generated_reference`.
     # `@app.task` and `app.using` return the last two.
     names = {
         "dura.filters:parse",
