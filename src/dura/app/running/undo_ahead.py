@@ -195,9 +195,8 @@ def _loaded_name(instruction: dis.Instruction) -> str | None:
 def _may_be_context(instruction: dis.Instruction, scope: _Scope) -> bool:
     """False if an instruction loads a variable that is known to be something else, like the `time` of `time.sleep`."""
     value = None if instruction.opname in _ATTRIBUTES else scope.get(_loaded_name(instruction) or "")
-    kind = (
-        value if issubclass(type(value), type) else type(value)
-    )  # In a helper, the class stands for `self`.
+    # In a helper, the class stands for `self`.
+    kind = value if issubclass(type(value), type) else type(value)
     return value is None or any(getattr_static(kind, name, None) for name in ("step_key", "__getattr__"))
 
 
