@@ -122,7 +122,7 @@ def test_a_new_wait_shortens_the_present_pause():
 def test_a_caller_is_hurried_unless_each_look_reads_many_tasks(ready_store, time):
     app = Dura(ready_store)
     with app.transaction():
-        ids = [app.engine.spawn_task(name="job", params=None).task_id for _ in range(250)]
+        ids = [app.engine.spawn_task(name="job", params=None).task_id for _ in range(260)]
     futures = [app.endings.future(ids[0])]
     assert app.endings._pace.pause(USUAL) == 0.001
     futures += map(app.endings.future, ids)
@@ -150,3 +150,19 @@ def test_a_pool_hurries_after_its_last_run_but_not_during_a_run(ready_store, tim
             task.spawn()
             wait_until(lambda runs=runs: len(during) == runs and paces[0].pause(USUAL) == 0.001)
     assert during == [USUAL, USUAL]
+
+
+def test_a_pool_does_not_hurry_after_a_batch_of_runs(ready_store, time, monkeypatch):
+    app, pauses, expect = Dura(ready_store), [], Pace.expect
+    monkeypatch.setattr(Pace, "expect", lambda pace: expect(pace) or pauses.append(pace.pause(USUAL)))
+
+    @app.task
+    def job(): ...
+
+    for _ in range(7):
+        job.spawn()
+    with app.workers(1):
+        wait_until(lambda: pauses)
+        job.spawn()
+        wait_until(lambda: len(pauses) == 2)
+    assert pauses == [USUAL, 0.001]

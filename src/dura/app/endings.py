@@ -56,7 +56,7 @@ class Endings:
         self._watcher: threading.Thread | None = None
         self._woken = Lock()
         """Released to wake the watching thread. Not an event: an interrupted `Event.set` may leave the event's own lock held."""
-        self._pace = Pace()
+        self._pace = Pace(_PAUSE_PER_TASK)
         self._pid = os.getpid()
 
     def future(self, task_id: str, after: int | None = None) -> Future[None]:
@@ -129,7 +129,7 @@ class Endings:
         """Returns whether any stream is read."""
         with self._lock:
             task_ids, readers = self._awaited()
-        self._pace.least = len(task_ids) * _PAUSE_PER_TASK
+        self._pace.tasks = len(task_ids)
         over, numbers = self._engine.database.read(
             lambda connection: (
                 ended(connection, task_ids, self._engine.db_path),

@@ -20,9 +20,10 @@ _FRACTION: Final = 1 / 8
 class Pace:
     """Shortens the pauses of one watcher. Any thread may report to it: a race changes only the length of some pauses."""
 
-    def __init__(self) -> None:
-        self.least = 0.0
-        """Seconds below which no pause is shortened, for a watcher whose looks are expensive."""
+    def __init__(self, pause_per_task: float = 0.0) -> None:
+        self.tasks = 0
+        """How many tasks one look serves. Each after the first adds `pause_per_task` seconds to the shortest pause."""
+        self._pause_per_task = pause_per_task
         self._since = -math.inf
         self._is_expecting = False
         self._last_wait = 0.0
@@ -42,15 +43,15 @@ class Pace:
         self._is_expecting = False
 
     def rest(self) -> None:
-        """Note that the only wait has its answer, and return to the usual pauses."""
+        """Note that the only wait has its answer. The usual pauses return, and `tasks` starts again at zero."""
         if self._is_expecting:
             self.note_end(_seconds_since(self._since), answered=True)
-            self._since = -math.inf
+            self._since, self.tasks = -math.inf, 0
 
     def pause(self, usual: float) -> float:
         """Return the seconds between two looks, which are at most `usual`."""
         wait = max(self._last_wait, _seconds_since(self._since))
-        return min(usual, max(wait * _FRACTION, self.least, _SHORTEST_PAUSE))
+        return min(usual, max(wait * _FRACTION, (self.tasks - 1) * self._pause_per_task, _SHORTEST_PAUSE))
 
     def sleep(self, usual: float) -> None:
         """Sleep for one pause. A wait that begins meanwhile can shorten it."""
