@@ -73,7 +73,7 @@ def test_a_watcher_of_a_busy_store_hurries_only_at_the_start_of_a_wait(
         look()
         assert time.looks(0.2, look) == 8
         pace.expect()
-        assert time.looks(0.2, look) == 36
+        assert time.looks(0.2, look) == (22 if server else 36)
         assert time.looks(0.2, look) == 8
 
 

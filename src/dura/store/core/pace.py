@@ -48,15 +48,15 @@ class Pace:
             self.note_end(_seconds_since(self._since), answered=True)
             self._since, self.tasks = -math.inf, 0
 
-    def pause(self, usual: float) -> float:
+    def pause(self, usual: float, shortest: float = _SHORTEST_PAUSE) -> float:
         """Return the seconds between two looks, which are at most `usual`."""
         wait = max(self._last_wait, _seconds_since(self._since))
-        return min(usual, max(wait * _FRACTION, (self.tasks - 1) * self._pause_per_task, _SHORTEST_PAUSE))
+        return min(usual, max(wait * _FRACTION, (self.tasks - 1) * self._pause_per_task, shortest))
 
-    def sleep(self, usual: float) -> None:
+    def sleep(self, usual: float, shortest: float = _SHORTEST_PAUSE) -> None:
         """Sleep for one pause. A wait that begins meanwhile can shorten it."""
         began = monotonic()
-        while self._woken.acquire(timeout=max(self.pause(usual) - _seconds_since(began), 0)):
+        while self._woken.acquire(timeout=max(self.pause(usual, shortest) - _seconds_since(began), 0)):
             pass
 
 

@@ -43,6 +43,9 @@ RECONNECT_SECONDS: Final = 30.0
 _BUSY_PAUSE: Final = 0.025
 """Seconds between two looks after a notification, for the commits that follow without one."""
 
+_SHORTEST_PAUSE: Final = 0.005
+"""Seconds between two looks while an answer is likely. Each look is a query, which costs far more than on a file."""
+
 _POLL_PAUSE: Final = 0.2
 """Seconds between two looks without a session."""
 
@@ -113,9 +116,9 @@ class Listener:
     def _wait_for_items(self, seconds: float) -> bool:
         """Pause, but not beyond a notification of items. Other ones only make the listener look for longer."""
         if self._connection is None or not self._for_items:
-            self._pace.sleep(seconds)
+            self._pace.sleep(seconds, _SHORTEST_PAUSE)
             return False
-        until = monotonic() + self._pace.pause(seconds)
+        until = monotonic() + self._pace.pause(seconds, _SHORTEST_PAUSE)
         while (left := until - monotonic()) > 0 and self._connection.wait(left):
             payloads = [each.payload for each in self._connection.driver.notifies(timeout=0)]
             self._busy_until = monotonic() + NOTIFY_SECONDS + _BUSY_PAUSE
