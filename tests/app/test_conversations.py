@@ -19,9 +19,10 @@ from dura import (
     TaskFailed,
     current_context,
 )
-from dura.app.running import async_work
+from dura.app.running.aio import async_work
 from dura.app.running.store import RunStore
-from dura.store.operations import events, streams
+from dura.store.operations.steps import streams
+from dura.store.operations.waits import events
 from support.kinds import both_kinds, task_of
 from support.stores import rows
 from support.waiting import wait_until

@@ -13,7 +13,7 @@ import pytest
 
 from dura import AsyncContext, Context, DeadlineExceeded, Dura, DurableEngine
 from dura.store.lifecycle.lookup import has_ended_in
-from dura.store.operations import deadlines
+from dura.store.operations.claims import deadlines
 from dura.workers.maintenance import deadline_watch, hook_threads
 from dura.workers.maintenance.deadline_watch import DeadlineWatch
 from dura.workers.maintenance.registration import Registration

@@ -8,7 +8,7 @@ import pytest
 
 from dura import ActionRefused, AsyncContext, Context, GiveUp, InvalidValue, Step, TaskFailed
 from dura.store.lifecycle import mailbox
-from dura.store.operations import messages
+from dura.store.operations.waits import messages
 from support.kinds import both_kinds, task_of
 
 pytestmark = pytest.mark.core

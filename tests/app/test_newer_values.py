@@ -12,8 +12,8 @@ from cli.shop import run_command
 from dura import AsyncContext, Context, Every, GiveUp, RetryStrategy, Step
 from dura.store.core.damage import columns_of
 from dura.store.core.marks import Mark
-from dura.store.operations.asked import is_same_question, unknown_form
-from dura.store.operations.open_calls import place_in
+from dura.store.operations.steps.asked import is_same_question, unknown_form
+from dura.store.operations.steps.open_calls import place_in
 from support.stores import TABLES, plain, rows
 
 NEWER = "a newer release of dura has stored 'novel'"

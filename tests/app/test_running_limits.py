@@ -20,7 +20,7 @@ from dura import (
     RetryAfter,
     TaskFailed,
 )
-from dura.app.running import async_work
+from dura.app.running.aio import async_work
 from dura.records import Want
 from dura.testing import Sandbox
 from dura.workers import worker

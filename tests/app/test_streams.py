@@ -19,7 +19,7 @@ from dura import (
     Unfit,
     current_context,
 )
-from dura.store.operations import streams
+from dura.store.operations.steps import streams
 from support.kinds import both_kinds, task_of
 
 pytestmark = pytest.mark.core

@@ -14,7 +14,7 @@ from deploys.rolling import Pool
 from dura import AsyncContext, Dura, DurableEngine
 from dura.app.declaring.fingerprints import fingerprint_of
 from dura.clock import seconds_between
-from dura.store.operations.pools import SILENT_SECONDS
+from dura.store.operations.registry.pools import SILENT_SECONDS
 from dura.workers.maintenance.registration import Registration
 from dura.workers.worker import WorkerOptions
 from support.clocks import ManualClock

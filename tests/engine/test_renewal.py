@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from dura import ClaimedTask, DurableEngine, LeaseLost, process_task, run_workers
-from dura.store.operations.checkpoints import Result, keep_all
-from dura.store.operations.claim import claim_notes
+from dura.store.operations.claims.claim import claim_notes
+from dura.store.operations.steps.checkpoints import Result, keep_all
 from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address, rows, trace

@@ -13,7 +13,7 @@ import pytest
 
 from dura import ClaimedTask, DurableEngine, LeaseLost, StoreBusy, TaskCancelledError, process_task
 from dura.store.core.transaction import claims_version
-from dura.store.operations import claim as claim_module
+from dura.store.operations.claims import claim as claim_module
 from support.claims import claim, holding, started
 from support.clocks import ManualClock
 from support.stores import Address, plain, rows, trace

@@ -9,7 +9,7 @@ from typing import Any
 
 from dura import ClaimedTask, DurableEngine, EngineError, NotStorable
 from dura.store.core.settlement import Settlement
-from dura.store.operations.claim import ClaimRequest
+from dura.store.operations.claims.claim import ClaimRequest
 from interleavings.call import LEASE, Call, Moment, OtherwiseError, Reference, claims_by, either_way, one
 from interleavings.stage import Stage
 from model import outside, tasks

@@ -25,7 +25,7 @@ from dura.store.core import backend, counts, work_signal, write_queue
 from dura.store.core.transaction import DueCheckTimer
 from dura.store.core.work_signal import WorkSignal, _Waiter
 from dura.store.core.write_queue import WriteQueue, WriteRequest
-from dura.store.operations import claim
+from dura.store.operations.claims import claim
 from dura.store.sqlite import database
 from dura.store.sqlite.database import Database
 from dura.store.sqlite.wal import WriteAheadLog

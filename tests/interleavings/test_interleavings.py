@@ -20,7 +20,8 @@ from typing import Any, Final
 import pytest
 
 from dura import DurableEngine, EngineError, StoreBusy
-from dura.store.operations import claim, schedules
+from dura.store.operations.claims import claim
+from dura.store.operations.registry import schedules
 from interleavings import calls
 from interleavings.call import Call, Reference
 from interleavings.groups import GROUPS, Group
@@ -54,7 +55,7 @@ def stage(
 ) -> Iterator[Stage]:
     path = tmp_path_factory.mktemp("stage") / "store.db" if server is None else server.new_address()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dura.store.operations.claim.token_step", lambda: 1)
+        patch.setattr("dura.store.operations.claims.claim.token_step", lambda: 1)
         stage = Stage(path, patch, largest_batch=request.param)
         yield stage
         stage.end()

@@ -24,9 +24,9 @@ from hypothesis import strategies as st
 from dura import ClaimedTask, EngineError
 from dura.address import is_server
 from dura.store.core.settlement import Settlement
-from dura.store.operations import claim as claim_module
-from dura.store.operations import events as event_store
-from dura.store.operations.claim import ClaimRequest
+from dura.store.operations.claims import claim as claim_module
+from dura.store.operations.claims.claim import ClaimRequest
+from dura.store.operations.waits import events as event_store
 from model import outside, steps, tasks
 from model.choices import VALUES, WANTED, callers, events, waits
 from model.outside import Operator

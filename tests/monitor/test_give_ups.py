@@ -9,7 +9,7 @@ from dura.presentation.cells import plain
 from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import Want
 from dura.store.lifecycle.failure_reasons import of_class
-from dura.store.operations import schedules
+from dura.store.operations.registry import schedules
 from dura.store.queries import open_failures
 from dura.store.upkeep.series import text_at
 from support.clocks import ManualClock

@@ -28,8 +28,8 @@ from dura.store.core.counts import counts
 from dura.store.core.settlement import Settlement
 from dura.store.lifecycle.first_claim import note_not_called
 from dura.store.lifecycle.spawn import spawn
-from dura.store.operations import claim
-from dura.store.operations.claim import ClaimRequest, Turn, take_turns
+from dura.store.operations.claims import claim
+from dura.store.operations.claims.claim import ClaimRequest, Turn, take_turns
 from support.stores import TABLES, rows
 from support.waiting import wait_until
 

@@ -24,7 +24,7 @@ from dura.records import Want
 from dura.records.outcomes import Stored
 from dura.store.core.settlement import Settlement
 from dura.store.lifecycle.waking import wake_waiting
-from dura.store.operations.claim import ClaimRequest, Turn, take_turns
+from dura.store.operations.claims.claim import ClaimRequest, Turn, take_turns
 from dura.store.postgres import prepared
 from dura.store.queries import task_list  # noqa: F401 - `small_samples` only finds modules that are loaded.
 from dura.store.queries.tasks import StepTotals

@@ -17,8 +17,8 @@ from dura import ClaimedTask, DurableEngine, StoreBusy
 from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.transitions import NO_LONGER_HELD
-from dura.store.operations import schedules
-from dura.store.operations.claim import ClaimRequest
+from dura.store.operations.claims.claim import ClaimRequest
+from dura.store.operations.registry import schedules
 from dura.store.postgres.transaction import ServerTransaction
 from model.families import PARTS, Program
 from model.limits import spawn_limited

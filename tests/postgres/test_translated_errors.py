@@ -10,7 +10,7 @@ import pytest
 from psycopg.errors import InvalidParameterValue
 
 from dura import Context, Dura, Step, StoreError, TaskFailed
-from dura.store.operations.insisting import is_outage
+from dura.store.operations.claims.insisting import is_outage
 from dura.store.postgres.faults import commit_unknown, unreachable
 from postgres.hosted import POOLED, pgbouncer
 from postgres.server import LocalServer

@@ -29,7 +29,7 @@ import json
 print(json.dumps(sorted(set(sys.modules) - before)))
 """
 
-MOST_MODULES_OF_A_SPAWN = 195
+MOST_MODULES_OF_A_SPAWN = 199
 """Each module makes every script start later. Import a new one late if a spawn does not need it."""
 
 DOES_RARE_THINGS = """
@@ -129,7 +129,7 @@ def test_a_program_on_the_engine_loads_nothing_of_the_layer_for_applications(tmp
     layer = {
         "dura.values",
         "dura.forms",
-        "dura.store.operations.questions",
+        "dura.store.operations.waits.questions",
         "dura.workers.aio.async_runs",
         "asyncio",
     }

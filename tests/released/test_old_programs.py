@@ -14,7 +14,7 @@ import pytest
 
 from dura import DurableEngine, StoreTooNew
 from dura.store.core.schema_version import VERSION
-from dura.store.operations import claim as claiming
+from dura.store.operations.claims import claim as claiming
 from released.dumps import restore
 from released.world import World
 from support.claims import claim

@@ -15,7 +15,7 @@ import pytest
 from dura import ActionRefused, Context, DamagedValue, DurableEngine, Step, process_task, run_workers
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
-from dura.store.operations import checkpoints
+from dura.store.operations.steps import checkpoints
 from engine import test_counts
 from engine.test_counts import seen
 from hostile.damaged_rows import HANDLERS, Scene, cells, loosen, of_victims, spoil, stock

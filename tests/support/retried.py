@@ -10,8 +10,8 @@ from dura.records.outcomes import Attempts
 from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.transitions import note_progress
-from dura.store.operations import attempts, failed_calls
-from dura.store.operations.checkpoints import Holder
+from dura.store.operations.steps import attempts, failed_calls
+from dura.store.operations.steps.checkpoints import Holder
 from support import stalled
 from support.claims import claim
 from support.clocks import ManualClock

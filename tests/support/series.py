@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from dura import DurableEngine, ids
-from dura.store.operations import pools
+from dura.store.operations.registry import pools
 from dura.workers.maintenance.backfill import Durations, Period, add_stopped_pool, change_series
 
 HOUR = 3_600

@@ -14,8 +14,8 @@ from dura.current import CurrentClaim
 from dura.records.discrepancy_kinds import DiscrepancyKind
 from dura.store.lifecycle import discrepancies
 from dura.store.lifecycle.discrepancies import NewDiscrepancy
-from dura.store.operations import attempts
-from dura.store.operations.checkpoints import Holder
+from dura.store.operations.steps import attempts
+from dura.store.operations.steps.checkpoints import Holder
 from dura.testing import _on_thread, _run_async
 
 QUEUE = "stalled"

@@ -30,7 +30,7 @@ from dura.monitor import Monitor
 from dura.records import Snapshot, Want
 from dura.redaction import BUILT_IN
 from dura.store.lifecycle.transitions import note_progress
-from dura.store.operations import pools
+from dura.store.operations.registry import pools
 from support import stalled
 from support.chats import chatted
 from support.claims import claim
@@ -96,7 +96,7 @@ def _same_every_time(clock: ManualClock) -> Iterator[None]:
         patch.setattr(ids, "time", _Moments(clock))
         patch.setattr(ids, "_last", 0)
         patch.setattr(ids, "_random", random.Random(7))
-        patch.setattr("dura.store.operations.claim._random", random.Random(7))
+        patch.setattr("dura.store.operations.claims.claim._random", random.Random(7))
         yield
     random.setstate(state)
 

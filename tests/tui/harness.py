@@ -28,7 +28,7 @@ from dura import (
 from dura.address import is_server
 from dura.records import Want
 from dura.reserved import ANSWER
-from dura.store.operations.events import Wait, wait_for_any
+from dura.store.operations.waits.events import Wait, wait_for_any
 from dura_tui.actions import operators
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.app import DuraApp

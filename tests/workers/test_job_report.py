@@ -22,7 +22,7 @@ from dura.records import Want
 from dura.redaction import Redaction
 from dura.reserved import StateNamespace
 from dura.store.core import state
-from dura.store.operations.job_reports import JobTrouble, report
+from dura.store.operations.registry.job_reports import JobTrouble, report
 from dura.workers.maintenance import periodic
 from dura.workers.maintenance.periodic import Runner
 from support.clocks import ManualClock

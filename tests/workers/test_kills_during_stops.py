@@ -12,7 +12,7 @@ from dura import Context, Dura
 from dura.monitor import Monitor, Want
 from dura.records import Cause
 from dura.store.lifecycle.deaths import MOST_EXCUSED, deaths_of
-from dura.store.operations import pools
+from dura.store.operations.registry import pools
 from dura.workers import processes
 from dura.workers.maintenance.registration import Registration, register_stop
 from dura.workers.maintenance.takeover import prune_pools

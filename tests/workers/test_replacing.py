@@ -14,8 +14,8 @@ import pytest
 
 from dura import AsyncContext, Context, Dura, InvalidValue, RetryStrategy, Step, StepFailed
 from dura.cli.program import main
-from dura.store.operations import attempts
-from dura.store.operations.checkpoints import Holder
+from dura.store.operations.steps import attempts
+from dura.store.operations.steps.checkpoints import Holder
 from dura.system.resident_memory import resident_bytes
 from dura.text.sizes import memory_size, parse_size
 from dura.workers.pool import prepare_pool

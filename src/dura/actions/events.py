@@ -12,7 +12,7 @@ from dura.actions.tasks import PlannedRequest, with_plan
 from dura.checks import check_unreserved_name
 from dura.errors import ActionRefused, StoreError
 from dura.reserved import UNDO_QUESTION
-from dura.store.operations.payloads import expected_forms
+from dura.store.operations.waits.payloads import expected_forms
 from dura.text.display import plural
 
 if TYPE_CHECKING:
@@ -73,7 +73,7 @@ class Answer(PlannedRequest):
     def plan(self, database: Backend) -> Plan | None:
         """Only the answer `again` to the question before undo has a plan."""
         from dura.store.lifecycle.undo_question import AGAIN
-        from dura.store.operations.plans import plan_again
+        from dura.store.operations.repairs.plans import plan_again
 
         resumes = self.value == AGAIN and self.step in (None, UNDO_QUESTION)
         return plan_again(database, self.task_id) if resumes else None

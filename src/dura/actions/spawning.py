@@ -149,7 +149,7 @@ def _late_start(engine: DurableEngine, name: str | None, delay: timedelta | None
     """The warning about a delay that reaches the task's registered deadline, or an empty string."""
     # The monitor's first screen needs no engine.
     from dura.engine.late_starts import late_start
-    from dura.store.operations.registered_deadlines import registered_deadlines
+    from dura.store.operations.registry.registered_deadlines import registered_deadlines
 
     if name and delay:
         with suppress(EngineError):  # The tasks are stored already.

@@ -20,7 +20,7 @@ from dura.app.questions import NO_DEFAULT, Question, read_event
 from dura.app.receiving import set_aside
 from dura.app.replay.placeholders import Placeholder
 from dura.app.replay.state import SKIP, Stop
-from dura.app.running.async_calls import Calls
+from dura.app.running.aio.async_calls import Calls
 from dura.app.running.run import TaskRun
 from dura.app.slips import refuse_if_new
 from dura.app.task import Task, as_task

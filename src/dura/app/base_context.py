@@ -34,7 +34,7 @@ from dura.clock import seconds_between
 from dura.errors import EventTimeout, InvalidValue, Unfit, shown
 from dura.records.outcomes import FAILURES, TIMED_OUT, Stored
 from dura.reserved import message_event
-from dura.store.operations.events import Wait
+from dura.store.operations.waits.events import Wait
 from dura.stored_json.codec import decode, encode
 from dura.text.durations import Duration
 from dura.values import Codec, codec_of, returns

@@ -23,7 +23,7 @@ from dura.records.outcomes import Stored, failed_in
 from dura.reserved import result_step
 from dura.store.lifecycle.discrepancies import NewDiscrepancy
 from dura.store.lifecycle.spawn import NewTask
-from dura.store.operations.children import BATCH, Group
+from dura.store.operations.steps.children import BATCH, Group
 from dura.stored_json.codec import decode, encode
 from dura.values.lazy import LazyList
 

@@ -17,7 +17,7 @@ from dura.locks import LATE_PATCH, Lock, is_patched_late
 from dura.log import logger_of
 from dura.store.core.pace import Pace
 from dura.store.lifecycle.lookup import ended
-from dura.store.operations.streams import last_numbers
+from dura.store.operations.steps.streams import last_numbers
 
 logger = logger_of("dura.app")
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dura.app.running.calling_code import attempt_in
 from dura.errors import ActionRefused, TaskNotFound
-from dura.store.operations.messages import NewMessage
+from dura.store.operations.waits.messages import NewMessage
 from dura.stored_json.notes import split_note, with_note
 from dura.values import as_payload, codec_of
 

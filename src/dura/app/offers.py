@@ -19,7 +19,7 @@ from dura.app.replay.state import Stop
 from dura.app.running.run import TaskRun
 from dura.reserved import wait_target
 from dura.store.lifecycle.mailbox import Offer
-from dura.store.operations.events import Wait
+from dura.store.operations.waits.events import Wait
 from dura.stored_json.codec import decode
 from dura.values import Codec, codec_of
 

@@ -15,7 +15,7 @@ from dura.ids import new_id
 from dura.records.discrepancy_kinds import DiscrepancyKind
 from dura.reserved import ANSWER
 from dura.store.lifecycle.discrepancies import NewDiscrepancy
-from dura.store.operations.asked import (
+from dura.store.operations.steps.asked import (
     asked_again,
     checksum,
     checksum_of_content,
@@ -23,7 +23,7 @@ from dura.store.operations.asked import (
     is_same_question,
     unknown_form,
 )
-from dura.store.operations.events import Wait
+from dura.store.operations.waits.events import Wait
 from dura.stored_json.codec import encode
 from dura.values import Codec, as_json, codec_of
 

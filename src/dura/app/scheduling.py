@@ -26,12 +26,12 @@ if TYPE_CHECKING:
     from dura.app.maintenance.scheduler import Scheduler
     from dura.app.transactions import Writer
     from dura.store.core.transaction import Transaction
-    from dura.store.operations.schedules import Definition, Schedule
+    from dura.store.operations.registry.schedules import Definition, Schedule
     from dura.timing import Cron, Every
 else:
     Cron = for_hints("dura.timing", "Cron")
     Every = for_hints("dura.timing", "Every")
-    Definition = for_hints("dura.store.operations.schedules", "Definition")
+    Definition = for_hints("dura.store.operations.registry.schedules", "Definition")
 
 P = ParamSpec("P")
 
@@ -212,7 +212,7 @@ class Scheduling(ABC):
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
     ) -> Callable[[Transaction], object]:
-        from dura.store.operations import schedules
+        from dura.store.operations.registry import schedules
 
         if len(self._added_name(name)) > _LONGEST_NAME:
             raise InvalidValue(f"a schedule's name can have {_LONGEST_NAME} characters, not {len(name):,}")
@@ -239,7 +239,7 @@ class Scheduling(ABC):
         Returns:
             The schedule, or None if there is no such schedule or if it is damaged.
         """
-        from dura.store.operations import schedules
+        from dura.store.operations.registry import schedules
 
         found = self.engine.database.read(partial(schedules.read, name=check_name(name, "name")))
         return _info(name, found) if found is not None and found.added else None
@@ -252,7 +252,7 @@ class Scheduling(ABC):
         Args:
             prefix: Only the schedules whose names begin with this text are yielded.
         """
-        from dura.store.operations import schedules
+        from dura.store.operations.registry import schedules
 
         check_text(prefix, "prefix")
         after = ""

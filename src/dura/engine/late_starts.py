@@ -14,7 +14,7 @@ from dura.clock import seconds_between
 from dura.errors import EngineError
 from dura.log import logger_of
 from dura.store.core.backend import Backend
-from dura.store.operations.registered_deadlines import registered_deadlines
+from dura.store.operations.registry.registered_deadlines import registered_deadlines
 from dura.text.durations import duration
 
 logger = logger_of("dura")

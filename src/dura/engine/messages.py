@@ -7,8 +7,8 @@ from typing import Any
 from dura.checks import check_optional_name, check_text
 from dura.engine.base import OpenedStore, actor_of
 from dura.records import SentMessage
-from dura.store.operations import operators
-from dura.store.operations.messages import NewMessage
+from dura.store.operations.repairs import operators
+from dura.store.operations.waits.messages import NewMessage
 
 
 class MessageCalls(OpenedStore):

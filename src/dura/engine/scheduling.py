@@ -7,7 +7,7 @@ from functools import partial
 from dura.checks import check_integer, check_name
 from dura.engine.base import OpenedStore, actor_of
 from dura.records import TaskRef
-from dura.store.operations import operators
+from dura.store.operations.repairs import operators
 
 
 class SchedulingCalls(OpenedStore):
@@ -69,7 +69,7 @@ class SchedulingCalls(OpenedStore):
         Raises:
             ActionRefused: There is no such schedule.
         """
-        from dura.store.operations import schedules
+        from dura.store.operations.registry import schedules
 
         return self.database.write(
             partial(schedules.pause, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
@@ -89,7 +89,7 @@ class SchedulingCalls(OpenedStore):
         Raises:
             ActionRefused: There is no such schedule.
         """
-        from dura.store.operations import schedules
+        from dura.store.operations.registry import schedules
 
         return self.database.write(
             partial(schedules.resume, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
@@ -111,7 +111,7 @@ class SchedulingCalls(OpenedStore):
         Raises:
             ActionRefused: There is no such schedule.
         """
-        from dura.store.operations import schedules
+        from dura.store.operations.registry import schedules
 
         return self.database.write(
             partial(schedules.run_now, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
@@ -130,7 +130,7 @@ class SchedulingCalls(OpenedStore):
         Raises:
             ActionRefused: There is no such schedule.
         """
-        from dura.store.operations import schedules
+        from dura.store.operations.registry import schedules
 
         self.database.write(
             partial(schedules.delete, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))

@@ -13,7 +13,7 @@ from dura.records import BulkAction
 from dura.reserved import StateNamespace
 from dura.store.core import state
 from dura.store.core.transaction import Transaction
-from dura.store.operations import operators
+from dura.store.operations.repairs import operators
 from dura.stored_json.codec import decode, encode
 
 

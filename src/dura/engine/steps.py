@@ -21,11 +21,12 @@ from dura.errors import InvalidRunState, InvalidValue, LeaseLost, StoreError, Wo
 from dura.records.outcomes import Stored
 from dura.reserved import SLEEP_EVENT
 from dura.store.lifecycle import outcomes
-from dura.store.operations import checkpoints, events
-from dura.store.operations.checkpoints import Holder
-from dura.store.operations.claim import ClaimNotes, claim_notes
-from dura.store.operations.claim_steps import ClaimSteps, note_stored
-from dura.store.operations.insisting import Tries, may_last
+from dura.store.operations.claims.claim import ClaimNotes, claim_notes
+from dura.store.operations.claims.claim_steps import ClaimSteps, note_stored
+from dura.store.operations.claims.insisting import Tries, may_last
+from dura.store.operations.steps import checkpoints
+from dura.store.operations.steps.checkpoints import Holder
+from dura.store.operations.waits import events
 from dura.stored_json.bounds import with_deep_stack
 from dura.stored_json.codec import encode, is_scalar
 from dura.stored_json.notes import may_have_notes, without_notes

@@ -19,7 +19,7 @@ This is what the sources hold for a task that charges a card, ships the order, a
 | A deploy removes that wait, and the task waits for "receipt". | `WAITS` has both, but only "receipt" is current. |
 | The task is cancelled, and requeued from scratch. | Only `ATTEMPTS` can still have a call: one whose effect is in doubt. |
 
-`store/operations/open_calls.py` reads the sources from the store. A replay has most of them in its `History`, and
+`store/operations/steps/open_calls.py` reads the sources from the store. A replay has most of them in its `History`, and
 only reads the failed calls when it needs them.
 """
 

@@ -12,9 +12,9 @@ from functools import partial
 
 from dura.store.core.backend import Backend
 from dura.store.core.work_signal import WorkSignal
-from dura.store.operations.claim import ClaimRequest
-from dura.store.operations.passing import Search
-from dura.store.operations.undo_runs import pending_undo_runs
+from dura.store.operations.claims.claim import ClaimRequest
+from dura.store.operations.claims.passing import Search
+from dura.store.operations.claims.undo_runs import pending_undo_runs
 
 
 class HookOutage:

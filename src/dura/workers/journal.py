@@ -22,7 +22,7 @@ from dura.log import logger_of
 from dura.store.core.backend import PATIENCE
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import transitions
-from dura.store.operations.history import read_log
+from dura.store.operations.steps.history import read_log
 from dura.stored_json.codec import encode
 from dura.system.forks import at_fork
 

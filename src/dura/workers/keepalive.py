@@ -19,7 +19,7 @@ from dura.locks import LATE_PATCH, Lock, is_patched_late
 from dura.log import logger_of
 from dura.records import ClaimedTask
 from dura.store.lifecycle.transitions import NO_LONGER_HELD
-from dura.store.operations.claim import DEFAULT_LEASE_SECONDS
+from dura.store.operations.claims.claim import DEFAULT_LEASE_SECONDS
 
 logger = logger_of("dura.workers")
 

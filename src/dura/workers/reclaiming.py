@@ -20,7 +20,7 @@ from dura.records import ClaimedTask
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.deaths import ExpiredLease
 from dura.store.lifecycle.transitions import renew_lease
-from dura.store.operations.pools import workers_of_applications
+from dura.store.operations.registry.pools import workers_of_applications
 
 _LONGEST_PAUSE: Final = 2.0
 """At most this many seconds between two calls of `look` count as time awake. The limit is needed because on

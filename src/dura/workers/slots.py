@@ -11,8 +11,8 @@ from time import monotonic
 from typing import Final
 
 from dura.store.core.work_signal import WorkSignal
-from dura.store.operations.claim import ClaimRequest
-from dura.store.operations.passing import Search
+from dura.store.operations.claims.claim import ClaimRequest
+from dura.store.operations.claims.passing import Search
 
 _SHORTEST_PAUSE: Final = 0.02
 _LONGEST_PAUSE: Final = 1.0

@@ -8,7 +8,7 @@ from typing import Final
 from dura.app.declaring.key_format import check_format
 from dura.checks import check_integer, seconds_of
 from dura.errors import InvalidValue, shown
-from dura.store.operations.rates import Demand
+from dura.store.operations.waits.rates import Demand
 from dura.text.durations import Duration, is_unit
 
 _LONGEST_SECONDS: Final = 366 * 86_400.0

@@ -26,7 +26,7 @@ from dura.records.dry_run import FindingKind, Judgement
 from dura.records.outcomes import FAILURES
 from dura.reserved import WaitKind, wait_target
 from dura.states import OutcomeKind
-from dura.store.operations.positions import OpenWait
+from dura.store.operations.steps.positions import OpenWait
 
 CUT_SHORT: Final = (FindingKind.NEEDS_RESULT, FindingKind.RAISES, FindingKind.WRITES, FindingKind.HANGS)
 """What ends a replay early, without showing what would become of the task."""

@@ -16,8 +16,8 @@ from dura.app.dry_run.trace import Trace
 from dura.app.replay.state import patch_name
 from dura.records.outcomes import History
 from dura.store.core.backend import Backend
-from dura.store.operations.first_writes import FirstWrite, first_writes
-from dura.store.operations.positions import Position, read_position
+from dura.store.operations.steps.first_writes import FirstWrite, first_writes
+from dura.store.operations.steps.positions import Position, read_position
 
 _MOST_PATCHES: Final = 100
 """Of one task name. A patch may have another name in each task."""

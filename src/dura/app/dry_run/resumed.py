@@ -13,9 +13,9 @@ from dura.reserved import UNDO_QUESTION
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
 from dura.store.lifecycle.failure_reasons import handled_in
-from dura.store.operations import undo_answer
-from dura.store.operations.positions import Position, read_position
-from dura.store.operations.rewinding import Past, Rewind
+from dura.store.operations.repairs import undo_answer
+from dura.store.operations.repairs.rewinding import Past, Rewind
+from dura.store.operations.steps.positions import Position, read_position
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -28,7 +28,7 @@ from dura.errors import Unfit
 from dura.records.dry_run import FindingKind
 from dura.records.outcomes import Stored, write_in
 from dura.states import OutcomeKind, State
-from dura.store.operations.positions import Position
+from dura.store.operations.steps.positions import Position
 from dura.stored_json.codec import decode
 
 _MOST_IN_A_ROW: Final = 100

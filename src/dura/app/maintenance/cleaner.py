@@ -25,7 +25,7 @@ from dura.log import logger_of
 from dura.states import State
 from dura.store.core.audit import Actor
 from dura.store.core.backend import PATIENCE
-from dura.store.operations import pools
+from dura.store.operations.registry import pools
 from dura.store.upkeep import retention
 from dura.store.upkeep.retention_rules import Cutoffs, cutoff_of, stored_rules
 

@@ -19,8 +19,8 @@ from dura.engine import DurableEngine
 from dura.errors import DamagedValue
 from dura.reserved import RATE_STEP
 from dura.store.core.backend import PATIENCE
-from dura.store.operations import rates
-from dura.store.operations.rates import Head
+from dura.store.operations.waits import rates
+from dura.store.operations.waits.rates import Head
 
 _LINES: Final = 500
 """How many lines one look reads. The next look continues behind them."""

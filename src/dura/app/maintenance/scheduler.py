@@ -18,7 +18,7 @@ from dura.engine import DurableEngine
 from dura.errors import UNREADABLE, DamagedValue, EngineError, InvalidValue, StoreBusy, StoreError
 from dura.log import logger_of
 from dura.store.core.backend import PATIENCE
-from dura.store.operations import schedules
+from dura.store.operations.registry import schedules
 from dura.timing import Cron, next_times
 from dura.timing.zones import zone_of
 

@@ -20,7 +20,8 @@ from dura.log import logger_of
 from dura.records.outcomes import Attempts, Entry, History
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.holders import pool_number
-from dura.store.operations import attempts, operators
+from dura.store.operations.repairs import operators
+from dura.store.operations.steps import attempts
 
 logger = logger_of("dura.app")
 

@@ -18,9 +18,9 @@ from dura.log import logger_of
 from dura.reserved import UNDO_QUESTION
 from dura.store.lifecycle.lookup import unknown_retry
 from dura.store.lifecycle.new_task import Rules
-from dura.store.operations.definitions import apply_limit, lacks_limit
-from dura.store.operations.rates import Demand
-from dura.store.operations.streams import BETWEEN_STEPS
+from dura.store.operations.steps.definitions import apply_limit, lacks_limit
+from dura.store.operations.steps.streams import BETWEEN_STEPS
+from dura.store.operations.waits.rates import Demand
 
 logger = logger_of("dura.app")
 

@@ -12,14 +12,14 @@ from dura.app.replay.failures import is_for_good, is_on_purpose
 from dura.app.running.run import TaskRun
 from dura.log import logger_of
 from dura.records.outcomes import Ending
-from dura.store.operations.awaited_children import (
+from dura.store.operations.cancelling import continue_cancelling
+from dura.store.operations.repairs.awaited_children import (
     Child,
     cancel,
     cancelled_too_late,
     note_not_undone,
     open_children,
 )
-from dura.store.operations.cancelling import continue_cancelling
 
 logger = logger_of("dura.app")
 

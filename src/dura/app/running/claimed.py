@@ -15,9 +15,9 @@ from dura.records.outcomes import History
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.transitions import NO_LONGER_HELD, require_held
-from dura.store.operations import history
-from dura.store.operations.checkpoints import Holder
-from dura.store.operations.insisting import Tries
+from dura.store.operations.claims.insisting import Tries
+from dura.store.operations.steps import history
+from dura.store.operations.steps.checkpoints import Holder
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -1,4 +1,4 @@
-"""Asks people what becomes of a step that is in doubt, and carries out their answer. `store/operations/doubts.py` has the rules.
+"""Asks people what becomes of a step that is in doubt, and carries out their answer. `store/operations/steps/doubts.py` has the rules.
 
 The question is a wait of the step itself, and its answer is no outcome. So the history is that of a step which has returned or failed.
 """
@@ -20,10 +20,10 @@ from dura.records.outcomes import CANCELLED, Entry, Stored
 from dura.reserved import ANSWER
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.undo_question import AGAIN, FAIL
-from dura.store.operations import doubts
-from dura.store.operations.asked import about_call, asked_again
-from dura.store.operations.doubts import Doubt
-from dura.store.operations.events import Wait
+from dura.store.operations.steps import doubts
+from dura.store.operations.steps.asked import about_call, asked_again
+from dura.store.operations.steps.doubts import Doubt
+from dura.store.operations.waits.events import Wait
 from dura.stored_json.codec import decode, encode, unknown_word
 
 logger = logger_of("dura.app")

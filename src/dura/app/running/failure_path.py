@@ -21,7 +21,7 @@ from dura.app.running.claimed import ClaimedStore
 from dura.app.running.store import BETWEEN_STEPS
 from dura.errors import EventTimeout, StepFailed, TaskFailed
 from dura.store.core.transaction import Transaction
-from dura.store.operations import failure_path
+from dura.store.operations.steps import failure_path
 from dura.workers.exception_chain import chain_of
 
 _VOID: Final = "true"

@@ -20,8 +20,8 @@ from dura.errors import CommitUnknown, EngineError, LeaseLost, StoreError
 from dura.locks import Lock
 from dura.store.core.backend import Backend
 from dura.store.core.transaction import Transaction
-from dura.store.operations import streams
-from dura.store.operations.streams import Appending, Batch, NewItem
+from dura.store.operations.steps import streams
+from dura.store.operations.steps.streams import Appending, Batch, NewItem
 from dura.system.forks import at_fork
 
 _PAUSE: Final = 0.02

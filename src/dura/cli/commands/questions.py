@@ -212,7 +212,7 @@ def _say_question(args: Namespace, found: Found, question: Question, now: dateti
 
 def _say_plan(args: Namespace, task_id: str, now: datetime) -> None:
     from dura.presentation.plans import sentences
-    from dura.store.operations.plans import plan_again
+    from dura.store.operations.repairs.plans import plan_again
     from dura.store.read_only import ReadOnlyDatabase
 
     try:

@@ -2,7 +2,7 @@
 
 The failed run is followed by another attempt, which sleeps on an ordinary question. So the task has not
 ended: it keeps its key, its slot and its deadline, its parent waits, and no cleanup removes it.
-`operations/undo_answer.py` carries out the answer.
+`operations/repairs/undo_answer.py` carries out the answer.
 """
 
 from __future__ import annotations

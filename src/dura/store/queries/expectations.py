@@ -14,7 +14,7 @@ from dura.records.pools import living
 from dura.states import LIVE
 from dura.store.core.connection import Row
 from dura.store.core.statement import with_fragments
-from dura.store.operations.expectations import STORED, declarations_in
+from dura.store.operations.registry.expectations import STORED, declarations_in
 from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction, moment_of
 from dura.store.upkeep.series import HOURS_KEPT
 

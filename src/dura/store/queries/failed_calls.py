@@ -9,7 +9,7 @@ from typing import Any
 
 from dura.records import AttemptRow, FailedCall
 from dura.store.lifecycle.failure_reasons import is_failed_undoing, is_final, step_in
-from dura.store.operations.failed_calls import MOST_OF_TASK
+from dura.store.operations.steps.failed_calls import MOST_OF_TASK
 from dura.store.queries.read_transaction import ReadTransaction, json_of, record
 
 

@@ -15,7 +15,7 @@ from dura.records import BlockedLoop, PoolRow, RegisteredTask, StackFrame, StepI
 from dura.records.pools import living
 from dura.store.core.connection import Row
 from dura.store.lifecycle.holders import is_pool_number, lock_kind
-from dura.store.operations.pools import SILENT_SECONDS, file_name, renews_leases
+from dura.store.operations.registry.pools import SILENT_SECONDS, file_name, renews_leases
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of, record
 from dura.system import lock_files
 from dura.system.processes import process_presence

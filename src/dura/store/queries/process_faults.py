@@ -13,7 +13,7 @@ from dura.records.process_faults import FailingJob, FailingProcess
 from dura.reserved import StateNamespace
 from dura.states import State
 from dura.store.core.connection import Row
-from dura.store.operations.pools import SILENT_SECONDS
+from dura.store.operations.registry.pools import SILENT_SECONDS
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
 from dura.store.queries.recent import error_of, latest_failures, latest_tasks
 from dura.system.processes import process_presence

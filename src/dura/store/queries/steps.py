@@ -13,7 +13,7 @@ from typing import Final
 from dura.records import AbandonedStep, ResultForm, RetryingTasks, StepRetry, TaskRow, Waiter
 from dura.states import TERMINAL, SleepCause, State
 from dura.store.core.connection import Row
-from dura.store.operations.payloads import UNFIT_PAYLOAD_OF_RUN
+from dura.store.operations.waits.payloads import UNFIT_PAYLOAD_OF_RUN
 from dura.store.queries.presence import presences
 from dura.store.queries.read_transaction import ReadTransaction, json_of, record
 

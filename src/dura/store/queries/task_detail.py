@@ -30,7 +30,7 @@ from dura.store.lifecycle.failure_reasons import steps_under, without_exception
 from dura.store.lifecycle.transitions import LONGEST_LOG
 from dura.store.lifecycle.undone_parents import undone_parents
 from dura.store.lifecycle.waking import IS_STEP_WAIT
-from dura.store.operations.intact import objection_to_skipping_undo
+from dura.store.operations.repairs.intact import objection_to_skipping_undo
 from dura.store.queries import families
 from dura.store.queries.conditions import PARKED
 from dura.store.queries.conversation import conversation, has_conversations

@@ -250,7 +250,7 @@ def _tell_schedules(tx: Transaction, chosen: str) -> None:
     """  # noqa: S608 - a constant
     if failed := fetch(tx.connection, sql, (chosen,)):
         # This is imported late, because most programs have no schedules.
-        from dura.store.operations.schedules import note_removed_failures
+        from dura.store.operations.registry.schedules import note_removed_failures
 
         note_removed_failures(tx, {str(task_id): str(at) for task_id, at in failed})
 

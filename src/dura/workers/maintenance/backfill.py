@@ -11,7 +11,7 @@ from dura.ids import new_id
 from dura.reserved import StateNamespace
 from dura.store.core import state
 from dura.store.core.transaction import Transaction
-from dura.store.operations import pools
+from dura.store.operations.registry import pools
 from dura.store.queries.health.judgements import Judgement
 from dura.store.upkeep.series import LATEST, Durations, Period, periods_of, replace_periods, text_at
 from dura.workers.maintenance.registration import DURA_VERSION

@@ -19,7 +19,7 @@ from dura.errors import EngineError
 from dura.log import logger_of
 from dura.states import State
 from dura.store.core.backend import PATIENCE
-from dura.store.operations import deadlines
+from dura.store.operations.claims import deadlines
 from dura.store.operations.task_info import full_info
 from dura.workers.executor import Handler
 from dura.workers.maintenance.hook_threads import HookThreads

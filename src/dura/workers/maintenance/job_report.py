@@ -14,8 +14,8 @@ from functools import partial
 from dura.errors import EngineError
 from dura.ids import new_id
 from dura.store.core.backend import PATIENCE, Backend
-from dura.store.operations.job_reports import JobTrouble, report
-from dura.store.operations.pools import HEARTBEAT_SECONDS
+from dura.store.operations.registry.job_reports import JobTrouble, report
+from dura.store.operations.registry.pools import HEARTBEAT_SECONDS
 
 
 class JobReport:

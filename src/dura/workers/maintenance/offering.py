@@ -9,7 +9,7 @@ from typing import Final
 from dura.clock import seconds_between
 from dura.engine import DurableEngine
 from dura.store.core.backend import PATIENCE
-from dura.store.operations import offers
+from dura.store.operations.waits import offers
 
 _LOOK_SECONDS: Final = 5.0
 

@@ -20,7 +20,7 @@ from dura.current import new_thread
 from dura.engine import DurableEngine
 from dura.errors import StoreBusy, StoreError
 from dura.log import logger_of
-from dura.store.operations.job_reports import JobTrouble
+from dura.store.operations.registry.job_reports import JobTrouble
 from dura.workers.executor import message_of
 from dura.workers.maintenance.job_report import JobReport
 

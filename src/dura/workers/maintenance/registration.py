@@ -23,8 +23,8 @@ from dura.log import logger_of
 from dura.records import write_faults
 from dura.records.write_faults import WriteCause
 from dura.store.core.backend import PATIENCE, Backend, PoolLock
-from dura.store.operations import pools
-from dura.store.operations.pools import HEARTBEAT_SECONDS, PoolFacts
+from dura.store.operations.registry import pools
+from dura.store.operations.registry.pools import HEARTBEAT_SECONDS, PoolFacts
 from dura.text.docstrings import first_line
 from dura.workers.maintenance.takeover import prune_pools
 from dura.workers.task_handler import TaskHandler

@@ -15,7 +15,7 @@ from dura.engine import DurableEngine
 from dura.log import logger_of
 from dura.store.core.backend import PATIENCE, Backend
 from dura.store.lifecycle.holders import LeaseHolder, end_leases, holders, is_pool_number, pool_number
-from dura.store.operations import pools
+from dura.store.operations.registry import pools
 
 logger = logger_of("dura.workers")
 

@@ -1,0 +1,1 @@
+"""Carries out a run of an async function."""

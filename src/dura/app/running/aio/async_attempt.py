@@ -1,0 +1,214 @@
+"""One call of a step's function in an async task: in the asyncio task that awaits it, or on a thread."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from contextvars import Context, copy_context
+from functools import partial
+from inspect import CO_COROUTINE, iscoroutine, iscoroutinefunction
+from types import FunctionType
+from typing import Any, TypeVar
+
+from dura.app.declaring.steps import StepCall
+from dura.app.replay.state import Stop
+from dura.app.running.attempt import Attempt
+from dura.app.running.retrying import Retry, cancelled_step_failed
+from dura.app.running.run import TaskRun
+from dura.app.running.variables import current_attempt
+from dura.clock import monotonic
+from dura.current import current, is_on_borrowed_loop
+from dura.records.outcomes import Stored
+from dura.store.operations.waits.events import Wait
+from dura.system.programs import end_with_descendants
+from dura.workers import django_connections
+from dura.workers.aio.async_runs import Call
+from dura.workers.aio.event_loop import started_programs
+from dura.workers.aio.hosting import cancel_step, exposed
+
+R = TypeVar("R")
+
+
+class AsyncAttempt(Attempt):
+    """An attempt that can be interrupted while it awaits something."""
+
+    __slots__ = ("_awaiting", "_interrupted", "_store")
+
+    def __init__(self, run: TaskRun, step: StepCall, call: Call) -> None:
+        super().__init__(run, step)
+        self._store = call
+        self._interrupted = False
+        self._awaiting: asyncio.Task[Any] | None = None
+
+    def interrupt(self) -> None:
+        """Cancel async code, once. A thread goes on, and its result is kept."""
+        if self._awaiting is not None and not self._interrupted:
+            cancel_step(self._awaiting)
+        self._interrupted = True
+
+    async def execute(self) -> Stored | Retry | Wait | None:
+        """Returns the step's outcome, or what it waits for before the next call; None if it was interrupted."""
+        if (self.step.is_once or self.run.has_causes or not self.is_clear()) and (
+            found := await self._store(self.check)
+        ) is not None:
+            return found  # type: ignore[no-any-return]
+        if self._interrupted:
+            if self._is_committed:
+                await self._store(self.run.store.doubts.permit_call, self.step)
+            return None
+        try:
+            outcome = await self._call_function()
+        except GeneratorExit:
+            raise
+        except BaseException as raised:  # A cancellation that nobody has asked for is a failure too.
+            if isinstance(raised, Stop) and (self.is_abandoned or not self.run.end.is_failure(raised)):
+                raise
+            error = raised.error if isinstance(raised, Carried) else raised
+            if _ends_program(raised) or self._interrupted:
+                if isinstance(error, Exception):
+                    await self._store(cancelled_step_failed, self.run, self.step, error)
+                return None
+            return await self._store(self.failed, error)  # type: ignore[no-any-return]
+        return outcome or await self._store(self.next_poll)
+
+    def _is_wanted(self) -> bool:
+        return not self._interrupted
+
+    async def _call_function(self) -> Stored | None:
+        seconds, began, variables = self.step.timeout, monotonic(), None
+        if _is_async(self.step.fn):
+            result = self.call()
+        else:
+            work = _on_thread(self.call, variables := copy_context())
+            await asyncio.wait({work}, timeout=seconds)
+            if (
+                seconds is not None
+                and not work.done()
+                and await self._store(partial(self.abandon, keeps_result=False))
+            ):
+                work.cancel()
+                raise self.too_slow(seconds)
+            result = await work
+        if result is None or isinstance(result, Stored):
+            return result
+        if self.hooks is None:
+            return await self._await(result, began)
+        # The hooks are still open. If an ordinary function has returned the awaitable, they were entered in its variables.
+        for variable, value in (variables or {}).items():
+            variable.set(value)
+        close: Callable[..., None] = self.hooks.close
+        if variables is not None:
+            close = partial(variables.run, close)
+        try:
+            return await self._await(result, began)
+        except BaseException as error:
+            close(error)
+            raise
+        finally:
+            close(None)
+
+    async def _await(self, result: Awaitable[Any], began: float) -> Stored | None:
+        current_attempt.set(self)
+        seconds = self.step.timeout
+        outcome, limit = None, None
+        programs: list[asyncio.SubprocessTransport] = []
+        if seconds is not None:
+            limit = asyncio.timeout(seconds - (monotonic() - began))
+            if self.run.store.supervision is not None:
+                started_programs.set(programs)
+        try:
+            if self._interrupted and iscoroutine(result):
+                result.close()
+                raise asyncio.CancelledError
+            self.thread = threading.get_ident()
+            with exposed():
+                self._awaiting = self.async_task = asyncio.current_task()
+                try:
+                    if limit is None:
+                        return (outcome := self.outcome_of(await result))
+                    async with limit:
+                        return (outcome := self.outcome_of(await result))
+                finally:
+                    self._awaiting = self.async_task = None
+        except TimeoutError:
+            if seconds is not None and limit is not None and limit.expired():
+                # Only the function was interrupted. Its programs would run beside the next attempt.
+                if running := [each.get_pid() for each in programs if each.get_returncode() is None]:
+                    await self._store(end_with_descendants, running)
+                raise self.too_slow(seconds) from None
+            raise
+        finally:
+            self.note_return(outcome)
+
+
+class Carried(Exception):  # noqa: N818 - it never reaches the application
+    """Holds an exception that a future does not take, or that would end the event loop with all of its tasks."""
+
+    def __init__(self, error: BaseException) -> None:
+        super().__init__(repr(error))
+        self.error = error
+
+
+async def without_exit(function: Callable[[], Awaitable[R]]) -> R:
+    """Await a function in an asyncio task. SystemExit and KeyboardInterrupt are `Carried`."""
+    try:
+        return await function()
+    except (SystemExit, KeyboardInterrupt) as error:
+        if _ends_program(error):
+            raise asyncio.CancelledError from error
+        raise Carried(error) from error
+
+
+def _ends_program(error: BaseException) -> bool:
+    """Whether an exception is meant for the program whose loop the pool has borrowed. The run is then given back.
+
+    That holds for Ctrl-C, which this passes on to the loop, and for the cancellation of all asyncio tasks at the end of `asyncio.run`.
+    """
+    claim = current.get()
+    if claim is None or claim.driver is None or not is_on_borrowed_loop():
+        return False
+    if isinstance(error, KeyboardInterrupt) and threading.current_thread() is threading.main_thread():
+        if not claim.driver.cancelling():
+            claim.driver.cancel()
+            claim.driver.get_loop().call_soon(_raise, error, context=Context())
+        return True
+    return isinstance(error, asyncio.CancelledError) and claim.driver.cancelling() > 0
+
+
+def _raise(error: BaseException) -> None:
+    raise error
+
+
+def _is_async(fn: Callable[..., Any]) -> bool:
+    if type(fn) is FunctionType and fn.__code__.co_flags & CO_COROUTINE:
+        return True
+    fn = getattr(fn, "func", fn)  # of a functools.partial
+    return iscoroutinefunction(fn) or iscoroutinefunction(type(fn).__call__)
+
+
+def _on_thread(function: Callable[[], Any], context: Context) -> asyncio.Future[Any]:
+    """Call a function on a thread of its own, which does not keep the process from ending if it hangs."""
+    loop = asyncio.get_running_loop()
+    future: asyncio.Future[Any] = loop.create_future()
+
+    def finish(set_outcome: Callable[[Any], None], outcome: Any) -> None:
+        if not future.done():
+            set_outcome(outcome)
+        elif iscoroutine(outcome):
+            outcome.close()  # It comes too late.
+
+    def work() -> None:
+        try:
+            outcome = future.set_result, context.run(function)
+        except BaseException as error:  # noqa: BLE001 - it is raised where the result is awaited
+            if isinstance(error, StopIteration) or not isinstance(error, Exception | Stop):
+                error = Carried(error)
+            outcome = future.set_exception, error
+        django_connections.close()
+        with suppress(RuntimeError):  # The loop is closed.
+            loop.call_soon_threadsafe(finish, *outcome)
+
+    threading.Thread(target=work, name="dura-step", daemon=True).start()
+    return future

@@ -1,0 +1,95 @@
+"""Finds the waits for other tasks that an async function only collects, so that it need not be replayed when each of them ends.
+
+A wait is gathered if its asyncio task does nothing else, and is watched by nothing but one `gather`, `wait` or `TaskGroup` that waits for
+all of its tasks. Until the last of them has ended or one has failed, no code of the function would execute.
+
+asyncio has no public way to list the callbacks of a future. Whatever is not recognised here wakes the run, which is only slower.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from types import CodeType, FunctionType, MethodType
+from typing import Any, Final, NamedTuple, TypeVar
+
+from dura.reserved import WaitKind
+from dura.store.operations.waits.events import Wait
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_only_waiting: Final[set[CodeType]] = set()
+
+
+class _Collector(NamedTuple):
+    """One call of `gather` or `wait`, or one `TaskGroup`."""
+
+    callback: object
+    ends_at_failure: bool
+
+
+def only_waits(function: F) -> F:
+    """Declare that an async function has no effect after its wait: it only returns the outcome, or raises it."""
+    _only_waiting.add(function.__code__)
+    return function
+
+
+def mark_gathered(
+    waits: Sequence[Wait], waiters: Mapping[str, Sequence[object]], *, is_busy: bool
+) -> list[Wait]:
+    """Tell the store which of a run's waits need not wake it, by `Wait.together` or `Wait.is_gathered`.
+
+    Args:
+        waits: All waits of the run, also its timers.
+        waiters: By step, the futures that get its outcome.
+        is_busy: Whether the function spins, perhaps until one of its asyncio tasks is done.
+    """
+    groups: dict[_Collector, set[str]] = {}
+    of_tasks = {each.step: each for each in waits if each.kind is WaitKind.TASK}
+    for step, wait in of_tasks.items():
+        if (wait.together or not is_busy) and (collector := _collector(wait, waiters[step])) is not None:
+            groups.setdefault(collector, set()).add(step)
+    # The store knows one group for each run.
+    largest = max(groups, key=lambda each: len(groups[each]), default=None)
+    steps = set() if largest is None else groups[largest]
+    if largest is not None and not largest.ends_at_failure and len(steps) == len(waits):
+        return [replace(each, together="results") for each in waits]
+    return [
+        replace(each, together="", is_gathered=len(steps) > 1 and each.step in steps)
+        if each.step in of_tasks
+        else each
+        for each in waits
+    ]
+
+
+def _collector(wait: Wait, waiters: Sequence[object]) -> _Collector | None:
+    """What collects the outcome of a wait, if nothing else gets it."""
+    import asyncio  # Takes long to load, and handles import this module.
+
+    task = getattr(_only_callback(waiters[0]), "__self__", None) if len(waiters) == 1 else None
+    if not isinstance(task, asyncio.Task):
+        return None
+    callback = _only_callback(task)
+    if wait.together:  # `ctx.gather` has made this asyncio task, and raises a failure only at the end.
+        return _Collector(callback, ends_at_failure=False)
+    if getattr(task.get_coro(), "cr_code", None) not in _only_waiting:
+        return None
+    if isinstance(callback, MethodType) and type(callback.__self__) is asyncio.TaskGroup:
+        return _Collector(callback, ends_at_failure=True)
+    if not isinstance(callback, FunctionType) or callback.__module__ != asyncio.gather.__module__:
+        return None
+    arguments = dict(zip(callback.__code__.co_freevars, callback.__closure__ or (), strict=True))
+    if cell := arguments.get("return_exceptions"):
+        return _Collector(callback, ends_at_failure=not cell.cell_contents)
+    cell = arguments.get("return_when")
+    if cell and cell.cell_contents in (asyncio.ALL_COMPLETED, asyncio.FIRST_EXCEPTION):
+        return _Collector(callback, ends_at_failure=cell.cell_contents == asyncio.FIRST_EXCEPTION)
+    return None
+
+
+def _only_callback(future: object) -> object:
+    match getattr(future, "_callbacks", None):
+        case [(callback, _)]:
+            return callback
+        case _:
+            return None

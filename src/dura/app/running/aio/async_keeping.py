@@ -1,0 +1,36 @@
+"""Storing the outcome of one step of an async function. In a pool, a plain result is written with those of the other runs."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+from dura.app.running.store import RunStore
+from dura.records.outcomes import Entry, Stored
+from dura.store.core.transaction import claims_version
+from dura.store.core.write_queue import WriteRequest
+from dura.store.operations.steps.checkpoints import keep_all
+from dura.workers.aio.async_runs import Call
+from dura.workers.aio.store_calls import StoreCalls
+
+
+def keep(store: RunStore, call: Call, entry: Entry) -> Awaitable[Stored]:
+    """`RunStore.keep`, without blocking the event loop."""
+    return keep_with_others(store, call, entry, partial(store.keep_alone, entry)) or call(store.keep, *entry)
+
+
+def keep_with_others(
+    store: RunStore, call: Call, entry: Entry, otherwise: Callable[[], Stored] | None = None
+) -> Awaitable[Any] | None:
+    """Begin the write, if the outcome is a plain result. It gives the outcome, or else what `otherwise` returns, or None."""
+    if type(call) is not StoreCalls or store.has_items or (result := store.plain_result(*entry)) is None:
+        return None
+    outcome, version = entry.outcome, claims_version.value
+    assert outcome is not None
+
+    def then(request: WriteRequest[Any]) -> Stored | None:
+        is_kept = request.error is None and store.note_kept(result, outcome, request.result, version)
+        return outcome if is_kept else None
+
+    return call.write(WriteRequest(keep_all, result), then, otherwise)

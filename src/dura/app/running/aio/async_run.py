@@ -1,0 +1,235 @@
+"""A run of an async function. Its branches see the same outcomes in the same order in every run, so each race has one winner.
+
+A call of the context only notes what the function wants. Whenever all of the function's code waits, the run does the first of these:
+
+1. It spawns tasks.
+2. It delivers one stored outcome: the earliest that the function waits for (`replay/order`). That may be a timer of asyncio (`async_timers`).
+3. It begins new steps, stores outcomes, or parks the task (`async_work`).
+
+So an outcome is committed before the function sees it, and the first run and a replay are the same code. A step that is alone in a
+function without branches has only one such order, so its call begins it and stores its result without waiting for the run.
+
+When the run has ended, nothing is raised in the function. Its calls simply do not return, and the function is cancelled.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable
+from contextvars import copy_context
+from typing import Any, Final, TypeVar
+
+from dura.app.replay.state import Stop
+from dura.app.running.aio.async_attempt import Carried, without_exit
+from dura.app.running.aio.async_calls import Calls
+from dura.app.running.run import TaskRun
+from dura.clock import monotonic
+from dura.log import logger_of
+from dura.workers.aio.async_runs import Call
+from dura.workers.aio.event_loop import observer
+from dura.workers.aio.hosting import Host
+
+R = TypeVar("R")
+
+logger = logger_of("dura.app")
+
+_CANCEL_SECONDS: Final = 5.0
+"""How long a cancelled function may take to end, once no step is in progress."""
+
+_CLEAN_UP_SECONDS: Final = 1.0
+"""How long steps may take to end after the deadline, before they are abandoned."""
+
+_LOOK_SECONDS: Final = 1.0
+
+_REPLAY_SECONDS: Final = 60.0
+"""How long a function that is replayed for its undo steps may await something that is not a call."""
+
+_SECONDS_PER_OUTCOME: Final = 20e-6
+_SECONDS_PER_WAIT: Final = 100e-6
+"""What a replay takes, roughly."""
+
+
+class AsyncRun:
+    """Drives an async function. All of it happens on the event loop."""
+
+    def __init__(self, run: TaskRun, call: Call) -> None:
+        self.run = run
+        self.call = call
+        """Calls a function that waits for the store, on another thread."""
+        self.calls = Calls(run, call, self._wake)
+        run.attach(self.calls)
+        self._work, self._activity = self.calls.work, self.calls.activity
+        self._is_woken = False
+        self._paused: asyncio.Future[None] | None = None
+        self._abandons_at = math.inf
+        self._may_begin, self._has_abandoned = True, False
+        self._began = monotonic()
+
+    async def execute(self, function: Callable[[], Awaitable[R]]) -> R:
+        """Await the task's function, and the steps that it has begun and not awaited.
+
+        Raises:
+            Stop: The run has ended before the function.
+        """
+        variables = copy_context()
+        variables.run(observer.set, self._activity)
+        main: asyncio.Task[R] = Host(without_exit(function), context=variables)
+        self.run.claim.async_task = main
+        main.add_done_callback(lambda _: self._wake())
+        try:
+            await self._drive(main)
+        except asyncio.CancelledError:
+            # The pool stops, the claim has ended, or the task is to be cancelled.
+            self.run.end.stop()
+            self._work.interrupt()
+            await self._drive(main)
+            raise
+        finally:
+            has_ended = main.done()
+            await self._close(main)
+        if self.run.stopped or not has_ended:
+            raise Stop
+        if main.cancelled():
+            raise RuntimeError("the task's function cancelled itself")
+        if isinstance(error := main.exception(), BaseExceptionGroup) and error.subgroup(Stop):
+            raise Stop
+        if isinstance(error, Carried):
+            raise error.error
+        return main.result()
+
+    def expire(self) -> None:
+        """End the run at the task's deadline. Any thread may call this."""
+        self._activity.loop.call_soon_threadsafe(self._expire)
+
+    def _expire(self) -> None:
+        if not self._activity.closed:
+            self.run.end.fail_late(in_step=bool(self.calls.open))
+            self._work.interrupt()
+            self._abandons_at = monotonic() + _CLEAN_UP_SECONDS
+            self._wake()
+
+    async def _drive(self, main: asyncio.Future[Any]) -> None:
+        while True:
+            await self._activity.idle()
+            self._is_woken = False
+            if self.calls.is_storing:
+                await self._pause(math.inf)
+                continue
+            try:
+                pause = await (self._wind_down() if self.run.stopped else self._advance(main))
+            except Stop:
+                pause = 0.0 if self.run.stopped else None
+            if pause is None:
+                return
+            if pause > 0 and not self._is_woken:
+                await self._pause(pause)
+
+    async def _advance(self, main: asyncio.Future[Any]) -> float | None:
+        """Do the next thing. Returns how long there is nothing to do unless something happens; None at the end."""
+        run, calls, work = self.run, self.calls, self._work
+        if calls.spawning:
+            await calls.serve_spawns()
+            return 0.0
+        if (pause := calls.deliver(is_patient=not main.done())) is not None:
+            return pause
+        calls.caught_up_at = calls.caught_up_at or monotonic()
+        if calls.open and run.spawns.undecided:
+            await self.call(run.decide, run.spawns)
+            return 0.0
+        if run.collects_undos and not work.has_calls():
+            return self._find_undos(main)
+        if main.done() and (main.cancelled() or main.exception() is not None):
+            self._may_begin = False
+        work.may_receive = not main.done() and calls.restart is None
+        if (
+            work.is_catching_up
+            and work.new
+            and not main.done()
+            and not (work.unstored and work.is_receiving())
+        ):
+            await work.look()
+            return 0.0
+        if self._may_begin:
+            if work.new or work.retrying:
+                work.begin_steps()
+            self._may_begin = not main.done() or bool(work.new)
+        has_stored = await work.store()
+        if not has_stored and not work.executing:
+            if not self._may_begin:
+                return None
+            if calls.restart is not None and not work.new and not work.retrying:
+                await self.call(calls.restart)
+            if work.has_calls() and (run.end.is_draining() or not calls.awaits_request()):
+                grown = _SECONDS_PER_OUTCOME * len(run.replay.finished)
+                grown += _SECONDS_PER_WAIT * len(work.waiting)
+                return await work.rest(
+                    grown + (0.0 if run.claim.notes.fresh else calls.caught_up_at - self._began)
+                )
+        # The function gets an outcome before a message is taken for it, since it may then cancel the receive.
+        if work.seconds_to_look() <= 0 and not (has_stored and work.is_receiving()):
+            await work.look()
+            return 0.0
+        if has_stored:
+            return 0.0
+        work.listen()
+        retry = work.seconds_to_retry() if self._may_begin else math.inf
+        return min(work.seconds_to_look(), retry)
+
+    def _find_undos(self, main: asyncio.Future[Any]) -> float | None:
+        """`_advance`, for a function that is replayed for its undo steps and has had all outcomes that it can reach."""
+        run, calls = self.run, self.calls
+        if calls.awaits_request():
+            return _LOOK_SECONDS
+        if calls.skip():
+            return 0.0
+        if not (main.done() or calls.open or calls.is_stuck):
+            patience = _REPLAY_SECONDS
+        else:
+            patience = _LOOK_SECONDS if self._activity.has_branches and run.replay.unregistered() else 0.0
+        left = calls.moved_at + patience - calls.stopwatch()
+        return left if left > 0 else None
+
+    async def _wind_down(self) -> float | None:
+        """Keep the results of the steps that still execute after the run has ended."""
+        if self.calls.fire_harmless():  # Steps may depend on it, also those of other tasks.
+            return 0.0
+        if self._work.has_results():
+            await self._work.store()
+            return 0.0
+        if monotonic() >= self._abandons_at:
+            self._abandons_at, self._has_abandoned = math.inf, True
+            await self._work.abandon()
+            return 0.0
+        return self._abandons_at - monotonic() if self._work.executing else None
+
+    def _wake(self) -> None:
+        self._is_woken = True
+        if self._paused is not None and not self._paused.done():
+            self._paused.set_result(None)
+
+    async def _pause(self, seconds: float) -> None:
+        alarm = None if seconds == math.inf else self._activity.loop.call_later(seconds, self._wake)
+        self._paused = self._activity.loop.create_future()
+        try:
+            await self._paused
+        finally:
+            self._paused = None
+            if alarm is not None:
+                alarm.cancel()
+
+    async def _close(self, main: asyncio.Future[Any]) -> None:
+        """Cancel the function and its branches, unless they have ended."""
+        main.cancel()
+        self.calls.close()
+        if self._has_abandoned and not main.done():
+            # It ends when the step does that executes in one of its asyncio tasks.
+            main.add_done_callback(lambda done: done.cancelled() or done.exception())
+            return
+        if not main.done():
+            await asyncio.wait({main}, timeout=_CANCEL_SECONDS)
+        if not main.done():
+            task = self.run.claim.task
+            logger.warning("%s: task %s does not end although it was cancelled", task.name, task.task_id)
+        elif not main.cancelled():
+            main.exception()  # Python would report one that nobody looks at.

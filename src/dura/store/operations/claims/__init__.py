@@ -1,0 +1,1 @@
+"""Making runs due, and handing them to workers."""

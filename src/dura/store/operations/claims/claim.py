@@ -1,0 +1,515 @@
+"""Claiming: one transaction that makes due what is due (`due`) and hands out the best pending runs.
+
+The best pending run is the one with the highest priority, then the earliest `available_at`, then the first inserted. It is found by
+reading a partial index up to a LIMIT, so a claim costs the same whatever else is in the store. Pending runs can be claimed whatever
+their time says: if the clock is set back, only sleeping runs are delayed.
+
+A worker settles its last run and claims the next one in the same transaction, and the turns of several workers share a few
+statements. `anything_due` first reads whether there is anything to claim, so that an idle pool takes no write lock.
+
+A queue with a limit offers only as many runs as it has room for beside its running ones. The rest of it is not read, so it delays no
+other queue.
+
+A new token is larger than the run's last one, and than the present time in microseconds, since a backup that replaced the store does
+not know the latest tokens. A random number is added in case the clock was set back. Tokens stay below 2**53, so that every JSON
+reader keeps them exact.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import repeat
+from operator import itemgetter
+from time import monotonic
+from typing import Any, Final, NamedTuple
+from weakref import ref
+
+from dura.clock import add_seconds, microseconds, seconds_between
+from dura.errors import EngineError
+from dura.records import ClaimedTask
+from dura.reserved import QUEUE_LOCK, StateNamespace
+from dura.retry import MOST_CRASHES
+from dura.states import State
+from dura.store.core import state
+from dura.store.core.connection import Connection
+from dura.store.core.settlement import Settlement
+from dura.store.core.statement import with_fragments
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import held_slots
+from dura.store.lifecycle.lookup import is_restricted
+from dura.store.lifecycle.transitions import (
+    NO_LONGER_HELD,
+    Claim,
+    complete_all,
+    fail_settled,
+    require_held,
+    start,
+)
+from dura.store.lifecycle.waking import LINKED, make_pending
+from dura.store.operations.claims.due import UNFINISHED, Spare, check_due_times, make_due
+from dura.system.forks import at_fork
+
+DEFAULT_LEASE_SECONDS: Final = 120
+
+ANY_PRIORITY: Final = 2**63 - 1
+
+_LATEST_TOKEN: Final = 2**52
+"""Tokens do not follow a clock that is past the year 2112: they could not rise for long."""
+
+CACHE_SECONDS: Final = 0.05
+"""How long a step cache is valid. Changes by this process end that at once."""
+
+_random: Final = random.Random()
+"""Tokens are no secrets, and each call for the system's random numbers would give up the interpreter lock."""
+
+at_fork(after_in_child=_random.seed)
+
+
+def token_step() -> int:
+    """By how much a fencing token is raised: a random number from 2 to 1,048,577. By 1, a file recognises dura 2.0.0."""
+    return 2 + _random.getrandbits(20)
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class ClaimRequest:
+    """A request to claim a run: for which worker, for how long, and which runs."""
+
+    worker_id: str
+    lease_seconds: float
+    queues: tuple[str, ...] | None
+    """None: any queue."""
+    max_priority: int | None
+    """None: any priority."""
+    undoing: frozenset[str] = frozenset()
+    """The names of tasks whose definitions only add undo steps to a spawn by name (see `definitions`)."""
+    only: tuple[str, ...] | None = None
+    """The ids of the runs to choose from, the best first (see `passing`). None: any run."""
+    names: frozenset[str] | None = None
+    """It only wants the best run if its task has one of these names. None: whatever its name."""
+    spare: Spare | None = field(default=None, compare=False)
+    """Says which expired leases the worker's pool does not reclaim. None: it reclaims all."""
+    is_renewed: bool = False
+    """Whether the worker's pool renews its leases in the background."""
+
+
+class Turn(NamedTuple):
+    """What a worker requests in one transaction."""
+
+    settlement: Settlement | None
+    """The settlement of its last run, if there is one."""
+    request: ClaimRequest | None
+    """None: it wants no other run."""
+
+
+class Outcome(NamedTuple):
+    """The result of a turn."""
+
+    lost: EngineError | None
+    """Why the last run could not be settled: it is no longer the worker's. The next run is claimed all the same."""
+    claim: Claim | None
+    more: bool
+    """Whether more may be due than one turn makes pending, so that asking again may find a run."""
+
+
+def take_turns(
+    tx: Transaction, turns: Sequence[Turn], claim_pending: Callable[..., None] | None = None
+) -> list[Outcome]:
+    """Settle and claim for each worker. A server has a `claim_pending` of its own.
+
+    Raises:
+        RetryIndividually: One of several workers has lost its run.
+    """
+    claim_pending = claim_pending or claim_in_steps
+    settlements, requests = zip(*turns, strict=True)
+    lost = _settle_all(tx, settlements) if any(settlements) else [None] * len(turns)
+    claims: list[Claim | None] = [None] * len(turns)
+    more = False
+    if any(requests):
+        check_first = not tx.checked_due and tx.due_timer.is_due(tx.now)
+        if check_first:
+            more = _make_due(tx, requests)
+        claim_pending(tx, requests, claims)
+        if not check_first and None in claims:
+            more = _make_due(tx, requests)
+            claim_pending(tx, requests, claims)
+    return list(map(Outcome, lost, claims, repeat(more)))
+
+
+def _make_due(tx: Transaction, requests: Sequence[ClaimRequest | None]) -> bool:
+    return make_due(tx, (each.spare for each in requests if each is not None and each.spare is not None))
+
+
+def _settle_all(tx: Transaction, settlements: Sequence[Settlement | None]) -> list[EngineError | None]:
+    """Settle runs. Returns for each why it could not be settled."""
+    tx.lock_runs([one.run_id for one in settlements if one is not None])
+    completed = [one for one in settlements if one is not None and one.result is not None]
+    together = len(completed) > 1
+    if together:
+        complete_all(tx, completed)
+    return [
+        None if one is None or (together and one.result is not None) else _settle(tx, one)
+        for one in settlements
+    ]
+
+
+def _settle(tx: Transaction, settlement: Settlement) -> EngineError | None:
+    try:
+        if settlement.result is not None:
+            complete_all(tx, [settlement])
+        else:
+            fail_settled(tx, require_held(tx, settlement.run_id, settlement.token), settlement)
+    except NO_LONGER_HELD as error:
+        held_slots.note_return(tx, settlement.run_id, settlement.token)
+        return error
+    return None
+
+
+def claim_in_steps(
+    tx: Transaction, requests: Sequence[ClaimRequest | None], claims: list[Claim | None]
+) -> None:
+    """Add the missing claims, as far as there are pending runs. Requests that allow the same runs are served together."""
+    alike: dict[tuple[Any, ...], list[int]] = {}
+    for number, request in enumerate(requests):
+        if request is not None and claims[number] is None:
+            kind = request.queues, request.max_priority, request.only, request.names
+            alike.setdefault(kind, []).append(number)
+    least_token, step = min(microseconds(tx.now), _LATEST_TOKEN), token_step()
+    for (queues, max_priority, only, names), numbers in alike.items():
+        if only is None:
+            best = _best_pending(tx.connection, queues, max_priority, len(numbers), least_token, step)
+        else:
+            best = _still_pending(tx, only, len(numbers), least_token, step)
+        made, filled, seconds, expires_at = [], [], None, ""
+        for number, row in zip(numbers, best, strict=False):
+            request, found = requests[number], row[:_SORT_KEY]
+            assert request is not None
+            if tuple(map(type, found)) != _TYPES:
+                raise TypeError("a pending run, or its task, holds a value of a wrong type")
+            if seconds != request.lease_seconds:
+                seconds, expires_at = request.lease_seconds, add_seconds(tx.now, request.lease_seconds)
+            claim = Claim._make((*found, request.worker_id, seconds, expires_at))
+            if names is not None and claim.name not in names:
+                break
+            if claim.by_name and claim.name in request.undoing:
+                claim = claim._replace(undoes=1, by_name=0)
+                filled.append((MOST_CRASHES, claim.task_row))
+            claims[number] = claim
+            made.append(claim)
+        if made:
+            # At once, or the next of these groups would find the same runs pending.
+            start(tx, made)
+        if filled:
+            tx.executemany(
+                "UPDATE tasks SET undoes = 1, by_name = 0, max_reclaims = COALESCE(max_reclaims, ?) WHERE rowid = ?",
+                filled,
+            )
+
+
+def anything_due(connection: Connection, now: str, request: ClaimRequest) -> bool:
+    """Whether a claim would find something to do, by reads alone."""
+    due, pending, restricted = connection.execute(
+        f"""
+        SELECT EXISTS (SELECT 1 FROM runs WHERE state = 'running' AND claim_expires_at <= ?)
+            OR EXISTS (SELECT 1 FROM runs WHERE state = 'sleeping' AND available_at <= ?)
+            OR EXISTS (SELECT 1 FROM state WHERE namespace IN {UNFINISHED}),
+            EXISTS (SELECT 1 FROM runs WHERE state = 'pending'),
+            EXISTS (SELECT 1 FROM state WHERE namespace = '{StateNamespace.PAUSED}')
+            OR EXISTS (SELECT 1 FROM state WHERE namespace = '{StateNamespace.CONCURRENCY}')
+        """,  # noqa: S608 - constants
+        (now, now),
+    ).fetchone()
+    if due or not pending:
+        return bool(due)
+    if request.only is not None:
+        return bool(request.only)
+    if request.queues is None and request.max_priority is None and not restricted:
+        return True
+    return bool(_best_pending(connection, request.queues, request.max_priority, 1))
+
+
+def seconds_until_due(connection: Connection, now: str) -> float | None:
+    """Seconds until the next sleeper is due or the next lease runs out, below zero if overdue; None if there is neither."""
+    check_due_times(connection)
+    (due,) = connection.execute(
+        """
+        SELECT min(at) FROM (SELECT (SELECT min(claim_expires_at) FROM runs WHERE state = 'running') AS at
+                             UNION ALL SELECT (SELECT min(available_at) FROM runs WHERE state = 'sleeping')) found
+        """
+    ).fetchone()
+    return None if due is None else seconds_between(now, due)
+
+
+_CLAIM_COLUMNS: Final = f"""
+    r.rowid, t.rowid, r.run_id, r.task_id, r.attempt, t.task_name, t.params, max(r.claim_token, ?) + ?,
+    r.queue, r.reclaims, r.deferrals,
+    t.has_items IS NULL AND t.requeued_from IS NULL AND r.activity IS NULL
+    AND NOT EXISTS (SELECT 1 FROM checkpoints WHERE task_id = r.task_id @for_each_row)
+    AND NOT EXISTS (SELECT 1 FROM waits WHERE task_id = r.task_id @for_each_row)
+    AND NOT EXISTS (SELECT 1 FROM step_attempts WHERE task_id = r.task_id @for_each_row),
+    COALESCE(t.deadline_at, ''), COALESCE(t.ending, ''), {LINKED}, t.undoes, t.by_name, COALESCE(t.meta, ''),
+    COALESCE(t.has_refusals, 0)
+"""  # noqa: S608 - constants
+
+
+def _select_pending(last_column: str, which: str, order: str) -> str:
+    """The statement that reads pending runs: the first fields of `Claim`, and a last column."""
+    return with_fragments(
+        f"""
+        SELECT {_CLAIM_COLUMNS}, {last_column}
+        FROM runs r INDEXED BY runs_pending LEFT JOIN tasks t ON t.task_id = r.task_id
+        WHERE r.state = 'pending' AND {which} ORDER BY {order} r.priority DESC, r.available_at, r.rowid LIMIT ?
+        """  # noqa: S608 - of constants, below
+    )
+
+
+_OF_FIRST_QUEUE: Final = _select_pending(
+    f"""
+    r.queue = (
+        SELECT CASE WHEN NOT EXISTS (SELECT 1 FROM state WHERE namespace = '{StateNamespace.PAUSED}' AND key = p.queue)
+                     AND NOT EXISTS (SELECT 1 FROM state WHERE namespace = '{StateNamespace.CONCURRENCY}' AND key = p.queue) THEN p.queue END
+        FROM runs p INDEXED BY runs_pending WHERE p.state = 'pending' AND p.queue >= '' ORDER BY p.queue DESC LIMIT 1)
+    """,  # noqa: S608 - constants
+    "r.queue >= ''",
+    "r.queue,",
+)
+"""The last column is 1 if no other queue has pending runs, and this one is neither paused nor limited. It is looked up once."""
+
+_OF_ONE_QUEUE: Final = _select_pending(
+    f"""
+    -r.priority, r.available_at, r.rowid,
+    (SELECT CAST(value AS INTEGER) FROM state WHERE namespace = '{StateNamespace.CONCURRENCY}' AND key = r.queue)
+    """,  # noqa: S608 - constants
+    f"""
+    r.queue = (SELECT ? WHERE NOT EXISTS (SELECT 1 FROM state WHERE namespace = '{StateNamespace.PAUSED}' AND key = ?))
+    AND r.priority <= ?
+    """,  # noqa: S608 - constants
+    "",
+)
+"""The last columns are the sort key, by which the runs of several queues are merged, and the queue's limit.
+
+The queue is null if it is paused, so that no run of it is read. A condition beside it would be checked for each of them.
+"""
+
+_BY_ID: Final = with_fragments(
+    f"SELECT {_CLAIM_COLUMNS}, r.queue FROM runs r LEFT JOIN tasks t ON t.task_id = r.task_id "  # noqa: S608 - constants
+    "WHERE r.run_id = ? AND +r.state = 'pending'"
+)
+
+_TYPES: Final = (int, int, str, str, int, str, str, int, str, int, int, int, str, str, int, int, int, str, int)  # fmt: skip
+"""Of what is read of a pending run and its task, in a sound store."""
+
+_SORT_KEY: Final = len(_TYPES)
+"""Index of the first column after the fields of `Claim`."""
+
+
+def _best_pending(
+    connection: Connection,
+    queues: tuple[str, ...] | None,
+    max_priority: int | None,
+    count: int,
+    least_token: int = 0,
+    step: int = 1,
+) -> list[tuple[Any, ...]]:
+    """The best pending runs of some queues up to a priority, with their next tokens."""
+    if queues is None and max_priority is None:
+        first = connection.execute(_OF_FIRST_QUEUE, (least_token, step, count)).fetchall()
+        if not first and connection.execute("SELECT 1 FROM runs WHERE state = 'pending' LIMIT 1").fetchone():
+            raise TypeError("the queue of a pending run is not text")
+        is_only_queue = not first or first[0][_SORT_KEY]
+        if is_only_queue:
+            return first
+    queues = _pending_queues(connection) if queues is None else queues
+    highest = ANY_PRIORITY if max_priority is None else max_priority
+    best: list[tuple[Any, ...]] = []
+    for queue in queues:
+        found = connection.execute(
+            _OF_ONE_QUEUE, (least_token, step, queue, queue, highest, count)
+        ).fetchall()
+        if found and (concurrency := found[0][-1]) is not None:
+            del found[max(concurrency - _running(connection, queue), 0) :]
+        best += found
+    return best if len(queues) == 1 else sorted(best, key=itemgetter(slice(_SORT_KEY, None)))[:count]
+
+
+def _still_pending(
+    tx: Transaction, run_ids: Sequence[str], count: int, least_token: int, step: int
+) -> list[tuple[Any, ...]]:
+    """The first of these runs that can still be claimed, with their next tokens."""
+    best: list[tuple[Any, ...]] = []
+    for run_id in run_ids:
+        if len(best) == count:
+            break
+        if tx.lock_free_runs([run_id]):
+            continue
+        for row in tx.execute(_BY_ID, (least_token, step, run_id)).fetchall():
+            queue = row[-1]
+            if is_restricted(tx.connection, queue):
+                tx.lock_name(f"{QUEUE_LOCK}{queue}")
+            if room_in(tx.connection, queue) > sum(other[-1] == queue for other in best):
+                best.append(row)
+    return best
+
+
+def room_in(connection: Connection, queue: str) -> float:
+    """How many more runs of a queue may be claimed, by its pause and its limit."""
+    if state.get(connection, StateNamespace.PAUSED, queue) is not None:
+        return 0
+    limit = state.get(connection, StateNamespace.CONCURRENCY, queue)
+    return math.inf if limit is None else max(int(limit) - _running(connection, queue), 0)
+
+
+def _running(connection: Connection, queue: str) -> int:
+    found = connection.execute(
+        "SELECT count(*) FROM runs INDEXED BY runs_running WHERE state = 'running' AND queue = ?", (queue,)
+    )
+    return int(found.fetchone()[0])
+
+
+def _pending_queues(connection: Connection) -> tuple[str, ...]:
+    """The queues that have pending runs, found by skipping from one to the next in the index."""
+    first, last = connection.execute(
+        """
+        SELECT (SELECT min(queue) FROM runs INDEXED BY runs_pending WHERE state = 'pending'),
+               (SELECT max(queue) FROM runs INDEXED BY runs_pending WHERE state = 'pending')
+        """
+    ).fetchone()
+    queues = [] if first is None else [first]
+    while queues and queues[-1] != last:
+        (following,) = connection.execute(
+            "SELECT min(queue) FROM runs INDEXED BY runs_pending WHERE state = 'pending' AND queue > ?",
+            queues[-1:],
+        ).fetchone()
+        if following is None:
+            break  # This may run outside a write transaction: the last queue has been emptied since.
+        queues.append(following)
+    return tuple(queues)
+
+
+@dataclass(slots=True)
+class StepCache:
+    """What a transaction has shown: the claim was live, and its task had used no steps but these."""
+
+    steps: set[str]
+    version: int
+    """The claims version before that transaction."""
+    until: float
+    """On the monotonic clock."""
+
+
+@dataclass(slots=True)
+class ClaimNotes:
+    """What this process remembers of a claim: its lease, and which steps are unused."""
+
+    lease_seconds: float | None = None
+    """None: another process made the claim."""
+    expires_at: str = ""
+    """When the lease ended at first."""
+    deadline_at: str = ""
+    """When the task fails, whatever it does; empty: never."""
+    ending: str = ""
+    """JSON: how the task will end, once this run has undone its steps; empty: it is an ordinary run."""
+    fresh: bool = False
+    """Whether the task had no history when it was claimed."""
+    undoes: int = 1
+    by_name: int = 0
+    meta: str = ""
+    """JSON; empty if the task has none."""
+    has_refusals: int = 0
+    """Whether the task has ever set a message aside."""
+    has_called: bool = True
+    """Whether the task's function may have been called under this claim.
+
+    The default is True, since only the process that made the claim can know that there was no call.
+    """
+    renew_at: str = ""
+    """When the next stored step renews the lease; empty until the first one is stored."""
+    in_checkpoint: str = ""
+    """The step whose function `engine.checkpoint` is calling. It is empty if there is none, or it is unknown."""
+    moved_at: float = 0.0
+    """When the handler began, or last stored a step, by the engine's stopwatch."""
+    last_kept: object = None
+    """Replaced by a new object whenever the result of a step is stored for the claim."""
+    cache: StepCache | None = None
+    may_cache: bool = True
+    """False for the run of a `Dura`, which knows its steps itself."""
+    claimed_task: ref[ClaimedTask] | None = None
+    stored: dict[str, None] = field(default_factory=dict)
+    """The steps whose outcomes were stored for the claim, as keys."""
+
+    def knows_unused(self, step: str, version: int) -> bool:
+        """Whether the cache shows that the claim is live and the step unused."""
+        cache = self.cache
+        return (
+            cache is not None
+            and version == cache.version
+            and step not in cache.steps
+            and monotonic() < cache.until
+        )
+
+    def cache_steps(self, steps: Iterable[str], *, version: int, last_kept: object) -> None:
+        """Note which steps a read has found used, unless results were stored since it began."""
+        if self.may_cache and last_kept is self.last_kept:
+            self.cache = StepCache(set(steps), version, monotonic() + CACHE_SECONDS)
+        # Checked again afterwards, instead of holding a lock, which a child that is forked now would find locked.
+        if last_kept is not self.last_kept:
+            self.cache = None
+
+    def add_step(self, step: str, *, version: int) -> None:
+        """Note that a result was stored, in a transaction that showed the claim live."""
+        self.last_kept = object()
+        cache = self.cache
+        if cache is not None:
+            cache.steps.add(step)
+            if version == cache.version:
+                cache.until = monotonic() + CACHE_SECONDS
+
+    def forget_steps(self) -> None:
+        """Let every later step read the store."""
+        self.cache = None
+
+
+_notes: Final[dict[tuple[str, int | None], ClaimNotes]] = {}
+"""Of the claims that this process made, by run and token, as long as the claimed task exists."""
+
+
+def remember(task: ClaimedTask, claim: Claim, version: int) -> None:
+    """Make the notes of a claim that this process has made. `version` is the claims version before."""
+    key = claim.run_id, claim.claim_token
+    cache = StepCache(set(), version, monotonic() + CACHE_SECONDS) if claim.fresh else None
+    forget = partial(_notes.pop, key)
+    _notes[key] = ClaimNotes(
+        claim.lease_seconds,
+        claim.expires_at,
+        claim.deadline_at,
+        claim.ending,
+        claim.fresh and not claim.ending,  # Undo steps may be recorded without any other history.
+        claim.undoes,
+        claim.by_name,
+        claim.meta,
+        claim.has_refusals,
+        has_called=False,
+        cache=cache,
+        claimed_task=ref(task, forget),
+    )
+
+
+def give_back_unreceived(tx: Transaction, worker_id: str) -> None:
+    """Give back the runs that were claimed for a worker of this process by a commit whose answer was lost."""
+    held = tx.execute(
+        "SELECT run_id, claim_token FROM runs INDEXED BY runs_running WHERE state = 'running' AND claimed_by = ?",
+        (worker_id,),
+    ).fetchall()
+    for run_id, token in held:
+        if (run_id, token) not in _notes:
+            with suppress(*NO_LONGER_HELD):
+                make_pending(tx, require_held(tx, run_id, token), State.RUNNING)
+
+
+def claim_notes(run_id: str, token: int | None) -> ClaimNotes:
+    """What this process remembers of a claim; empty notes if another process made it."""
+    return _notes.get((run_id, token)) or ClaimNotes()

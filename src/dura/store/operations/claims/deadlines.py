@@ -1,0 +1,167 @@
+"""Ending tasks that have missed their deadlines and that no worker takes, as in a paused, full or unserved queue.
+
+Such a task fails as it would on a worker. If it may owe undo steps, which only its code can call, it gets its last run for them instead.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from dura.clock import add_seconds
+from dura.errors import UNREADABLE, DeadlineExceeded, raised_by_dura
+from dura.records.outcomes import Owed
+from dura.states import State
+from dura.store.core.backend import Backend
+from dura.store.core.connection import Connection
+from dura.store.core.damage import fetch
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import failure_reasons
+from dura.store.lifecycle.first_claim import HAS_BEGUN
+from dura.store.lifecycle.transitions import fail, undo_first
+from dura.store.operations.cancelling import Task, find_task
+from dura.store.operations.claims.due import Spare, reclaim_expired
+from dura.store.operations.registry.pools import SILENT_SECONDS
+from dura.store.operations.steps.open_calls import read_last_finished
+from dura.stored_json.codec import decode, record_of
+
+BATCH: Final = 100
+"""Tasks in one transaction."""
+
+_CAN_MISS: Final = "t.deadline_at IS NOT NULL AND t.terminal_at IS NULL AND t.ending IS NULL"
+"""The condition of the index `tasks_deadline`."""
+
+_MISSED: Final = f"""
+    SELECT t.task_id, t.last_attempt_run, t.task_name FROM tasks t INDEXED BY tasks_deadline
+    WHERE {_CAN_MISS} AND t.deadline_at <= :until
+      AND (t.deadline_at <= :overdue OR t.task_name NOT IN (SELECT value FROM json_each(:left)))
+      AND (SELECT r.state != 'running' OR r.claim_expires_at <= :until FROM runs r WHERE r.run_id = t.last_attempt_run)
+    ORDER BY t.deadline_at LIMIT {BATCH}
+"""  # noqa: S608 - constants
+
+_POOLS: Final = (
+    "SELECT lock_number, seen_at, tasks FROM dura_pools WHERE stopped_at IS NULL AND missed_at IS NULL"
+)
+
+_IS_LATE: Final = """
+    SELECT 1 FROM tasks WHERE task_id = ? AND deadline_at <= ? AND ending IS NULL AND state || '' IN ('pending', 'sleeping')
+"""
+"""It does not repeat the condition of a partial index, in which a planner would look for the task."""
+
+_PROGRESS: Final = f"""
+    SELECT t.owed, r.lost, {HAS_BEGUN},
+           EXISTS (SELECT 1 FROM step_attempts WHERE task_id = :task AND abandoned > 0)
+    FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = :task
+"""  # noqa: S608 - constants
+
+
+class Late(NamedTuple):
+    """A task whose deadline has passed, and its latest run."""
+
+    task_id: str
+    run_id: str
+    name: str
+
+
+class Ended(NamedTuple):
+    """A task that can no longer succeed."""
+
+    task_id: str
+    run_id: str
+    name: str
+    message: str
+    undoes_first: bool
+
+
+def missed(connection: Connection, until: str, left: Collection[str] = (), overdue: str = "") -> list[Late]:
+    """Some of the tasks whose deadlines were at or before `until`, and that no worker holds; the earliest first.
+
+    Tasks with a name in `left` only count if their deadlines were also at or before `overdue`.
+    """
+    values = {"until": until, "left": json.dumps(sorted(left)), "overdue": overdue}
+    return [Late(*row) for row in connection.execute(_MISSED, values).fetchall()]
+
+
+def names_of_living_pools(database: Backend) -> set[str]:
+    """The names of the tasks whose code a living pool has."""
+    pools = database.read(lambda connection: fetch(connection, _POOLS))
+    locks = database.living({number for number, _, _ in pools if number is not None})
+    silent_since, names = add_seconds(database.now(), -SILENT_SECONDS), set[str]()
+    for number, seen_at, tasks in pools:
+        try:
+            if seen_at >= silent_since if number is None else locks.get(number, True):
+                names.update(name for name in json.loads(tasks) if isinstance(name, str))
+        except raised_by_dura(*UNREADABLE, TypeError):
+            continue  # The row is damaged.
+    return names
+
+
+def next_deadline(connection: Connection, after: str) -> str | None:
+    """The first deadline of a live task after a time."""
+    row = connection.execute(
+        f"SELECT t.deadline_at FROM tasks t INDEXED BY tasks_deadline WHERE {_CAN_MISS} AND t.deadline_at > ? "  # noqa: S608 - constants
+        "ORDER BY t.deadline_at LIMIT 1",
+        (after,),
+    ).fetchone()
+    return None if row is None else str(row[0])
+
+
+def end_missed(tx: Transaction, late: Sequence[Late], spares: Sequence[Spare] = ()) -> list[Ended]:
+    """End these tasks, except those that have moved on since they were read, or that other transactions have locked."""
+    reclaim_expired(tx, spares)  # Otherwise only a claim does this, and all workers may be busy.
+    locked = tx.lock_free_runs([each.run_id for each in late])
+    ended = []
+    for task_id, run_id, _ in late:
+        if run_id in locked or tx.execute(_IS_LATE, (task_id, tx.now)).fetchone() is None:
+            continue
+        task = find_task(tx, task_id)
+        try:
+            task.run.check_types()
+        except raised_by_dura(TypeError):
+            continue  # A claim fails a damaged run. It must not keep the others from ending.
+        message = message_for(task.deadline_at or "")
+        undoes_first = task.undoes and _may_owe(tx, task_id)
+        if tx.unless_locked(partial(_end, tx, task, _reason(message), undoes_first=undoes_first)):
+            ended.append(Ended(task_id, run_id, task.run.name, message, undoes_first))
+    return ended
+
+
+def message_for(deadline_at: str) -> str:
+    """The text of the `DeadlineExceeded` of a task."""
+    return f"the task did not end by its deadline, {deadline_at}"
+
+
+def _may_owe(tx: Transaction, task_id: str) -> bool:
+    """Whether a task has begun, and its history does not prove that it has nothing to undo."""
+    stored, lost, has_begun, has_abandoned = tx.execute(_PROGRESS, {"task": task_id}).fetchone()
+    if not has_begun:
+        return False
+    if stored is None or has_abandoned:
+        return True
+    last, stored_at = read_last_finished(tx.connection, task_id)
+    try:
+        owed = record_of(Owed, decode(stored))
+        # A run that was lost may have registered undo steps without noting them.
+        is_current = owed.after == last and (lost is None or decode(lost)["at"] < stored_at)
+    except raised_by_dura(*UNREADABLE, KeyError, TypeError):
+        return True
+    return bool(owed.steps or owed.hung or not is_current)
+
+
+def _reason(message: str) -> str:
+    """The reason (JSON) that a worker would store, from which a parent rebuilds the exception."""
+    name, path = DeadlineExceeded.__name__, f"{DeadlineExceeded.__module__}.{DeadlineExceeded.__name__}"
+    reason = {"type": name, "message": message, "traceback": f"{path}: {message}\n", "class": path}
+    reason |= failure_reasons.of_origin(failure_reasons.Origin.DEADLINE, name)
+    return json.dumps(
+        reason | failure_reasons.of_final() | failure_reasons.of_class(DeadlineExceeded, on_purpose=True)
+    )
+
+
+def _end(tx: Transaction, task: Task, reason: str, *, undoes_first: bool) -> None:
+    if undoes_first:
+        undo_first(tx, task.run, task.state, State.FAILED, reason)
+    else:
+        fail(tx, task.run, reason, retryable=False, undone=True, before=State(task.state))

@@ -1,0 +1,170 @@
+"""Making runs due: those whose leases have expired, and sleeping ones whose time has come, become pending.
+
+A run whose lease has expired keeps its attempt. It fails after more than `max_reclaims` crashes (`lifecycle/deaths.py`).
+
+While there is pending work, workers claim it for 50 ms between two checks. A sleeping run of a higher priority may start so much later.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
+from typing import Final
+
+from dura.clock import FOREVER, from_text
+from dura.reserved import StateNamespace
+from dura.states import State
+from dura.store.core.connection import Connection
+from dura.store.core.statement import with_fragments
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.deaths import ExpiredLease, note_deaths
+from dura.store.lifecycle.transitions import fail
+from dura.store.lifecycle.waking import LIMITED, RUN_COLUMNS, Run, make_pending
+from dura.store.operations.cancelling import continue_cancelling
+from dura.store.operations.waits.events import finish_wake
+
+_BATCH: Final = 200
+"""Maximum number of expired leases, and of sleeping runs, that one call makes pending."""
+
+UNFINISHED: Final = f"('{StateNamespace.CANCELS}', '{StateNamespace.WAKES}', '{StateNamespace.COPY}')"
+"""The state namespaces of work that needs further transactions, as SQL.
+
+The mark of a copy is among them so that idle workers try to write, and learn from the refusal where the store has gone.
+"""
+
+_TAKE_BACK: Final = """
+    UPDATE runs SET reclaims = reclaims + 1, lost = '{"at":"' || :now || '","worker":' || json_quote(substr(claimed_by, 1, 500)) || '}',
+        available_at = min(min(claim_expires_at, :now), COALESCE((
+            SELECT p.available_at FROM runs p INDEXED BY runs_pending
+            WHERE p.state = 'pending' AND p.queue = runs.queue AND p.priority = runs.priority ORDER BY p.available_at LIMIT 1
+        ), :now))
+    WHERE run_id = :run
+"""
+"""A run that is taken back is claimed before the pending runs of its queue and priority, since it has begun."""
+
+
+Spare = Callable[[Transaction, Sequence[ExpiredLease]], Collection[str]]
+"""A function that receives expired leases before they are reclaimed.
+
+It returns the ids of the runs to leave alone (see `workers/reclaiming.py`).
+"""
+
+
+def make_due(tx: Transaction, spares: Iterable[Spare] = ()) -> bool:
+    """Take back expired leases, wake sleeping runs, and continue unfinished emits. Returns whether there may be more to do."""
+    tx.due_timer.check_began = tx.due_timer.stopwatch()
+    check_due_times(tx.connection)
+    reclaimed, promoted = reclaim_expired(tx, spares), promote_due(tx)
+    continued = _continue(tx)
+    tx.checked_due = True
+    return reclaimed == _BATCH or promoted == _BATCH or continued
+
+
+def _continue(tx: Transaction) -> bool:
+    """Continue an emit or a cancellation that concerns very many tasks, if there is one. Returns whether there was."""
+    note = tx.execute(
+        f"SELECT namespace, key FROM state WHERE namespace IN {UNFINISHED} LIMIT 1"  # noqa: S608 - constants
+    ).fetchone()
+    if note is None:
+        return False
+    namespace, key = note
+    return tx.unless_locked(
+        lambda: continue_cancelling(tx) if namespace == StateNamespace.CANCELS else finish_wake(tx, key)
+    )
+
+
+def check_due_times(connection: Connection) -> None:
+    """Raise if the end of a lease, or the due time of a sleeping run, is damaged, because it would never be reached."""
+    never = connection.execute(
+        """
+        SELECT EXISTS (SELECT 1 FROM runs WHERE state = 'running' AND claim_expires_at IS NULL)
+            OR EXISTS (SELECT 1 FROM runs WHERE state = 'running' AND claim_expires_at > :forever)
+            OR EXISTS (SELECT 1 FROM runs WHERE state = 'sleeping' AND available_at IS NULL)
+            OR EXISTS (SELECT 1 FROM runs WHERE state = 'sleeping' AND available_at > :forever)
+        """,
+        {"forever": FOREVER},
+    ).fetchone()[0]
+    if never:
+        raise ValueError("the end of a lease, or a due time, is not a time")
+
+
+def reclaim_expired(tx: Transaction, spares: Iterable[Spare] = ()) -> int:
+    """Take back runs whose leases have expired, the earliest first, or fail them. Returns how many."""
+    expired = tx.locked_rows(
+        with_fragments(
+            f"""
+        SELECT {RUN_COLUMNS}, r.claimed_by, r.claim_expires_at, r.reclaims, t.max_reclaims
+        FROM runs r INDEXED BY runs_running @join_to_lock tasks t ON t.task_id = r.task_id
+        WHERE r.state = 'running' AND r.claim_expires_at <= ? ORDER BY r.claim_expires_at, r.rowid LIMIT ? @skip_locked
+        """  # noqa: S608 - constants
+        ),
+        (tx.now, _BATCH),
+        task=1,
+        skip=True,
+    )
+    leases = [ExpiredLease(run_id, worker, end, reclaims) for run_id, *_, worker, end, reclaims, _ in expired]
+    if leases and (spared := {run_id for spare in set(spares) for run_id in spare(tx, leases)}):
+        expired = [row for row in expired if row[0] not in spared]
+        leases = [lease for lease in leases if lease.run_id not in spared]
+    tx.invalidates_claims |= bool(expired)
+    crashes = note_deaths(tx, leases) if leases else {}
+    left = 0
+    for *facts, worker, _, _, max_reclaims in expired:
+        run = Run(*facts)
+        run.check_types()
+        if max_reclaims is not None and crashes.get(run.run_id, 0) > max_reclaims:
+            reason = _poison_reason(crashes[run.run_id], max_reclaims, worker)
+            left += not tx.unless_locked(partial(_fail_expired, tx, run, reason))
+        else:
+            count_reclaim(tx, run)
+            make_pending(tx, run, State.RUNNING)
+    return len(expired) - left
+
+
+def count_reclaim(tx: Transaction, run: Run) -> None:
+    """Note that a running run is taken back, before it is made pending or failed, and let it be claimed before others."""
+    tx.execute(_TAKE_BACK, {"now": tx.now, "run": run.run_id})
+
+
+def promote_due(tx: Transaction) -> int:
+    """Make sleeping runs pending that are due, the earliest first. Returns how many."""
+    due = tx.locked_rows(
+        with_fragments(
+            f"""
+        SELECT {RUN_COLUMNS}, r.available_at
+        FROM runs r INDEXED BY runs_sleeping @join_to_lock tasks t ON t.task_id = r.task_id
+        WHERE r.state = 'sleeping' AND r.available_at <= ? ORDER BY r.available_at, r.rowid LIMIT ? @skip_locked
+        """  # noqa: S608 - constants
+        ),
+        (tx.now, _BATCH),
+        task=1,
+        skip=True,
+    )
+    left = 0
+    for *facts, available_at in due:
+        run = Run(*facts)
+        run.check_types()
+        # Raises for text that is not a time, but sorts before now.
+        from_text(available_at)
+        if run.linked == LIMITED:
+            left += not tx.unless_locked(partial(make_pending, tx, run, State.SLEEPING))
+        else:
+            make_pending(tx, run, State.SLEEPING)
+    return len(due) - left
+
+
+def _fail_expired(tx: Transaction, run: Run, reason: str) -> None:
+    count_reclaim(tx, run)
+    fail(tx, run, reason, retryable=False)
+
+
+def _poison_reason(reclaims: int, max_reclaims: int, worker: str) -> str:
+    return json.dumps(
+        {
+            "type": "PoisonRun",
+            "message": f"the lease of this attempt ran out {reclaims} time(s), more than max_reclaims={max_reclaims} "
+            f"allows; the last worker to hold it was {worker}. Its process was killed or hung each time: look for "
+            "out-of-memory kills and crashes there, then requeue the task. If it has run undo steps, that repeats all its steps.",
+        }
+    )

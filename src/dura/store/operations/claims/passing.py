@@ -1,0 +1,136 @@
+"""Finding the pending runs of some tasks behind any number of others, for a pool that has no room for those.
+
+No index has pending runs by name, since every spawn and claim would pay for it. The counters tell whether there is such a run at all.
+If so, its queue is read in pages, outside of any write transaction, from where the last one was found. So a backlog is passed once, not
+at each claim. A run that gets in before that place is found when there is none behind it, or after half a minute.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from functools import partial
+from time import monotonic
+from typing import Final, NamedTuple
+
+from dura.states import State
+from dura.store.core.backend import Backend
+from dura.store.core.connection import Connection
+from dura.store.core.counts import counts
+from dura.store.core.statement import Statement
+from dura.store.operations.claims.claim import ANY_PRIORITY, ClaimRequest, room_in
+
+_FIRST_PAGE: Final = 16
+_LARGEST_PAGE: Final = 256
+
+_MOST_FOUND: Final = 16
+"""More than one, since other workers want the same runs."""
+
+_REWIND_SECONDS: Final = 30.0
+
+_SELECT: Final = """
+    SELECT r.priority, r.available_at, r.rowid, r.run_id, (SELECT t.task_name FROM tasks t WHERE t.task_id = r.task_id)
+    FROM runs r INDEXED BY runs_pending WHERE r.state = 'pending' AND r.queue = :queue AND {}
+    ORDER BY r.priority DESC, r.available_at, r.rowid LIMIT :most
+"""
+
+_FROM_THE_TOP: Final = _SELECT.format("r.priority <= :priority")
+
+_FROM_A_PLACE: Final = (
+    # SQLite seeks by the first of two compared values only, and `spawn_many` gives all its runs the same time.
+    Statement(
+        sqlite=_SELECT.format("r.priority = :priority AND r.available_at = :at AND r.rowid >= :row"),
+        postgres=_SELECT.format("r.priority = :priority AND (r.available_at, r.rowid) >= (:at, :row)"),
+    ),
+    _SELECT.format("r.priority = :priority AND r.available_at > :at"),
+    _SELECT.format("r.priority < :priority"),
+)
+"""The first of them that finds anything has the next page."""
+
+
+class _Pending(NamedTuple):
+    priority: int
+    available_at: str
+    row: int
+    run_id: str
+    name: str
+
+
+class Search:
+    """Looks for runs on behalf of a pool. Any thread may call it.
+
+    Args:
+        database: The store.
+        names: The tasks whose runs are wanted.
+        stopped: Ends a long search.
+    """
+
+    def __init__(self, database: Backend, names: Collection[str], stopped: Callable[[], bool]) -> None:
+        self.has_passed = False
+        """Whether runs of other tasks were pending at the last call."""
+        self._database, self._names, self._stopped = database, names, stopped
+        self._places: dict[str, _Pending] = {}
+        """By queue: the run that was found last."""
+        self._rewind_at = 0.0
+
+    def find(self, request: ClaimRequest) -> tuple[str, ...]:
+        """The ids of some of the best pending runs that the request allows, the best first."""
+        if monotonic() >= self._rewind_at:
+            self._places, self._rewind_at = {}, monotonic() + _REWIND_SECONDS
+        found = [run for queue in self._queues(request) for run in self._in_queue(queue, request)]
+        found.sort(key=lambda run: (-run.priority, run.available_at, run.row))
+        return tuple(run.run_id for run in found[:_MOST_FOUND])
+
+    def _queues(self, request: ClaimRequest) -> set[str]:
+        """The queues in which one of the wanted runs could be claimed."""
+        pending = [
+            (queue, name in self._names)
+            for queue, name, state, _ in self._database.read(counts)
+            if state == State.PENDING and (request.queues is None or queue in request.queues)
+        ]
+        self.has_passed = not all(is_wanted for _, is_wanted in pending)
+        queues = {queue for queue, is_wanted in pending if is_wanted}
+        return {queue for queue in queues if self._database.read(partial(room_in, queue=queue))}
+
+    def _in_queue(self, queue: str, request: ClaimRequest) -> list[_Pending]:
+        highest = ANY_PRIORITY if request.max_priority is None else request.max_priority
+        place = self._places.get(queue)
+        # Runs of a higher priority, and those that were taken back, get in at the top.
+        top = self._database.read(partial(_page, queue=queue, highest=highest, place=None, most=_FIRST_PAGE))
+        if found := self._wanted(top):
+            return found
+        if place is not None and place.priority <= highest:
+            found = self._from(place, queue, request)
+        if top and not found:
+            found = self._from(top[-1], queue, request)
+        if found:
+            self._places[queue] = found[0]
+        return found
+
+    def _from(self, place: _Pending, queue: str, request: ClaimRequest) -> list[_Pending]:
+        most = _FIRST_PAGE
+        while page := self._database.read(partial(_page, queue=queue, place=place, most=most)):
+            if found := self._wanted(page):
+                return found
+            # Another worker may have claimed the run that was counted.
+            if self._stopped() or (most == _LARGEST_PAGE and queue not in self._queues(request)):
+                break
+            place, most = page[-1]._replace(row=page[-1].row + 1), min(4 * most, _LARGEST_PAGE)
+        return []
+
+    def _wanted(self, page: list[_Pending]) -> list[_Pending]:
+        return [run for run in page if run.name in self._names]
+
+
+def _page(
+    connection: Connection, *, queue: str, place: _Pending | None, most: int, highest: int = ANY_PRIORITY
+) -> list[_Pending]:
+    """Pending runs in the order of claims, from a place on, or from a priority."""
+    values: dict[str, object] = {"queue": queue, "most": most, "priority": highest}
+    if place is not None:
+        values |= {"priority": place.priority, "at": place.available_at, "row": place.row}
+    for statement in (_FROM_THE_TOP,) if place is None else _FROM_A_PLACE:
+        if rows := connection.execute(statement, values).fetchall():
+            if any(tuple(map(type, row[:3])) != (int, str, int) for row in rows):
+                raise TypeError("a pending run holds a value of a wrong type")
+            return list(map(_Pending._make, rows))
+    return []

@@ -1,0 +1,33 @@
+"""Finding the pending runs that undo their tasks' steps, behind any number of other runs."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from dura.states import State
+from dura.store.core.connection import Connection
+from dura.store.core.counts import counts
+from dura.store.operations.claims.claim import ANY_PRIORITY, ClaimRequest, room_in
+
+_MOST_FOUND: Final = 16
+"""Of one name. More than one, since other workers want the same runs."""
+
+_SELECT: Final = """
+    SELECT t.last_attempt_run FROM tasks t INDEXED BY tasks_undoing
+    WHERE t.ending IS NOT NULL AND t.terminal_at IS NULL AND t.task_name = ?
+      AND (SELECT r.state = 'pending' AND r.queue = ? AND r.priority <= ? FROM runs r WHERE r.run_id = t.last_attempt_run)
+    LIMIT ?
+"""
+
+
+def pending_undo_runs(connection: Connection, request: ClaimRequest, names: Collection[str]) -> list[str]:
+    """The ids of some such runs that the request allows, of tasks with these names."""
+    highest = ANY_PRIORITY if request.max_priority is None else request.max_priority
+    found: list[str] = []
+    for queue, name, state, _ in counts(connection):
+        is_served = request.queues is None or queue in request.queues
+        if state == State.PENDING and name in names and is_served and room_in(connection, queue):
+            rows = connection.execute(_SELECT, (name, queue, highest, _MOST_FOUND)).fetchall()
+            found += [row[0] for row in rows]
+    return found

@@ -1,0 +1,1 @@
+"""What pools and applications declare to the store."""

@@ -1,0 +1,1 @@
+"""Requeues and cancellations of families, their plans, reruns and given results."""

@@ -1,0 +1,145 @@
+"""The children of a task that undoes its steps. Their work may contradict that, as a shipment contradicts a refund."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from math import inf
+from typing import Final, NamedTuple
+
+from dura.records.discrepancy_kinds import DiscrepancyKind
+from dura.records.outcomes import Stored, group_in
+from dura.reserved import awaited_spawn
+from dura.states import TERMINAL, OutcomeKind, State
+from dura.store.core.audit import Actor
+from dura.store.core.connection import Connection
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.discrepancies import NewDiscrepancy, note
+from dura.store.lifecycle.failure_reasons import steps_under
+from dura.store.lifecycle.lookup import readable
+from dura.store.lifecycle.transitions import require_held
+from dura.store.lifecycle.waking import IS_STEP_WAIT
+from dura.store.operations import cancelling
+from dura.store.operations.repairs import families
+from dura.store.operations.repairs.rewinding import Outcome, Past
+from dura.store.operations.steps.checkpoints import Holder
+
+_MOST_DESCENDANTS: Final = 1_000
+"""How many descendants of one child are searched for work that stays done."""
+
+_RESULTS: Final = (OutcomeKind.RESULT, OutcomeKind.GROUP_RESULT)
+
+_COLUMNS: Final = "t.task_id, t.state, t.parent_id, t.parent_step, t.idempotency_key"
+
+_CHILDREN: Final = f"""
+    SELECT {_COLUMNS} FROM tasks t INDEXED BY tasks_children
+    WHERE t.parent_id = :task AND t.ending IS NULL AND t.spawned_by_undo IS NULL
+    UNION ALL SELECT {_COLUMNS} FROM json_each(:spawned) pick CROSS JOIN tasks t ON t.task_id = pick.value
+    WHERE COALESCE(t.parent_id, '') != :task AND t.ending IS NULL
+"""  # noqa: S608 - a constant
+"""The second part finds the tasks that a key has returned, and that somebody else has spawned first."""
+
+
+class Child(NamedTuple):
+    """A task that is unfinished, or has completed without its parent going on from there."""
+
+    task_id: str
+    is_completed: bool
+    is_awaited: bool
+    is_shared: bool
+    """Whether other tasks may get it by its key, now or later."""
+
+    @property
+    def may_be_cancelled(self) -> bool:
+        """Whether `undo_cancels_children` applies to it."""
+        return self.is_awaited and not (self.is_completed or self.is_shared)
+
+
+def open_children(connection: Connection, task_id: str, run_id: str, *, has_decided: bool) -> list[Child]:
+    """Return the children that a task has not dealt with, the oldest first. Those of its undo steps are left out.
+
+    `has_decided` says that the function has failed on purpose, so it has seen its latest results.
+    """
+    outcomes = Past.read(connection, task_id, run_id, takes_context=True).outcomes
+    spawns = {each.spawned: each for each in outcomes if each.kind == OutcomeKind.SPAWN}
+    rows = connection.execute(_CHILDREN, {"task": task_id, "spawned": json.dumps(list(spawns))}).fetchall()
+    if not rows:
+        return []
+    groups = {
+        group_in(each.step, Stored(each.spawned, kind=OutcomeKind.GROUP))[0]: each.step
+        for each in outcomes
+        if each.kind == OutcomeKind.GROUP
+    }
+    # A wait is named after its spawn, or after the id from which its handle was made.
+    targets = {each.step: each.spawned or "" for each in outcomes if each.kind == OutcomeKind.SPAWN}
+    targets |= {name: name for name in (*groups.values(), *(row[0] for row in rows))}
+    waits = connection.execute(
+        f"SELECT step_name FROM waits WHERE task_id = ? AND {IS_STEP_WAIT}",  # noqa: S608 - a constant
+        (task_id,),
+    ).fetchall()
+    ends: dict[str, Outcome | None] = dict.fromkeys(groups.values())
+    for step, end in (*((step, None) for (step,) in waits), *((each.step, each) for each in outcomes)):
+        if (name := awaited_spawn(step, targets)) is not None:
+            ends[targets[name]] = end
+    # A result is stored when it arrives. The function has not got it if `gather` still misses another child,
+    # or if the function has not gone on since.
+    results = {target: end.row for target, end in ends.items() if end is not None and end.kind in _RESULTS}
+    bounds = [spawns[each].row for each in ends if each in spawns and each not in results]
+    if not (has_decided or waits):
+        bounds.append(max((each.row for each in outcomes if each.kind not in _RESULTS), default=0))
+    bound = min(bounds, default=inf)
+    received = {target for target, row in results.items() if row < bound}
+    found = []
+    for child, state, parent_id, step, key in sorted(rows):
+        is_own = parent_id == task_id
+        target = groups.get(step, child) if is_own else child
+        is_completed, is_awaited = state == State.COMPLETED, target in ends
+        if state not in TERMINAL or (is_completed and target not in received):
+            is_shared = not is_own or (key is not None and task_id not in key)
+            found.append(Child(child, is_completed, is_awaited, is_shared))
+    return found
+
+
+def cancel(tx: Transaction, holder: Holder, children: Sequence[str]) -> list[str]:
+    """Cancel children of the held task. Returns those whose work may stay done, and records that with `note_not_undone`."""
+    parent_id = require_held(tx, holder.run_id, holder.token).task_id
+    by = Actor(actor="dura", reason=f"its parent {parent_id} has failed, and undoes its steps")
+    tx.lock_tasks(children)
+    present = [child for child in children if families.member(tx.connection, child)]
+    late = [child for child in present if _leaves_work(tx.connection, child)]
+    for child in present:
+        cancelling.cancel(tx, child, cancelling.Seen(), by)
+    if late:
+        note_not_undone(tx, holder, late[0])
+    return late
+
+
+def cancelled_too_late(connection: Connection, task_id: str) -> list[str]:
+    """Return the children that were cancelled, and whose work may stay done."""
+    children = families.children(connection, task_id, "cancellation IS NOT NULL")
+    return [each.task_id for each in children if _leaves_work(connection, each.task_id)]
+
+
+def _leaves_work(connection: Connection, task_id: str) -> bool:
+    """Whether a task or a descendant is running, has completed, or has finished steps and no undo step."""
+    rows = connection.execute(
+        """
+        WITH RECURSIVE family (task_id, state, owed) AS (
+            SELECT task_id, state, owed FROM tasks WHERE task_id = :task
+            UNION ALL SELECT t.task_id, t.state, t.owed FROM family JOIN tasks t ON t.parent_id = family.task_id
+        )
+        SELECT state, owed, (SELECT 1 FROM checkpoints c WHERE c.task_id = family.task_id AND c.kind IS NULL LIMIT 1)
+        FROM family LIMIT :most
+        """,
+        {"task": task_id, "most": _MOST_DESCENDANTS},
+    ).fetchall()
+    return len(rows) == _MOST_DESCENDANTS or any(
+        state in (State.RUNNING, State.COMPLETED) or (has_steps and not steps_under(readable(owed), "steps"))
+        for state, owed, has_steps in rows
+    )
+
+
+def note_not_undone(tx: Transaction, holder: Holder, child_id: str) -> bool:
+    """Record that the held task's undo steps leave the work of a child. Returns whether this is its first such record."""
+    task_id = require_held(tx, holder.run_id, holder.token).task_id
+    return note(tx, task_id, NewDiscrepancy(DiscrepancyKind.CHILD_NOT_UNDONE, child_id=child_id))

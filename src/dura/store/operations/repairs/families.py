@@ -1,0 +1,193 @@
+"""Which children a requeue brings back with their parent.
+
+These are the children that the parent's cancellation has taken, and those whose ends would fail the parent again: a requeued task reads
+again how its children have ended, unless it has handled that and gone on. A child that was cancelled on purpose comes back only if its end
+has failed the parent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import Any, Final, NamedTuple
+
+from dura.records.outcomes import Ending, Stored, group_in, of_spawn
+from dura.reserved import ENDED, awaited_spawn
+from dura.states import OutcomeKind, State
+from dura.store.core.connection import Connection
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.failure_reasons import Origin, fatal_in
+from dura.store.lifecycle.lookup import group_members
+from dura.store.operations.repairs.rewinding import Outcome, Past
+
+FAILED_ENDS: Final = (OutcomeKind.FAILED_RESULT, OutcomeKind.FAILED_GROUP)
+
+_ENDS: Final = (OutcomeKind.RESULT, OutcomeKind.GROUP_RESULT, *FAILED_ENDS)
+
+_CAUSED_BY_CHILDREN: Final = (Origin.OTHER_TASK, Origin.DEADLINE)
+
+_SPAWNS: Final = (OutcomeKind.SPAWN, OutcomeKind.GROUP)
+
+_MEMBERS: Final = """
+    SELECT task_id, last_attempt_run, task_name, state, undoes, parent_step, cancellation, spawned_by_undo, restarts, ending, owed
+    FROM tasks
+"""
+
+
+class Member(NamedTuple):
+    """A task of a family, as it was read."""
+
+    task_id: str
+    run_id: str
+    name: str
+    state: str
+    undoes: int
+    parent_step: str | None
+    cancellation: str | None
+    spawned_by_undo: int | None
+    restarts: int
+    ending: Ending | None
+    """How it ends, or has ended, if it has begun to undo its steps."""
+    owed: str | None
+
+    @classmethod
+    def of(cls, row: Sequence[Any]) -> Member:
+        """The task in a row of `_MEMBERS`."""
+        member = cls(*row)
+        if member.ending is None:
+            return member
+        # A task whose `ending` is damaged counts as one that has steps left to undo.
+        return member._replace(ending=Ending.if_readable(row[-2]) or Ending(is_cancelled=False, reason={}))
+
+    @property
+    def is_undone(self) -> bool:
+        """Whether all its undo steps have run."""
+        return self.ending is not None and self.ending.is_undone
+
+    @property
+    def successor(self) -> str | None:
+        """The task that a requeue has spawned in its place."""
+        return None if self.ending is None else self.ending.replaced_by
+
+    @property
+    def can_be_requeued(self) -> bool:
+        """Whether it has failed or was cancelled, and no other task has taken its place."""
+        return self.state in (State.FAILED, State.CANCELLED) and not self.successor
+
+
+def member(connection: Connection, task_id: str) -> Member | None:
+    """The task; None if it does not exist."""
+    row = connection.execute(f"{_MEMBERS} WHERE task_id = ?", (task_id,)).fetchone()
+    return None if row is None else Member.of(row)
+
+
+def children(connection: Connection, parent_id: str, condition: str) -> list[Member]:
+    """The children of a task that meet a condition (SQL), the oldest first."""
+    rows = connection.execute(
+        f"{_MEMBERS} INDEXED BY tasks_children WHERE parent_id = ? AND ({condition})", (parent_id,)
+    )
+    return [Member.of(row) for row in sorted(rows.fetchall())]
+
+
+def needed_children(
+    connection: Connection, parent: Member, past: Past, dropped: Sequence[Outcome], *, any_error: bool
+) -> list[Member]:
+    """The children whose ends the parent would read after a requeue, except for those that have completed or were dropped on purpose.
+
+    Args:
+        connection: The store.
+        parent: A task that resumes.
+        past: What it has stored.
+        dropped: The outcomes that its requeue deletes.
+        any_error: Also if it has failed with an error of its own. It may have handled its children's failures then.
+    """
+    passed_on = fatal_in(past.reason).intersection(each.step for each in dropped if each.kind in FAILED_ENDS)
+    if not (any_error or passed_on or past.origin in _CAUSED_BY_CHILDREN or parent.state == State.CANCELLED):
+        return []
+    gone, unhandled = set(dropped), past.unhandled() | passed_on
+    has_failed = parent.state == State.FAILED
+    fatal_ends = (each for each in dropped if any_error or (has_failed and each.step in unhandled))
+    fatal = _awaited(fatal_ends, past.outcomes)
+    found = []
+    for spawn in _unread_spawns([each for each in past.outcomes if each not in gone]):
+        for task_id in _spawned(connection, parent.task_id, spawn):
+            child = _latest(connection, task_id)
+            if child is not None and child.state != State.COMPLETED:
+                was_dropped = child.cancellation not in (None, parent.cancellation)
+                if not was_dropped or spawn.step in fatal:
+                    found.append(child)
+    return found
+
+
+def taken_children(
+    connection: Connection,
+    parent: Member,
+    candidates: Iterable[Member],
+    past: Past,
+    dropped: Sequence[Outcome],
+) -> list[Member]:
+    """Those of its children that were cancelled with a parent, unless this requeue or an earlier one lets it forget their spawns."""
+    if parent.cancellation is None:
+        return []
+    gone = set(dropped)
+    # The children of a transaction and of a group are known by their step.
+    steps = {_group(each) if each.kind == OutcomeKind.GROUP else each.step: each for each in past.outcomes}
+
+    def is_wanted(child: Member) -> bool:
+        if (spawn := steps.get(child.parent_step or "")) in gone:
+            return False
+        if parent.restarts:  # It has forgotten the spawns of its earlier rounds, and will not repeat them.
+            return True
+        if spawn is None or spawn.kind not in (OutcomeKind.SPAWN, OutcomeKind.STEP_SPAWN):
+            return spawn is not None
+        return spawn.spawned == child.task_id or _latest(connection, spawn.spawned or "") == child
+
+    return [each for each in candidates if each.cancellation == parent.cancellation and is_wanted(each)]
+
+
+def follow_replacements(tx: Transaction, task_id: str, kept: Sequence[Outcome]) -> None:
+    """Let the spawns of a requeued task name the tasks that have replaced its undone children. Groups find them by themselves."""
+    for spawn in _unread_spawns(kept):
+        child = _latest(tx.connection, spawn.spawned or "") if spawn.kind == OutcomeKind.SPAWN else None
+        if child is not None and child.task_id != spawn.spawned:
+            tx.execute(
+                "UPDATE checkpoints SET state = ?, child_id = ? WHERE task_id = ? AND checkpoint_name = ?",
+                (of_spawn(child.task_id, in_step=False).value, child.task_id, task_id, spawn.step),
+            )
+            # A task that asks before its undo steps has kept its waits.
+            tx.execute(
+                "DELETE FROM waits WHERE task_id = ? AND event_name = ?", (task_id, f"{ENDED}{spawn.spawned}")
+            )
+
+
+def _latest(connection: Connection, task_id: str) -> Member | None:
+    """The task, or the one that has taken its place."""
+    found, passed = member(connection, task_id), {task_id}
+    while found is not None and (successor := found.successor) and successor not in passed:
+        passed.add(successor)
+        found = member(connection, successor)
+    return found
+
+
+def _spawned(connection: Connection, parent_id: str, spawn: Outcome) -> Collection[str]:
+    """The ids of a spawn's tasks. Those of a group that have completed are left out."""
+    if spawn.kind == OutcomeKind.SPAWN:
+        return [spawn.spawned or ""]
+    members = group_members(connection, parent_id, _group(spawn))
+    return [task_id for task_id, state in members.items() if state != State.COMPLETED]
+
+
+def _group(outcome: Outcome) -> str:
+    """The `parent_step` of a group's tasks."""
+    return group_in(outcome.step, Stored(outcome.spawned, kind=OutcomeKind.GROUP))[0]
+
+
+def _unread_spawns(outcomes: Sequence[Outcome]) -> list[Outcome]:
+    """The spawns and groups whose tasks' ends are not among these outcomes."""
+    read = _awaited(outcomes, outcomes)
+    return [each for each in outcomes if each.kind in _SPAWNS and each.step not in read]
+
+
+def _awaited(ends: Iterable[Outcome], outcomes: Iterable[Outcome]) -> set[str | None]:
+    """Return the spawn steps in `outcomes` for which `ends` records how the spawned tasks ended."""
+    spawns = {each.step for each in outcomes if each.kind in _SPAWNS}
+    return {awaited_spawn(each.step, spawns) for each in ends if each.kind in _ENDS}

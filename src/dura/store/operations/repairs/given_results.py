@@ -1,0 +1,393 @@
+"""Results that operators give to steps by hand.
+
+The store knows a step only once it has failed, waits, or is slow, so only such a step can be given a result: any other name might be a
+typing error, and its result would never be used. A running task is refused, because its run has read the history already.
+
+An event is emitted once, so a payload that the waiting code refuses can be replaced too, for that task alone.
+
+A task that asks before it undoes its steps is treated like a failed one. The result takes the place of an answer.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Any, Final
+
+from dura.errors import InvalidValue
+from dura.forms.payloads import payload_objection
+from dura.forms.results import fit_result
+from dura.records import TaskRef
+from dura.records.open_calls import Source
+from dura.records.outcomes import Stored
+from dura.reserved import WaitKind, wait_target
+from dura.states import OutcomeKind, SleepCause, State
+from dura.store.core.audit import Actor, record
+from dura.store.core.connection import Connection
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.failure_reasons import is_final, step_in
+from dura.store.lifecycle.lookup import readable
+from dura.store.lifecycle.outcomes import forget, write
+from dura.store.lifecycle.undo_question import FAIL
+from dura.store.lifecycle.waking import make_pending
+from dura.store.operations.cancelling import Seen, Task, find_task
+from dura.store.operations.registry.pools import heartbeat_ended
+from dura.store.operations.repairs import undo_answer
+from dura.store.operations.repairs.operators import requeue, shortened
+from dura.store.operations.repairs.rewinding import Past, Rewind
+from dura.store.operations.repairs.undo_answer import Asking
+from dura.store.operations.steps import streams
+from dura.store.operations.steps.asked import doubted_call
+from dura.store.operations.steps.open_calls import read_open_calls
+from dura.store.operations.waits.payloads import UnfitPayload, unfit_payload
+from dura.stored_json.codec import decode, encode
+
+_MOST_NAMED: Final = 20
+
+_PASSING: Final = (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
+"""Outcomes that do not show that the function has gone on."""
+
+_INSTEAD: Final = {
+    WaitKind.EVENT: "waits for an event: emit it with `dura emit`",
+    WaitKind.MESSAGE: "waits for a message: send one with `dura send`",
+    WaitKind.ANSWER: "waits for an answer: give it with `dura answer`",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class _Outcome:
+    """A row of `checkpoints`."""
+
+    row: int
+    name: str
+    was: str | None
+    kind: str | None
+    given_by: str | None
+    at: str
+
+
+@dataclass(slots=True)
+class _Step:
+    """What the store knows of a step's function."""
+
+    name: str
+    first_name: str
+    """The name of its attempts, which differs if it has `was=`."""
+    form: str | None = None
+    begun_at: str | None = None
+    """When its latest call began, if it has `once=True`."""
+    worker: str | None = None
+    """The worker on which a call may go on that nobody waits for."""
+    wait: str | None = None
+    """The event that it waits for."""
+    in_doubt: bool = False
+    """Whether that wait is the question about its call."""
+    outcome: _Outcome | None = None
+    has_function: bool = True
+    """False for a wait, and for a step of which only the outcome is known."""
+    unfit: UnfitPayload | None = None
+    """Set if its outcome is a payload that the code refuses, and has never used."""
+
+
+def stray_workers(connection: Connection, task_id: str, now: str) -> dict[str, bool]:
+    """The workers that may execute a step of the task without a claim, and whether the heartbeat of their pool has ended."""
+    rows = connection.execute(
+        "SELECT abandoned_by FROM step_attempts WHERE task_id = ? AND abandoned > 0", (task_id,)
+    )
+    workers = {worker for (worker,) in rows}
+    workers.update(_interrupted(connection, task_id, undo_answer.find(connection, task_id)).values())
+    return dict.fromkeys(filter(None, workers), False) | heartbeat_ended(connection, workers, now)
+
+
+def set_result(
+    tx: Transaction, task_id: str, name: str, value: Any, seen: Seen, by: Actor, gone: Collection[str]
+) -> TaskRef:
+    """Store a JSON value as the result of a step, and let the task resume. `gone`: the stray workers whose processes have ended."""
+    task, action = find_task(tx, task_id), f"set the result of step {name!r} of"
+    task.check(seen, action)
+    asking = undo_answer.find(tx.connection, task_id)
+    if why := _task_objection(task, asking):
+        raise task.refused(action, why)
+    steps = _steps(tx, task, asking)
+    if (step := next((each for each in steps if name in (each.name, each.first_name)), None)) is None:
+        raise task.refused(action, _unknown(tx, task, steps, asking))
+    if why := _objection(tx, task, step, steps, asking):
+        raise task.refused(action, why)
+    if step.worker is not None and step.worker not in gone:
+        why = f"a call of this step may still execute on worker {step.worker}. Wait until it has returned, or stop that worker."
+        raise task.refused(action, why)
+    text = encode(_fitted(step, value, is_strict=not _is_unfit(tx, task)), f"the result of step {name!r}")
+    before: str = task.state
+    if step.outcome is not None and (step.outcome.given_by is not None or step.unfit is not None):
+        (old,) = tx.execute("SELECT state FROM checkpoints WHERE rowid = ?", (step.outcome.row,)).fetchone()
+        before = _audited(step, old)
+    ref = _resume(tx, task, step, asking)
+    _store(tx, ref, step, text, by)
+    after = _audited(step, text)
+    record(tx, by, "set-result", task_id, run_id=ref.run_id, before=before, after=after, on_task=True)
+    return ref
+
+
+def _task_objection(task: Task, asking: Asking | None) -> str | None:
+    if task.ending is not None:
+        return "it has begun to undo its steps, and never goes on after that. Once it has ended, `dura requeue` says what it can still do."
+    if task.state == State.RUNNING:
+        return (
+            "it is running. Try again when it sleeps or has failed. If its worker hangs or has died, "
+            "stop that worker, pause the queue and release the task first."
+        )
+    if task.state == State.CANCELLED:
+        return "it is cancelled. To resume it with this result, pause its queue and requeue it first."
+    if asking is not None and asking.answer == FAIL:
+        return (
+            f'its question has the answer "{FAIL}", so it is about to undo its steps. '
+            "Once it has ended, `dura requeue` says what it can still do."
+        )
+    return "it is completed." if task.state == State.COMPLETED else None
+
+
+# --- the steps of a task ----------------------------------------------------------------------------------------------
+
+
+def _steps(tx: Transaction, task: Task, asking: Asking | None) -> list[_Step]:
+    """All steps of a task that the store knows."""
+    ids = (task.run.task_id,)
+    # The sources that are left out here do not tell whether a call is a step. `_interrupted` adds the slow
+    # steps.
+    sources = (Source.FAILED_CALLS, Source.WAITS)
+    calls = read_open_calls(tx.connection, task.run.task_id, task.run.run_id, {}, sources)
+    steps = {name: _Step(name, name) for name in calls.names(Source.FAILED_CALLS)}
+    for name, form, mark, worker in tx.execute(
+        "SELECT step_name, result_form, begun_at, CASE WHEN abandoned > 0 THEN COALESCE(abandoned_by, '?') END "
+        "FROM step_attempts WHERE task_id = ? AND step_name != ''",
+        ids,
+    ).fetchall():
+        steps[name] = _Step(name, name, form, mark, worker)
+    outcomes = tx.execute(
+        "SELECT rowid, checkpoint_name, was, kind, given_by, updated_at FROM checkpoints WHERE task_id = ?",
+        ids,
+    )
+    for outcome in (_Outcome(*row) for row in sorted(outcomes.fetchall())):
+        first_name = outcome.was or outcome.name
+        step = steps.pop(first_name, None) or _Step(
+            first_name, first_name, has_function=outcome.kind == OutcomeKind.FAILURE
+        )
+        step.name, step.outcome, steps[outcome.name] = outcome.name, outcome, step
+    # Of a step with `was=`, the failed run has the new name, and its failed call the former one.
+    for run_id, reason in tx.execute(
+        "SELECT run_id, failure_reason FROM runs WHERE task_id = ? AND attempt >= ? AND failure_reason IS NOT NULL",
+        (*ids, task.run.attempt - 1),
+    ).fetchall():
+        _rename(steps, step_in(decode(reason)), calls.failed_in.get(run_id, ()))
+    for name, worker in _interrupted(tx.connection, *ids, asking).items():
+        if not any(name in (each.name, each.first_name) and each.outcome for each in steps.values()):
+            step = steps.setdefault(name, _Step(name, name))
+            step.worker = step.worker or worker
+    for name, wait in calls.waits.items():
+        steps.setdefault(name, _Step(name, name)).wait = wait.event
+    for name, wait in calls.waits.items():
+        if begun_at := doubted_call(wait.question):
+            _join_doubt(steps, name, begun_at, is_parked=task.sleep_cause == SleepCause.EVENT)
+    if (unfit := unfit_payload(tx.connection, task.run.run_id)) is not None and unfit.step in steps:
+        steps[unfit.step].unfit = unfit
+    (declared,) = tx.execute("SELECT steps FROM tasks WHERE task_id = ?", ids).fetchone()
+    unfinished = (name for name in readable(declared) or () if name not in steps or not steps[name].outcome)
+    if (task.state == State.FAILED or task.run.attempt > 1) and (name := next(unfinished, None)) is not None:
+        steps.setdefault(name, _Step(name, name))  # A handler of the engine records no failed calls.
+    return list(steps.values())
+
+
+def _rename(steps: dict[str, _Step], name: str | None, former: Collection[str]) -> None:
+    """Give a step its new name, if only one of these can be its former name."""
+    found = [each for each in former if each in steps and steps[each].outcome is None]
+    if name is not None and name not in steps and len(found) == 1:
+        steps[name] = steps.pop(found[0])
+        steps[name].name = name
+
+
+def _join_doubt(steps: dict[str, _Step], name: str, begun_at: str, *, is_parked: bool) -> None:
+    """Note that a step is in doubt. If it has `was=`, the same call is also recorded under its former name.
+
+    Another step may have begun in the same transaction, but that one has a question of its own once the run is parked.
+    """
+    same = [
+        key for key, each in steps.items() if each.begun_at == begun_at and not (each.wait or each.outcome)
+    ]
+    step = steps[name]
+    step.in_doubt = True
+    for other in (steps[key] for key in same):
+        step.form, step.worker = step.form or other.form, step.worker or other.worker
+    is_only = not any(each.begun_at == begun_at and each.wait for each in steps.values() if each is not step)
+    if is_parked and is_only and len(same) == 1:
+        step.first_name = steps.pop(same[0]).first_name
+
+
+def _interrupted(connection: Connection, task_id: str, asking: Asking | None) -> dict[str, str | None]:
+    """The steps that were executing when the task was taken from its worker, as far as they are known, with that worker."""
+    row = connection.execute(
+        "SELECT r.lost, r.activity, r.claim_token FROM tasks t JOIN runs r ON r.run_id = COALESCE(?, t.last_attempt_run) "
+        "WHERE t.task_id = ? AND r.lost IS NOT NULL",
+        (asking and asking.failed_run, task_id),
+    ).fetchone()
+    if row is None:
+        return {}
+    lost, activity = readable(row[0]), readable(row[1]) or {}
+    if lost is None:
+        return {}
+    # After a later claim, the step has been called again.
+    worker = lost.get("worker") if activity.get("claim") == row[2] else None
+    slow = {
+        each["name"]: worker
+        for each in activity.get("steps", ())
+        if each["name"] and each["since"] <= lost["at"]
+    }
+    marked = connection.execute(
+        "SELECT step_name FROM step_attempts WHERE task_id = ? AND begun_at <= ? AND reason IS NULL",
+        (task_id, lost["at"]),
+    )
+    return slow | {name: lost.get("worker") for (name,) in marked}
+
+
+def _unknown(tx: Transaction, task: Task, steps: list[_Step], asking: Asking | None) -> str:
+    names = [repr(each.name) for each in steps if _objection(tx, task, each, steps, asking) is None]
+    finished = [repr(each.name) for each in steps if each.outcome and not (each.outcome.kind or each.unfit)]
+    text = "it has no such step, or has not begun it. "
+    text += (
+        f"These can be given a result: {_listed(names)}."
+        if names
+        else "None of its steps can be given a result now."
+    )
+    return text + (f" Finished: {_listed(finished)}." if finished else "")
+
+
+def _listed(names: list[str]) -> str:
+    return ", ".join(names[:_MOST_NAMED]) + ", …" * (len(names) > _MOST_NAMED)
+
+
+# --- whether a step can be given a result -----------------------------------------------------------------------------
+
+
+def _objection(
+    tx: Transaction, task: Task, step: _Step, steps: list[_Step], asking: Asking | None
+) -> str | None:
+    outcome = step.outcome
+    if step.wait is not None:
+        kind = wait_target(step.wait).kind
+        if kind in (WaitKind.POLL, WaitKind.RATE) or step.in_doubt:
+            return None
+        return f"this step {_INSTEAD.get(kind, 'sleeps, or waits for other tasks')}."
+    if outcome is None or step.unfit is not None:
+        return None
+    if outcome.given_by is not None:
+        is_used = _has_gone_on(tx, task, outcome, steps)
+        return f"it has gone on with the result that {outcome.given_by} has given." if is_used else None
+    if outcome.kind not in (OutcomeKind.FAILURE, OutcomeKind.TIMEOUT, OutcomeKind.CANCELLED):
+        return "this step has finished, and its result is never overwritten."
+    if outcome.row not in _repeated_by_requeue(tx, task, asking):
+        return "this step has ended without a result, and the function has gone on from there."
+    return None if step.has_function else "this step has only waited. Requeue the task to let it wait again."
+
+
+def _repeated_by_requeue(tx: Transaction, task: Task, asking: Asking | None) -> set[int]:
+    """The failures that have ended the task. They still count while the task waits for a worker with other results that were given."""
+    run = task.run
+    if asking is not None or task.state == State.FAILED:
+        failed_run = run.run_id if asking is None else asking.failed_run
+        past = Past.read(tx.connection, run.task_id, failed_run, takes_context=task.undoes)
+        return {each.row for each in past.last_failures()}
+    before = tx.execute(
+        "SELECT run_id FROM runs WHERE task_id = ? AND attempt = ?", (run.task_id, run.attempt - 1)
+    ).fetchone()
+    if task.claim_token or before is None:
+        return set()
+    past = Past.read(tx.connection, run.task_id, before[0], takes_context=task.undoes)
+    earlier = [each for each in past.outcomes if each.given_for != run.run_id]
+    if not is_final(past.reason) or len(earlier) == len(past.outcomes):
+        return set()
+    return {each.row for each in past._replace(outcomes=earlier).last_failures()}
+
+
+def _has_gone_on(tx: Transaction, task: Task, given: _Outcome, steps: list[_Step]) -> bool:
+    """Whether the task has recorded something that may build on a result which was given by hand."""
+    later = [each.outcome for each in steps if each.outcome and each.outcome.row > given.row]
+    if any(each.given_by is None and each.kind not in _PASSING for each in later):
+        return True
+    if _is_unfit(tx, task):
+        # Other branches of an async function may have been open before.
+        since = "SELECT 1 FROM dura_failed_calls WHERE task_id = ? AND ended_at > ?"
+        return tx.execute(since, (task.run.task_id, given.at)).fetchone() is not None
+    return any(each.given_by for each in later) or any(each.outcome is None for each in steps)
+
+
+def _is_unfit(tx: Transaction, task: Task) -> bool:
+    """Whether a worker has left the task to others because of a stored value, since the last result was given."""
+    if task.state != State.PENDING and task.sleep_cause != SleepCause.DEFERRED:
+        return False
+    return tx.execute("SELECT unfit FROM runs WHERE run_id = ?", (task.run.run_id,)).fetchone()[0] is not None
+
+
+def _fitted(step: _Step, value: Any, *, is_strict: bool) -> Any:
+    """The value as the step's type stores it. The form may be outdated if the code has just refused a value that fits it."""
+    if (
+        step.wait is not None
+        and wait_target(step.wait).kind is WaitKind.POLL
+        and (value is None or value is False)
+    ):
+        raise InvalidValue(f"step {step.name!r} polls until it has an answer, and null and false are none")
+    if step.unfit is not None and step.unfit.form and (why := payload_objection([step.unfit.form], value)):
+        raise InvalidValue(f"the value does not fit step {step.name!r}: {why}")
+    if step.form is None:
+        return value
+    try:
+        return fit_result(decode(step.form), value)
+    except InvalidValue as error:
+        if is_strict or step.outcome is None:
+            raise InvalidValue(f"the value does not fit step {step.name!r}: {error}") from None
+        return value
+
+
+# --- giving it --------------------------------------------------------------------------------------------------------
+
+
+def _resume(tx: Transaction, task: Task, step: _Step, asking: Asking | None) -> TaskRef:
+    run = task.run
+    if task.state == State.FAILED:
+        return requeue(tx, run.task_id, Seen(), Actor(), Rewind(given_step=step.name))
+    if asking is not None:
+        # If a person has answered `again` already, the other failed steps are tried again too.
+        rewind = Rewind(given_step=step.name) if asking.answer is None else Rewind()
+        undo_answer.resume(tx, run.task_id, asking, rewind)
+    if step.outcome is not None and step.outcome.kind == OutcomeKind.FAILURE:
+        forget(tx, run.task_id, step.name)
+    tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (run.task_id, step.name))
+    tx.execute("UPDATE runs SET unfit = NULL WHERE run_id = ?", (run.run_id,))
+    if task.state == State.SLEEPING:
+        make_pending(tx, run, State.SLEEPING, available_at=tx.now)
+    return TaskRef(task_id=run.task_id, run_id=run.run_id, attempt=run.attempt, created=False)
+
+
+def _store(tx: Transaction, ref: TaskRef, step: _Step, text: str, by: Actor) -> None:
+    """A corrected result keeps its place in the order of the outcomes."""
+    was = None if step.first_name == step.name else step.first_name
+    streams.withdraw(tx, ref.task_id, step.first_name)
+    write(tx, ref.task_id, step.name, Stored(text), ref.run_id, was)
+    tx.execute(
+        "UPDATE checkpoints SET state = ?, given_by = ?, updated_at = ? WHERE task_id = ? AND checkpoint_name = ?",
+        (text, by.actor or "a program", tx.now, ref.task_id, step.name),
+    )
+    # The form stays for a correction.
+    tx.execute(
+        "DELETE FROM step_attempts WHERE task_id = ? AND step_name IN (?, ?)",
+        (ref.task_id, step.first_name, step.name),
+    )
+    if step.form is not None:
+        tx.execute(
+            "INSERT INTO step_attempts (task_id, step_name, result_form) VALUES (?, ?, ?)",
+            (ref.task_id, step.first_name, step.form),
+        )
+
+
+def _audited(step: _Step, text: str) -> str:
+    """A result under the name of its step, by which a `Redaction` knows whether it is secret."""
+    return f"{{{json.dumps(step.name, ensure_ascii=False)}: {shortened(text, 500)}}}"

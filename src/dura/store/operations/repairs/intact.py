@@ -1,0 +1,83 @@
+"""Tracks whether a task has called any of its undo steps. If it has not, it can still resume instead.
+
+`Ending.is_intact` is true at first. The run that undoes the task's steps sets it to false, and commits that
+before it calls the first undo step. So neither a crash nor a stop can hide a call.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from dura.records.open_calls import Source
+from dura.records.outcomes import Ending
+from dura.states import State
+from dura.store.core.connection import Connection
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.failure_reasons import steps_under
+from dura.store.lifecycle.lookup import readable
+from dura.store.lifecycle.transitions import change_ending
+from dura.store.operations.repairs.rewinding import Past
+from dura.store.operations.steps.open_calls import TRIES, read_open_calls
+
+
+def note_undo_begins(tx: Transaction, task_id: str) -> None:
+    """Record that an undo step of a task may be called from now on. The caller holds the task's run."""
+    change_ending(tx, task_id, is_intact=False)
+
+
+def objection_to_resuming(connection: Connection, task_id: str, *, goes_back: bool = False) -> str | None:
+    """Return why a task cannot resume in place of undoing its steps; None if it can, or has nothing to undo.
+
+    Args:
+        connection: The store.
+        task_id: The task.
+        goes_back: Whether it is to begin again from an earlier step, or from scratch.
+    """
+    row = connection.execute(
+        "SELECT ending, owed, state, cancellation, last_attempt_run FROM tasks WHERE task_id = ?", (task_id,)
+    ).fetchone()
+    if row is None or row[0] is None:
+        return None
+    text, owed, state, cancellation, run_id = row
+    ending = Ending.if_readable(text) or Ending(is_cancelled=False, reason={})
+    objection = objection_to_skipping_undo(
+        ending,
+        was_cancelled=state == State.CANCELLED or cancellation is not None,
+        has_called=lambda: _has_called(connection, task_id, run_id, steps_under(readable(owed), "steps")),
+    )
+    if objection is None and goes_back:
+        return "it would repeat steps that were not undone. Without undoing them, it can only resume with all its finished steps"
+    return objection
+
+
+def objection_to_skipping_undo(
+    ending: Ending, *, was_cancelled: bool, has_called: Callable[[], bool]
+) -> str | None:
+    """Apply the rule of `objection_to_resuming` to a task that the caller has read.
+
+    `has_called` tells whether the task's history shows a call of an undo step. It is asked last, since it may be slow.
+    """
+    if ending.unknown:
+        return f"{ending.unknown}. Use that release"
+    instead = "A plain requeue lets it undo its steps"
+    if ending.is_undone:
+        return "its steps were undone. A plain requeue begins it from scratch"
+    # A task that is cancelled while it undoes its steps keeps the `ending` of its failure.
+    if ending.is_cancelled or was_cancelled:
+        return f"it was cancelled, so it does not resume. {instead}"
+    if not ending.is_intact or has_called():
+        return f"one of its undo steps may have been called. {instead}"
+    return None
+
+
+def _has_called(connection: Connection, task_id: str, run_id: str, undo_steps: Sequence[str]) -> bool:
+    """Whether the store shows a call of one of these undo steps.
+
+    `Ending.is_intact` only knows of calls after the task's failure. The step of an `on_exit` block can have run
+    before that failure, so this looks at the steps themselves.
+    """
+    outcomes = Past.read(connection, task_id, run_id, takes_context=True).by_step()
+    # The remaining sources are left out, since they also list calls that were reached but never executed.
+    sources = (*TRIES, Source.ACTIVITY)
+    calls = read_open_calls(connection, task_id, run_id, outcomes, sources)
+    return any(step in outcomes or calls.includes(step, *sources) for step in undo_steps)

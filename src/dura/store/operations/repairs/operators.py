@@ -1,0 +1,409 @@
+"""What operators do to tasks and state. Each action writes its audit entry in the same transaction.
+
+A call can say what its operator saw. It is refused if that has changed since, so that an action on a screen applies to what the
+screen showed, or to nothing.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Final
+
+from dura.clock import add_seconds, moment_or_never
+from dura.errors import ActionRefused, TaskNotFound
+from dura.records import SentMessage, TaskRef
+from dura.records.outcomes import Ending, Entry
+from dura.reserved import StateNamespace, WaitKind, wait_target
+from dura.states import WAKEABLE, OutcomeKind, SleepCause, State
+from dura.store.core.audit import Actor, record
+from dura.store.core.counts import count_failure, uncount_failure
+from dura.store.core.state import delete, lock_key, put
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import kept_times, limits, mailbox
+from dura.store.lifecycle.discrepancies import forget_unread
+from dura.store.lifecycle.lookup import task_info
+from dura.store.lifecycle.outcomes import write
+from dura.store.lifecycle.spawn import spawn
+from dura.store.lifecycle.transitions import add_attempt, change_ending, require_held
+from dura.store.lifecycle.waking import make_pending
+from dura.store.operations.cancelling import Seen, Task, find_task, other_claim, stop_cancelling
+from dura.store.operations.claims.due import count_reclaim
+from dura.store.operations.repairs import requeued_place
+from dura.store.operations.repairs.families import follow_replacements
+from dura.store.operations.repairs.intact import objection_to_resuming
+from dura.store.operations.repairs.rewinding import Past, Rewind
+from dura.store.operations.repairs.spawning import replacement_for
+from dura.store.operations.steps import attempts, doubts, failed_calls, streams
+from dura.store.operations.waits import messages, rates
+
+if TYPE_CHECKING:
+    from dura.records.plans import TaskPlan
+
+_MOST_WOKEN: Final = 1_000
+"""Idle workers that wake when a queue is resumed."""
+
+_INSTEAD_OF_WAKING: Final = {
+    WaitKind.MESSAGE: "waits for a message: send it one with `dura send`",
+    WaitKind.ANSWER: "waits for an answer: give it with `dura answer`",
+}
+
+
+def extend(tx: Transaction, run_id: str, token: int | None, seconds: float, seen: Seen, by: Actor) -> str:
+    """Let the run's lease end `seconds` from now, if that is later than it ends already. Returns when it ends."""
+    tx.lock_runs([run_id])
+    if seen.claim_token is not None:
+        _check_lease(tx, run_id, seen.claim_token)
+    run = require_held(tx, run_id, token)
+    (before,) = tx.execute("SELECT claim_expires_at FROM runs WHERE run_id = ?", (run_id,)).fetchone()
+    expires_at: str = max(before, add_seconds(tx.now, seconds))
+    if expires_at > before:
+        tx.execute("UPDATE runs SET claim_expires_at = ? WHERE run_id = ?", (expires_at, run_id))
+        record(
+            tx, by, "extend", run.task_id, run_id=run_id, before=State.RUNNING, after=expires_at, on_task=True
+        )
+    return expires_at
+
+
+def _check_lease(tx: Transaction, run_id: str, seen: int) -> None:
+    """Refuse if the run is not held by the claim that was seen. `require_held` reports a run that does not exist."""
+    row = tx.execute("SELECT state, claim_token FROM runs WHERE run_id = ?", (run_id,)).fetchone()
+    if row is None or row == (State.RUNNING, seen):
+        return
+    state, token = row
+    what = f"it {other_claim(token, seen)}" if token != seen else "its claim has ended"
+    raise ActionRefused(
+        f"cannot extend the lease of run {run_id}: {what}, and it is {state}. Look again.",
+        present=state,
+        superseded=token != seen,
+    )
+
+
+def requeue(tx: Transaction, task_id: str, seen: Seen, by: Actor, rewind: Rewind) -> TaskRef:
+    """Give a failed or cancelled task one more attempt, due now or after its delay. A task whose steps were undone is replaced by a new one."""
+    task = find_task(tx, task_id)
+    task.check(seen, "requeue")
+    if task.state not in (State.FAILED, State.CANCELLED):
+        why = f"it is {task.state}, and only failed or cancelled tasks can be requeued"
+        raise task.refused("requeue", why)
+    if task.ending is not None and not rewind.undoes:
+        if objection := objection_to_resuming(tx.connection, task_id, goes_back=rewind.goes_back):
+            raise task.refused("requeue", objection)
+        tx.execute("UPDATE tasks SET ending = NULL WHERE task_id = ?", (task_id,))
+    tx.lock_siblings(task_id)
+    ending = Ending.read(task.ending) if task.ending is not None and rewind.undoes else None
+    delay_end = kept_times.resume(tx, task_id, anew=rewind.goes_back) if ending is None else None
+    after: str = State.PENDING if delay_end is None else State.SLEEPING
+    if ending is None:
+        after += _rewind(tx, task, rewind)
+    elif rewind.from_step is not None:
+        why = "its steps were undone, so it can only begin from scratch. Leave out the step"
+        raise task.refused("requeue", why)
+    elif ending.is_undone:
+        return _replace(tx, task, ending, by, repeats_all=not rewind.keeps_steps)
+    else:
+        _resume_undoing(tx, task, ending)
+        after += ", to undo the rest of its steps"
+    tx.execute("DELETE FROM waits WHERE task_id = ?", (task_id,))
+    attempts.reset(tx, task_id)
+    attempt = task.run.attempt + 1
+    if task.deadline_at is not None:
+        # It may have passed, and would end the new attempt at once.
+        tx.execute("UPDATE tasks SET deadline_at = NULL WHERE task_id = ?", (task_id,))
+    if task.state == State.FAILED:
+        uncount_failure(tx, task.run.run_id)
+    run_id = add_attempt(tx, task.run, task.state, delay_end or tx.now, SleepCause.DELAY)
+    if task.state == State.FAILED:
+        count_failure(tx, task.run.run_id)
+    record(tx, by, "requeue", task_id, run_id=run_id, before=task.state, after=after, on_task=True)
+    return TaskRef(task_id=task_id, run_id=run_id, attempt=attempt, created=False)
+
+
+def requeue_members(tx: Transaction, members: Sequence[TaskPlan], by: Actor) -> list[str]:
+    """Requeue tasks of a family, except those that have moved on since they were read. Returns the ids of the others."""
+    tx.lock_tasks([member.task_id for member in members])
+    done: list[str] = []
+    for member in members:
+        part = (
+            by if by.bulk is None else replace(by, bulk=replace(by.bulk, changed=by.bulk.changed + len(done)))
+        )
+        with suppress(ActionRefused, TaskNotFound):  # Raised before anything is changed.
+            requeue(tx, member.task_id, Seen(run_id=member.run_id), part, Rewind())
+            done.append(member.task_id)
+    return done
+
+
+def _rewind(tx: Transaction, task: Task, rewind: Rewind) -> str:
+    """Delete the outcomes of the calls that a task is to make again. Returns how far it goes back, for the audit."""
+    past = Past.read(tx.connection, task.run.task_id, task.run.run_id, takes_context=task.undoes)
+    if task.ending is not None:
+        past = past.before_undoing(Ending.read(task.ending))
+    has_failed = task.state == State.FAILED and task.ending is None
+    return drop_outcomes(tx, past, rewind, has_failed=has_failed, resumes=task.ending is not None)
+
+
+def drop_outcomes(tx: Transaction, past: Past, rewind: Rewind, *, has_failed: bool, resumes: bool) -> str:
+    """Do the work of `_rewind` for a task whose `past` the caller has already read.
+
+    `has_failed` says whether the task has failed with nothing to undo. `resumes` says whether the task
+    continues instead of undoing its steps. Such a task keeps its undo steps for a later failure or
+    cancellation.
+    """
+    task_id = past.task_id
+    dropped = set(past.dropped(rewind))
+    requeued_place.note(tx, past, dropped, goes_back=rewind.goes_back, has_failed=has_failed, resumes=resumes)
+    tx.executemany(
+        "DELETE FROM checkpoints WHERE task_id = ? AND checkpoint_name = ?",
+        [(task_id, each.step) for each in dropped],
+    )
+    how = ""
+    if rewind.goes_back:
+        how = ", from scratch" if rewind.from_step is None else f", from step {rewind.from_step!r}"
+        failed_calls.rewind(tx, task_id)
+        mailbox.give_back_dropped(tx, task_id)
+        streams.withdraw_dropped(tx, task_id)
+    if not rewind.keeps_steps:
+        doubts.forget_earlier_calls(tx, task_id)
+    streams.withdraw_after_last_step(tx, task_id)
+    follow_replacements(tx, task_id, [each for each in past.outcomes if each not in dropped])
+    forget_unread(tx, task_id)
+    stop_cancelling(tx, task_id)
+    return how
+
+
+def _replace(tx: Transaction, task: Task, ending: Ending, by: Actor, *, repeats_all: bool) -> TaskRef:
+    """Spawn a task with the parameters and the key of one whose steps were undone.
+
+    It has an id of its own. Handlers give ids to other services as idempotency keys, and the old one stands for what was undone: a bank
+    would return the refunded charge instead of making a new one.
+
+    Unless it `repeats_all`, it asks before it repeats a finished step with `once` that no undo step can have taken back.
+    """
+    task_id = task.run.task_id
+    if other := ending.replaced_by:
+        raise task.refused("requeue", f"task {other} has taken its place. Requeue that one if it fails")
+    new = replacement_for(tx.connection, task_id)
+    tx.execute("UPDATE tasks SET idempotency_key = NULL WHERE task_id = ?", (task_id,))
+    [[ref]] = spawn(tx, [[new]])
+    mailbox.hand_over(tx, task_id, ref.task_id)
+    forget_unread(tx, task_id)
+    doubts.hand_over(tx, task_id, ref.task_id)
+    if not repeats_all:
+        doubts.hand_over_earlier_calls(tx, task_id, ref.task_id, with_finished=ending.only_exits)
+    tx.execute(
+        "UPDATE tasks SET (scheduled_for, first_params) = "
+        "(SELECT scheduled_for, first_params FROM tasks WHERE task_id = ?) WHERE task_id = ?",
+        (task_id, ref.task_id),
+    )
+    change_ending(tx, task_id, replaced_by=ref.task_id)
+    tx.execute("UPDATE tasks SET acknowledged_run = last_attempt_run WHERE task_id = ?", (task_id,))
+    after = f"task {ref.task_id}, from scratch, since the undo steps have run"
+    record(tx, by, "requeue", task_id, run_id=ref.run_id, before=task.state, after=after, on_task=True)
+    return ref
+
+
+def _resume_undoing(tx: Transaction, task: Task, ending: Ending) -> None:
+    """Allow the step that the failure has named as necessary for undoing, and delete the stored failures of undo steps.
+
+    Those of other steps stay, since the function needs them to get back to where it was.
+    """
+    task_id = task.run.task_id
+    tx.execute("DELETE FROM checkpoints WHERE task_id = ? AND kind = ?", (task_id, OutcomeKind.UNDO_FAILURE))
+    if (needed := _reason(tx, task).get("needs")) is not None:
+        change_ending(tx, task_id, may_run=[*ending.may_run, needed])
+
+
+def _reason(tx: Transaction, task: Task) -> dict[str, Any]:
+    reason = task_info(tx.connection, task.run.task_id).failure_reason
+    return reason if isinstance(reason, dict) else {}
+
+
+def note_late_return(
+    tx: Transaction, task_id: str, row: str, late: Entry, *, is_supervised: bool = False
+) -> None:
+    """Record that an abandoned step has returned, and requeue its task if it has failed only because it could not wait for that.
+
+    `row` is the step's name in `step_attempts`.
+    """
+    task = find_task(tx, task_id)
+    if not attempts.note_return(tx, task_id, row, is_supervised=is_supervised):
+        return
+    if late.outcome is not None:
+        write(tx, task_id, late.step, late.outcome, task.run.run_id, late.was)
+    others = tx.execute(
+        "SELECT 1 FROM step_attempts WHERE task_id = ? AND abandoned > 0", (task_id,)
+    ).fetchall()
+    if not others and "unknown" in _reason(tx, task):
+        requeue(tx, task_id, Seen(), Actor(), Rewind())
+
+
+def wake(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
+    """Make a delayed, backed-off or deferred task due now. One that waits for its turn under a rate asks again."""
+    task = find_task(tx, task_id)
+    task.check(seen, "wake")
+    if task.state != State.SLEEPING:
+        raise task.refused("wake", f"it is {task.state}, not sleeping")
+    kind = wait_target(task.wake_event or "").kind
+    if kind is WaitKind.RATE:
+        rates.end_turns(tx, task_id)
+    elif task.sleep_cause is not None and task.sleep_cause not in WAKEABLE:
+        waits = task.sleep_cause == SleepCause.EVENT
+        what = f"waits for event {task.wake_event!r}: emit it" if waits else "sleeps in a step"
+        if kind is WaitKind.LIMIT:
+            what = "waits until a task that shares its limit frees a slot"
+        elif waits and kind is not WaitKind.EVENT:
+            what = _INSTEAD_OF_WAKING.get(kind, "waits in a step: `dura why` tells for what")
+        raise task.refused("wake", f"it {what}. Only a delay, a backoff or a deferral can be cut short.")
+    run = task.run
+    attempts.make_due(tx, task_id)
+    kept_times.forget_delay(tx, task_id)
+    make_pending(tx, run, State.SLEEPING, available_at=tx.now)
+    record(
+        tx, by, "wake", task_id, run_id=run.run_id, before=State.SLEEPING, after=State.PENDING, on_task=True
+    )
+    return TaskRef(task_id=task_id, run_id=run.run_id, attempt=run.attempt, created=False)
+
+
+def send(tx: Transaction, new: messages.NewMessage, by: Actor) -> SentMessage:
+    """Send a message. The audit names it by its number, since it outlives the task, and a message may be private."""
+    if not messages.send(tx, new):
+        number, topic = tx.execute(
+            "SELECT number, topic FROM dura_messages WHERE task_id = ? AND key = ?", (new.task_id, new.key)
+        ).fetchone()
+        return SentMessage(task_id=new.task_id, number=number, topic=topic, first=False)
+    number = mailbox.last_number(tx.connection, new.task_id)
+    record(tx, by, "send", new.task_id, after=f"message {number} on topic {new.topic}", on_task=True)
+    return SentMessage(task_id=new.task_id, number=number, topic=new.topic, first=True)
+
+
+def release(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> TaskRef:
+    """End the lease of a running task now, so that another worker takes it over. Its present worker loses its claim."""
+    task = find_task(tx, task_id)
+    task.check(seen, "release")
+    if task.state != State.RUNNING:
+        raise task.refused("release", f"it is {task.state}, not running")
+    run = task.run
+    count_reclaim(tx, run)
+    make_pending(tx, run, State.RUNNING)
+    tx.invalidates_claims = True
+    record(
+        tx, by, "release", task_id, run_id=run.run_id, before=State.RUNNING, after=State.PENDING, on_task=True
+    )
+    return TaskRef(task_id=task_id, run_id=run.run_id, attempt=run.attempt, created=False)
+
+
+def acknowledge(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> bool:
+    """Note that an operator knows of the failure of the task's latest run. Returns False if that is noted already."""
+    task = find_task(tx, task_id)
+    task.check(seen, "acknowledge")
+    if task.state != State.FAILED:
+        raise task.refused("acknowledge", f"it is {task.state}, not failed")
+    run_id = task.run.run_id
+    changed = tx.changes(
+        "UPDATE tasks SET acknowledged_run = ? WHERE task_id = ? AND COALESCE(acknowledged_run, '') != ?",
+        (run_id, task_id, run_id),
+    )
+    if changed:
+        record(
+            tx,
+            by,
+            "acknowledge",
+            task_id,
+            run_id=run_id,
+            before=State.FAILED,
+            after="acknowledged",
+            on_task=True,
+        )
+    return bool(changed)
+
+
+def request_stack(tx: Transaction, task_id: str, seen: Seen, by: Actor) -> str:
+    """Ask the pool of a running task for its stack. Returns when."""
+    task = find_task(tx, task_id)
+    task.check(seen, "get the stack of")
+    if task.state != State.RUNNING:
+        raise task.refused("get the stack of", f"it is {task.state}, not running")
+    tx.execute("UPDATE runs SET stack_wanted_at = ? WHERE run_id = ?", (tx.now, task.run.run_id))
+    record(tx, by, "stack", task_id, run_id=task.run.run_id, after="asked where it is", on_task=True)
+    return tx.now
+
+
+def pause(tx: Transaction, queue: str, by: Actor) -> bool:
+    """Pause a queue, so that no worker claims its runs. Returns False if it is paused already."""
+    paused = {"at": tx.now, "by": by.actor, "reason": by.reason}
+    changed = tx.changes(
+        "INSERT INTO state (namespace, key, value, updated_at) VALUES (?, ?, ?, ?) ON CONFLICT (namespace, key) DO NOTHING",
+        (StateNamespace.PAUSED, queue, json.dumps(paused), tx.now),
+    )
+    if changed:
+        record(tx, by, "pause", queue, before="claimed by workers", after="paused")
+        limits.yield_slots(tx, queue)
+    return bool(changed)
+
+
+def resume(tx: Transaction, queue: str, by: Actor) -> bool:
+    """Resume a paused queue. Returns False if it is not paused."""
+    if not tx.changes("DELETE FROM state WHERE namespace = ? AND key = ?", (StateNamespace.PAUSED, queue)):
+        return False
+    pending = "SELECT 1 FROM runs INDEXED BY runs_pending WHERE state = 'pending' AND queue = ? LIMIT ?"
+    tx.workers_to_wake += len(tx.execute(pending, (queue, _MOST_WOKEN)).fetchall())
+    record(tx, by, "resume", queue, before="paused", after="claimed by workers")
+    return True
+
+
+def limit_queue(tx: Transaction, queue: str, concurrency: int | None) -> None:
+    """Set how many tasks of a queue may run at once; None: any number."""
+    if concurrency is None:
+        delete(tx, StateNamespace.CONCURRENCY, queue)
+    else:
+        put(tx, StateNamespace.CONCURRENCY, [(queue, str(concurrency))])
+    tx.workers_to_wake += 1
+
+
+def change_state(
+    tx: Transaction, namespace: str, key: str, value: str | None, seen_at: datetime | None, by: Actor
+) -> bool:
+    """Set a key to a value (JSON), or delete it if that is None. Returns False if there was nothing to delete."""
+    lock_key(tx, namespace, key)
+    before = None
+    if by.actor is not None or seen_at is not None:  # Programs need not read the value first.
+        before = _seen_value(tx, namespace, key, seen_at, "set" if value is not None else "delete")
+    target = f"{namespace}/{key}"
+    if value is not None:
+        put(tx, namespace, [(key, value)])
+        record(tx, by, "set", target, before=before, after=shortened(value, 500))
+        return True
+    existed = delete(tx, namespace, key)
+    if existed:
+        record(tx, by, "delete", target, before=before, after="deleted")
+    return existed
+
+
+def _seen_value(
+    tx: Transaction, namespace: str, key: str, seen_at: datetime | None, action: str
+) -> str | None:
+    """The present value for the audit. Refuse if it was written or deleted since `seen_at`."""
+    row = tx.execute(
+        "SELECT value, updated_at FROM state WHERE namespace = ? AND key = ?", (namespace, key)
+    ).fetchone()
+    refusal = f"cannot {action} {namespace}/{key}"
+    if row is None:
+        if seen_at is not None:
+            raise ActionRefused(f"{refusal}: the key has been deleted since. Look again.", present="deleted")
+        return None
+    value, written_at = row
+    if seen_at is not None and moment_or_never(written_at) != seen_at:
+        # The value may be a secret, and the message may be logged: so the value is in an attribute.
+        present = shortened(value, 200)
+        raise ActionRefused(
+            f"{refusal}: it was written again since, at {written_at}. Look again.", present=present
+        )
+    return shortened(value, 500)
+
+
+def shortened(value: str, length: int) -> str:
+    """The beginning of a stored value, for the audit or an error."""
+    return value if len(value) <= length else f"{value[:length]}…"

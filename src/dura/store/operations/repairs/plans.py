@@ -1,0 +1,366 @@
+"""Works out what a requeue, the answer `again` or a cancellation will do to a whole family. Nothing here writes.
+
+Each read is about one task and its children, so that no transaction is long.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Final, NamedTuple
+
+from dura.clock import moment_or_never
+from dura.errors import ActionRefused
+from dura.records.constants import FINISHED
+from dura.records.outcomes import FAILED_CALLS, Ending
+from dura.records.plans import Fate, Plan, TaskPlan
+from dura.states import TERMINAL, OutcomeKind, State
+from dura.store.core.backend import Backend
+from dura.store.core.connection import Connection
+from dura.store.lifecycle import kept_times
+from dura.store.lifecycle.failure_reasons import Origin, causes_in, fatal_in, handlers_in, steps_under
+from dura.store.lifecycle.first_claim import has_begun
+from dura.store.lifecycle.lookup import readable
+from dura.store.lifecycle.undo_question import FAIL
+from dura.store.lifecycle.undone_parents import undone_parents
+from dura.store.operations.repairs import families, undo_answer
+from dura.store.operations.repairs.families import FAILED_ENDS, Member
+from dura.store.operations.repairs.intact import objection_to_resuming
+from dura.store.operations.repairs.rewinding import Outcome, Past, Rewind
+
+_KINDS_OF_ERROR: Final[dict[Origin, tuple[OutcomeKind, ...]]] = {
+    Origin.OTHER_TASK: FAILED_ENDS,
+    Origin.TIMEOUT: (OutcomeKind.TIMEOUT,),
+    Origin.DEADLINE: (),
+}
+"""The kinds of outcomes that can raise a task's error, by the origin of that error."""
+
+_WITH_CHILDREN: Final = ("--with-children",)
+
+_HAS_CHILDREN: Final = (
+    "EXISTS (SELECT 1 FROM tasks c INDEXED BY tasks_children WHERE c.parent_id = tasks.task_id)"
+)
+
+
+class _Visit(NamedTuple):
+    """What a requeue does to one task, and what that means for its children."""
+
+    plan: TaskPlan
+    returning: Sequence[Member] = ()
+    others: Sequence[Member] = ()
+
+
+def plan_requeue(
+    database: Backend,
+    task_id: str,
+    rewind: Rewind,
+    *,
+    seen_run_id: str | None,
+    children: bool,
+    any_error: bool,
+    failed_run: str | None = None,
+) -> Plan | None:
+    """The plan of a requeue; None if the task does not exist, cannot be requeued, or has moved on since it was seen.
+
+    Args:
+        database: The store.
+        task_id: The task.
+        rewind: How far it is put back.
+        seen_run_id: The latest run that was seen.
+        children: Whether children come back with it.
+        any_error: See `families.needed_children`.
+        failed_run: For a task that asks before it undoes its steps, the run whose failure it asks about. The plan is
+            then that of the answer `again`.
+
+    Raises:
+        ActionRefused: It has not finished the step to begin from, or needs a descendant that has steps left to undo.
+    """
+    root = database.read(partial(families.member, task_id=task_id))
+    if root is not None and root.state not in TERMINAL and rewind.given_step is not None:
+        return database.read(partial(_plan_given_result, task=root, rewind=rewind, seen_run_id=seen_run_id))
+    if root is not None and failed_run is not None and root.ending is None and root.state not in TERMINAL:
+        root = root._replace(state=State.FAILED, run_id=failed_run)
+    if root is None or not root.can_be_requeued or seen_run_id not in (None, root.run_id):
+        return None
+    if not rewind.undoes and database.read(
+        partial(objection_to_resuming, task_id=task_id, goes_back=rewind.goes_back)
+    ):
+        return None
+    if root.ending is not None and rewind.from_step is not None:
+        return None
+
+    now = database.now()
+
+    def visit(task: Member, how: Rewind) -> tuple[_Visit, Iterator[Member]]:
+        found = database.read(
+            partial(
+                _visit,
+                root_id=task_id,
+                task=task,
+                rewind=how,
+                now=now,
+                children=children,
+                any_error=any_error,
+            )
+        )
+        return found, iter(found.returning)
+
+    family: dict[str, TaskPlan] = {}
+    path, known = [visit(root, rewind)], {task_id}
+    while path:
+        if (child := next(path[-1][1], None)) is None:
+            done = path.pop()[0]
+            family |= {each.task_id: _left_alone(each) for each in done.others if each.task_id not in known}
+            family.pop(done.plan.task_id, None)  # Another parent may have left it alone.
+            family[done.plan.task_id] = done.plan
+        elif child.task_id not in known:
+            known.add(child.task_id)
+            path.append(visit(child, Rewind()))
+    task = database.read(partial(_with_undone_parent, task=family.pop(task_id)))
+    return Plan(task=task, family=tuple(family.values()))
+
+
+def plan_again(database: Backend, task_id: str) -> Plan | None:
+    """The plan of the answer `again`; None unless the task asks before undo and may still resume. It is never refused."""
+    asking = database.read(partial(undo_answer.find, task_id=task_id))
+    if asking is None or asking.answer == FAIL:
+        return None
+    planned = partial(
+        plan_requeue, database, task_id, Rewind(),
+        seen_run_id=asking.failed_run, any_error=False, failed_run=asking.failed_run,
+    )  # fmt: skip
+    try:
+        plan, obstacle = planned(children=True), None
+    except ActionRefused as refusal:
+        plan, obstacle = planned(children=False), str(refusal)
+    return plan and replace(plan, task=replace(plan.task, asks=True), obstacle=obstacle)
+
+
+def plan_cancel(database: Backend, task_id: str, *, undo: bool, children: bool) -> Plan | None:
+    """The plan of a cancellation; None if the task does not exist or has ended. The options are those of `cancelling.cancel`."""
+    root = database.read(partial(families.member, task_id=task_id))
+    if root is None or root.state in TERMINAL:
+        return None
+    past = database.read(partial(_past, task=root))
+    task = replace(
+        database.read(partial(_cancelled, task=root, undo=undo)), kept=_names(past.outcomes, FINISHED)
+    )
+    family: list[TaskPlan] = []
+    missed, left, known = [], [(task_id, children)], {task_id}
+    while left:
+        parent_id, is_reached = left.pop()
+        found = database.read(
+            partial(_cancelled_children, parent_id=parent_id, is_reached=is_reached, undo=undo)
+        )
+        live = [each for each, _ in found if each.state not in TERMINAL]
+        family += live
+        if children and not is_reached and live:
+            missed.append(parent_id)
+        for each, has_children in found:
+            if has_children and each.task_id not in known:
+                known.add(each.task_id)
+                left.append((each.task_id, each.fate in (Fate.CANCELLED, Fate.UNDOES)))
+    return Plan(task=task, family=tuple(family), missed_parents=tuple(missed))
+
+
+# --- requeue ----------------------------------------------------------------------------------------------------------
+
+
+def _visit(
+    connection: Connection,
+    root_id: str,
+    task: Member,
+    rewind: Rewind,
+    now: str,
+    *,
+    children: bool,
+    any_error: bool,
+) -> _Visit:
+    past = _past(connection, task)
+    if task.ending is not None and not rewind.undoes:
+        past, task = past.before_undoing(task.ending), task._replace(ending=None)
+    unfinished = families.children(connection, task.task_id, "state || '' != 'completed'")
+    unfinished = [each for each in unfinished if not each.successor]
+    if task.ending is not None:
+        # Such a task never goes on. Its successor spawns children of its own.
+        return _Visit(
+            _replaced(task, task.ending, past, rewind) if task.is_undone else _undoing(task, past),
+            (),
+            unfinished,
+        )
+    dropped = past.dropped(rewind)
+    needed = families.needed_children(connection, task, past, dropped, any_error=any_error)
+    returning: list[Member] = []
+    if children:
+        taken = families.taken_children(connection, task, unfinished, past, dropped)
+        # A child that is still being cancelled would end after the requeue, and nothing would bring it back.
+        for child in filter(_is_undoing, (*needed, *(each for each in taken if each.state not in TERMINAL))):
+            first = "Requeue that one first, and wait" if child.state in TERMINAL else "Wait"
+            raise ActionRefused(
+                f"cannot requeue task {root_id}: it needs task {child.task_id}, which has steps left to undo. "
+                f"{first} until it has ended."
+            )
+        returning = [each for each in (*needed, *taken) if each.can_be_requeued and not _is_undoing(each)]
+    due_at = kept_times.resumes_at(connection, task.task_id, now, anew=rewind.goes_back)
+    plan = replace(_resumed(task, past, dropped), due_at=moment_or_never(due_at))
+    if task.state == State.FAILED:
+        awaited = needed or families.needed_children(connection, task, past, dropped, any_error=True)
+        plan = replace(plan, remedy=_remedy(past, dropped, rewind, awaited, returning))
+        if plan.remedy == _WITH_CHILDREN:
+            plan = replace(
+                plan, failed_children=tuple(each.task_id for each in awaited if each.can_be_requeued)
+            )
+    return _Visit(plan, returning, unfinished)
+
+
+def _plan_given_result(
+    connection: Connection, task: Member, rewind: Rewind, seen_run_id: str | None
+) -> Plan | None:
+    """Return the plan for giving a step of a live task its result by hand.
+
+    Returns None unless the task is asking whether to undo its steps.
+    """
+    asking = undo_answer.find(connection, task.task_id)
+    if (
+        asking is None
+        or asking.answer == FAIL
+        or task.ending is not None
+        or seen_run_id not in (None, task.run_id)
+    ):
+        return None
+    past = Past.read(connection, task.task_id, asking.failed_run, takes_context=True)
+    dropped = past.dropped(rewind if asking.answer is None else Rewind())
+    return Plan(task=_with_undone_parent(connection, _resumed(task, past, dropped)))
+
+
+def _with_undone_parent(connection: Connection, task: TaskPlan) -> TaskPlan:
+    if task.fate is Fate.GOES_ON_UNDOING:
+        return task
+    found = undone_parents(lambda sql, values: connection.execute(sql, values).fetchall(), [task.task_id])
+    return replace(task, undone_parent=found.get(task.task_id))
+
+
+def _is_undoing(task: Member) -> bool:
+    return task.ending is not None and not task.is_undone
+
+
+def _resumed(task: Member, past: Past, dropped: Sequence[Outcome]) -> TaskPlan:
+    gone, unhandled = set(dropped), past.unhandled()
+    kept = [each for each in past.outcomes if each not in gone]
+    plan = replace(
+        _plan(task, Fate.RESUMES),
+        kept=_names(kept, FINISHED),
+        repeated=_names(dropped, (*FINISHED, OutcomeKind.STEP_SPAWN)),
+        retried=_names(dropped, (OutcomeKind.FAILURE,)),
+        kept_failures=_names(kept, FAILED_CALLS),
+    )
+    # After an earlier requeue, the steps of a handler are older than the failure that it reacts to.
+    replayed = set(handlers_in(past.reason))
+    unhandled -= fatal_in(past.reason) if replayed else set()
+    first = next((each for each in dropped if each.kind in FAILED_CALLS and each.step not in unhandled), None)
+    # If earlier steps run again too, the task does not go on from that failure.
+    if first is None or any(each.row < first.row and each.kind in FINISHED for each in dropped):
+        return plan
+    handlers = _names(
+        (each for each in past.outcomes if each.row > first.row or each.step in replayed), FINISHED
+    )
+    return replace(plan, passed_failure=first.step, handlers=handlers) if handlers else plan
+
+
+def _remedy(
+    past: Past,
+    dropped: Sequence[Outcome],
+    rewind: Rewind,
+    awaited: Sequence[Member],
+    returning: Sequence[Member],
+) -> tuple[str, ...] | None:
+    """See `TaskPlan.remedy`."""
+    gone = set(dropped)
+    kept = [each for each in past.outcomes if each not in gone]
+    if rewind.given_step is not None:
+        return () if any(each not in gone for each in past.last_failures()) else None
+    causes = causes_in(past.reason)
+    suspects = [each for each in kept if each.kind == OutcomeKind.FAILURE and each.step in causes]
+    kinds = _KINDS_OF_ERROR.get(past.origin, FAILED_CALLS)
+    if not suspects and not any(each.kind in kinds for each in dropped):
+        # Nothing that could have raised the task's error is retried.
+        stay, unhandled = [each for each in kept if each.kind in kinds], past.unhandled()
+        suspects = [each for each in stay if each.step in unhandled] or stay[-1:]
+    if suspects:
+        first = suspects[0]
+        return (f"--from-step={first.step}", *["--with-children"] * (first.kind in FAILED_ENDS))
+    reads_again = any(each.kind in FAILED_ENDS for each in dropped)
+    if reads_again and not returning and any(each.can_be_requeued for each in awaited):
+        return _WITH_CHILDREN
+    return None
+
+
+def _replaced(task: Member, ending: Ending, past: Past, rewind: Rewind) -> TaskPlan:
+    undo_steps = ending.undo_steps or _owed(task)  # Schema versions before 16 did not store the undo steps.
+    steps = (each for each in past.outcomes if each.step not in undo_steps)
+    return replace(
+        _plan(task, Fate.REPLACED),
+        repeated=_names(steps, (*FINISHED, OutcomeKind.STEP_SPAWN)),
+        asks_about_once=rewind.keeps_steps and ending.only_exits,
+        undo_steps=tuple(each.step for each in past.outcomes if each.step in undo_steps),
+    )
+
+
+def _undoing(task: Member, past: Past) -> TaskPlan:
+    reason = past.reason if isinstance(past.reason, dict) else {}
+    return replace(
+        _plan(task, Fate.GOES_ON_UNDOING),
+        retried=_names(past.outcomes, (OutcomeKind.UNDO_FAILURE,)),
+        runs_first=reason.get("needs"),
+        not_awaited=steps_under(reason, "unknown"),
+    )
+
+
+def _left_alone(task: Member) -> TaskPlan:
+    return _plan(task, Fate.STAYS_ENDED if task.state in TERMINAL else Fate.GOES_ON)
+
+
+# --- cancellation -----------------------------------------------------------------------------------------------------
+
+
+def _cancelled(connection: Connection, task: Member, *, undo: bool) -> TaskPlan:
+    fate = Fate.CANCELLED
+    if undo and task.undoes and has_begun(connection, task.task_id):
+        fate = Fate.UNDOES if task.ending is None else Fate.GOES_ON_UNDOING
+    return replace(_plan(task, fate), undo_steps=_owed(task))
+
+
+def _cancelled_children(
+    connection: Connection, parent_id: str, *, is_reached: bool, undo: bool
+) -> list[tuple[TaskPlan, bool]]:
+    """The children that live or have children, and whether they have any. `is_reached`: whether the cancellation takes them."""
+    parents = {each.task_id: each for each in families.children(connection, parent_id, _HAS_CHILDREN)}
+    live = {each.task_id: each for each in families.children(connection, parent_id, "terminal_at IS NULL")}
+    found = []
+    for each in (parents | live).values():
+        is_spared = undo and (each.ending is not None or each.spawned_by_undo)
+        is_taken = is_reached and each.state not in TERMINAL and not is_spared
+        plan = _cancelled(connection, each, undo=undo) if is_taken else _left_alone(each)
+        found.append((plan, each.task_id in parents))
+    return found
+
+
+# --- both -------------------------------------------------------------------------------------------------------------
+
+
+def _plan(task: Member, fate: Fate) -> TaskPlan:
+    return TaskPlan(task_id=task.task_id, run_id=task.run_id, name=task.name, state=task.state, fate=fate)
+
+
+def _past(connection: Connection, task: Member) -> Past:
+    return Past.read(connection, task.task_id, task.run_id, takes_context=bool(task.undoes))
+
+
+def _owed(task: Member) -> tuple[str, ...]:
+    """The undo steps that the task had registered when its last run ended."""
+    return steps_under(readable(task.owed), "steps")
+
+
+def _names(outcomes: Iterable[Outcome], kinds: Sequence[str | None]) -> tuple[str, ...]:
+    return tuple(each.step for each in outcomes if each.kind in kinds)

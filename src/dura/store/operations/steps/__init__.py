@@ -1,0 +1,1 @@
+"""What a run records about its calls, and reads again in a replay."""

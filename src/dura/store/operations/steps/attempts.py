@@ -1,0 +1,137 @@
+"""The attempts of each step: how many have failed, when the next one is due, and whether an abandoned one still executes.
+
+A failure is stored when it happens, so it counts whatever else ends the run. A step that succeeds at once has no row, unless it
+has `once` (`doubts.py`).
+"""
+
+from __future__ import annotations
+
+from dura.clock import add_seconds
+from dura.records.outcomes import Attempts
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.transitions import require_held
+from dura.store.operations.steps import failed_calls
+from dura.store.operations.steps.checkpoints import Holder
+
+
+def postpone(
+    tx: Transaction,
+    holder: Holder,
+    step: str,
+    counted: Attempts,
+    delay: float,
+    reason: str | None,
+    allowed: int | None = None,
+    call: failed_calls.Failure | None = None,
+    result_form: str | None = None,
+) -> Attempts:
+    """Store a step's counts, and let it be due after `delay` seconds. Repeating the call counts nothing twice.
+
+    `allowed`: how many attempts the step has; None for the code between the steps, whose failures are counted by runs.
+    `call`: the call whose failure is counted.
+    `result_form`: the form (JSON) of the step's result, if it is known.
+    """
+    run = require_held(tx, holder.run_id, holder.token)
+    due_at = add_seconds(tx.now, delay) if delay > 0 else None
+    tx.execute(
+        """
+        INSERT INTO step_attempts (task_id, step_name, failures, pauses, due_at, reason, allowed, result_form)
+        VALUES (?, ?, ?, ?, ?, ?, ?, ?)
+        ON CONFLICT (task_id, step_name) DO UPDATE SET
+            failures = excluded.failures, pauses = excluded.pauses, due_at = excluded.due_at, reason = excluded.reason,
+            allowed = excluded.allowed, result_form = excluded.result_form
+        """,
+        (run.task_id, step, counted.failures, counted.pauses, due_at, reason, allowed, result_form),
+    )
+    if call is not None:
+        failed_calls.record(tx, run.task_id, holder.run_id, call)
+    return counted._replace(due_at=due_at)
+
+
+def note_last_call(
+    tx: Transaction, task_id: str, run_id: str, call: failed_calls.Failure, result_form: str | None
+) -> None:
+    """Record a failed call that no other follows, for a task that the caller has locked. An operator may still give the step a result."""
+    failed_calls.record(tx, task_id, run_id, call)
+    tx.execute(
+        """
+        INSERT INTO step_attempts (task_id, step_name, result_form) VALUES (?, ?, ?)
+        ON CONFLICT (task_id, step_name) DO UPDATE SET result_form = excluded.result_form
+        """,
+        (task_id, call.step, result_form),
+    )
+
+
+def abandon(tx: Transaction, holder: Holder, step: str, seconds_to_end: float | None = None) -> None:
+    """Record that a call of a step goes on although nobody waits for it any more.
+
+    `seconds_to_end`: how long its process lives at most, if that is supervised. The next call waits for such a one, so it replaces that
+    one in the count.
+    """
+    require_held(tx, holder.run_id, holder.token)
+    tx.execute(
+        """
+        INSERT INTO step_attempts (task_id, step_name, abandoned, abandoned_at, abandoned_by, abandoned_until)
+        SELECT task_id, ?, 1, ?, claimed_by, ? FROM runs WHERE run_id = ?
+        ON CONFLICT (task_id, step_name) DO UPDATE SET
+            abandoned = step_attempts.abandoned + CASE WHEN step_attempts.abandoned_until IS NULL THEN 1 ELSE 0 END,
+            abandoned_at = excluded.abandoned_at, abandoned_by = excluded.abandoned_by, abandoned_until = excluded.abandoned_until
+        """,
+        (
+            step,
+            tx.now,
+            None if seconds_to_end is None else add_seconds(tx.now, seconds_to_end),
+            holder.run_id,
+        ),
+    )
+
+
+def note_death(tx: Transaction, task_id: str, step: str, process: str, seconds: float = 0.0) -> None:
+    """Record that the supervised process of an abandoned call has ended, and that its programs have after `seconds`.
+
+    `process`: what the ids of its workers begin with.
+    """
+    tx.lock_tasks([task_id])
+    until = add_seconds(tx.now, seconds)
+    tx.execute(
+        "UPDATE step_attempts SET abandoned_until = ? WHERE task_id = ? AND step_name = ? AND abandoned_until > ? "
+        "AND substr(abandoned_by, 1, length(?)) = ?",
+        (until, task_id, step, until, process, process),
+    )
+
+
+def note_return(tx: Transaction, task_id: str, step: str, *, is_supervised: bool = False) -> bool:
+    """Record that an abandoned call has returned. Returns False if a requeue or a restart has forgotten it."""
+    return bool(
+        tx.changes(
+            "UPDATE step_attempts SET abandoned = abandoned - 1, abandoned_until = CASE WHEN abandoned > 1 AND ? = 0 THEN abandoned_until END "
+            "WHERE task_id = ? AND step_name = ? AND abandoned > 0",
+            (int(is_supervised), task_id, step),
+        )
+    )
+
+
+def make_due(tx: Transaction, task_id: str) -> None:
+    """End the pauses of a task's steps."""
+    tx.execute("UPDATE step_attempts SET due_at = NULL WHERE task_id = ?", (task_id,))
+
+
+def reset(tx: Transaction, task_id: str) -> None:
+    """Give each step of a task all its attempts again. One that is in doubt stays so, and a supervised call is still waited for."""
+    tx.execute(
+        "DELETE FROM step_attempts WHERE task_id = ? AND begun_at IS NULL AND abandoned_until IS NULL",
+        (task_id,),
+    )
+    tx.execute(
+        """
+        UPDATE step_attempts SET failures = 0, pauses = 0, abandoned = CASE WHEN abandoned_until IS NULL THEN 0 ELSE 1 END,
+            due_at = CASE WHEN begun_at IS NOT NULL THEN due_at END, reason = CASE WHEN begun_at IS NOT NULL THEN reason END
+        WHERE task_id = ?
+        """,
+        (task_id,),
+    )
+
+
+def forget(tx: Transaction, task_id: str) -> None:
+    """Delete all that is known of the attempts of a task's steps."""
+    tx.execute("DELETE FROM step_attempts WHERE task_id = ?", (task_id,))

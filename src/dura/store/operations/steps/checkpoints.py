@@ -1,0 +1,212 @@
+"""Checkpoints: the results of finished steps. They belong to the task, so that every later attempt uses them.
+
+The function of a step runs between `look` and `keep_all`, outside any transaction. `look` stops a caller that has lost its claim
+before anything is computed. If it loses the claim while it computes, its result is stored only if the run can still go on: the next
+holder would compute the same step again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from dura.errors import LeaseLost, StepConflict, TaskCancelledError, TaskNotFound
+from dura.records.outcomes import Stored
+from dura.reserved import WaitKind, wait_target
+from dura.states import LIVE, OutcomeKind, State
+from dura.store.core.connection import Connection
+from dura.store.core.transaction import Insert, RetryIndividually, Transaction
+from dura.store.lifecycle.outcomes import peek, write
+from dura.store.lifecycle.transitions import check_claim, renew_lease
+from dura.store.operations.steps.asked import doubted_call
+
+
+class Holder(NamedTuple):
+    """The run on whose behalf a step is called, and the token of its claim."""
+
+    run_id: str
+    token: int
+    undoing: bool = False
+    """Whether the run undoes the steps of its task."""
+
+
+def look(connection: Connection, task_id: str, step: str, holder: Holder | None) -> Stored | None:
+    """The step's result, or None if it has to be computed. Raises if it must not be."""
+    row = connection.execute(
+        """
+        SELECT t.state, c.checkpoint_name IS NOT NULL, c.state, c.kind, r.state, r.claim_token, t.ending IS NOT NULL
+        FROM tasks t LEFT JOIN checkpoints c ON c.task_id = t.task_id AND c.checkpoint_name = ?
+        LEFT JOIN runs r ON r.run_id = ? AND r.task_id = t.task_id
+        WHERE t.task_id = ?
+        """,
+        (step, holder.run_id if holder else None, task_id),
+    ).fetchone()
+    if row is None:
+        raise TaskNotFound(f"task {task_id} does not exist: step {step!r} was not run")
+    task_state, found, value, kind, run_state, run_token, ending = row
+    if holder is not None:
+        if run_state is None:
+            raise TaskNotFound(f"task {task_id} has no run {holder.run_id}: step {step!r} was not run")
+        check_claim(holder.run_id, run_state, run_token, holder.token)
+        if ending and not holder.undoing:
+            raise TaskCancelledError(f"task {task_id} is being cancelled: step {step!r} was not run")
+    if found and kind != OutcomeKind.CANCELLED:
+        return Stored(value, kind=kind)
+    if task_state == State.CANCELLED:
+        raise TaskCancelledError(f"task {task_id} was cancelled: step {step!r} was not run")
+    _check_use(connection, task_id, step, may_doubt=True)
+    return None
+
+
+def used(connection: Connection, task_id: str) -> list[str]:
+    """The steps of a task that have finished or wait."""
+    rows = connection.execute(
+        "SELECT checkpoint_name FROM checkpoints WHERE task_id = ? "
+        "UNION ALL SELECT step_name FROM waits WHERE task_id = ?",
+        (task_id, task_id),
+    )
+    steps = [step for (step,) in rows]
+    if any(not isinstance(step, str) for step in steps):
+        raise TypeError("the name of a step is not text")
+    return steps
+
+
+class Result(NamedTuple):
+    """A result to store for the run that computed it."""
+
+    step: str
+    value: str
+    """JSON."""
+    run_id: str
+    task_id: str
+    token: int
+    cached: bool
+    """Whether the caller adds the step to the claim's step cache. Else every cache becomes invalid."""
+    lease_seconds: float | None = None
+    """The length of the claim's lease. None: it is unknown, and the lease is not renewed."""
+    renew_at: str = ""
+    """When the lease has to be renewed."""
+    microseconds: int | None = None
+    """How long the step took, if that was measured."""
+
+
+_RESULTS: Final = Insert(
+    """
+    INSERT INTO checkpoints (task_id, checkpoint_name, state, owner_run_id, updated_at, microseconds)
+    SELECT task_id, done.column1, done.column2, run_id, done.column3, CAST(done.column7 AS INTEGER)
+    FROM (VALUES %s) done CROSS JOIN runs
+    WHERE run_id = done.column4 AND task_id = done.column5 AND +state = 'running' AND claim_token = done.column6
+    AND NOT EXISTS (SELECT 1 FROM waits WHERE task_id = runs.task_id AND step_name = done.column1)
+    AND (SELECT ending FROM tasks WHERE task_id = runs.task_id) IS NULL
+    ON CONFLICT (task_id, checkpoint_name) DO NOTHING
+    """,
+    "(?, ?, ?, ?, ?, ?, ?)",
+)
+"""It takes only results after which the run may go on, so that its next step need not read the store first."""
+
+_run_id: Final = attrgetter("run_id")
+_rowcount: Final = attrgetter("rowcount")
+
+
+def keep_all(tx: Transaction, results: Sequence[Result]) -> list[Stored | LeaseLost]:
+    """Store the results of many callers, and renew the leases of their claims where it is time.
+
+    Returns:
+        For each what is stored, which another caller may have computed first. For a caller that has lost its claim, the error to
+        raise once the transaction is committed.
+
+    Raises:
+        RetryIndividually: One of several cannot be stored.
+        EngineError: The only one cannot be stored, and why.
+    """
+    tx.lock_runs(map(_run_id, results))
+    stored: list[Stored | LeaseLost] = []
+    values: list[object] = []
+    characters = 0
+    for step, value, run_id, task_id, token, cached, lease_seconds, renew_at, took in results:
+        if lease_seconds is not None and renew_at < tx.now:
+            renew_at = renew_lease(tx, run_id, token, lease_seconds)
+        values += (step, value, tx.now, run_id, task_id, token, took)
+        characters += len(step) + len(value)
+        stored.append(Stored(value, renew_at))
+        tx.invalidates_claims |= not cached
+    if sum(map(_rowcount, _RESULTS.execute(tx, values, 4 * characters))) == len(results):
+        return stored
+    if len(results) > 1:
+        raise RetryIndividually
+    tx.invalidates_claims = True
+    [result] = results
+    holder = Holder(result.run_id, result.token)
+    return [keep(tx, result.task_id, result.step, result.value, holder, None, result.microseconds)]
+
+
+def keep(
+    tx: Transaction,
+    task_id: str,
+    step: str,
+    value: str,
+    holder: Holder | None,
+    owner_run_id: str | None,
+    microseconds: int | None = None,
+) -> Stored | LeaseLost:
+    """Store the result of one step unless it has one. Returns and raises as `keep_all`."""
+    tx.lock_tasks([task_id])
+    if holder is None:
+        lost = None
+        _check_task(tx, task_id, step)
+    else:
+        lost = check_holder(tx, task_id, step, holder)
+    _check_use(tx.connection, task_id, step)
+    write(
+        tx, task_id, step, Stored(value), holder.run_id if holder else owner_run_id, microseconds=microseconds
+    )
+    # Of a step that has asked again and again, or had a turn under a rate that a deploy has removed.
+    tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (task_id, step))
+    stored = peek(tx.connection, task_id, step)
+    assert stored is not None
+    return lost or stored
+
+
+def _check_task(tx: Transaction, task_id: str, step: str) -> None:
+    row = tx.execute("SELECT state FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
+    if row is None:
+        raise TaskNotFound(f"task {task_id} no longer exists: the result of step {step!r} was not stored")
+    if row[0] == State.CANCELLED:
+        raise TaskCancelledError(f"task {task_id} was cancelled: the result of step {step!r} was not stored")
+
+
+def _check_use(connection: Connection, task_id: str, step: str, *, may_doubt: bool = False) -> None:
+    row = connection.execute(
+        "SELECT event_name, question FROM waits WHERE task_id = ? AND step_name = ?", (task_id, step)
+    ).fetchone()
+    if row is None or (may_doubt and doubted_call(row[1]) is not None):
+        return
+    if wait_target(row[0]).kind not in (WaitKind.POLL, WaitKind.RATE):
+        raise StepConflict(
+            f"step {step!r} of task {task_id} waits for event {row[0]!r}; it cannot also be computed. "
+            "Give each step a name of its own."
+        )
+
+
+def check_holder(tx: Transaction, task_id: str, step: str, holder: Holder) -> LeaseLost | None:
+    """Raise if the result must not be stored. Returns the error for a claim that is lost if it can be stored all the same."""
+    row = tx.execute(
+        """
+        SELECT r.state, r.claim_token, t.last_attempt_run = r.run_id
+        FROM runs r JOIN tasks t ON t.task_id = r.task_id WHERE r.run_id = ? AND t.task_id = ?
+        """,
+        (holder.run_id, task_id),
+    ).fetchone()
+    if row is None:
+        raise TaskNotFound(f"task {task_id} no longer exists: the result of step {step!r} was not stored")
+    state, token, latest = row
+    try:
+        check_claim(holder.run_id, state, token, holder.token)
+    except LeaseLost as error:
+        if not latest or state not in LIVE:
+            raise
+        return LeaseLost(
+            f"{error} Only the result of step {step!r} was stored, since the run can still continue."
+        )
+    return None

@@ -1,0 +1,191 @@
+"""Tasks that a step of another one spawns: one, or a group with many.
+
+A step that spawns a group has its outcome as soon as the first tasks exist: the name of the group, and how many tasks it will have. The
+others follow in transactions of their own. After a crash, the next run counts them and goes on.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Container, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from dura.records.outcomes import Stored, group_in, of_group, of_spawn
+from dura.reserved import CHILDREN_ENDED
+from dura.store.core.connection import Connection
+from dura.store.core.statement import Statement
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.lookup import group_members, refuse_ending
+from dura.store.lifecycle.outcomes import write
+from dura.store.lifecycle.spawn import NewTask, spawn
+from dura.store.lifecycle.transitions import require_held
+from dura.store.operations.cancelling import note_children_of_step
+from dura.store.operations.steps import checkpoints
+from dura.store.operations.steps.checkpoints import Holder
+from dura.store.operations.steps.history import outcomes_of
+
+BATCH: Final = 500
+"""Tasks that one transaction spawns. That takes about five milliseconds."""
+
+_PAGE_SIZE: Final = 8_000_000
+"""A read of results or failures stops once their JSON texts together have reached this length."""
+
+
+class Group(NamedTuple):
+    """The tasks that a step has spawned, or will."""
+
+    parent_id: str
+    step: str
+    """As in their `parent_step`."""
+    size: int
+
+    @classmethod
+    def read(cls, parent_id: str, step: str, stored: Stored) -> Group:
+        """The group in the outcome of a step.
+
+        Raises:
+            Unfit: The step has done something else.
+        """
+        return cls(parent_id, *group_in(step, stored))
+
+    @property
+    def event(self) -> str:
+        """What a run waits for that waits for the end of all of them."""
+        return f"{CHILDREN_ENDED}{self.parent_id}/{self.step}"
+
+
+def spawn_children(
+    tx: Transaction,
+    holder: Holder,
+    new: Mapping[str, tuple[NewTask, str | None]],
+    *,
+    in_step: bool,
+    in_exit: bool = False,
+) -> dict[str, Stored]:
+    """Spawn tasks as steps of another one, given by the names of these steps, each with its former name. Returns their outcomes.
+
+    A step in progress finishes even if its task is to be cancelled, so it may still spawn. Those tasks are cancelled with their
+    parent, unless the step undoes something or belongs to an `on_exit` (`in_exit`).
+    """
+    parent_id = require_held(tx, holder.run_id, holder.token).task_id
+    if not (in_step or holder.undoing):
+        refuse_ending(tx.connection, parent_id)
+    known = outcomes_of(tx.connection, parent_id, new)
+    missing = [
+        each._replace(parent_id=parent_id, parent_step=step)
+        for step, (each, _) in new.items()
+        if step not in known
+    ]
+    for each in missing:
+        if each.idempotency_key is not None:
+            # Cleanup must not remove a task that has the key before it sees this step's outcome.
+            tx.locked_rows(
+                "SELECT task_id FROM tasks WHERE idempotency_key = ?", (each.idempotency_key,), task=0
+            )
+    [refs] = spawn(tx, [missing])
+    for each, ref in zip(missing, refs, strict=True):
+        assert each.parent_step is not None
+        known[each.parent_step] = outcome = of_spawn(ref.task_id, in_step=in_step)
+        write(tx, parent_id, each.parent_step, outcome, holder.run_id, new[each.parent_step][1])
+        if each.debounce_key is not None:
+            # Later spawns replace the task's params, by which a replay would recognise this call.
+            tx.execute(
+                "UPDATE checkpoints SET params = ? WHERE task_id = ? AND checkpoint_name = ?",
+                (each.params, parent_id, each.parent_step),
+            )
+    if in_step and (holder.undoing or not in_exit):
+        # A debounced task is nobody's child.
+        created = [
+            ref.task_id
+            for each, ref in zip(missing, refs, strict=True)
+            if ref.created and each.debounce_key is None
+        ]
+        note_children_of_step(tx, parent_id, created, is_undo=holder.undoing)
+    return known
+
+
+def begin_group(
+    tx: Transaction, parent_id: str, step: str, holder: Holder, size: int, first: Sequence[NewTask]
+) -> Stored:
+    """Spawn the first tasks of a group. Returns the step's outcome (see `Group.read`)."""
+    run = require_held(tx, holder.run_id, holder.token)
+    known = checkpoints.look(tx.connection, parent_id, step, holder)
+    if known is None:
+        # A task that was requeued from scratch, or that restarts itself, has spawned others in this step before.
+        group = Group(parent_id, step, size)
+        if members(tx.connection, group):
+            group = group._replace(step=f"{step} (attempt {run.attempt})")
+        _add(tx, group, first)
+        known = of_group(group.step, size)
+        write(tx, parent_id, step, known, holder.run_id)
+    return known
+
+
+def continue_group(tx: Transaction, group: Group, holder: Holder, more: Sequence[NewTask]) -> None:
+    """Spawn more tasks of a group. Only the run that holds the parent does so, so none is spawned twice."""
+    require_held(tx, holder.run_id, holder.token)
+    refuse_ending(tx.connection, group.parent_id)
+    _add(tx, group, more)
+
+
+def _add(tx: Transaction, group: Group, new: Sequence[NewTask]) -> None:
+    spawn(tx, [[each._replace(parent_id=group.parent_id, parent_step=group.step) for each in new]])
+
+
+def members(connection: Connection, group: Group, failed: Container[str] = ()) -> list[str]:
+    """The ids of the tasks that a group has so far, in order. `failed`: those whose failure the parent has seen."""
+    return list(group_members(connection, group.parent_id, group.step, failed))
+
+
+def first_params(connection: Connection, group: Group) -> list[str]:
+    """The params (JSON) with which the tasks of a group were spawned, in order."""
+    rows = connection.execute(
+        """
+        SELECT COALESCE(t.first_params, t.params)
+        FROM json_each(?) one CROSS JOIN tasks t ON t.task_id = one.value ORDER BY one.key
+        """,
+        (json.dumps(members(connection, group)),),
+    )
+    return [params for (params,) in rows]
+
+
+def results(connection: Connection, task_ids: Sequence[str]) -> list[str]:
+    """Return the results (JSON) of completed tasks. If they are large, only the first few are returned."""
+    return [result for *_, result in _page(connection, task_ids, "t.completed_payload")]
+
+
+def failures(connection: Connection, task_ids: Sequence[str]) -> list[tuple[str, str, str]]:
+    """The state of tasks that did not complete, and the reason of their last failure (JSON): name, state, reason.
+
+    Only the first ones are returned if the reasons are large. Somebody may have requeued the tasks since.
+    """
+    reason = """COALESCE((
+        SELECT r.failure_reason FROM runs r WHERE r.task_id = t.task_id AND +r.state = 'failed' ORDER BY r.attempt DESC LIMIT 1
+    ), 'null')"""
+    return _page(connection, task_ids, reason)
+
+
+def _page(connection: Connection, task_ids: Sequence[str], text: str) -> list[tuple[str, str, str]]:
+    """Return the name, the state and a text for each task in order, until the texts reach `_PAGE_SIZE`.
+
+    `text` is the SQL expression that selects the text for the task `t`.
+    """
+    tasks = "json_each(?) one CROSS JOIN tasks t ON t.task_id = one.value"
+    # SQLite yields one row at a time in the order of the CROSS JOIN, so the loop below can stop early.
+    # PostgreSQL sends all rows at once, so its query has to add up the sizes itself.
+    statement = Statement(
+        sqlite=f"SELECT t.task_name, t.state, {text} FROM {tasks}",  # noqa: S608 - constants
+        postgres=f"""
+            SELECT task_name, state, body FROM (
+                SELECT *, sum(octet_length(body)) OVER (ORDER BY key) - octet_length(body) AS earlier
+                FROM (SELECT one.key, t.task_name, t.state, {text} AS body FROM {tasks} OFFSET 0) found) counted
+            WHERE earlier < {_PAGE_SIZE} ORDER BY key
+        """,  # noqa: S608 - constants
+    )
+    page, size = [], 0
+    for row in connection.execute(statement, (json.dumps(task_ids),)):
+        page.append(row)
+        size += len(row[-1])
+        if size >= _PAGE_SIZE:
+            break
+    return page

@@ -1,0 +1,89 @@
+"""Filling in what a task's definition says and its row lacks: the task was spawned by its name, or by code without a context.
+
+The first worker that knows the definition does it, before the function begins. What the row has already stays. On a file, the claim
+itself does it for a task without a limit or a deadline, which saves a commit.
+
+A task that has not begun also gets a limit that was added or lowered after its spawn. Nothing here removes or raises a limit, so workers
+with older code cannot undo that during a deploy.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dura.clock import add_seconds
+from dura.states import State
+from dura.store.core.connection import Connection
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import limits
+from dura.store.lifecycle.first_claim import note_not_called
+from dura.store.lifecycle.new_task import RULE_COLUMNS, Rules
+from dura.store.lifecycle.transitions import require_held
+from dura.store.lifecycle.waking import LIMITED, make_pending
+from dura.store.operations.steps.checkpoints import Holder
+
+_SET_LACKING: Final = ", ".join(
+    f"{column} = COALESCE({column}, :{column})" for column in RULE_COLUMNS if column != "undoes"
+)
+"""Assigns the rules that are NULL, which `undoes` never is."""
+
+_SET_LIMIT: Final = ", ".join(
+    f"{column} = :{column}" for column in RULE_COLUMNS if column.startswith("limit_")
+)
+
+
+def fill_in(tx: Transaction, holder: Holder, rules: Rules) -> str:
+    """Store the rules. A run that gets a limit is given back, to take its turn. Returns the task's deadline; empty if it has none."""
+    run = require_held(tx, holder.run_id, holder.token)
+    spawned_at, deadline = tx.execute(
+        "SELECT enqueue_at, deadline_at FROM tasks WHERE task_id = ?", (run.task_id,)
+    ).fetchone()
+    if rules.deadline_seconds is not None:
+        deadline = add_seconds(spawned_at, rules.deadline_seconds)
+    tx.execute(
+        f"UPDATE tasks SET by_name = 0, undoes = :undoes, deadline_at = :deadline, {_SET_LACKING} WHERE task_id = :task",  # noqa: S608 - constants
+        rules._asdict() | {"deadline": deadline, "task": run.task_id},
+    )
+    if rules.limit_key is not None:
+        note_not_called(tx, run.task_id, holder.token)
+        make_pending(tx, run._replace(linked=LIMITED), State.RUNNING)
+    return deadline or ""
+
+
+def lacks_limit(connection: Connection, task_id: str, key: str, count: int) -> bool:
+    """Whether a task has no limit, or has this key and a higher count.
+
+    A task whose parent keeps a place of the key stays as it is, since the two could otherwise wait for each other for ever.
+    """
+    found = connection.execute(
+        """
+        SELECT 1 FROM tasks t WHERE t.task_id = :task
+        AND (t.limit_key IS NULL OR (t.limit_key = :key AND t.limit_count > :count AND t.has_place + 0 = 1))
+        AND NOT COALESCE((SELECT p.limit_key = :key AND p.has_place = 1 AND p.limit_only_running IS NULL
+                          FROM tasks p WHERE p.task_id = t.parent_id), false)
+        """,
+        {"task": task_id, "key": key, "count": count},
+    )
+    return bool(found.fetchall())
+
+
+def apply_limit(tx: Transaction, holder: Holder, rules: Rules) -> bool:
+    """Give a task the limit that it lacks. Returns whether its run was given back, to take its turn."""
+    key, count = rules.limit_key, rules.limit_count
+    assert key is not None
+    assert count is not None
+    run = require_held(tx, holder.run_id, holder.token)
+    if run.linked != LIMITED:
+        tx.execute(
+            f"UPDATE tasks SET {_SET_LIMIT} WHERE task_id = :task",  # noqa: S608 - constants
+            rules._asdict() | {"task": run.task_id},
+        )
+        make_pending(tx, run._replace(linked=LIMITED), State.RUNNING)
+    elif limits.lower_count(tx, run.task_id, key, count):
+        return False
+    else:
+        make_pending(tx, run._replace(linked=0), State.RUNNING)  # `step_back` looks after its place.
+        limits.step_back(tx, run.task_id, key)
+    if note_not_called(tx, run.task_id, holder.token):
+        tx.execute("UPDATE tasks SET first_started_at = NULL WHERE task_id = ?", (run.task_id,))
+    return True

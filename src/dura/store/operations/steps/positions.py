@@ -1,0 +1,181 @@
+"""Reads where a task stands, for `ctx.patched` and for dry runs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+from dura.records.open_calls import OpenWait as OpenWait
+from dura.records.open_calls import Source
+from dura.records.outcomes import Ending, History
+from dura.states import OutcomeKind
+from dura.store.core.connection import Connection
+from dura.store.operations.steps.history import read_history
+from dura.store.operations.steps.open_calls import TRIES, read_open_calls
+from dura.stored_json.codec import decode
+
+_MOST_CHILDREN: Final = 1_000
+"""Completed children of one task whose results are read."""
+
+_MOST_WITNESSES: Final = 2_000
+"""Unfinished tasks, and completed ones, in which `follows` looks."""
+
+
+class ChildResult(NamedTuple):
+    """What a child has returned."""
+
+    task_id: str
+    name: str
+    parent_step: str
+    result: str
+    """JSON."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Position:
+    """A task with everything that a replay of it depends on, as of one moment. Params, metadata and reasons are JSON."""
+
+    task_id: str
+    run_id: str
+    name: str
+    params: str
+    state: str
+    attempt: int
+    queue: str
+    meta: str
+    ending: str
+    failure_reason: str | None
+    """Of the latest attempt, or of the one before it."""
+    had_context: bool
+    started_at: str | None
+    history: History
+    waits: dict[str, OpenWait]
+    """Those that the last run has reached."""
+    retrying: Sequence[str]
+    """See `retrying_steps`."""
+    tried: frozenset[str]
+    """The first names of all steps that have failed or paused, also before a requeue."""
+    executing: frozenset[str]
+    """The first names of the unfinished steps that its latest worker has recorded as in progress. Quick steps are not recorded."""
+    timed: frozenset[str]
+    """The outcomes that are known to be results of steps' functions, unlike those of sleeps and events."""
+    unread: Sequence[tuple[str, str]]
+    """The topics and values (JSON) of the unread messages, in their order."""
+    children: Sequence[ChildResult]
+
+    def last_failure(self) -> dict[str, Any]:
+        """Why the task is undone, or why its last attempt has failed; empty if neither."""
+        reason = Ending.read(self.ending).reason if self.ending else decode(self.failure_reason)
+        return reason if isinstance(reason, dict) else {}
+
+
+def retrying_steps(connection: Connection, task_id: str, run_id: str) -> list[str]:
+    """The first names of the steps that have begun and have no outcome, unless the task has gone on without them."""
+    return read_open_calls(connection, task_id, run_id, {}, TRIES).current(*TRIES)
+
+
+def read_position(connection: Connection, task_id: str) -> Position | None:
+    """Read a task in the caller's read transaction. Returns None if it does not exist."""
+    row = connection.execute(
+        """
+        SELECT r.run_id, t.task_name, t.params, t.state, r.attempt, r.queue, t.meta, t.ending,
+               (SELECT f.failure_reason FROM runs f WHERE f.task_id = t.task_id AND f.attempt >= r.attempt - 1 AND f.failed_at IS NOT NULL
+                ORDER BY f.attempt DESC LIMIT 1), t.undoes,
+               t.attempts > 1, (SELECT 1 FROM dura_messages WHERE task_id = t.task_id AND read_at IS NULL LIMIT 1),
+               t.first_started_at
+        FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?
+        """,
+        (task_id,),
+    ).fetchone()
+    if row is None:
+        return None
+    *facts, started_at = row
+    run_id, name, params, state, attempt, queue, meta, ending, reason, undoes, has_failed, has_unread = facts
+    history = read_history(connection, task_id, run_id)
+    has_children = any(
+        each.kind in (OutcomeKind.SPAWN, OutcomeKind.GROUP) for each in history.outcomes.values()
+    )
+    # A dry run reads many tasks, so it skips the sources that are known to be empty. It also skips `OWED` and
+    # `REQUEUE`: only the replay needs them, and the replay finds them in its history.
+    is_needed = dict.fromkeys(TRIES, bool(history.attempts or has_failed))
+    is_needed |= {Source.WAITS: bool(history.waits), Source.ACTIVITY: bool(history.in_progress)}
+    sources = [source for source, needed in is_needed.items() if needed]
+    calls = read_open_calls(connection, task_id, run_id, history.outcomes, sources)
+    return Position(
+        task_id=task_id,
+        run_id=run_id,
+        name=name,
+        params=params,
+        state=state,
+        attempt=attempt,
+        queue=queue,
+        meta=meta or "",
+        ending=ending or "",
+        failure_reason=reason,
+        had_context=bool(undoes),
+        started_at=started_at,
+        history=history,
+        waits={step: calls.waits[step] for step in calls.current(Source.WAITS)} if history.waits else {},
+        retrying=calls.current(*TRIES) if is_needed[Source.ATTEMPTS] else (),
+        tried=frozenset(history.attempts).union(calls.names(Source.FAILED_CALLS) if has_failed else ()),
+        executing=frozenset(calls.current(Source.ACTIVITY) if history.in_progress else ()),
+        timed=_timed(connection, task_id) if history.outcomes else frozenset(),
+        unread=_unread(connection, task_id) if has_unread else (),
+        children=_children(connection, task_id) if has_children else (),
+    )
+
+
+def emitted_payload(connection: Connection, event: str) -> str | None:
+    """The payload (JSON) of an event; None if it was not emitted."""
+    row = connection.execute("SELECT payload FROM events WHERE event_name = ?", (event,)).fetchone()
+    return None if row is None else row[0] or "null"
+
+
+def follows(connection: Connection, task_name: str, one: str, other: str) -> bool:
+    """Whether a single run of a task of this name has reached one call and then the other, which is thus not the first under a new name.
+
+    Only parked and completed tasks count, since they record the finished steps that their function has not reached.
+    """
+    for tasks in (
+        "terminal_at IS NULL AND task_name = :name ORDER BY enqueue_at",
+        "terminal_at IS NOT NULL AND state = 'completed' ORDER BY terminal_at DESC",
+    ):
+        found = connection.execute(
+            f"""
+            SELECT 1 FROM (SELECT task_id, task_name, last_attempt_run FROM tasks WHERE {tasks} LIMIT {_MOST_WITNESSES}) t
+            JOIN runs r ON r.run_id = t.last_attempt_run
+            JOIN checkpoints c ON c.task_id = t.task_id AND c.checkpoint_name = :one
+            WHERE t.task_name = :name AND r.unreached IS NULL AND (r.state = 'completed' OR r.wake_event IS NOT NULL) AND (
+                EXISTS (SELECT 1 FROM checkpoints o WHERE o.task_id = t.task_id AND o.checkpoint_name = :other AND o.rowid > c.rowid)
+                OR EXISTS (SELECT 1 FROM waits w WHERE w.task_id = t.task_id AND w.step_name = :other AND w.unreached IS NULL))
+            LIMIT 1
+            """,  # noqa: S608 - constants
+            {"name": task_name, "one": one, "other": other},
+        ).fetchone()
+        if found:
+            return True
+    return False
+
+
+def _timed(connection: Connection, task_id: str) -> frozenset[str]:
+    rows = connection.execute(
+        "SELECT checkpoint_name FROM checkpoints WHERE task_id = ? AND microseconds IS NOT NULL", (task_id,)
+    )
+    return frozenset(step for (step,) in rows.fetchall())
+
+
+def _unread(connection: Connection, task_id: str) -> list[tuple[str, str]]:
+    rows = connection.execute(
+        "SELECT topic, value FROM dura_messages WHERE task_id = ? AND read_at IS NULL ORDER BY number",
+        (task_id,),
+    )
+    return list(map(tuple, rows.fetchall()))
+
+
+def _children(connection: Connection, task_id: str) -> list[ChildResult]:
+    rows = connection.execute(
+        "SELECT task_id, task_name, parent_step, completed_payload FROM tasks WHERE parent_id = ? AND +state = 'completed' LIMIT ?",
+        (task_id, _MOST_CHILDREN),
+    )
+    return [ChildResult(*row) for row in rows.fetchall()]

@@ -1,0 +1,81 @@
+"""Beginning a task anew, for tasks that live for months: without its steps, which each run would have to read again."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from dura.clock import add_seconds, seconds_between
+from dura.ids import ID_LENGTH
+from dura.states import State
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import mailbox
+from dura.store.lifecycle.limits import change_key
+from dura.store.lifecycle.lookup import refuse_ending
+from dura.store.lifecycle.transitions import add_attempt, require_held
+from dura.store.lifecycle.waking import IS_STEP_WAIT
+from dura.store.operations.steps import attempts, failed_calls
+
+_KEPT_RUNS: Final = 20
+"""Runs of a task that stay as history."""
+
+_ID: Final = re.compile(f"[0-9a-f]{{{ID_LENGTH}}}")
+
+
+def restart(
+    tx: Transaction, run_id: str, token: int, params: str | None, limit_key: str | None = None
+) -> None:
+    """Complete the caller's run and let the next one begin without steps.
+
+    `params` (JSON) and `limit_key` replace those of the task, unless they are None.
+
+    The task's age begins anew too, since events are kept as long as a task lives that is as old as they are.
+    """
+    run = require_held(tx, run_id, token)
+    refuse_ending(tx.connection, run.task_id)
+    spawned_at, deadline = tx.execute(
+        "SELECT enqueue_at, deadline_at FROM tasks WHERE task_id = ?", (run.task_id,)
+    ).fetchone()
+    if deadline is not None:
+        deadline = add_seconds(tx.now, seconds_between(spawned_at, deadline))
+    if params is not None and _ID.search(params):
+        _keep_found_tasks(tx, run.task_id, params)
+    tx.execute("DELETE FROM checkpoints WHERE task_id = ?", (run.task_id,))
+    attempts.forget(tx, run.task_id)
+    failed_calls.forget(tx, run.task_id)
+    mailbox.forget_steps(tx, run.task_id)
+    tx.execute(f"DELETE FROM waits WHERE task_id = ? AND {IS_STEP_WAIT}", (run.task_id,))  # noqa: S608 - a constant
+    tx.execute(
+        "UPDATE runs SET state = 'completed', completed_at = ?, result = 'null', claim_expires_at = NULL WHERE run_id = ?",
+        (tx.now, run_id),
+    )
+    tx.execute(
+        "DELETE FROM runs WHERE task_id = ? AND attempt <= ? AND state = 'completed'",
+        (run.task_id, run.attempt - _KEPT_RUNS),
+    )
+    tx.execute(
+        """
+        UPDATE tasks SET first_params = CASE WHEN parent_id IS NOT NULL THEN COALESCE(first_params, params) END,
+            params = COALESCE(?, params), enqueue_at = ?, first_started_at = NULL, deadline_at = ?, restarts = restarts + 1, owed = NULL,
+            max_attempts = max_attempts + 1, kept_times = NULL, earlier_calls = NULL, requeued_from = NULL
+        WHERE task_id = ?
+        """,
+        (params, tx.now, deadline, run.task_id),
+    )
+    if limit_key is not None:
+        change_key(tx, run.task_id, limit_key)
+    add_attempt(tx, run, State.RUNNING, tx.now)
+
+
+def _keep_found_tasks(tx: Transaction, task_id: str, params: str) -> None:
+    """Let cleanup keep the tasks that spawns have found by their keys, and whose ids are passed on. Only the steps link them so far."""
+    found = tx.locked_rows(
+        """
+        SELECT t.task_id FROM checkpoints c CROSS JOIN tasks t ON t.task_id = c.child_id
+        WHERE c.task_id = ? AND COALESCE(t.parent_id, '') != c.task_id
+        """,
+        (task_id,),
+        task=0,
+    )
+    passed_on = [(task_id, each) for (each,) in found if each in params]
+    tx.executemany("UPDATE tasks SET kept_for = ? WHERE task_id = ?", passed_on)

@@ -1,0 +1,1 @@
+"""What a step can wait for: events, messages, answers and rates."""

@@ -1,0 +1,98 @@
+"""Sending a message to a task. Receiving one is a wait (`events`), which takes it from the `mailbox`."""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+from dura.checks import check_label
+from dura.errors import ActionRefused, NotStorable, TaskNotFound
+from dura.records.constants import MOST_UNREAD
+from dura.records.outcomes import Stored
+from dura.reserved import message_event
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle import mailbox
+from dura.store.lifecycle.outcomes import forget
+from dura.store.lifecycle.transitions import require_held
+from dura.store.lifecycle.waking import wake_waiting
+from dura.store.operations.waits.events import Wait
+from dura.stored_json.codec import encode
+
+LONGEST_MESSAGE: Final = 1_000_000
+"""Characters of JSON."""
+
+
+class NewMessage(NamedTuple):
+    """A message to send."""
+
+    task_id: str
+    topic: str
+    value: str
+    """JSON."""
+    key: str | None = None
+    sent_by: str | None = None
+
+    @classmethod
+    def of(cls, task_id: str, payload: Any, topic: str, key: str | None, sent_by: str | None) -> NewMessage:
+        """The arguments of a call, checked and encoded."""
+        value = encode(payload, f"the message to task {task_id}")
+        if len(value) > LONGEST_MESSAGE:
+            raise NotStorable(
+                f"the message to task {task_id} has {len(value):,} characters as JSON, and can have {LONGEST_MESSAGE:,}. "
+                "Store it elsewhere, and send its address."
+            )
+        key = None if key is None else check_label(key, "key")
+        return cls(task_id, check_label(topic, "topic"), value, key, sent_by)
+
+
+def send(tx: Transaction, new: NewMessage) -> bool:
+    """Store a message, and wake its task if it waits for one. Returns False if the task has read one with this key, or still may.
+
+    Raises:
+        TaskNotFound: The task does not exist.
+        ActionRefused: It has ended or is about to, or has too many unread messages.
+    """
+    task_id = new.task_id
+    tx.lock_tasks([task_id])
+    row = tx.execute(
+        """
+        SELECT state, terminal_at IS NOT NULL, ending IS NOT NULL,
+               (SELECT read_at IS NOT NULL OR terminal_at IS NULL FROM dura_messages WHERE task_id = :task AND key = :key),
+               (SELECT count(*) FROM dura_messages INDEXED BY dura_messages_unread WHERE task_id = :task AND read_at IS NULL)
+        FROM tasks WHERE task_id = :task
+        """,
+        {"task": task_id, "key": new.key},
+    ).fetchone()
+    if row is None:
+        raise TaskNotFound.of(task_id)
+    state, has_ended, is_ending, is_duplicate, unread = row
+    if is_duplicate:
+        return False
+    if has_ended or is_ending:
+        how = f"has ended as {state}" if has_ended else "is undoing its steps, and then ends"
+        raise ActionRefused(
+            f"task {task_id} {how}, so it reads no messages. Nothing was sent. Spawn a new task for this one.",
+            present=state,
+        )
+    if unread >= MOST_UNREAD:
+        raise ActionRefused(
+            f"task {task_id} has {unread:,} unread messages, which is the limit. Nothing was sent. `dura why` tells why it "
+            "does not read them.",
+            present=state,
+        )
+    tx.execute(
+        "INSERT INTO dura_messages (task_id, topic, value, key, sent_by, number, sent_at) VALUES (?, ?, ?, ?, ?, ?, ?)",
+        (*new, mailbox.last_number(tx.connection, task_id) + 1, tx.now),
+    )
+    wake_waiting(tx, message_event(task_id, new.topic), lambda: Stored(new.value), tx.now)
+    return True
+
+
+def set_aside(tx: Transaction, receiving: Wait, why: str) -> None:
+    """Refuse the message that a step has received, and let the step wait again, until the same deadline."""
+    task_id, step = require_held(tx, receiving.run_id, receiving.token).task_id, receiving.step
+    forget(tx, task_id, step)
+    deadline = mailbox.refuse(tx, task_id, receiving.refuser or mailbox.Refuser(step), why)
+    tx.execute(
+        "INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at) VALUES (?, ?, ?, ?, ?) ON CONFLICT DO NOTHING",
+        (receiving.run_id, step, task_id, receiving.event, deadline),
+    )

@@ -1,0 +1,481 @@
+"""Rate limits: at most `count` calls with one key begin within any `per` seconds.
+
+Two things are stored. A **slot** is a call that has begun, and only slots decide whether the next one may. So the limit holds however
+late a task wakes up. A **turn** is a wait with the time at which a call will probably find a slot. Turns are evenly spaced, a little
+wider than the limit demands, so a task that waits needs only one more run.
+
+The turns of a key form a **line**: the higher priority first, then in the order of arrival. A call that finds no slot at its turn, as
+after downtime, keeps its place. Only the times at the front of the line are exact. Each call corrects them (`_plan`), so its work does not
+depend on the length of the line. Giving up a turn only deletes a wait: pools notice the gap, and close it (`close_gap`).
+
+Each slot has a position, which is the sum of the costs before it. So the slots that must be free are found without adding any up.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from dura.clock import FOREVER, add_seconds, seconds_between
+from dura.reserved import ANY_EVENT, RATE_EVENT, RATE_STEP
+from dura.states import SleepCause
+from dura.store.core.connection import Connection
+from dura.store.core.transaction import Transaction
+from dura.store.lifecycle.first_claim import note_not_called
+from dura.store.lifecycle.lookup import refuse_ending
+from dura.store.lifecycle.transitions import put_to_sleep, require_held
+from dura.store.operations.steps.checkpoints import Holder
+
+_MARGIN_PART: Final = 0.025
+_LONGEST_MARGIN: Final = 0.5
+"""A slot is taken for this part of the period longer, or these seconds, since a call begins a moment after its commit. Turns are wider by
+twice as much, since tasks wake up late."""
+
+_CLOCK_SECONDS: Final = 5.0
+"""A slot that is taken for so much longer than a new one shows that the clock was set back, or the period shortened."""
+
+_FRONT: Final = 32
+"""How many turns of a line have exact times."""
+
+_LEAST_SLACK: Final = 0.05
+_MOST_SLACK: Final = 1.0
+"""A turn is not moved by less than a quarter of the spacing, within these bounds in seconds."""
+
+_LEAST_GRACE: Final = 0.25
+_MOST_GRACE: Final = 5.0
+"""A turn that has come keeps its room for one spacing, within these bounds in seconds. Its run may be in a paused queue."""
+
+_STORED_TURN: Final = "w.run_id, w.task_id, w.step_name, w.timeout_at, w.rate"
+
+_FIRST_IN_LINE: Final = f"""
+    SELECT {_STORED_TURN} FROM waits w INDEXED BY waits_line WHERE w.event_name = ? AND w.priority IS NOT NULL
+    ORDER BY w.priority DESC, w.rowid LIMIT ?
+"""  # noqa: S608 - a constant
+
+_LAST_AHEAD: Final = """
+    SELECT timeout_at FROM waits w INDEXED BY waits_line WHERE w.event_name = ? AND w.priority >= ?
+    ORDER BY w.priority, w.rowid DESC LIMIT 1
+"""
+
+_TURNS_BETWEEN: Final = f"""
+    SELECT {_STORED_TURN} FROM waits w INDEXED BY waits_turns
+    WHERE w.event_name = ? AND w.rate IS NOT NULL AND w.timeout_at > ? AND w.timeout_at <= ? ORDER BY w.timeout_at LIMIT ?
+"""  # noqa: S608 - a constant
+
+_LATEST_TURN: Final = """
+    SELECT timeout_at FROM waits w INDEXED BY waits_turns WHERE w.event_name = ? AND w.rate IS NOT NULL ORDER BY w.timeout_at DESC LIMIT 1
+"""
+
+_NEXT_LINE: Final = (
+    "SELECT min(event_name) FROM waits INDEXED BY waits_line WHERE priority IS NOT NULL AND event_name >"
+)
+
+_HEADS: Final = f"""
+    WITH RECURSIVE line (name, number) AS (
+        SELECT ({_NEXT_LINE} :after), 1
+        UNION ALL SELECT ({_NEXT_LINE} line.name), number + 1 FROM line WHERE name IS NOT NULL AND number < :most
+    )
+    SELECT w.event_name, (SELECT task_name FROM tasks WHERE task_id = w.task_id), {_STORED_TURN}
+    FROM line CROSS JOIN waits w WHERE w.rowid = (
+        SELECT f.rowid FROM waits f INDEXED BY waits_line WHERE f.event_name = line.name AND f.priority IS NOT NULL
+        ORDER BY f.priority DESC, f.rowid LIMIT 1)
+"""  # noqa: S608 - constants
+
+_PUT_OFF_RUN: Final = """
+    UPDATE runs SET available_at = max(available_at, min(
+        min(:at, COALESCE((SELECT min(timeout_at) FROM waits WHERE task_id = :task), :at)),
+        min(COALESCE((SELECT min(due_at) FROM step_attempts WHERE task_id = :task AND due_at >= :before), :at),
+            COALESCE((SELECT deadline_at FROM tasks WHERE task_id = :task AND ending IS NULL), :at))))
+    WHERE run_id = :run AND +state = 'sleeping' AND wake_event IN (:event, :any) AND +available_at = :before
+"""
+"""A run that sleeps until a turn follows it to a later time, but not past its other waits, its retries or its deadline."""
+
+
+class Demand(NamedTuple):
+    """What a call needs of a rate limit."""
+
+    key: str
+    count: int  # type: ignore[assignment]  # named as in `Rate`
+    per: float
+    cost: int
+
+    @property
+    def event(self) -> str:
+        """What its turn waits for."""
+        return f"{RATE_EVENT}{self.key}"
+
+    @property
+    def margin(self) -> float:
+        """Seconds by which the call may begin after the time of its slot."""
+        return min(self.per * _MARGIN_PART, _LONGEST_MARGIN)
+
+    def spacing(self, cost: int) -> float:
+        """Seconds between the turn of a call with this cost and the one before it."""
+        return (self.per + 2 * self.margin) / max(self.count // cost, 1)
+
+    @property
+    def slack(self) -> float:
+        """Seconds by which a turn may differ from its best time."""
+        return min(max(self.spacing(1) / 4, _LEAST_SLACK), _MOST_SLACK)
+
+    @property
+    def grace(self) -> float:
+        """Seconds for which a turn that has come keeps its room."""
+        return min(max(self.spacing(1), _LEAST_GRACE), _MOST_GRACE)
+
+
+class Turn(NamedTuple):
+    """When a call may begin."""
+
+    at: str
+    seconds: float
+    """From the time of the transaction."""
+    position: int | None = None
+    """Of its slot. None: it has to wait until then, and ask again."""
+
+
+class StoredTurn(NamedTuple):
+    """A turn as it is stored in its row of `waits`."""
+
+    run_id: str
+    task_id: str
+    step: str
+    at: str
+    rate: str
+    """JSON."""
+
+
+class Head(NamedTuple):
+    """The first turn of a line."""
+
+    event: str
+    task_name: str
+    turn: StoredTurn
+
+    @property
+    def demand(self) -> Demand | None:
+        """The rate as it was when the turn was last moved; None if that is damaged."""
+        try:
+            stored = json.loads(self.turn.rate)
+            count, per = int(stored["count"]), float(stored["per"])
+        except (ArithmeticError, LookupError, TypeError, ValueError):
+            return None
+        is_sound = 0 < count < 2**62 and 0 < per < 1e9
+        return Demand(self.event.removeprefix(RATE_EVENT), count, per, 1) if is_sound else None
+
+
+class Plan(NamedTuple):
+    """What has to change at the front of a line."""
+
+    called: list[StoredTurn]
+    """Turns that have come, and so leave the line."""
+    moves: dict[StoredTurn, str]
+    """New times."""
+    has_gap: bool = False
+    """Whether the next turn is later than it need be."""
+    is_settled: bool = False
+    """Whether the plan stays the same for as long as the first turn does."""
+
+
+def waiting_turn(connection: Connection, now: str, task_id: str, step: str, event: str) -> Turn | None:
+    """The turn that a step has, if that is still to come."""
+    row = connection.execute(
+        "SELECT timeout_at FROM waits WHERE task_id = ? AND step_name = ? AND +event_name = ? AND timeout_at > ?",
+        (task_id, step, event, now),
+    ).fetchone()
+    return None if row is None else Turn(row[0], seconds_between(now, row[0]))
+
+
+def take_slot(tx: Transaction, holder: Holder, step: str, demand: Demand, patience: float) -> Turn:
+    """Give a call a slot that begins within `patience` seconds, or else a turn."""
+    tx.lock_name(demand.event)
+    run = require_held(tx, holder.run_id, holder.token)
+    if (turn := waiting_turn(tx.connection, tx.now, run.task_id, step, demand.event)) is not None:
+        return turn
+    waited = tx.execute(
+        "SELECT event_name FROM waits WHERE task_id = ? AND step_name = ?", (run.task_id, step)
+    ).fetchone()
+    position, at = _next_slot(tx, demand)
+    (ahead,) = tx.execute(_LAST_AHEAD, (demand.event, run.priority)).fetchone() or ("",)
+    seconds = seconds_between(tx.now, at)
+    begins = seconds <= patience and (
+        waited is not None or ahead <= tx.now or _may_pass(tx, demand, run.priority)
+    )
+    if waited is not None and (begins or waited[0] != demand.event):
+        tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (run.task_id, step))
+    if begins:
+        tx.execute(
+            "INSERT INTO dura_rate_slots (rate_key, position, cost, free_at) VALUES (?, ?, ?, ?)",
+            (demand.key, position, demand.cost, _end_of_slot(at, demand)),
+        )
+        _apply(tx, demand, _plan(tx.connection, tx.now, demand))
+        return Turn(at, seconds, position)
+    if ahead:
+        at = max(at, add_seconds(ahead, demand.spacing(demand.cost)))
+    tx.execute(
+        "INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at, rate, priority, asked_at) VALUES (?, ?, ?, ?, ?, ?, ?, ?) "
+        "ON CONFLICT (task_id, step_name) DO UPDATE SET timeout_at = excluded.timeout_at, rate = excluded.rate, priority = excluded.priority",
+        (
+            holder.run_id,
+            step,
+            run.task_id,
+            demand.event,
+            at,
+            _stored(demand, demand.cost),
+            run.priority,
+            tx.now,
+        ),
+    )
+    at = _apply(tx, demand, _plan(tx.connection, tx.now, demand)).get((run.task_id, step), at)
+    return Turn(at, seconds_between(tx.now, at))
+
+
+def start_or_park(tx: Transaction, holder: Holder, demand: Demand, patience: float) -> Turn:
+    """Take a slot for the start of a task's function, as `take_slot` does. If no slot is free, park the run.
+
+    If the function has never been called, the parked task counts as not yet started.
+    """
+    turn = take_slot(tx, holder, RATE_STEP, demand, patience)
+    if turn.position is None:
+        run = require_held(tx, holder.run_id, holder.token)
+        refuse_ending(tx.connection, run.task_id)
+        (deadline,) = tx.execute("SELECT deadline_at FROM tasks WHERE task_id = ?", (run.task_id,)).fetchone()
+        put_to_sleep(tx, run, SleepCause.SLEEP, min(turn.at, deadline or FOREVER), wake_event=demand.event)
+        if note_not_called(tx, run.task_id, holder.token):
+            tx.execute("UPDATE runs SET started_at = NULL WHERE run_id = ?", (run.run_id,))
+            tx.execute("UPDATE tasks SET first_started_at = NULL WHERE task_id = ?", (run.task_id,))
+    return turn
+
+
+def delay_slot(tx: Transaction, demand: Demand, position: int, seconds: float) -> None:
+    """Note that a call begins later than its slot, in about so many seconds from now."""
+    tx.lock_name(demand.event)
+    tx.execute(
+        "UPDATE dura_rate_slots SET free_at = max(free_at, ?) WHERE rate_key = ? AND position = ?",
+        (_end_of_slot(add_seconds(tx.now, seconds), demand), demand.key, position),
+    )
+
+
+def end_turns(tx: Transaction, task_id: str) -> None:
+    """Let the calls of a task that wait for their turns ask for a slot now."""
+    tx.execute(
+        "UPDATE waits SET timeout_at = min(timeout_at, ?) WHERE task_id = ? AND rate IS NOT NULL",
+        (tx.now, task_id),
+    )
+
+
+def heads(connection: Connection, after: str, most: int) -> list[Head]:
+    """The first turns of up to `most` lines whose events follow `after`, in the order of these."""
+    rows = connection.execute(_HEADS, {"after": after, "most": most}).fetchall()
+    return sorted(Head(event, name, StoredTurn(*turn)) for event, name, *turn in rows)
+
+
+def look_for_gap(connection: Connection, now: str, demand: Demand) -> Plan:
+    """What `close_gap` would do. No turn gets later, since the numbers of `demand` may be out of date."""
+    plan = _plan(connection, now, demand)
+    missed = add_seconds(now, -demand.grace)
+    return plan._replace(
+        called=[turn for turn in plan.called if turn.at <= missed],
+        moves={turn: at for turn, at in plan.moves.items() if plan.has_gap and at < turn.at},
+    )
+
+
+def close_gap(tx: Transaction, demand: Demand) -> bool:
+    """Move the next turns forward if the rate would be unused until the first of them. Returns whether any has moved."""
+    tx.lock_name(demand.event)
+    return bool(_apply(tx, demand, look_for_gap(tx.connection, tx.now, demand)))
+
+
+def ask_again(tx: Transaction, first: Sequence[Head]) -> None:
+    """Let these calls ask for a slot now. They keep their places, and tell their lines the rate that the code has now."""
+    locked = tx.lock_free_runs([head.turn.run_id for head in first])
+    for event, _, turn in first:
+        if turn.run_id not in locked:
+            _move(tx, event, turn, min(tx.now, turn.at), turn.rate)
+
+
+def _may_pass(tx: Transaction, demand: Demand, priority: int) -> bool:
+    """Whether a new call may use the slot of a turn that was just missed. Its run may be in the queue behind many new ones."""
+    overdue = add_seconds(tx.now, -demand.margin)
+    if not _turns_between(tx.connection, demand, add_seconds(overdue, -demand.per), overdue, 1):
+        return False
+    higher = tx.execute(
+        "SELECT priority FROM waits INDEXED BY waits_line WHERE event_name = ? AND priority > ? ORDER BY priority DESC LIMIT 1",
+        (demand.event, priority),
+    )
+    return higher.fetchone() is None
+
+
+def _plan(connection: Connection, now: str, demand: Demand) -> Plan:
+    """Find the best times for the front of a line.
+
+    The turns are evenly spaced. After a gap, those for which the rate has room come at once.
+    """
+    front = [StoredTurn(*row) for row in connection.execute(_FIRST_IN_LINE, (demand.event, _FRONT))]
+    called, turns = [each for each in front if each.at <= now], [each for each in front if each.at > now]
+    if not turns:
+        return Plan(called, {})
+    expected = _turns_between(connection, demand, add_seconds(now, -demand.grace), now, _FRONT)
+    if len(expected) == _FRONT:
+        return Plan(called, {})  # Each of these calls will plan again.
+    position, began = _last_slot(connection, demand)
+    began = max([min(began, now), *(each.at for each in expected)])
+    taken = sum(_cost_in(each.rate) for each in expected)
+    costs = [min(_cost_in(each.rate), demand.count) for each in turns]
+
+    def room_at(cost: int) -> str:
+        if cost > demand.count:
+            return _end_of_slot(now, demand)
+        free_at = _free_at(connection, demand.key, position + cost - demand.count)
+        return max(now, min(free_at or now, add_seconds(_end_of_slot(now, demand), demand.slack)))
+
+    start = room_at(taken + costs[0])
+    paced = add_seconds(began, demand.spacing(demand.count) * costs[0] / demand.count) if began else now
+    has_gap = turns[0].at > add_seconds(max(start, paced), demand.slack)
+    moves, early = {}, 0
+    while has_gap and start == now:
+        moves[turns[early]] = now
+        taken, early = taken + costs[early], early + 1
+        if early in (len(turns), _FRONT - len(expected)):
+            return Plan(called, moves, has_gap)  # The gap stays open for the turns behind these.
+        start = room_at(taken + costs[early])
+    (first, first_cost), *others = list(zip(turns, costs, strict=True))[early:]
+    if add_seconds(start, demand.slack) >= _end_of_slot(now, demand):
+        # It waits for a whole period anyway, so cheaper calls that begin now do not delay it.
+        for turn, cost in others:
+            if cost < first_cost and room_at(taken + cost) == now:
+                moves[turn], taken = now, taken + cost
+    at = start if has_gap else max(start, first.at)
+    times = _spaced(demand, first, at, [turn for turn, _ in others if turn not in moves])
+    moves |= {turn: at for turn, at in times.items() if at != turn.at}
+    if len(front) == _FRONT:
+        ordered = list(times.values())
+        moves |= _overtaken(connection, now, demand, front, ordered[len(ordered) // 2], ordered[-1])
+    return Plan(called, moves, has_gap, is_settled=not (expected or called))
+
+
+def _spaced(
+    demand: Demand, first: StoredTurn, at: str, others: Sequence[StoredTurn]
+) -> dict[StoredTurn, str]:
+    """Evenly spaced times for turns, of which the first is `at`. One that is close enough keeps its time."""
+    times, best = {first: at}, at
+    for turn in others:
+        best = add_seconds(best, demand.spacing(_cost_in(turn.rate)))
+        is_close = turn.at > at and abs(seconds_between(turn.at, best)) <= demand.slack
+        at = times[turn] = turn.at if is_close else max(best, at)
+    return times
+
+
+def _overtaken(
+    connection: Connection, now: str, demand: Demand, front: Sequence[StoredTurn], until: str, end: str
+) -> dict[StoredTurn, str]:
+    """Later times for turns that would come by `until`, although others have pushed them out of the front, which ends at `end`.
+
+    They get their exact times when they reach the front again.
+    """
+    found = [each for each in _turns_between(connection, demand, now, until, 2 * _FRONT) if each not in front]
+    moves = {}
+    if found:
+        at = max(end, connection.execute(_LATEST_TURN, (demand.event,)).fetchone()[0])
+        for turn in found:
+            at = moves[turn] = add_seconds(at, demand.spacing(_cost_in(turn.rate)))
+    return moves
+
+
+def _turns_between(
+    connection: Connection, demand: Demand, after: str, until: str, most: int
+) -> list[StoredTurn]:
+    return [
+        StoredTurn(*row) for row in connection.execute(_TURNS_BETWEEN, (demand.event, after, until, most))
+    ]
+
+
+def _apply(tx: Transaction, demand: Demand, plan: Plan) -> dict[tuple[str, str], str]:
+    """Carry out a plan. Returns the new times, by task and step."""
+    if not (plan.called or plan.moves):
+        return {}
+    # Waiting for another task's lock would hold up all calls with this key.
+    locked, moved = tx.lock_free_runs([turn.run_id for turn in (*plan.called, *plan.moves)]), {}
+    tx.executemany(
+        "UPDATE waits SET priority = NULL WHERE task_id = ? AND step_name = ?",
+        [(turn.task_id, turn.step) for turn in plan.called if turn.run_id not in locked],
+    )
+    for turn, at in plan.moves.items():
+        if turn.run_id not in locked:
+            _move(tx, demand.event, turn, at, _stored(demand, _cost_in(turn.rate)))
+            moved[turn.task_id, turn.step] = at
+    return moved
+
+
+def _move(tx: Transaction, event: str, turn: StoredTurn, at: str, rate: str) -> None:
+    """Give a turn another time, and its run too, unless the turn has changed since it was read."""
+    if not tx.changes(
+        "UPDATE waits SET timeout_at = ?, rate = ? WHERE task_id = ? AND step_name = ? AND +event_name = ? AND +timeout_at = ?",
+        (at, rate, turn.task_id, turn.step, event, turn.at),
+    ):
+        return
+    if at > turn.at:
+        ids = {"run": turn.run_id, "task": turn.task_id, "event": event, "any": ANY_EVENT}
+        tx.execute(_PUT_OFF_RUN, {**ids, "at": at, "before": turn.at})
+        return
+    tx.execute(
+        "UPDATE runs SET available_at = min(available_at, ?) WHERE run_id = ? AND +state = 'sleeping' AND wake_event IN (?, ?)",
+        (at, turn.run_id, event, ANY_EVENT),
+    )
+    tx.workers_to_wake = max(tx.workers_to_wake, 1) + (at <= tx.now)
+
+
+def _stored(demand: Demand, cost: int) -> str:
+    return json.dumps({"count": demand.count, "per": demand.per, "cost": cost})
+
+
+def _cost_in(rate: str) -> int:
+    """The cost in a turn's JSON. A damaged one must not stop the other calls."""
+    try:
+        return max(int(json.loads(rate)["cost"]), 1)
+    except (ArithmeticError, LookupError, TypeError, ValueError):
+        return 1
+
+
+def _next_slot(tx: Transaction, demand: Demand) -> tuple[int, str]:
+    """The position of the next slot, and the earliest time at which it can begin."""
+    position, _ = _last_slot(tx.connection, demand)
+    in_the_way = demand.key, position + demand.cost - demand.count
+    tx.execute(
+        "DELETE FROM dura_rate_slots WHERE rate_key = ? AND position < ? AND +free_at <= ?",
+        (*in_the_way, tx.now),
+    )
+    free_at = _free_at(tx.connection, *in_the_way)
+    latest = _end_of_slot(tx.now, demand)
+    # The oldest slot may not be in the way of this call, but of the turns that it plans.
+    oldest = tx.execute(
+        "SELECT free_at FROM dura_rate_slots WHERE rate_key = ? ORDER BY position LIMIT 1", (demand.key,)
+    ).fetchone()
+    if oldest is not None and max(oldest[0], free_at or "") > add_seconds(latest, _CLOCK_SECONDS):
+        free_at = free_at and min(free_at, latest)
+        tx.execute(
+            "UPDATE dura_rate_slots SET free_at = min(free_at, ?) WHERE rate_key = ?", (latest, demand.key)
+        )
+    return position, free_at or tx.now
+
+
+def _last_slot(connection: Connection, demand: Demand) -> tuple[int, str]:
+    """The position after the last slot, and when its call began; an empty text if there is none."""
+    last = connection.execute(
+        "SELECT position + cost, free_at FROM dura_rate_slots WHERE rate_key = ? ORDER BY position DESC LIMIT 1",
+        (demand.key,),
+    ).fetchone()
+    return (0, "") if last is None else (last[0], add_seconds(last[1], -demand.per - demand.margin))
+
+
+def _free_at(connection: Connection, key: str, position: int) -> str | None:
+    """When all slots before a position are free; None if there are none."""
+    found: str | None = connection.execute(
+        "SELECT max(free_at) FROM dura_rate_slots WHERE rate_key = ? AND position < ?", (key, position)
+    ).fetchone()[0]
+    return found
+
+
+def _end_of_slot(at: str, demand: Demand) -> str:
+    return add_seconds(at, demand.per + demand.margin)
