@@ -7,6 +7,7 @@ import threading
 import pytest
 
 from dura import Dura
+from dura.app.endings import Endings
 from dura.store.core import pace as pace_module
 from dura.store.core.pace import Pace
 from dura.system import watched_file
@@ -166,3 +167,14 @@ def test_a_pool_does_not_hurry_after_a_batch_of_runs(ready_store, time, monkeypa
         job.spawn()
         wait_until(lambda: len(pauses) == 2)
     assert pauses == [USUAL, 0.001]
+
+
+def test_a_left_over_wake_does_not_end_the_watching_thread_with_its_connection_open(store, monkeypatch):
+    """The process does not wait for a thread that is no longer wanted, so the store's log would stay behind."""
+    closed, close = [], store.close
+    monkeypatch.setattr(store, "close", lambda: closed.append(close()))
+    monkeypatch.setattr("dura.app.endings._IDLE_SECONDS", 0)
+    endings = Endings(store)
+    endings._wake()
+    assert not endings._is_wanted()
+    assert len(closed) == 1

@@ -115,15 +115,22 @@ class Endings:
 
     def _is_wanted(self) -> bool:
         """Whether somebody waits. If not, wait a while for a new caller."""
-        if not self._woken.acquire(timeout=0 if self._waiting else _LINGER_SECONDS) and not self._waiting:
+        if not self._wait_for_caller(_LINGER_SECONDS):
             self._engine.close()
-            self._woken.acquire(timeout=_IDLE_SECONDS)
+            self._wait_for_caller(_IDLE_SECONDS)
         with self._lock:
             if self._waiting and not self._exiting:
                 return True
             self._watcher = None
             atexit.unregister(self._end)
             return False
+
+    def _wait_for_caller(self, seconds: float) -> bool:
+        """Return whether somebody waits, or begins to in this time. A wake may be left over from a caller that has its answer."""
+        while not self._waiting:
+            if self._exiting or not self._woken.acquire(timeout=seconds):
+                return False
+        return True
 
     def _look(self) -> bool:
         """Returns whether any stream is read."""
