@@ -203,6 +203,8 @@ def test_pools_refuse_wrong_arguments_by_name(engine: DurableEngine, path: Path,
 
     @SETTINGS
     @example({})
+    @example({"lanes": ["00"]})
+    @example({"lanes": [(0, -1)]})
     @given(
         some(
             **common,
