@@ -52,7 +52,7 @@ def holdup_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     for holdup in sorted(snapshot.holdups, key=lambda each: -each.tasks - each.waiting):
         if holdup.end.cause is Cause.SERVING_FAILED:
             continue  # It is part of the line about the pool.
-        if holdup.end.cause in _WEIGHTS or holdup.chain[0].cause is Cause.RUNNING:
+        if holdup.end.cause in _WEIGHTS or holdup.chain[0].cause is holdup.end.cause is Cause.RUNNING:
             yield _trouble(holdup, snapshot, now)
         elif holdup.chain[0].cause is Cause.KEY:
             if lines < _MOST_LINES and seconds_since(holdup.waiting_since, now) >= _LONG_LINE_SECONDS:
