@@ -28,6 +28,8 @@ _FOLDER: Final = Path(__file__).parent
 class Program:
     """A Python program of this folder, in a session of its own, so that all that it starts can be found."""
 
+    _popen = staticmethod(forked.Popen)
+
     def __init__(self, log: Path, name: str, *arguments: object) -> None:
         self.name = name
         self._log = log
@@ -36,7 +38,7 @@ class Program:
 
     def _start(self) -> subprocess.Popen[bytes]:
         with self._log.open("a") as log:
-            return forked.Popen(self._command, stdout=log, stderr=log, start_new_session=True)
+            return self._popen(self._command, stdout=log, stderr=log, start_new_session=True)
 
     def start_again(self) -> None:
         self.process = self._start()

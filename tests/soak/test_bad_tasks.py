@@ -12,6 +12,7 @@ import itertools
 import os
 import signal
 import sqlite3
+import subprocess
 import sys
 import time
 from collections import Counter, defaultdict
@@ -73,6 +74,12 @@ _LINGER_SECONDS: Final = 5.0
 """How long a program may be seen after its process."""
 
 
+class Pool(Program):
+    """It is not forked, since `descendants` reads the environment with which an interpreter was started."""
+
+    _popen = staticmethod(subprocess.Popen)
+
+
 class Sample(NamedTuple):
     """Sizes at one moment, in bytes but for `tasks`."""
 
@@ -121,7 +128,7 @@ class Platform:
 
     def _start(self) -> None:
         self._is_stopping = False
-        self.pool = Program(
+        self.pool = Pool(
             self._log, "mixed.py", self._path, self._ledger.path, next(self._processes), "imports"
         )
 
@@ -153,7 +160,7 @@ class Site:
         """How often the hook has failed for a while, and then worked again."""
         self.app.engine.task_counts_by_state()
         self.platform = Platform(self.log, path, ledger)
-        self._steady = Program(self.log, "mixed.py", path, ledger.path, 1, "default")
+        self._steady = Pool(self.log, "mixed.py", path, ledger.path, 1, "default")
         self._deployed = self._start()
         self.pools = [self._steady, self._deployed]
 
@@ -206,7 +213,7 @@ class Site:
         }
 
     def _start(self) -> Program:
-        return Program(self.log, "mixed.py", self._path, self._ledger.path, 2, "default", "bad")
+        return Pool(self.log, "mixed.py", self._path, self._ledger.path, 2, "default", "bad")
 
     def _spawn(self, name: str, *arguments: object) -> None:
         self._handles.append(self.app.tasks[name].spawn(len(self.spawned), *arguments))
