@@ -193,6 +193,9 @@ def test_damaged_progress_is_not_shown(path: Address, engine: DurableEngine, pro
         detail = monitor.snapshot(Want(task_id=task.task_id)).task
     assert detail is not None
     assert detail.attempts[0].progress is None
+    engine.database.write(
+        lambda tx: tx.execute("UPDATE runs SET progress = NULL")
+    )  # For the check at the end.
 
 
 def test_a_secret_whose_name_was_cut_off_is_not_shown(path: Address, engine: DurableEngine) -> None:
