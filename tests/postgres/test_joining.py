@@ -75,7 +75,10 @@ def test_a_name_with_nul_is_refused_and_the_transaction_goes_on(shop: Dura) -> N
     assert rows(shop.path, "SELECT event_name FROM events") == [("paid",)]
 
 
-def test_a_thread_that_closes_the_engine_leaves_the_others_their_connection(engine: DurableEngine) -> None:
+def test_a_thread_that_closes_the_engine_leaves_the_others_their_connection(path: str) -> None:
+    # The fixture `engine` reuses addresses, and would share its pool with the threads of earlier tests.
+    engine = DurableEngine(path)
+
     def session() -> object:
         return engine.database.read(
             lambda connection: connection.execute("SELECT pg_backend_pid()").fetchone()
@@ -86,3 +89,4 @@ def test_a_thread_that_closes_the_engine_leaves_the_others_their_connection(engi
     assert session() == first
     engine.close()
     assert session() != first
+    engine.close()
