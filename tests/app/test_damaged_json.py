@@ -1,15 +1,31 @@
 """Broken JSON in a task's rows fails at most that task, and no task at all if the task can do without the column."""
 
 import json
+import re
 from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
 from contextvars import copy_context
+from inspect import isawaitable
 
 import pytest
 
-from dura import AsyncContext, Context, DamagedValue, Dura, process_task
+from dura import (
+    AsyncContext,
+    Context,
+    DamagedValue,
+    Dura,
+    GiveUp,
+    Handle,
+    Outcomes,
+    Step,
+    StepFailed,
+    TaskFailed,
+    process_task,
+)
 from dura.current import CurrentClaim
 from dura.store.core import tables
-from dura.testing import _run_async
+from dura.testing import _run_async, check_deploy
 from dura.workers.executor import settle
 from support.stores import rows
 
@@ -74,7 +90,7 @@ class Shop:
         for _ in range(50):
             if (task := self.engine.claim_task(worker_id="w")) is None:
                 return
-            if self.task.definition.is_async:
+            if task.name.startswith("async_"):
                 claim = CurrentClaim(self.engine, task)
                 settle(claim, copy_context().run(_run_async, claim, self.app.handlers()[task.name]))
             else:
@@ -219,3 +235,178 @@ def test_optional_columns_do_not_keep_a_run_from_being_taken_from_a_dead_worker(
     shop.work()
     shop.assert_served("order")
     shop.repair()
+
+
+class Guarded:
+    """A task that makes one call inside `try`, and takes another path if that raises. It then sleeps, and is replayed."""
+
+    def __init__(self, shop, call, *, is_async):
+        self.shop, self.effects, app = shop, [], shop.app
+
+        @app.task(attempts=1)
+        def share(parts: int) -> int:
+            return 6 // parts
+
+        def guarded(ctx: Context) -> None:
+            ctx.on_failure("refund", self.effects.append, "refund")
+            try:
+                with suppress(StepFailed, TaskFailed):
+                    found = call(ctx, app, share)
+                    use(found.result() if isinstance(found, Handle) else found)
+            except Exception:  # noqa: BLE001 - as applications do
+                ctx.step("fallback", self.effects.append, "fallback")
+            ctx.sleep("pause", 60)
+            ctx.step("ship", self.effects.append, "ship")
+
+        async def async_guarded(ctx: AsyncContext) -> None:
+            ctx.on_failure("refund", self.effects.append, "refund")
+            try:
+                with suppress(StepFailed, TaskFailed):
+                    found = call(ctx, app, share)
+                    found = await found if isawaitable(found) and not isinstance(found, Handle) else found
+                    use(await found.aresult() if isinstance(found, Handle) else found)
+            except Exception:  # noqa: BLE001 - as applications do
+                await ctx.step("fallback", self.effects.append, "fallback")
+            await ctx.sleep("pause", 60)
+            await ctx.step("ship", self.effects.append, "ship")
+
+        def use(found):
+            return [*found.results, *found.failures] if isinstance(found, Outcomes) else found
+
+        self.task = app.task(async_guarded if is_async else guarded)
+        app.emit("paid", True)
+
+    def begin(self):
+        self.effects.clear()
+        self.shop.orders["order"] = order = self.task.spawn()
+        order.send("Main Street")
+        self.shop.work()
+        if self.shop.engine.open_questions(order.task_id):
+            self.shop.app.answer(order, True)
+            self.shop.work()
+        assert (order.status(), self.effects) == ("sleeping", [])
+        return order
+
+    def assert_failed_until_repaired(self, order, place, *, cancels):
+        with pytest.raises(AssertionError, match=r"UNDECIDED.*JSONDecodeError"):
+            check_deploy(self.shop.app, store=self.shop.path)
+        order.cancel() if cancels else self.shop.clock.advance(60)
+        self.shop.work()
+        assert (order.status(), self.effects) == ("failed", []), place
+        with pytest.raises(TaskFailed, match=f"DamagedValue.*{re.escape(place)}"):
+            order.result()
+        self.shop.repair()
+        self.shop.engine.requeue_task(order.task_id)
+        self.shop.work()
+        assert (order.status(), self.effects) == (
+            ("cancelled", ["refund"]) if cancels else ("completed", ["ship"])
+        )
+
+
+def decline():
+    raise GiveUp("declined")
+
+
+CALLS = {
+    "step": lambda ctx, app, share: ctx.step("pay", int),
+    "failed step": lambda ctx, app, share: ctx.step("pay", decline),
+    "event": lambda ctx, app, share: ctx.wait_for_event("paid"),
+    "message": lambda ctx, app, share: ctx.receive("address"),
+    "answer": lambda ctx, app, share: ctx.ask("approve", "Ship it?"),
+    "patch": lambda ctx, app, share: ctx.patched("new"),
+    "write": lambda ctx, app, share: app.emit("packed"),
+    "child": lambda ctx, app, share: ctx.spawn(share, 2),
+    "failed child": lambda ctx, app, share: ctx.spawn(share, 0),
+    "group": lambda ctx, app, share: ctx.try_map("all", share, [2, 0]),
+}
+
+
+@pytest.mark.parametrize("cancels", [False, True])
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("call", CALLS)
+def test_a_function_cannot_catch_the_damage_of_an_outcome(engine, path, clock, call, is_async, cancels):
+    shop = Shop(engine, path, clock, "waits")
+    guarded = Guarded(shop, CALLS[call], is_async=is_async)
+    of_call = (
+        "SELECT checkpoint_name FROM checkpoints WHERE task_id = ? AND checkpoint_name != 'pause' ORDER BY 1"
+    )
+    for number in range(2 if call in ("child", "failed child", "group") else 1):
+        order = guarded.begin()
+        (step,) = rows(path, of_call, order.task_id)[number]
+        shop.damage("order", "checkpoints.state", "checkpoint_name = '{}'".format(step.replace("'", "''")))
+        guarded.assert_failed_until_repaired(order, f"checkpoints.state of step {step!r}", cancels=cancels)
+
+
+@pytest.mark.parametrize("cancels", [False, True])
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize(
+    ("state", "column"), [("completed", "tasks.completed_payload"), ("failed", "runs.failure_reason")]
+)
+def test_a_function_cannot_catch_the_damage_of_a_task_in_its_group(
+    engine, path, clock, state, column, is_async, cancels
+):
+    shop = Shop(engine, path, clock, "waits")
+    guarded = Guarded(shop, CALLS["group"], is_async=is_async)
+    order = guarded.begin()
+    [(child,)] = rows(path, "SELECT task_id FROM tasks WHERE state = ?", state)
+    shop.orders["child"] = engine.get_task(child)
+    shop.damage("child", column)
+    guarded.assert_failed_until_repaired(order, f"{column} of task {child}", cancels=cancels)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize(
+    ("call", "column", "place"),
+    [
+        ("child", "tasks.params", "params that step 'share'"),
+        ("group", "tasks.params", "params that step 'all'"),
+        ("child", "checkpoints.failure_path", "checkpoints.failure_path of step 'share'"),
+    ],
+)
+def test_a_function_cannot_catch_the_damage_of_what_it_has_spawned(
+    engine, path, clock, call, column, place, is_async
+):
+    shop = Shop(engine, path, clock, "waits")
+    guarded = Guarded(shop, CALLS[call], is_async=is_async)
+    order = guarded.begin()
+    [(child,)] = rows(path, "SELECT task_id FROM tasks WHERE state = 'completed'")
+    shop.orders["child"] = engine.get_task(child)
+    shop.damage("child" if column == "tasks.params" else "order", column)
+    guarded.assert_failed_until_repaired(order, place, cancels=False)
+
+
+@pytest.mark.parametrize("reader", ["step", "step with a timeout", "return", "undo step"])
+def test_a_broken_result_of_a_group_fails_the_parent_wherever_it_is_read(engine, path, clock, reader):
+    shop, totals = Shop(engine, path, clock, "waits"), []
+
+    @shop.app.task
+    def double(number: int) -> int:
+        return 2 * number
+
+    @shop.app.task
+    def parent(ctx: Context) -> Sequence[int]:
+        doubled = ctx.map("all", double, [4])
+        ctx.on_failure("undo", lambda: totals.append(-sum(doubled)))
+        ctx.sleep("pause", 60)
+        if reader == "undo step":
+            decline()
+        if reader != "return":
+            ctx.step(
+                "add" if reader == "step" else Step("add", timeout=600), lambda: totals.append(sum(doubled))
+            )
+        return doubled
+
+    handle = parent.spawn()
+    shop.work()
+    [(child,)] = rows(path, "SELECT task_id FROM tasks WHERE state = 'completed'")
+    shop.orders["child"] = engine.get_task(child)
+    shop.damage("child", "tasks.completed_payload")
+    clock.advance(60)
+    shop.work()
+    with pytest.raises(TaskFailed, match=f"DamagedValue.*{child}"):
+        handle.result(timeout=0)
+    shop.repair()
+    engine.requeue_task(handle.task_id)
+    shop.work()
+    expected = {"undo step": ("failed", [-8]), "return": ("completed", [])}.get(reader, ("completed", [8]))
+    assert (handle.status(), totals) == expected

@@ -7,7 +7,6 @@ from contextlib import contextmanager
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
-from json import JSONDecodeError
 from types import MappingProxyType
 from typing import Any
 
@@ -332,7 +331,7 @@ class BaseContext:
                 return run.placeholder(step.name)
         try:
             try:
-                if type(value := decode(stored.value)) in step.codec.as_is:
+                if type(value := run.end.decoded(stored.value, step.name)) in step.codec.as_is:
                     return value
                 # By the step's name, the error knows whether it may quote the value.
                 return step.codec.load(value, f"step {step.name!r}")
@@ -350,14 +349,12 @@ class BaseContext:
             if run.unfit_values is not None and run.collects_undos:
                 return run.unfit_values.placeholder(error)
             raise run.end.leave_to_others(error) from error
-        except JSONDecodeError as error:
-            run.end.stop_if_damaged(error)  # The function must not take it for a failure of the step.
-            raise
 
     def _payload(self, name: str, stored: Stored, default: Any, load: Callable[[Any], Any]) -> Any:
         """The payload of an event that was waited for, or the default."""
         if stored.value is not None:
-            return read_value(self._run.unfit_values, self._load_payload, name, load, decode(stored.value))
+            payload = self._run.end.decoded(stored.value, name)
+            return read_value(self._run.unfit_values, self._load_payload, name, load, payload)
         if stored is SKIPPED:
             return self._run.placeholder(name)
         if default is NO_DEFAULT:

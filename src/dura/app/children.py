@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
@@ -24,7 +23,7 @@ from dura.reserved import result_step
 from dura.store.lifecycle.discrepancies import NewDiscrepancy
 from dura.store.lifecycle.spawn import NewTask
 from dura.store.operations.steps.children import BATCH, Group
-from dura.stored_json.codec import decode, encode
+from dura.stored_json.codec import encode
 from dura.values.lazy import LazyList
 
 if TYPE_CHECKING:
@@ -114,6 +113,8 @@ class Children(Generic[R]):
         earlier = run.store.first_params(group)
         dump, what = self._task.definition.parameters.dump, f"an item of {step!r}"
         params = [encode(dump((item,), {}), what) for item in items]
+        for text in set(earlier).difference(params):
+            run.end.decoded(text, step, "the params that step {!r} has passed on")
         pairs = match_items(earlier, params)
         if pairs is None:
             raise Unfit(
@@ -155,14 +156,17 @@ class Children(Generic[R]):
         places = {task_id: index for index, task_id in enumerate(members) if task_id in failed}
 
         def results(task_ids: Sequence[str]) -> list[R]:
-            found = run.store.results(task_ids)
-            return [read_value(run.unfit_values, run.reread, returns.load, decode(text)) for text in found]
+            decoded = partial(run.end.decoded, place="tasks.completed_payload of task {}")
+            found = map(decoded, run.store.results(task_ids), task_ids)
+            return [read_value(run.unfit_values, run.reread, returns.load, value) for value in found]
 
         def failures(task_ids: Sequence[str]) -> list[TaskFailed]:
+            decoded = partial(run.end.decoded, place="runs.failure_reason of task {}")
             found = run.store.failures(task_ids)
             return [
                 raised_by(
-                    failure_of(name, task_id, state, json.loads(reason), places[task_id], missing), calls
+                    failure_of(name, task_id, state, decoded(reason, task_id), places[task_id], missing),
+                    calls,
                 )
                 for task_id, (name, state, reason) in zip(task_ids, found, strict=False)
             ]

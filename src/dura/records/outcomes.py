@@ -21,6 +21,10 @@ SPAWNS: Final = (OutcomeKind.SPAWN, OutcomeKind.STEP_SPAWN)
 FAILURES: Final = (OutcomeKind.FAILURE, OutcomeKind.UNDO_FAILURE)
 FAILED_CALLS: Final = (OutcomeKind.FAILURE, OutcomeKind.FAILED_RESULT, OutcomeKind.FAILED_GROUP)
 """The failures that a call raises in the function: of a step, of another task, and of a group."""
+BOOKKEEPING: Final = frozenset(
+    (*SPAWNS, *FAILURES, *FAILED_CALLS, OutcomeKind.GROUP, OutcomeKind.GROUP_RESULT, OutcomeKind.WRITE)
+)
+"""The kinds whose JSON a replay reads, although it is no result or payload of the application."""
 
 
 class Stored(NamedTuple):

@@ -15,6 +15,7 @@ from dura.app.running.run import TaskRun
 from dura.app.running.suspects import admit_suspect
 from dura.errors import InvalidValue, Unfit
 from dura.log import logger_of
+from dura.records.outcomes import BOOKKEEPING, SPAWNS
 from dura.reserved import UNDO_QUESTION
 from dura.store.lifecycle.lookup import unknown_retry
 from dura.store.lifecycle.new_task import Rules
@@ -57,6 +58,7 @@ class Admission:
             (UNDO_QUESTION in history.waits, Admission._follow_answer, True),
             # This check comes before the arguments are read, since reading them may kill the process.
             (crashes, Admission._admit_suspect, True),
+            (not notes.fresh, Admission._check_bookkeeping, False),
             (True, Admission._read_arguments, False),
             (lacks_rules, Admission._fill_in, True),
             (works and (notes.deadline_at or lacks_rules), Admission._check_deadline, False),
@@ -103,6 +105,17 @@ class Admission:
 
     def _admit_suspect(self) -> None:
         admit_suspect(self._run)
+
+    def _check_bookkeeping(self) -> None:
+        """Find damage before the function can catch it. Results and payloads may be large, so they are decoded only when used."""
+        history, decoded = self._run.replay.history, self._run.end.decoded
+        for outcomes in (history.outcomes, history.step_spawns, history.writes):
+            for step, outcome in outcomes.items():
+                if outcome.kind in BOOKKEEPING:
+                    decoded(outcome.value, step)
+                if outcome.kind in SPAWNS:
+                    decoded(history.child_params.get(step), step, "the params that step {!r} has passed on")
+                    decoded(history.failure_path.get(step), step, "checkpoints.failure_path of step {!r}")
 
     def _read_arguments(self) -> None:
         run = self._run
