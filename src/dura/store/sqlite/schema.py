@@ -230,8 +230,7 @@ def _record_version(connection: sqlite3.Connection, tx: Transaction, before: int
 
 
 def _holds_only_a_store(connection: sqlite3.Connection) -> bool:
-    with closing(versions.newest_schema()) as newest:  # It also has the store's view.
-        return versions.own_tables(connection) <= versions.own_tables(newest) | tables.IN_FILES
+    return versions.own_tables(connection) <= _our_views(connection) | tables.IN_FILES
 
 
 def _check_library(path: str) -> None:
