@@ -302,9 +302,9 @@ def _written(found: Spread | None, unit: Unit) -> str:
 
 
 def _figures(value: float) -> str:
-    if value >= 100:
+    if round(value, 1) >= 100:
         return f"{value:,.0f}"
-    return f"{value:.1f}" if value >= 10 else f"{value:.2f}"
+    return f"{value:.1f}" if round(value, 2) >= 10 else f"{value:.2f}"
 
 
 def _table(header: Sequence[str], rows: Sequence[Sequence[str]], align: str) -> str:
