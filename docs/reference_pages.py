@@ -27,7 +27,7 @@ DESCRIPTIONS = SOURCE / "dura" / "store" / "sqlite" / "migrations" / "descriptio
 PAGES = (*public_api.PAGES, "cli.md", "schema.md")
 
 NEUTRAL_ENVIRONMENT = {"COLUMNS": "80", "NO_COLOR": "1", "XDG_CONFIG_HOME": "~/.config"}
-"""The help must not depend on the terminal or the home folder of whoever builds a page."""
+"""These settings give the same help on every machine, whatever its terminal and its home folder are."""
 
 _MADE_BY_DURA = {"AsyncContext", "Context", "DuraTask", "Handle", "Outcomes", "Task", "Transaction", "Writer"}
 """Programs get these objects, and never call their constructors."""
