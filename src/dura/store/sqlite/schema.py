@@ -230,7 +230,8 @@ def _record_version(connection: sqlite3.Connection, tx: Transaction, before: int
 
 
 def _holds_only_a_store(connection: sqlite3.Connection) -> bool:
-    return versions.own_tables(connection) <= _our_views(connection) | tables.IN_FILES
+    with closing(versions.newest_schema()) as newest:  # It has the view, and any new migration's tables.
+        return versions.own_tables(connection) <= versions.own_tables(newest) | tables.IN_FILES
 
 
 def _check_library(path: str) -> None:
