@@ -410,3 +410,20 @@ def test_a_broken_result_of_a_group_fails_the_parent_wherever_it_is_read(engine,
     shop.work()
     expected = {"undo step": ("failed", [-8]), "return": ("completed", [])}.get(reader, ("completed", [8]))
     assert (handle.status(), totals) == expected
+
+
+def test_a_task_does_not_need_what_a_finished_step_has_spawned(engine, path, clock):
+    shop = Shop(engine, path, clock, "waits")
+
+    def fan_out(ctx, app, share):
+        return ctx.step("fan out", lambda: share.spawn(2).task_id)
+
+    guarded = Guarded(shop, fan_out, is_async=False)
+    order = guarded.begin()
+    [(child,)] = rows(path, "SELECT task_id FROM tasks WHERE state = 'completed'")
+    shop.orders["child"] = engine.get_task(child)
+    shop.damage("child", "tasks.params")
+    clock.advance(60)
+    shop.work()
+    shop.repair()
+    assert (order.status(), guarded.effects) == ("completed", ["ship"])

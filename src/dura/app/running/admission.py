@@ -109,7 +109,8 @@ class Admission:
     def _check_bookkeeping(self) -> None:
         """Find damage before the function can catch it. Results and payloads may be large, so they are decoded only when used."""
         history, decoded = self._run.replay.history, self._run.end.decoded
-        for outcomes in (history.outcomes, history.step_spawns, history.writes):
+        # The spawns inside steps are left out, since no run reads those of a finished step.
+        for outcomes in (history.outcomes, history.writes):
             for step, outcome in outcomes.items():
                 if outcome.kind in BOOKKEEPING:
                     decoded(outcome.value, step)
