@@ -1,4 +1,4 @@
-"""Broken JSON in a task's rows fails at most that task, and no task at all if the task can do without the column."""
+"""Broken JSON in a task's rows fails only the tasks that need it, and no task at all if they can do without the column."""
 
 import json
 import re
@@ -90,7 +90,7 @@ class Shop:
         for _ in range(50):
             if (task := self.engine.claim_task(worker_id="w")) is None:
                 return
-            if task.name.startswith("async_"):
+            if self.app.handlers()[task.name].definition.is_async:
                 claim = CurrentClaim(self.engine, task)
                 settle(claim, copy_context().run(_run_async, claim, self.app.handlers()[task.name]))
             else:
