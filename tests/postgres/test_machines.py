@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Iterator
 from functools import partial
 
@@ -51,11 +52,12 @@ def test_a_pool_is_woken_by_commits_of_others_also_after_its_sessions_were_ended
     engine: DurableEngine, path: str
 ) -> None:
     sessions = "FROM pg_stat_activity WHERE application_name = 'sleeper'"
+    listens = "bool_or(query ~ '^(LISTEN|SHOW)' AND pid NOT IN (SELECT pid FROM pg_locks WHERE locktype = 'advisory'))"
     # Its last statement was long enough ago that it has stopped looking for work.
     is_idle = partial(
         rows,
         path,
-        f"SELECT 1 {sessions} HAVING bool_or(query LIKE 'LISTEN%') AND max(query_start) < now() - interval '0.2 s'",
+        f"SELECT 1 {sessions} HAVING {listens} AND max(query_start) < now() - interval '0.2 s'",
     )
     with pool(DurableEngine(f"{path}&application_name=sleeper"), lambda *_: None, poll_interval=HOUR):
         wait_until(is_idle)
@@ -75,7 +77,9 @@ def test_many_commits_send_few_notifications(engine: DurableEngine, server: Loca
             spawn(engine)
         most = 1 + (time.monotonic() - began) / NOTIFY_SECONDS
         notifications = [*listener.notifies(timeout=60, stop_after=1), *listener.notifies(timeout=0.1)]
-    assert 1 <= len(notifications) <= most
+    counts = Counter(each.payload for each in notifications)
+    assert set(counts) <= {"1:default", "q:default"}
+    assert 1 <= max(counts.values()) <= most
 
 
 @pytest.fixture
