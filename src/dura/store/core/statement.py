@@ -37,6 +37,11 @@ _FRAGMENTS: Final = {
     # Lock the tasks `t`, and leave out those that are locked. A server cannot do that in an outer join, which finds damage in a file.
     "join_to_lock": Statement(sqlite="LEFT JOIN", postgres="JOIN"),
     "skip_locked": Statement(sqlite="", postgres="FOR UPDATE OF t SKIP LOCKED"),
+    # A column that locks the task `t`. It is false if another transaction has locked the task, or has changed it during the statement.
+    "got_lock": Statement(
+        sqlite="1",
+        postgres="(SELECT 1 FROM tasks l WHERE l.task_id = t.task_id AND l.xmin = t.xmin FOR UPDATE SKIP LOCKED) IS NOT NULL",
+    ),
     # Text as bytes. In a file it may not be UTF-8.
     "strategy_bytes": Statement(
         sqlite="CAST(retry_strategy AS BLOB)", postgres="convert_to(retry_strategy, 'UTF8')"

@@ -43,14 +43,16 @@ def key_limit(tx: ReadTransaction, task_id: str) -> KeyLimit | None:
     return record(
         KeyLimit,
         row,
-        holders=(*(str(holder[0]) for holder in holders), *cancelled_holders(tx, row["key"]))[:_MOST_HOLDERS],
+        holders=(*(str(holder[0]) for holder in holders), *filter(None, cancelled_holders(tx, row["key"])))[
+            :_MOST_HOLDERS
+        ],
         ahead=ahead,
         ahead_capped=ahead == _MOST_COUNTED,
     )
 
 
 def cancelled_holders(tx: ReadTransaction, key: str) -> list[str]:
-    """Some of the cancelled tasks whose functions still hold slots of a key."""
+    """Some of the cancelled tasks whose functions still hold slots of a key. A reserved slot gives an empty id."""
     rows = tx.rows(
         f"SELECT json_extract(value, '$.task_id') FROM state WHERE {HELD_FOR_KEY} = ? LIMIT ?",  # noqa: S608 - a constant
         (key, _MOST_HOLDERS),
