@@ -10,6 +10,7 @@ from dura.clock import seconds_between
 from dura.engine import DurableEngine
 from dura.store.core.backend import PATIENCE
 from dura.store.operations.waits import offers
+from dura.workers.maintenance.sweep import ROW_ERRORS, Sweep
 
 _LOOK_SECONDS: Final = 5.0
 
@@ -22,6 +23,9 @@ class Offering:
         self._cursor: offers.Cursor | None = None
         self._has_started = False
         self._looked_at: str | None = None
+        self._sweep = Sweep()
+        self._left: list[offers.Key] = []
+        """The messages whose tasks could not be woken for the start of this pool."""
 
     def turn(self) -> None:
         """Do a batch of what is due; call it about once a second."""
@@ -29,10 +33,13 @@ class Offering:
         self.wake_for_start()
         if self._looked_at is not None and 0 <= seconds_between(self._looked_at, now) < _LOOK_SECONDS:
             return
-        if found := self._database.read(partial(offers.due, now=now)):
-            self._database.write(partial(offers.wake, messages=found), patience=PATIENCE)
+        if again := self._left[: offers.BATCH]:
+            self._left = self._left[offers.BATCH :] + self._wake(again, anew=True)
+        if found := self._database.read(partial(offers.due, now=now, offset=self._sweep.offset)):
+            self._sweep.offset += len(self._wake(found, anew=False))
         if len(found) < offers.BATCH:
             self._looked_at = now
+            self._sweep.finish()
 
     def wake_for_start(self) -> bool:
         """Wake a batch of the tasks that had messages on offer when the pool started. Returns whether there may be more."""
@@ -40,6 +47,17 @@ class Offering:
             after = self._cursor or offers.Cursor(self._database.now())
             found, cursor = self._database.read(partial(offers.of_names, names=self._names, after=after))
             if found:
-                self._database.write(partial(offers.wake, messages=found, anew=True), patience=PATIENCE)
+                self._left += self._wake(found, anew=True)
             self._cursor, self._has_started = cursor, cursor is None
         return not self._has_started
+
+    def _wake(self, messages: list[offers.Key], *, anew: bool) -> list[offers.Key]:
+        """Returns the messages that are left for later."""
+
+        def wake(some: list[offers.Key]) -> list[offers.Key]:
+            return self._database.write(partial(offers.wake, messages=some, anew=anew), patience=PATIENCE)
+
+        try:
+            return wake(messages)
+        except ROW_ERRORS:
+            return self._sweep.each_alone(messages, lambda message: not wake([message]))

@@ -6,7 +6,9 @@ intervals, after it has set a message aside and after a pool with its name has s
 
 from __future__ import annotations
 
+import json
 from collections.abc import Container, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from dura.records.outcomes import Stored
@@ -35,11 +37,11 @@ class Cursor(NamedTuple):
     number: int = 0
 
 
-def due(connection: Connection, now: str) -> list[Key]:
+def due(connection: Connection, now: str, offset: int = 0) -> list[Key]:
     """Some of the messages for which a task has to be woken."""
     rows = connection.execute(
-        "SELECT task_id, number FROM dura_messages INDEXED BY dura_messages_wake WHERE wake_at <= ? ORDER BY wake_at LIMIT ?",
-        (now, BATCH),
+        "SELECT task_id, number FROM dura_messages INDEXED BY dura_messages_wake WHERE wake_at <= ? ORDER BY wake_at LIMIT ? OFFSET ?",
+        (now, BATCH, offset),
     )
     return [Key(*row) for row in rows.fetchall()]
 
@@ -60,11 +62,33 @@ def of_names(connection: Connection, names: Container[str], after: Cursor) -> tu
     return found, Cursor(*rows[-1][:3]) if len(rows) == BATCH else None
 
 
-def wake(tx: Transaction, messages: Sequence[Key], *, anew: bool = False) -> None:
+def wake(tx: Transaction, messages: Sequence[Key], *, anew: bool = False) -> list[Key]:
     """Wake the tasks that wait on the topics of these messages, and set the time of the next wake.
 
     `anew`: a pool has started, so the intervals begin again. Otherwise, messages that another pool has dealt with are skipped.
+
+    Returns:
+        The messages that are left for later, since another transaction has locked their task or its limit.
     """
+    locked = _locked(tx, messages) if tx.is_remote else set()
+    free = [each for each in messages if each.task_id not in locked]
+    left = [each for each in messages if each.task_id in locked]
+    if free and not tx.unless_locked(partial(_wake, tx, free, anew=anew)):
+        left += [each for each in free if not tx.unless_locked(partial(_wake, tx, [each], anew=anew))]
+    return left
+
+
+def _locked(tx: Transaction, messages: Sequence[Key]) -> set[str]:
+    """Lock the tasks of these messages without waiting. Returns those that another transaction has locked."""
+    latest = tx.execute(
+        "SELECT t.last_attempt_run, t.task_id FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value",
+        (json.dumps([each.task_id for each in messages]),),
+    )
+    tasks = dict(latest.fetchall())
+    return {tasks[run_id] for run_id in tx.lock_free_runs(list(tasks))}
+
+
+def _wake(tx: Transaction, messages: Sequence[Key], *, anew: bool) -> None:
     tx.lock_tasks(sorted({each.task_id for each in messages}))
     events: dict[str, None] = {}
     for key in messages:

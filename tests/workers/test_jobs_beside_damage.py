@@ -1,0 +1,85 @@
+"""One value that cannot be read or stored does not keep a periodic job from the other tasks."""
+
+from __future__ import annotations
+
+import logging
+from datetime import timedelta
+from types import SimpleNamespace
+
+import pytest
+
+from dura import Dura, DurableEngine, Rate
+from dura.app.maintenance.pacer import Pacer
+from dura.reserved import StateNamespace
+from dura.workers import journal
+from dura.workers.maintenance.lease_keeper import LeaseKeeper
+from support.claims import started
+from support.clocks import ManualClock
+from support.waiting import wait_until
+
+
+def sql(engine: DurableEngine, statement: str, *values: object) -> list:
+    return engine.database.write(lambda tx: tx.execute(statement, values).fetchall())
+
+
+@pytest.mark.parametrize(
+    ("text", "stored"), [("caf\udce9", "caf\\udce9"), ("a\0b", "a\ufffdb")], ids=["surrogate", "NUL"]
+)
+def test_a_line_that_is_not_text_loses_no_log(engine: DurableEngine, text: str, stored: str) -> None:
+    for message in (text, "plain"):
+        claim = SimpleNamespace(engine=engine, task=started(engine))
+        journal.note_line(claim, logging.makeLogRecord({"msg": message}))
+        journal.report(engine, claim, 1, 2, message)
+    journal.write_journals(engine)
+    assert [log.split()[-1] for (log,) in sql(engine, "SELECT log FROM runs ORDER BY rowid")] == [
+        stored,
+        "plain",
+    ]
+
+
+def test_a_lease_is_renewed_beside_one_whose_end_is_damaged(engine: DurableEngine) -> None:
+    bad, good = started(engine), started(engine)
+    end, change = (
+        "SELECT claim_expires_at FROM runs WHERE run_id = ?",
+        "UPDATE runs SET claim_expires_at = ? WHERE run_id = ?",
+    )
+    [(before,)] = sql(engine, end, good.run_id)
+    sql(engine, change, "never", bad.run_id)
+    keeper = LeaseKeeper(engine, [], None, set(), 86_400)
+    engine.database.write(
+        lambda tx: keeper._renew(tx, [(each.run_id, each.claim_token) for each in (bad, good)])
+    )
+    assert sql(engine, end, good.run_id)[0][0] > before
+    sql(engine, change, before, bad.run_id)
+
+
+def test_cleanup_goes_on_if_a_count_for_the_charts_is_damaged(
+    engine: DurableEngine, clock: ManualClock
+) -> None:
+    for _ in range(2):
+        sql(engine, "UPDATE state SET value = 'null' WHERE namespace = ?", StateNamespace.HISTORY)
+        engine.complete_run(run_id=started(engine).run_id, result=None)
+        clock.advance(10)
+        assert engine.cleanup(timedelta(seconds=1)) == 1
+
+
+def test_a_gap_is_closed_beside_a_line_whose_first_turn_has_no_time(engine: DurableEngine) -> None:
+    app = Dura(engine.db_path)
+    app.use(engine)
+
+    def job() -> None: ...
+
+    tasks = [app.task(name=name, rate=Rate(name, 1, per=100))(job) for name in "ab"]
+    handles = [task.spawn() for task in tasks for _ in range(3)]
+    with app.workers(1):
+        wait_until(lambda: [each.status() for each in handles] == ["completed", "sleeping", "sleeping"] * 2)
+    turn, change = (
+        "SELECT timeout_at FROM waits WHERE task_id = ?",
+        "UPDATE waits SET timeout_at = ? WHERE task_id = ?",
+    )
+    [(intact,)], before = sql(engine, turn, handles[1].task_id), sql(engine, turn, handles[5].task_id)
+    sql(engine, change, None, handles[1].task_id)
+    handles[4].cancel()
+    Pacer(engine, app.tasks).look()
+    assert sql(engine, turn, handles[5].task_id) < before
+    sql(engine, change, intact, handles[1].task_id)
