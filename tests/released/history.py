@@ -16,7 +16,7 @@ COMMITS = {
     "2.2.0": "3d700cba",
     "2.3.0": "d281aee7",
     "2.4.0": "7d50e732",
-    "2.5.0": "97748881",
+    "2.5.0": "f61d58da",
 }
 """The commit of each release. A `-dev` release came out between two versions, and still carries the earlier number."""
 

@@ -23,7 +23,7 @@ ANNOUNCE = '    ctx.step("announce", app.emit, f"placed:{order_id}")\n'
 
 
 @pytest.mark.parametrize("first_step", ["", ANNOUNCE], ids=["as printed", "with emit as a step"])
-@pytest.mark.parametrize("release", ["2.1.0-dev", "2.1.0", "2.2.0", "2.3.0", "2.4.0"])
+@pytest.mark.parametrize("release", ["2.1.0-dev", "2.1.0", "2.2.0", "2.3.0", "2.4.0", "2.5.0"])
 def test_waiting_orders_finish_and_no_effect_is_repeated(
     release: str, first_step: str, path: Address, tmp_path: Path
 ) -> None:

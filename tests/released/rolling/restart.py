@@ -1,4 +1,4 @@
-"""A rolling restart from the last release to the checkout, and back.
+"""A rolling restart from a release to the checkout, and back.
 
 It fails without the git history, so this file has a name that pytest collects only on request: `make test-rolling`.
 """
@@ -10,6 +10,8 @@ from collections.abc import Callable
 from itertools import cycle
 from pathlib import Path
 
+import pytest
+
 import dura
 from released import history
 from released.rolling import ledger
@@ -19,16 +21,17 @@ from released.rolling.stage import Stage
 from support.stores import Address
 from support.waiting import ask_to_stop
 
-RELEASE = "2.4.0"
+RELEASES = ("2.4.0", "2.5.0")
 LOAD = [name for name, kind in KINDS.items() if kind.left != "killed"]
 AT_ONCE = 12
 """How many orders of the load are unfinished at any time."""
 PATIENCE_SECONDS = 300
 
 
-def test_each_release_continues_the_work_of_the_other(path: Address, tmp_path: Path) -> None:
-    assert not (problem := history.missing(RELEASE)), problem
-    history.extract(RELEASE, tmp_path, "src/dura")
+@pytest.mark.parametrize("version", RELEASES)
+def test_each_release_continues_the_work_of_the_other(version: str, path: Address, tmp_path: Path) -> None:
+    assert not (problem := history.missing(version)), problem
+    history.extract(version, tmp_path, "src/dura")
     release, checkout = tmp_path / "src", Path(dura.__file__).parents[1]
     (tmp_path / "ledger").touch()
     with (
