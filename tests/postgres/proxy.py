@@ -67,6 +67,7 @@ class Proxy(ThreadingTCPServer):
         self.delay = delay
         self.links: list[Link] = []
         """All connections so far, the oldest first."""
+        self.most_connections = 0
         self.cuts = 0
         self.on_message: Callable[[bytes], When | None] = lambda _: None
         """Is given what clients send, and says when to cut their connection."""
@@ -117,6 +118,7 @@ class Proxy(ThreadingTCPServer):
         with suppress(OSError), self._target.open_socket() as server:
             request.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self.links.append(link := Link(server))
+            self.most_connections = max(self.most_connections, self.connections)
             with suppress(OSError):
                 self._relay(request, link)
             link.is_open = False
