@@ -62,10 +62,14 @@ class Row:
     """Unless `--rounds` asks for more."""
     sync_delay: float = 0.0
     """Seconds that are added to each sync of a file."""
+    max_connections: int = 100
+    """The setting of PostgreSQL."""
 
     def options_for(self, system: System, scale: str) -> dict[str, Any]:
         """The workload's options for one system."""
         options = {**self.options}
+        if system.tuning:
+            options["tuning"] = dict(system.tuning)
         if self.timed:
             options["seconds"] = _SECONDS[scale]
         for name in SCALES[: SCALES.index(scale) + 1]:

@@ -19,13 +19,17 @@ from benchmarks.systems import (
     DBOS_CHAT,
     DBOS_CHAT_ON_SERVER,
     DBOS_CHAT_TUNED,
+    DBOS_IDLE,
+    DBOS_LIMITED,
     DBOS_ON_SERVER,
     DBOS_WAL,
     ENGINE,
     ENGINE_ON_SERVER,
     HUEY,
+    LIMITED,
     PGQUEUER,
     PGQUEUER_BATCHES,
+    PGQUEUER_LIMITED,
     POTATOQ,
     RELEASE,
     RESTATE,
@@ -122,6 +126,27 @@ def _conversations(prefix: str, title: str, ours: System, *peers: System) -> tup
             timed=False,
             most_rounds=1,
         ),
+    )
+
+
+def _idle_fleet(name: str, title: str, processes: int, *peers: System) -> Row:
+    """Each process should make at most 12 round trips a second, and keep at most 5 connections."""
+    return Row(
+        name,
+        f"2 ms away: {title}",
+        "idle_fleet",
+        (
+            Measure("round trips", "number", "round trips/s"),
+            Measure("connections", "number", "connections"),
+            Measure("peak", "number", "most connections"),
+        ),
+        APP_ON_SERVER,
+        peers,
+        {"processes": processes, "workers": 4},
+        {"full": {"seconds": 30.0}},
+        published=2,
+        most_rounds=1,
+        max_connections=max(100, 20 * processes),
     )
 
 
@@ -363,6 +388,31 @@ PUBLISHED: Final = (
     _rate_limit("postgres-rates", "PostgreSQL: rate limit", APP_ON_SERVER),
     *_conversations("", "", CHAT, DBOS_CHAT, DBOS_CHAT_TUNED),
     *_conversations("postgres-", "PostgreSQL: ", CHAT_ON_SERVER, DBOS_CHAT_ON_SERVER),
+    Row(
+        "network-steps",
+        "2 ms away: five-step tasks, `Dura`",
+        "fleet",
+        _RATE,
+        APP_ON_SERVER,
+        (DBOS_ON_SERVER,),
+        {**_FIVE_STEPS, "processes": 1},
+        {"full": {"seconds": 3.0}},
+        fill=0.25,
+        most_rounds=3,
+    ),
+    Row(
+        "network-limit",
+        "2 ms away: a shared limit, `Dura`",
+        "fleet",
+        _RATE,
+        LIMITED,
+        (DBOS_LIMITED, PGQUEUER_LIMITED),
+        {"workers": 4, "limited": True},
+        {"tiny": {"processes": 1}, "quick": {"processes": 3}, "full": {"seconds": 3.0}},
+        fill=1.0,
+        most_rounds=3,
+    ),
+    _idle_fleet("network-idle", "an idle process, `Dura`", 1, DBOS_IDLE, PGQUEUER),
 )
 
 HEADLINES: Final = {
@@ -469,6 +519,8 @@ UNPUBLISHED: Final = (
         sized={"tiny": {"turns": 3}, "quick": {"turns": 300}},
         timed=False,
     ),
+    _idle_fleet("network-idle-10", "10 idle processes", 10),
+    _idle_fleet("network-idle-30", "30 idle processes", 30),
     _growth("turns", "An async task of 3,000 turns", 3_000),
     _growth("steps", "`asyncio.gather` over 10,000 steps", 10_000),
     _growth("children", "`asyncio.gather` over 1,000 children", 1_000),

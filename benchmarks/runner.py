@@ -78,7 +78,7 @@ class Runner:
         series = {system: Series(system.title, [{} for _ in range(rounds)]) for system in systems}
         commit = _commit()
         with ExitStack() as stack:
-            server, about = stack.enter_context(self._server()) if row.ours.on_server else (None, "")
+            server, about = stack.enter_context(self._server(row)) if row.ours.on_server else (None, "")
             for number in range(rounds):
                 say(".", end="")
                 first = number % len(systems)
@@ -91,12 +91,14 @@ class Runner:
         )
 
     @contextmanager
-    def _server(self) -> Iterator[tuple[str, str]]:
+    def _server(self, row: Row) -> Iterator[tuple[str, str]]:
         """Run the PostgreSQL of the tests, with durable commits. Gives its address and a description."""
         from tests.postgres.server import LocalServer, programs  # Only these rows need psycopg here.
 
         version = subprocess.check_output([programs() / "postgres", "--version"], text=True).split()[2]
-        with LocalServer(fsync="on", synchronous_commit="on", search_path="public") as server:
+        with LocalServer(
+            fsync="on", synchronous_commit="on", search_path="public", max_connections=row.max_connections
+        ) as server:
             _warn_if_in_memory(server.folder)
             yield server.url, f"PostgreSQL {version}, {machine.disk(server.folder)}"
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import hashlib
+import socket
 from collections.abc import Callable
 from typing import Any
 
 import psycopg
+from psycopg.conninfo import conninfo_to_dict
 
 from benchmarks.store import Store
 
@@ -14,8 +16,22 @@ from benchmarks.store import Store
 class ServerStore(Store):
     """Every system begins with vacuumed tables, fresh statistics, and a checkpoint behind it."""
 
+    relayed: str | None = None
+    """The address of a proxy through which the system opens the store."""
+
     def address(self) -> str:
-        return self._address(_database(self.path))
+        return self.relayed or self._address(_database(self.path))
+
+    @property
+    def host(self) -> str:
+        """The folder of the server's socket."""
+        return str(conninfo_to_dict(self._spec["server"])["host"])
+
+    def open_socket(self) -> socket.socket:
+        """A connection to the server on which nothing was sent yet."""
+        opened = socket.socket(socket.AF_UNIX)
+        opened.connect(f"{self.host}/.s.PGSQL.5432")
+        return opened
 
     def _copy_prepared(self, name: str, make: Callable[[Store], None]) -> None:
         template, database = _database(name), _database(self.path)

@@ -41,6 +41,8 @@ class System:
     """Whether it runs on older versions of Python than its package allows."""
     program: Program | None = None
     """The system's own server, which keeps its store."""
+    tuning: tuple[tuple[str, float], ...] = ()
+    """Arguments of its adapter's `fleet_pool`."""
 
     def at(self, commit: str) -> System:
         """The same system with the source of a commit."""
@@ -112,6 +114,18 @@ PGQUEUER_BATCHES: Final = replace(
     title=f"pgqueuer {_PGQUEUER}, batches of 100",
     adapter="pgqueuer_batches",
     pace=15_000,
+)
+LIMITED: Final = replace(APP_ON_SERVER, id="limited-postgres", adapter="dura_limited", pace=600)
+DBOS_LIMITED: Final = replace(DBOS_ON_SERVER, id="dbos-limited", pace=400, tuning=(("poll_seconds", 0.03),))
+DBOS_IDLE: Final = replace(
+    DBOS_ON_SERVER, id="dbos-idle", title=f"DBOS {_DBOS}, defaults", tuning=(("poll_seconds", 1.0),)
+)
+PGQUEUER_LIMITED: Final = replace(
+    PGQUEUER,
+    id="pgqueuer-limited",
+    title=f"pgqueuer {_PGQUEUER}",
+    pace=2_500,
+    tuning=(("poll_seconds", 0.01), ("batch_size", 10)),
 )
 CALLS: Final = replace(APP, id="calls", adapter="dura_calls")
 RESTATE: Final = System(

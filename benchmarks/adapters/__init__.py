@@ -19,6 +19,9 @@ AsyncJob = Callable[[Any, AsyncStep], Awaitable[None]]
 CONCURRENCY: Final = 100
 """How many async handlers run at the same time."""
 
+LIMIT: Final = 50
+"""How many tasks of a shared limit may run at once, in all processes together."""
+
 Call = Callable[[], Awaitable[int]]
 """Requests a task and waits for its result: the sum of `STEPS` steps, each of which calls `echo` with its number."""
 
@@ -56,6 +59,13 @@ class Adapter(Protocol):
 
     def close(self) -> None:
         """Close the store."""
+
+
+class Fleet(Protocol):
+    """What a `System` has in addition, for the rows across a network."""
+
+    def fleet_pool(self, workers: int, job: Job, *, limited: bool) -> AbstractContextManager[None]:
+        """Like `pool`. `limited`: whether the tasks share `LIMIT`. Further arguments are the system's `tuning`."""
 
 
 class Chat(Protocol):

@@ -19,12 +19,12 @@ if sqlite3.sqlite_version_info < (3, 42):
 import asyncio
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any, ClassVar
 
 from dbos import DBOS  # type: ignore[import-not-found]
 
-from benchmarks.adapters import Job
+from benchmarks.adapters import LIMIT, Job
 from benchmarks.turn import PAUSE_SECONDS, async_reply
 
 QUEUE = "bench"
@@ -74,11 +74,18 @@ class System:
     def spawn(self, params: Any, *, steps: bool = False) -> None:
         DBOS.enqueue_workflow(QUEUE, _task, params)
 
+    def pool(self, workers: int, job: Job) -> AbstractContextManager[None]:
+        return self.fleet_pool(workers, job, limited=False)
+
     @contextmanager
-    def pool(self, workers: int, job: Job) -> Iterator[None]:
+    def fleet_pool(
+        self, workers: int, job: Job, *, limited: bool, poll_seconds: float = POLL_SECONDS
+    ) -> Iterator[None]:
         _jobs.append(job)
         _has_job.set()
-        DBOS.register_queue(QUEUE, polling_interval_sec=POLL_SECONDS)
+        DBOS.register_queue(
+            QUEUE, polling_interval_sec=poll_seconds, global_concurrency=LIMIT if limited else None
+        )
         yield
 
     @contextmanager

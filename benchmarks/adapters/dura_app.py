@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from queue import SimpleQueue
 from typing import Any, ClassVar, Final
 
@@ -44,6 +44,10 @@ class System(Engine):
 
         with self.workers(workers):
             yield
+
+    def fleet_pool(self, workers: int, job: Job, *, limited: bool) -> AbstractContextManager[None]:
+        assert not limited, "a limit is set by the spawn: use the adapter dura_limited"
+        return self.pool(workers, job)
 
     @contextmanager
     def async_pool(self, workers: int, job: AsyncJob) -> Iterator[None]:

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
+from datetime import timedelta
 from typing import Any, ClassVar, Final
 
 import asyncpg  # type: ignore[import-not-found]
 import uvloop  # type: ignore[import-not-found]
 from pgqueuer import AsyncpgDriver, Queries, QueueManager  # type: ignore[import-not-found]
 
-from benchmarks.adapters import AsyncJob, no_steps
+from benchmarks.adapters import LIMIT, AsyncJob, Job, no_steps
 
 _DURABILITY: Final = """
     SELECT current_setting('synchronous_commit'), count(*) FROM pg_class WHERE relpersistence = 'u'
@@ -28,7 +29,8 @@ class System:
     def __init__(self, path: str, synchronous: str, workers: int) -> None:
         self._loop = uvloop.new_event_loop()
         self._run = self._loop.run_until_complete
-        self._connection = self._run(asyncpg.connect(path))
+        # asyncpg does not know that option of libpq.
+        self._connection = self._run(asyncpg.connect(path.replace("&gssencmode=disable", "")))
         self._queries = Queries(AsyncpgDriver(self._connection))
         if not self._run(self._queries.has_table("pgqueuer")):
             self._run(self._queries.install())
@@ -41,16 +43,33 @@ class System:
         payloads = [str(each).encode() for each in params]
         self._run(self._queries.enqueue(["plain"] * len(params), payloads, [0] * len(params)))
 
-    @contextmanager
-    def async_pool(self, workers: int, job: AsyncJob) -> Iterator[None]:
+    def async_pool(self, workers: int, job: AsyncJob) -> AbstractContextManager[None]:
         manager = QueueManager(self._queries)
 
         @manager.entrypoint("plain")  # type: ignore[untyped-decorator]
         async def plain(task: Any) -> None:
             await job(task.payload, no_steps)
 
+        return self._running(manager, self.options)
+
+    def fleet_pool(
+        self, workers: int, job: Job, *, limited: bool, poll_seconds: float = 0.0, **options: int
+    ) -> AbstractContextManager[None]:
+        manager = QueueManager(self._queries)
+        if poll_seconds:
+            manager.min_dequeue_poll_interval = timedelta(seconds=poll_seconds)
+
+        @manager.entrypoint("plain", concurrency_limit=LIMIT if limited else 0)  # type: ignore[untyped-decorator]
+        async def plain(task: Any) -> None:
+            job(task.payload, no_steps)
+
+        self._verify_durability()  # The process is killed at the end.
+        return self._running(manager, options)
+
+    @contextmanager
+    def _running(self, manager: Any, options: dict[str, int]) -> Iterator[None]:
         with ThreadPoolExecutor(1) as thread:
-            running = thread.submit(self._run, manager.run(**self.options))
+            running = thread.submit(self._run, manager.run(**options))
             try:
                 yield
             finally:

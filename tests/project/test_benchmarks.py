@@ -34,6 +34,8 @@ ROWS_OF_EACH_WORKLOAD = (
 )
 """Each group is one run of the command, whose start takes as long as a tiny row."""
 
+ROWS_ACROSS_A_NETWORK = ("network-steps", "network-limit", "network-idle")
+
 
 @pytest.fixture
 def harness(monkeypatch: pytest.MonkeyPatch) -> Any:
@@ -73,6 +75,18 @@ def run_tiny(cache: Path, *rows: str, **variables: str) -> subprocess.CompletedP
 
 @pytest.mark.parametrize("rows", ROWS_OF_EACH_WORKLOAD, ids="+".join)
 def test_rows_are_measured_and_reported(rows: tuple[str, ...], tmp_path: Path, harness: Any) -> None:
+    check_rows(rows, tmp_path, harness)
+
+
+def test_rows_across_a_network_are_measured_and_reported(
+    server: object, tmp_path: Path, harness: Any
+) -> None:
+    if server is None:
+        pytest.skip("these rows need PostgreSQL")
+    check_rows(ROWS_ACROSS_A_NETWORK, tmp_path, harness)
+
+
+def check_rows(rows: tuple[str, ...], tmp_path: Path, harness: Any) -> None:
     done = run_tiny(tmp_path, *rows)
     assert done.returncode == 0, done.stderr
 
@@ -163,7 +177,9 @@ def test_process_that_fails_is_not_timed(harness: Any) -> None:
 
 def test_every_workload_is_tried(harness: Any) -> None:
     rows = harness("rows").ROWS
-    tried = {rows[name].workload for group in ROWS_OF_EACH_WORKLOAD for name in group}
+    tried = {
+        rows[name].workload for group in (*ROWS_OF_EACH_WORKLOAD, ROWS_ACROSS_A_NETWORK) for name in group
+    }
     assert tried == {row.workload for row in rows.values()}
 
 
