@@ -15,12 +15,15 @@ import re
 import sys
 import traceback
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final
 
 from dura.errors import InvalidValue
 from dura.redaction import HIDE_VARIABLE, SHOW_VARIABLE, Redaction
 from dura.text.display import printable, printable_lines
+
+FAILURE_MARK: Final = "dura_failure"
+"""The attribute that the records of `log_failure` have."""
 
 _CANARY: Final = logging.getLogger("dura._canary")
 """Is disabled once `dictConfig` or `fileConfig` has disabled all existing loggers, as they do by default.
@@ -32,12 +35,12 @@ That must not hide failed tasks. Otherwise, a logger is disabled because the app
 class Log(logging.LoggerAdapter[logging.Logger]):
     """A logger that never raises."""
 
-    def log(self, level: int, msg: object, *args: object, **kwargs: Any) -> None:
+    def log(self, level: int, msg: object, *args: object, stacklevel: int = 2, **kwargs: Any) -> None:
         """Log a message. If that fails, print the error to standard error, unless `logging.raiseExceptions` is off."""
         if _CANARY.disabled:
             self.logger.disabled = False
         try:
-            super().log(level, msg, *args, stacklevel=2, **kwargs)
+            super().log(level, msg, *args, stacklevel=stacklevel, **kwargs)
         except Exception as error:  # noqa: BLE001 - handlers and filters are the application's
             if logging.raiseExceptions and sys.stderr is not None:
                 with suppress(Exception):
@@ -57,6 +60,22 @@ def logger_of(name: str) -> Log:
     logger = logging.getLogger(name)
     logger.addFilter(_make_safe)
     return Log(logger, {})
+
+
+def log_failure(
+    name: str, task_id: str, why: object, *, step: str | None = None, asks: bool = False, exc_info: Any = None
+) -> None:
+    """Log that a task, or one of its steps, gets no further attempt. `asks`: whether the task asks before undo.
+
+    The hooks hear of the failure if it ends the task. The record is marked, so that an error tracker does not report it twice.
+    """
+    log = Log(logger_of("dura.app").logger, {FAILURE_MARK: True})
+    write = partial(log.log, exc_info=exc_info, stacklevel=3)
+    if step is not None:
+        write(logging.WARNING, "%s: step %r of task %s failed for good: %s", name, step, task_id, why)
+    else:
+        what = "has failed, and asks before it undoes its steps" if asks else "failed for good"
+        write(logging.ERROR, "%s: task %s %s: %s", name, task_id, what, why)
 
 
 def _make_safe(record: logging.LogRecord) -> bool:
