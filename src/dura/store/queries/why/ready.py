@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from dura.records import Cause, CountRow, DeferredTasks, Lease, PoolRow, QueueRow, Reason, WorkerRow
 from dura.records.pools import last_to_end, taking_tasks
-from dura.records.reasons import LATE_SECONDS, LONG_WAIT_SECONDS
+from dura.records.reasons import LATE_SECONDS, LONG_WAIT_SECONDS, ONE_OF_SEVERAL
 from dura.records.rows import strangers
 from dura.store.queries.read_transaction import ReadTransaction
 from dura.store.queries.why.chains import TROUBLE, Wait, rank
@@ -93,7 +93,7 @@ class ReadyTasks:
             return None
         tasks, note = sum(each.tasks for each in groups), groups[0].unfit or ""
         if note and len(groups) > 1:
-            note = f"for example, {note}"
+            note = ONE_OF_SEVERAL + note
         return Reason(cause=Cause.CANNOT_RUN, task_id="", name=name, queue=queue, note=note, count=tasks)
 
     def wait_of(self, task_id: str, name: str, queue: str, since: datetime | None) -> Wait:
