@@ -121,6 +121,17 @@ async def blocking() -> None:
     threading.Event().wait(600)
 
 
+async def block_once() -> None:
+    if not (folder / "blocked").exists():
+        (folder / "blocked").touch()
+        threading.Event().wait(600)
+
+
+@app.task(crashes=1)
+async def hiccup(ctx: AsyncContext) -> None:
+    await ctx.step(Step("fetch", timeout=0.5), block_once)
+
+
 @app.task
 def spill() -> None:
     threading.Thread(target=keep_growing, daemon=True).start()

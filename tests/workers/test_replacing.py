@@ -115,6 +115,16 @@ def test_a_process_is_replaced_whose_function_outlives_the_timeout_of_its_task(w
 
 
 @not_on_macos
+def test_one_call_that_blocks_the_loop_past_its_timeout_is_no_crash(worker, store):
+    task = store.spawn_task(name="hiccup", params={}).task_id
+    program = worker("--supervise", "--grace=1s")
+    program.wait_for(f"is replaced: step 'fetch' of task hiccup {task} has overrun its time")
+    wait_until(lambda: store.get_task(task).state in ("completed", "failed"))
+    stop(program)
+    assert store.get_task(task).state == "completed", program.log
+
+
+@not_on_macos
 @pytest.mark.crash
 def test_a_process_that_is_too_large_hands_back_a_task_after_its_step_at_no_cost(worker, store, ledger, path):
     task = store.spawn_task(name="report", params={}).task_id

@@ -1,6 +1,7 @@
 """Decides who pays when a run loses its process: nobody, all tasks of the process, or one that is blamed.
 
 A process that was asked to stop, as its row in `dura_pools` records, has not crashed. Every other loss is a crash.
+A process that is replaced gives its runs back, unless `excuse_blocking` finds that one has blocked it too often.
 
 A run is a suspect once it has lost its process twice without storing an outcome in between. Pools keep suspects apart
 (`app/running/suspects.py`). So a death is blamed on a run that had begun as a suspect, or that was the only one in its process.
@@ -24,6 +25,9 @@ SUSPICIOUS: Final = 2
 
 MOST_EXCUSED: Final = 10
 """How many kills during stops are excused in a row. The task may be why its process is stopped, as by a watchdog for memory."""
+
+MOST_BLOCKED: Final = 2
+"""How often in a row a run is given back at no cost although its call has blocked the event loop past a timeout."""
 
 _DEATHS: Final = """
     SELECT r.deaths, r.claim_token, r.shared_claim, t.restarts,
@@ -60,6 +64,8 @@ class Deaths(NamedTuple):
     excused: int = 0
     """Kills during stops, which are in none of the counts above."""
     excused_in_a_row: int = 0
+    blocked: int = 0
+    """How many processes were replaced while its call ignored a timeout, since its task last stored an outcome."""
 
 
 def deaths_of(connection: Connection, run_id: str) -> Deaths:
@@ -71,6 +77,17 @@ def note_trial(tx: Transaction, run_id: str, token: int) -> None:
     """Note that a suspect begins. One that is only claimed, and has to wait for another, is not blamed for that one."""
     require_held(tx, run_id, token)
     _write(tx, run_id, _read(tx.connection, run_id)[0]._replace(trial=token))
+
+
+def excuse_blocking(tx: Transaction, run_id: str, token: int) -> bool:
+    """Count that a run's process is replaced while its call ignores a timeout. Returns whether the run may be given back.
+
+    Otherwise it has to die with its process, which is a crash. Without that bound, it would block one event loop after another.
+    """
+    require_held(tx, run_id, token)
+    before = deaths_of(tx.connection, run_id)
+    _write(tx, run_id, before._replace(blocked=before.blocked + 1))
+    return before.blocked < MOST_BLOCKED
 
 
 def note_deaths(tx: Transaction, leases: Sequence[ExpiredLease]) -> dict[str, int]:
@@ -125,13 +142,14 @@ def _read(connection: Connection, run_id: str) -> tuple[Deaths, bool]:
     try:
         found = json.loads(stored or "{}")
         counts = {
-            key: int(found.get(key, 0)) for key in ("in_a_row", "blamed", "excused", "excused_in_a_row")
+            key: int(found.get(key, 0))
+            for key in ("in_a_row", "blamed", "excused", "excused_in_a_row", "blocked")
         }
     except raised_by_dura(ValueError, TypeError, AttributeError, OverflowError, RecursionError):
         found, counts = {}, {}  # A damaged count must not keep the run from being taken back.
     deaths = Deaths(position=position, trial=token if found.get("trial") == token else None, **counts)
     if found.get("position") != position:
-        deaths = deaths._replace(in_a_row=0, excused_in_a_row=0, trial=None)
+        deaths = deaths._replace(in_a_row=0, excused_in_a_row=0, blocked=0, trial=None)
     return deaths, shared == token
 
 
