@@ -191,3 +191,15 @@ def test_command_respects_the_handlers_and_levels_of_the_application(tmp_path, f
     assert [log.count(text) for text in ("card ****", "card 4242", "WARNING sold out")] == [1, 0, 1]
     assert "the bank is down" in log
     assert "started" in log
+
+
+@pytest.mark.parametrize("flags", [(), ("--supervise",)])
+def test_command_prints_and_masks_the_lines_below_the_level_of_a_handler(tmp_path, flags):
+    set_up = """
+    masked()
+    logging.getLogger("plain").addHandler(logging.FileHandler("errors.log"))
+    for name in ("cards", "plain"):
+        logging.getLogger(name).handlers[0].setLevel("ERROR")
+    """
+    log = log_of_command(tmp_path, dedent(set_up), *flags)
+    assert [log.count(text) for text in ("card ****", "card 4242", "WARNING sold out")] == [1, 0, 1]
