@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from contextlib import closing
 from datetime import timedelta
+from functools import partial
 
 import pytest
 
@@ -14,7 +15,10 @@ from dura.presentation.cells import plain
 from dura.presentation.problems.verdict import problems, with_verdict
 from dura.presentation.task.detail import facts, summary
 from dura.records import Want
+from dura.records.discrepancy_kinds import DiscrepancyKind
 from dura.redaction import MARK, Redaction
+from dura.store.lifecycle import discrepancies
+from dura.store.lifecycle.discrepancies import NewDiscrepancy
 from sqlite.test_migrations import take_back
 from support.stalled import with_other_arguments
 from support.stores import dump
@@ -62,6 +66,24 @@ def test_the_notice_leads_to_the_latest_task_and_ends_after_a_day(engine, clock)
     clock.advance(3600)
     assert notices(engine) == []
     assert look(engine, latest).task.other_arguments
+
+
+@pytest.mark.parametrize(("count", "rest"), [(3, ""), (21, "`dura status --json`"), (101, "`Monitor`")])
+def test_the_notice_lists_its_tasks(engine, path, clock, capsys, count, rest):
+    ids = []
+    for _ in range(count):
+        ids.insert(0, engine.spawn_task(name="transfer", params={}).task_id)
+        for step in ("first", "second"):
+            new = NewDiscrepancy(DiscrepancyKind.ANSWER, step, "{}")
+            engine.database.write(partial(discrepancies.note, task_id=ids[0], new=new))
+        clock.advance(1)
+    sound = engine.spawn_task(name="transfer", params={}).task_id
+    [notice] = notices(engine)
+    assert ", ".join(each[-8:] for each in ids[:20]) in notice.advice
+    assert notice.advice.endswith(rest or ids[-1][-8:])
+    listed = run_command(capsys, "tasks", path, f"--filter={notice.filter}", "--limit=200", "--json").out
+    assert [each for each in (*ids, sound) if each in listed] == ids[:100]
+    assert look(engine).discrepancies[0].task_ids == tuple(ids)
 
 
 def test_the_notice_says_at_least_if_it_has_not_read_all(engine, monkeypatch):
