@@ -8,12 +8,14 @@ import os
 import sys
 import threading
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from dura import AsyncContext, Context, Dura, InvalidValue, RetryStrategy, Step, StepFailed
 from dura.cli.program import main
+from dura.store.lifecycle.deaths import excuse_blocking
 from dura.store.operations.steps import attempts
 from dura.store.operations.steps.checkpoints import Holder
 from dura.system.resident_memory import resident_bytes
@@ -112,6 +114,9 @@ def test_a_process_is_replaced_whose_function_outlives_the_timeout_of_its_task(w
     program.wait_for(f"is replaced: the function of task {name} {task} has overrun its time")
     wait_until(lambda: store.get_task(task).state == "failed")
     stop(program)
+    if name == "blocking":
+        assert program.log.count(f"task {task} was given back unfinished") >= 2
+        assert "If it blocks the event loop, await it" in store.get_task(task).failure_reason["message"]
 
 
 @not_on_macos
@@ -414,3 +419,12 @@ def test_why_names_the_call_that_a_task_waits_for(store, path, capsys):
     said = json.loads(capsys.readouterr().out)
     assert said["why"][0]["cause"] == "abandoned"
     assert "waits until its abandoned step convert has returned, or process host:7 has ended" in said["text"]
+
+
+def test_blocking_is_excused_twice_at_each_point_of_a_task(engine):
+    engine.spawn_task(name="fetch", params={})
+    task = engine.claim_task(worker_id="worker")
+    excuse = partial(excuse_blocking, run_id=task.run_id, token=task.claim_token)
+    for step in ("first", "second"):
+        assert [engine.database.write(excuse) for _ in range(4)] == [True, True, False, False]
+        engine.checkpoint(task_id=task.task_id, step_name=step, fn=int)
