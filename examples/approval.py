@@ -7,9 +7,9 @@ import sys
 import tempfile
 import time
 
-from dura import AlreadyAnswered, Context, Dura, GiveUp, TaskFailed
+from dura import AlreadyAnswered, Context, Dura, GiveUp, Step, TaskFailed
 
-# A bug or an outage refunds nothing: the order is tried five times, and then asks a person.
+# After a bug or an outage, the order is tried five times, and then asks a person before it refunds.
 app = Dura("approval.db", ask_before_undo=True)  # `__main__` replaces the path.
 
 
@@ -20,6 +20,10 @@ def order(ctx: Context, order_id: str) -> str:
     # Here the function ends. When there is an answer, it starts again from the top, and `charge` returns its result.
     if not ctx.ask("ship", f"Ship {order_id}?", details={"paid": paid}, timeout=2, default=False):
         raise GiveUp("nobody approved it")
+    return ctx.step(Step("send", irreversible=True), send_parcel, order_id)  # No refund after this.
+
+
+def send_parcel(order_id: str) -> str:
     return f"{order_id} is shipped"
 
 

@@ -180,7 +180,6 @@ def follow(reader: Reader) -> None:
     engine.close()
     reader.edit('"charge"', '"pay"')
     reader.run(reader.next("console"))
-    reader.edit("Dura, GiveUp", "Dura, GiveUp, Step")
     reader.edit('"pay"', 'Step("pay", was="charge")')
     reader.run(reader.next("console"))
 

@@ -56,12 +56,14 @@ def test_today_s_example_finishes_the_orders_that_it_began_under_2_4_0(path: Add
         pytest.skip(problem)
     history.extract("2.4.0", tmp_path, "src")
     [program] = blocks(history.ROOT / "README.md", "python")
-    (tmp_path / "shop.py").write_text(program.text, "utf-8")
+    # 2.4.0 lacks the option, so the upgrade's deploy adds it.
+    (tmp_path / "shop.py").write_text(program.text.replace(", irreversible=True", ""), "utf-8")
 
     assert effects_of("begin", tmp_path / "src", tmp_path, path) == [
         *(f"charging {order}" for order in ("approved", "cancelled", "refused", "sleeping", "unanswered")),
         "shipping sleeping",
     ]
+    (tmp_path / "shop.py").write_text(program.text, "utf-8")
     assert effects_of("finish", Path(dura.__file__).parents[1], tmp_path, path) == [
         "charging pending",
         *(f"refunding {order}" for order in ("cancelled", "refused")),

@@ -98,7 +98,7 @@ def charge_order(ctx: Context, order: Order) -> str:
     ):
         ctx.step("pay back", do, 0.5, f"{order.amount} EUR")
         return "refused"
-    ctx.step("ship", do, 0.6, f"PP{world.dice.randrange(10**8):08d}")
+    ctx.step(Step("ship", irreversible=True), do, 0.6, f"PP{world.dice.randrange(10**8):08d}")
     ctx.step("receipt", do, 0.3, f"to {order.customer}")
     return "shipped"
 
