@@ -12,7 +12,7 @@ import pytest
 from cli.shop import run_command
 from dura import DurableEngine, Monitor
 from dura.presentation.cells import plain
-from dura.presentation.problems.verdict import problems, with_verdict
+from dura.presentation.problems.verdict import problems, verdict, with_verdict
 from dura.presentation.task.detail import facts, summary
 from dura.records import Want
 from dura.records.discrepancy_kinds import DiscrepancyKind
@@ -81,6 +81,7 @@ def test_the_notice_lists_its_tasks(engine, path, clock, capsys, count, rest):
     [notice] = notices(engine)
     assert ", ".join(each[-8:] for each in ids[:20]) in notice.advice
     assert notice.advice.endswith(rest or ids[-1][-8:])
+    assert f"  → {notice.advice}" in map(plain, verdict(look(engine), clock()))
     listed = run_command(capsys, "tasks", path, f"--filter={notice.filter}", "--limit=200", "--json").out
     assert [each for each in (*ids, sound) if each in listed] == ids[:100]
     assert look(engine).discrepancies[0].task_ids == tuple(ids)

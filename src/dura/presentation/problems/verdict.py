@@ -169,7 +169,8 @@ def verdict(snapshot: Snapshot, now: datetime) -> list[Cell]:
     lines = [] if alarms(found) else [headline(snapshot, now)]
     for problem in as_shown(found):
         lines.append(signed(problem))
-        if problem.advice and (problem.is_early or problem.severity is not Severity.NOTICE):
+        lists_tasks = problem.kind is Kind.OTHER_ARGUMENTS and problem.tasks > 1
+        if problem.advice and (problem.is_early or lists_tasks or problem.severity is not Severity.NOTICE):
             lines.append(cell(f"  → {problem.advice}", FAINT))
     return lines
 
