@@ -9,6 +9,7 @@ from textual.widget import Widget
 
 from dura.actions.events import Answer
 from dura.presentation.cells import Cell, cell
+from dura.records import TaskDetail
 from dura.reserved import UNDO_QUESTION
 from dura_tui import format as fmt
 from dura_tui.actions.requests import Target
@@ -26,6 +27,9 @@ class UndoQuestionDialog(PlanDialog):
     """Offers both answers. It begins on `again`, and shows the plan of that answer."""
 
     field_keys = "↓ ↑ choose"
+
+    _question = ""
+    """The text of the question, if it concerns an irreversible step."""
 
     def fields(self) -> Sequence[Widget]:
         self.heading = f"Resume or undo{self.task_label and ' '}{self.task_label}?"
@@ -45,7 +49,14 @@ class UndoQuestionDialog(PlanDialog):
     def has_plan(self) -> bool:
         return self._answer == "again"
 
+    def take_task(self, detail: TaskDetail) -> None:
+        if (asked := detail.undo_question) is not None and asked.details not in (None, "null"):
+            self._question = asked.text
+
     def facts(self) -> list[Cell]:
+        if self._question:
+            first, *rest = map(fmt.printable, self._question.splitlines())
+            return [*super().facts(), cell(first, "yellow"), *map(cell, rest)]
         which = "The task has" if self.selection is None else "These tasks have"
         return [*super().facts(), cell(f"{which} failed by accident, and no undo step has run.")]
 

@@ -32,6 +32,9 @@ def discrepancy_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
         subject = (("  ≠ ", "yellow"), (name or "the task", ""))
         shown = (subject, cell(what, "yellow"), EMPTY, EMPTY, cell(at(each.at, now), FAINT))
         yield Fact(key, shown, leads_to="" if each.used is None else each.child_id or "")
+        if each.kind == DiscrepancyKind.IRREVERSIBLE and each.unused is not None:
+            left_out = (cell("    undo left out", FAINT), cell(json_line(each.unused)), EMPTY, EMPTY, EMPTY)
+            yield Fact(f"{key}\0left out", left_out, f"undo steps that {name} has ruled out", each.unused)
         for label, params in labelled_arguments(each):
             size = cell(stored_size(params), FAINT)
             cells = (cell(f"    {label}", FAINT), _difference(each, params), size, EMPTY, EMPTY)
@@ -40,6 +43,8 @@ def discrepancy_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
 
 def labelled_arguments(found: Discrepancy) -> list[tuple[str, str]]:
     """The arguments (JSON) that were used and those that were not, as far as they are known."""
+    if found.kind == DiscrepancyKind.IRREVERSIBLE:
+        return []
     unused = "not answered" if found.kind == DiscrepancyKind.ANSWER else "not used"
     return [
         (label, params)
