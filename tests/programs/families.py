@@ -17,9 +17,9 @@ _DEEPEST: Final = 2
 _MOST_FUNCTIONS: Final = 5
 
 
-def generate(seed: int, undoing: float = 0.35, *, has_timeouts: bool = False) -> str:
+def generate(seed: int, undoing: float = 0.35, *, has_timeouts: bool = False, irreversible: float = 0) -> str:
     """Return the source of a family, in which this share of the functions may have undo steps."""
-    writer = _Writer(Random(seed), undoing, has_timeouts)
+    writer = _Writer(Random(seed), undoing, has_timeouts, irreversible)
     writer.function("main")
     return "\n\n".join(reversed(writer.functions.values()))
 
@@ -34,6 +34,8 @@ class _Writer:
     undoing: float
     has_timeouts: bool
     """Whether a task may give up waiting for a child."""
+    irreversible: float
+    """The share of the steps that are irreversible."""
     is_async: bool = False
     undoes: bool = False
     """A task that has undone steps never resumes, so most functions have no undo steps."""
@@ -56,7 +58,8 @@ class _Writer:
         inner = replace(
             self, is_async=self.chance(0.5), undoes=self.chance(self.undoing), depth=self.depth + 1
         )
-        body = inner.block(self.random.randint(1, 3) if inner.depth else self.random.randint(3, 5))
+        body = inner.on_failure() if self.irreversible and not inner.depth else []
+        body += inner.block(self.random.randint(1, 3) if inner.depth else self.random.randint(3, 5))
         head = f"{'async ' * inner.is_async}def {name}(ctx, run):"
         self.functions[name] = "\n".join(_under(head, body))
         return name
@@ -88,6 +91,8 @@ class _Writer:
     def step(self, failing: float = 0.2, name: str = "", **options: object) -> Lines:
         name, once = name or self.name("step"), self.chance(0.3)
         step = f"Step({name!r}, once=True)" if once else repr(name)
+        if self.irreversible and self.chance(self.irreversible):
+            step = f"Step({name!r}, once={once}, irreversible=True)"
         work = self.work(name, failing, once=once, **options)
         return self.seen(name, f"ctx.step({step}, {work})")
 

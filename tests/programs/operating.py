@@ -80,7 +80,16 @@ class World:
             with Run(self, ctx.task_id, is_async=True).running() as run:
                 await function(ctx, run)
 
-        return self.app.task(awaited if iscoroutinefunction(function) else ordinary, name=name, attempts=1)
+        return self.app.task(
+            awaited if iscoroutinefunction(function) else ordinary,
+            name=name,
+            attempts=1,
+            deadline=self.deadline(),
+        )
+
+    def deadline(self) -> int | None:
+        """Return the deadline of the next function that is declared, in seconds."""
+        return None
 
     def write(self, kind: str, name: str = "", value: Any = None, job: str = "") -> None:
         self.ledger.append(Entry(kind, name, value, job, at=(self.sandbox.now - self.began).total_seconds()))

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from contextvars import Context as Variables
 from dataclasses import dataclass, field
 from random import Random
-from typing import Final
+from typing import ClassVar, Final
 
 from dura import AsyncContext, Dura, GiveUp, RetryStrategy, Step, StepFailed, TaskFailed
 from dura.current import current
@@ -40,13 +41,24 @@ class CrashError(Exception):
 class Order:
     style: str
     fate: str
-    """`usual`, `declined`, `sold out`, `cancelled`, or `cancelled while shipping`."""
+    """`usual`, `declined`, `sold out`, `cancelled`, or another of the shop's `fates`."""
     task_id: str = ""
     payments: dict[str, list[str]] = field(default_factory=dict)
     """The effects, by the id of the order's task. A requeue after a refund makes a new task, which charges again."""
 
 
 class Shop:
+    styles: tuple[str, ...] = STYLES
+    troubles: tuple[str, ...] = TROUBLES
+    fates: ClassVar = {
+        "usual": 10,
+        "declined": 1,
+        "sold out": 1,
+        "cancelled": 4,
+        "cancelled while shipping": 1,
+    }
+    """The weight of each."""
+
     def __init__(self, sandbox: Sandbox, kind: str, random: Random) -> None:
         self.sandbox, self._kind, self._random = sandbox, kind, random
         self.app = Dura(
@@ -68,7 +80,7 @@ class Shop:
             await self._ship(ctx, number, payment)
 
         self._parcel = parcel
-        for style in STYLES:
+        for style in self.styles:
             self._define(style)
 
     def tell(self, what: str) -> None:
@@ -84,6 +96,9 @@ class Shop:
         if "ship" not in order.payments.get(order.task_id, ()):
             self.tell(f"the customer cancels {order.task_id}")
             self.app.tasks[order.style].handle(order.task_id).cancel()
+
+    def has_shipped(self, number: int, payment: str) -> bool:
+        return "ship" in self.orders[number].payments[payment]
 
     def _define(self, style: str) -> None:
         # An `except` block does not run at a deadline, so an order that refunds there has none.
@@ -107,6 +122,10 @@ class Shop:
                 if style == "paying_back":
                     await ctx.step("pay back", self._book, "refund", number, payment)
                 raise
+            await self._follow_up(ctx)
+
+    async def _follow_up(self, ctx: AsyncContext) -> None:
+        """What an order does after its delivery. In this shop, it ends."""
 
     async def _deliver(self, ctx: AsyncContext, style: str, number: int) -> None:
         if style in ("plain", "paying_back"):
@@ -130,7 +149,10 @@ class Shop:
         """Meet the typo at this place, or sometimes crash: the run then writes nothing more, and stays `running`."""
         if self.trouble == f"typo {place}":
             self.tell(adress)  # noqa: F821
-        if self._random.random() < 0.04:
+        self._crash_sometimes(place, 0.04)
+
+    def _crash_sometimes(self, place: str, chance: float) -> None:
+        if self._random.random() < chance:
             claim = current.get()
             self.tell(f"{claim.task.task_id} crashes {place}")
             self.seen["crash"] += 1
@@ -157,3 +179,43 @@ class Shop:
         self.tell(f"{effect} {payment}")
         self.seen[effect] += 1
         self.orders[number].payments.setdefault(payment, []).append(effect)
+
+
+class ShopWithoutRecalls(Shop):
+    """Its parcels cannot be called back, and much can go wrong after they have left."""
+
+    ship = Step("ship", irreversible=True)
+    # The option governs neither a refund in an `except` block, nor a shared child that begins to ship after the refund.
+    styles = tuple(each for each in STYLES if each not in ("paying_back", "shared_key"))
+    troubles = (*TROUBLES, "lost replies", "no mail", "typo after shipping")
+    fates: ClassVar = Shop.fates | {"usual": 6, "cancelled while shipping": 3, "cancelled late": 3}
+
+    def cancel(self, order: Order) -> None:
+        self.tell(f"the customer cancels {order.task_id}")
+        self.app.tasks[order.style].handle(order.task_id).cancel()
+
+    async def _ship(self, ctx: AsyncContext, number: int, payment: str) -> None:
+        async def hand_over(number: int, payment: str) -> None:
+            self._hand_over(number, payment)
+            await asyncio.sleep(0)
+
+        if ctx.task_id != payment and number % 2:
+            ctx.on_failure("unpack", self._book, "unpack", number, payment)
+        await ctx.step(self.ship, hand_over if self._kind == "async" else self._hand_over, number, payment)
+
+    async def _follow_up(self, ctx: AsyncContext) -> None:
+        await ctx.sleep("travel", "3h")
+        self._reach("after shipping")
+        await ctx.step("receipt", self._mail)
+
+    def _hand_over(self, number: int, payment: str) -> None:
+        if not self.has_shipped(number, payment):  # The payment is the idempotency key.
+            super()._hand_over(number, payment)
+        self._crash_sometimes("while shipping", 0.1)
+        if self.trouble == "lost replies":
+            self.seen["lost reply"] += 1
+            raise TimeoutError("the carrier does not reply")
+
+    def _mail(self) -> None:
+        if self.trouble == "no mail":
+            raise ConnectionError("the mail server is down")

@@ -12,7 +12,8 @@ from typing import Final
 
 import pytest
 
-from programs.shop import Order, Shop
+from dura import Step
+from programs.shop import Order, Shop, ShopWithoutRecalls
 from programs.week import judge, live_through
 from support.kinds import both_kinds
 from support.sandboxes import sandbox_on
@@ -23,11 +24,11 @@ pytestmark = pytest.mark.search
 SEEDS: Final = range(3)
 
 
-def seeds(server):
+def seeds(server, usual=SEEDS):
     if given := os.environ.get("DURA_TEST_PROGRAMS"):
         low, _, high = given.partition("-")
         return range(int(low), int(high or low) + 1)
-    return usual_or_new(SEEDS if server is None else SEEDS[:1])
+    return usual_or_new(usual if server is None else usual[:1])
 
 
 @both_kinds
@@ -59,6 +60,37 @@ def test_each_paid_order_ends_shipped_or_refunded_once(kind, server, count, capl
             "no answer",
             "requeue",
         }
+
+
+def week_without_recalls(kind, seed, server):
+    """Return the shop and its faults, of which no warning excuses any."""
+    with sandbox_on(server) as sandbox:
+        sandbox.run_schedules = False
+        shop = ShopWithoutRecalls(sandbox, kind, Random(f"crashes {kind} {seed}"))
+        unsolved = live_through(shop, Random(f"week {kind} {seed}"))
+        assert shop.app.engine.check() == ()
+    return shop, [*unsolved, *judge(shop.orders, warnings=())]
+
+
+@both_kinds
+def test_an_irreversible_shipment_is_never_refunded_and_every_other_payment_is(kind, server, count):
+    for seed in seeds(server, SEEDS[:1]):
+        shop, faults = week_without_recalls(kind, seed, server)
+        if faults:
+            again = (
+                f"DURA_TEST_PROGRAMS={seed} pytest tests/programs/test_week.py{' --postgres' * bool(server)}"
+            )
+            pytest.fail("\n".join([again, *faults, "", *shop.story]), pytrace=False)
+        count("paid orders with irreversible shipments", shop.seen["charge"])
+        if seed == SEEDS[0]:
+            assert shop.seen.keys() >= {"ship", "refund", "crash", "lost reply", "answer"}
+
+
+def test_without_the_option_shipped_orders_are_refunded(monkeypatch):
+    monkeypatch.setattr(ShopWithoutRecalls, "ship", Step("ship"))
+    monkeypatch.setattr(ShopWithoutRecalls, "troubles", ("no mail", "lost replies"))
+    _, faults = week_without_recalls("ordinary", 0, None)
+    assert any(each.endswith("charge, ship, refund") for each in faults)
 
 
 @pytest.mark.parametrize(

@@ -18,9 +18,7 @@ from unittest.mock import patch
 from dura import DurableEngine
 from dura.cli import opening
 from dura.cli.program import main
-from programs.shop import STYLES, TROUBLES, Order, Shop
-
-_FATES: Final = {"usual": 10, "declined": 1, "sold out": 1, "cancelled": 4, "cancelled while shipping": 1}
+from programs.shop import Order, Shop
 
 _HARMLESS: Final = re.compile(r"although step 'alert' ran|again, with new idempotency keys")
 """The warnings that the operator accepts: an alert was sent, or a refunded order is placed anew."""
@@ -34,16 +32,18 @@ _RIGHT: Final = ("decline", "charge ship", "charge refund", "charge recall refun
 def live_through(shop: Shop, random: Random) -> list[str]:
     """Let each trouble happen once. Returns the problems that their advice has not ended."""
     operator, sandbox = _Operator(shop, random), shop.sandbox
-    for trouble in random.sample(TROUBLES, len(TROUBLES)):
+    for trouble in random.sample(shop.troubles, len(shop.troubles)):
         events: dict[float, list[Callable[[], None]]] = defaultdict(list)
-        for style in STYLES:
-            [fate] = random.choices(list(_FATES), list(_FATES.values()))
+        for style in shop.styles:
+            [fate] = random.choices(list(shop.fates), list(shop.fates.values()))
             if style == "paying_back" and "cancelled" in fate:
                 fate = "usual"  # A cancellation skips the `except` block that refunds.
             order, hour = Order(style, fate), random.uniform(0, 6)
             events[hour].append(partial(shop.take, order))
             if fate == "cancelled":
                 events[hour + random.uniform(0, 5)].append(partial(shop.cancel, order))
+            if fate == "cancelled late":
+                events[hour + random.uniform(3, 6)].append(partial(shop.cancel, order))
         events[3.5].append(partial(_set_trouble, shop, trouble))
         # The operator comes in time for all orders, for some, or for none.
         events[random.choice((7, 12, 23, 30))] += [partial(_set_trouble, shop, None), operator.work]
@@ -125,7 +125,16 @@ class _Operator:
         command = _command_in(advice := self._read("why", task["task_id"])["advice"] or "")
         question = self._call("answer", task["task_id"])[1] if "warnings first" in advice else ""
         if command and (self._is_sold_out(task) or _confirm(question) == "no" or not self._run(*command)):
-            self._run("answer", task["task_id"], "fail")
+            self._give_up(task)
+
+    def _give_up(self, task: dict[str, Any]) -> None:
+        """The operator calls the carrier only if dura asks whether the shipment has happened."""
+        task_id, params = task["task_id"], task["params"]
+        is_in_doubt = "happened?" in self._call("answer", task_id)[1]
+        if is_in_doubt and self._shop.has_shipped(params["number"], params.get("payment", task_id)):
+            self._run("cancel", task_id, "--no-undo")
+        else:
+            self._run("answer", task_id, "fail")
 
     def _requeue_or_acknowledge(self, task: dict[str, Any]) -> None:
         if task["acknowledged"] or "UndoFailed" in task["error"]:

@@ -1,0 +1,58 @@
+"""In generated families, an undo step runs if and only if no irreversible step after it has happened.
+
+`DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections import Counter
+from typing import Final
+
+import pytest
+
+from programs.irreversible import judge, operate, source_of
+from support.searching import usual_or_new
+
+pytestmark = pytest.mark.search
+
+SEEDS: Final = range(60)
+
+
+@pytest.fixture(autouse=True)
+def quiet(caplog):
+    caplog.set_level(logging.CRITICAL, "dura")
+
+
+def seeds(server):
+    if given := os.environ.get("DURA_TEST_PROGRAMS"):
+        low, _, high = given.partition("-")
+        return range(int(low), int(high or low) + 1)
+    return usual_or_new(SEEDS if server is None else SEEDS[:15])
+
+
+def test_only_the_undo_steps_before_an_irreversible_effect_are_left_out(server, count):
+    seen = Counter()
+    for seed in seeds(server):
+        ledger = operate(source := source_of(seed), seed, server)
+        seen.update(judge(source, ledger))
+        if faults := seen.keys() - {"undone", "kept"}:
+            again = f"DURA_TEST_PROGRAMS={seed} pytest tests/programs/test_irreversible.py{' --postgres' * bool(server)}"
+            pytest.fail("\n".join([again, *faults, "", source, "", *map(str, ledger)]), pytrace=False)
+    count("undo steps left out for irreversible steps", seen["kept"])
+    if seeds(server) == SEEDS:
+        assert seen.keys() == {"undone", "kept"}
+
+
+@pytest.mark.parametrize(
+    ("rule", "old", "new"),
+    [("both", ", irreversible=True", ""), ("missing", "once=True)", "once=True, irreversible=True)")],
+    ids=["without the option", "with the option on other steps"],
+)
+def test_the_judge_objects(rule, old, new):
+    assert any(
+        verdict.startswith(rule)
+        for seed in SEEDS
+        for verdict in judge(source_of(seed), operate(source_of(seed).replace(old, new), seed))
+    )
