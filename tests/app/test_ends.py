@@ -1,0 +1,174 @@
+"""How an execution ends, and whether its task then fails, asks or undoes its steps."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextvars import copy_context
+from itertools import product
+
+import pytest
+
+from dura import AsyncContext, Context, GiveUp
+from dura.app.replay.state import Stop
+from dura.app.running.ends import Fate, Way, fate_of
+from dura.current import CurrentClaim, current
+from dura.errors import Unfit
+from support.kinds import both_kinds, task_of
+from support.stores import rows
+from support.waiting import wait_until
+
+FATES = {
+    # owes, hides_undo, on_purpose, may_ask
+    (False, False, False, False): Fate.FAILS,
+    (False, False, False, True): Fate.FAILS,
+    (False, False, True, False): Fate.FAILS,
+    (False, False, True, True): Fate.FAILS,
+    (False, True, False, False): Fate.FAILS,
+    (False, True, False, True): Fate.ASKS,
+    (False, True, True, False): Fate.FAILS,
+    (False, True, True, True): Fate.FAILS,
+    (True, False, False, False): Fate.UNDOES,
+    (True, False, False, True): Fate.ASKS,
+    (True, False, True, False): Fate.UNDOES,
+    (True, False, True, True): Fate.UNDOES,
+    (True, True, False, False): Fate.UNDOES,
+    (True, True, False, True): Fate.ASKS,
+    (True, True, True, False): Fate.UNDOES,
+    (True, True, True, True): Fate.UNDOES,
+}
+
+ENDS = {
+    Way.WRITTEN: lambda end, why: end.stop(),
+    Way.RESUME: lambda end, why: end.pause(),
+    Way.DEFER: lambda end, why: end.leave_to_others(Unfit(why)),
+    Way.RETRY: lambda end, why: end.fail_attempt(OSError(why), attempts=5),
+    Way.FAIL: lambda end, why: end.fail_for_good(OSError(why)),
+}
+
+
+def execute(app, ending):
+    """Let `ending` end an execution of a paid order. Returns its settlement, whether it is deferred, and the hooks' error."""
+    ends = []
+
+    @app.task(name="order", ask_before_undo=True, deadline="1h")
+    def order(ctx: Context) -> None:
+        ctx.on_failure("refund", str)
+        ends.append(current.get().run.end)
+        ending(ends[0])
+        raise Stop
+
+    order.spawn()
+    claim = CurrentClaim(app.engine, app.engine.claim_task(worker_id="worker"))
+    variables = copy_context()
+    variables.run(current.set, claim)
+    settlement = variables.run(app.handlers()["order"], app.engine, claim.task)
+    [(unfit,)] = rows(app.engine.db_path, "SELECT unfit FROM runs")
+    return settlement, bool(unfit), ends[0].error
+
+
+@pytest.mark.parametrize("facts", list(product([False, True], repeat=4)), ids=str)
+def test_four_facts_decide_the_fate(facts):
+    owes, hides_undo, on_purpose, may_ask = facts
+    assert fate_of(owes=owes, hides_undo=hides_undo, on_purpose=on_purpose, may_ask=may_ask) is FATES[facts]
+
+
+@pytest.mark.parametrize("second", Way)
+@pytest.mark.parametrize("first", Way)
+def test_the_first_end_counts(app, caplog, first, second):
+    settlement, is_deferred, error = execute(
+        app, lambda end: (ENDS[first](end, "the first"), ENDS[second](end, "the second"))
+    )
+    assert is_deferred == (first is Way.DEFER)
+    assert (error and str(error)) == ("the first" if first is Way.FAIL else None)
+    assert "the second" not in caplog.text
+    if first in (Way.RETRY, Way.FAIL):
+        assert json.loads(settlement.reason)["message"] == "the first"
+        assert (settlement.retryable, settlement.asks) == (first is Way.RETRY, True)
+    elif first is Way.RESUME:
+        assert settlement.interrupted
+    else:
+        assert settlement is None
+
+
+@pytest.mark.parametrize("is_first", [False, True])
+@pytest.mark.parametrize("way", Way)
+def test_the_deadline_wins_over_any_other_end(app, way, is_first):
+    calls = [lambda end: ENDS[way](end, "another end"), lambda end: end.fail_late(in_step=True)]
+    settlement, is_deferred, error = execute(
+        app, lambda end: [call(end) for call in (calls[::-1] if is_first else calls)]
+    )
+    assert not is_deferred
+    assert json.loads(settlement.reason)["type"] == type(error).__name__ == "DeadlineExceeded"
+    assert (settlement.retryable, settlement.asks, settlement.undone) == (False, False, False)
+
+
+@both_kinds
+@pytest.mark.parametrize("on_purpose", [True, False])
+def test_in_the_last_of_max_attempts_a_timeout_refunds_and_an_accident_asks(
+    app, sandbox, done, kind, on_purpose
+):
+    @task_of(app, kind, name="order", ask_before_undo=True, attempts=5)
+    async def order(ctx: AsyncContext) -> None:
+        ctx.on_failure("refund", done.append, "refund")
+        if on_purpose:
+            await ctx.wait_for_event("confirmed", timeout=60)
+        raise OSError
+
+    task_id = app.engine.spawn_task(name="order", params={}, max_attempts=1).task_id
+    sandbox.advance(hours=1)
+    assert (done, len(app.engine.open_questions(task_id))) == ((["refund"], 0) if on_purpose else ([], 1))
+
+
+def test_an_async_task_records_its_undo_steps_when_its_pool_stops(real, path, done, monkeypatch):
+    monkeypatch.setattr("dura.workers.aio.async_runs._CANCEL_SECONDS", 120)  # For a slow machine.
+
+    @real.task
+    async def order(ctx: AsyncContext) -> None:
+        await ctx.step("charge", str)
+        ctx.on_failure("refund", str)
+        done.append("registered")
+        await asyncio.Event().wait()
+
+    handle = order.spawn()
+    with real.workers(1, grace=0):
+        wait_until(lambda: done)
+        assert "refund" not in str(rows(path, "SELECT owed FROM tasks"))
+    wait_until(lambda: handle.status() == "pending")
+    assert "refund" in str(rows(path, "SELECT owed FROM tasks"))
+
+
+@both_kinds
+@pytest.mark.parametrize(
+    ("place", "error", "asks", "is_reported"),
+    [
+        ("between", ValueError, True, True),
+        ("between", ValueError, False, True),
+        ("between", GiveUp, False, False),
+        ("before", ValueError, False, False),
+        ("after", ValueError, False, False),
+    ],
+)
+def test_a_raise_by_accident_between_a_step_and_its_undo_step_is_reported(
+    app, sandbox, done, caplog, kind, place, error, asks, is_reported
+):
+    def check(here):
+        if here == place:
+            raise error("no rate")
+
+    @task_of(app, kind, attempts=1, ask_before_undo=asks)
+    async def order(ctx: AsyncContext) -> None:
+        ctx.on_failure("release", done.append, "release")
+        check("before")
+        await ctx.step("charge", str)
+        check("between")
+        ctx.on_failure("refund", done.append, "refund")
+        check("after")
+
+    handle = order.spawn()
+    sandbox.drain()
+    if asks:
+        app.answer(handle, "fail")
+        sandbox.drain()
+    assert (handle.status(), done) == ("failed", ["refund"] * (place == "after") + ["release"])
+    assert ("may have hidden an undo step" in caplog.text) == is_reported
