@@ -25,6 +25,13 @@ from dura.text.display import printable, printable_lines
 FAILURE_MARK: Final = "dura_failure"
 """The attribute that the records of `log_failure` have."""
 
+_LONGEST_TEXT: Final = 20_000
+_LONGEST_TRACEBACK: Final = 100_000
+"""How many characters of a message or an error's text, and of a whole traceback or stack, are logged. Redacting and escaping are slow."""
+
+_MARGIN: Final = 4_000
+"""How far beyond a cut secrets are looked for. Some are only recognised by what follows them, such as the password in a URL."""
+
 _CANARY: Final = logging.getLogger("dura._canary")
 """Is disabled once `dictConfig` or `fileConfig` has disabled all existing loggers, as they do by default.
 
@@ -45,7 +52,7 @@ class Log(logging.LoggerAdapter[logging.Logger]):
             if logging.raiseExceptions and sys.stderr is not None:
                 with suppress(Exception):
                     # The error that was to be logged is often its context.
-                    trace = _present_rules().text(_indented(traceback.format_exception(error)))
+                    trace, _ = _redacted_trace(_present_rules(), traceback.format_exception(error))
                     sys.stderr.writelines(f"{line}\n" for line in printable_lines(trace))
 
 
@@ -84,22 +91,39 @@ def _make_safe(record: logging.LogRecord) -> bool:
     message = record.getMessage()
     stack = record.args[-1] if isinstance(record.args, tuple) and record.args else None
     if isinstance(stack, Stack):
-        lines = printable_lines(rules.text(stack.rstrip()))
-        shown = "\n  ".join([printable(rules.text(message.removesuffix(stack))), *lines])
+        lines = printable_lines(_redacted(rules, stack.rstrip(), _LONGEST_TRACEBACK))
+        shown = "\n  ".join([printable(_redacted(rules, message.removesuffix(stack))), *lines])
     else:
-        shown = printable(rules.text(message))
+        shown = printable(_redacted(rules, message))
     if shown != message:
         record.msg, record.args = shown, ()
     if record.exc_info:
         pieces = traceback.format_exception(*record.exc_info)
-        trace = _indented(pieces)
-        hidden = rules.text(trace)
+        hidden, is_whole = _redacted_trace(rules, pieces)
         if (shown := "\n".join(printable_lines(hidden))) != "".join(pieces).rstrip():
             # Formatters use `exc_text` if it is set.
             record.exc_text = shown
-        if hidden is not trace:
+        if not is_whole:
             record.exc_info = None
     return True
+
+
+def _redacted(rules: Redaction, text: str, longest: int = _LONGEST_TEXT) -> str:
+    """Hide secrets, and leave out the end of a long text. The end cannot be kept, since the name of a secret in it may be cut off."""
+    if len(text) <= longest + _MARGIN:
+        return rules.text(text)
+    return f"{rules.text(text[: longest + _MARGIN])[:-_MARGIN]} ... (cut from {len(text)} characters)"
+
+
+def _redacted_trace(rules: Redaction, pieces: list[str]) -> tuple[str, bool]:
+    """Join the pieces of a traceback. Also returns whether all of it was searched for secrets, and has none."""
+    # Each piece is cut by itself, so that a long error does not displace the later ones of its chain.
+    short = [
+        f"{_redacted(rules, each)}\n" if len(each) > _LONGEST_TEXT + _MARGIN else each for each in pieces
+    ]
+    trace = _indented(short)
+    hidden = _redacted(rules, trace, _LONGEST_TRACEBACK)
+    return hidden, hidden is trace and short == pieces
 
 
 def _indented(trace: list[str]) -> str:
