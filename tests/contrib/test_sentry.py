@@ -290,3 +290,48 @@ def test_events_of_warnings_show_no_secret_of_a_first_failure(app, sandbox, even
     sandbox.advance(seconds=10)
     assert [event["level"] for event in events] == ["warning", "error"]
     assert SECRET not in json.dumps(events)
+
+
+@both_kinds
+@pytest.mark.parametrize("in_step", [True, False])
+@pytest.mark.parametrize(("event_level", "max_attempts"), [(None, None), (logging.ERROR, None), (None, 2)])
+def test_a_bug_is_one_event_without_secrets_when_the_task_asks(
+    app, sandbox, events, kind, in_step, event_level, max_attempts
+):
+    sentry_sdk.get_client().integrations["logging"] = LoggingIntegration(None, event_level)
+    ends = []
+    app.hook(SimpleNamespace(ended=lambda ctx, info, error: ends.append(info.state)))
+
+    def ship(password):
+        raise ConnectionError("away")
+
+    @task_of(app, kind, name="order", attempts=3, ask_before_undo=True)
+    async def order(ctx: AsyncContext, password: str):
+        ctx.on_failure("refund", str)
+        await ctx.step(Step("ship", attempts=3), ship, password) if in_step else ship(password)
+
+    task_id = app.engine.spawn_task(
+        name="order", params={"password": SECRET}, max_attempts=max_attempts
+    ).task_id
+    sandbox.advance(hours=1)
+    [event] = events
+    assert summary(event) == ("ConnectionError", "away", "ship")
+    assert (event["tags"]["dura.task.id"], ends) == (task_id, [])
+    assert SECRET not in json.dumps(event)
+    app.answer(task_id, "fail")
+    sandbox.advance(hours=1)
+    assert (events, ends) == ([event], ["failed"])
+
+
+@pytest.mark.parametrize(("answer", "second"), [("again", "OSError"), ("fail", "DeclinedError")])
+def test_a_further_failure_after_the_answer_is_another_event(app, sandbox, events, answer, second):
+    @app.task(attempts=1, ask_before_undo=True)
+    def order(ctx: Context):
+        ctx.on_failure("refund", charge)
+        raise OSError
+
+    handle = order.spawn()
+    sandbox.drain()
+    app.answer(handle, answer)
+    sandbox.advance(hours=1)
+    assert [summary(event)[0] for event in events] == ["OSError", second]
