@@ -30,6 +30,8 @@ class Kind:
     """Arguments of `app.task`."""
     new_options: Callable[[], dict[str, Any]] = dict
     """Returns further arguments of `app.task`. Only the checkout calls it, so it can use names that the release lacks."""
+    release_refunds: bool = False
+    """Whether the release, which knows no irreversible steps, adds a refund to the script."""
 
 
 KINDS: dict[str, Kind] = {}
@@ -185,3 +187,26 @@ async def cancelling_its_child(c):
         await awaited.aresult(0.01)
     else:
         awaited.result(0.01)
+
+
+@kind("cancelled_late", "charge ship mail | !cancel", state="cancelled", release_refunds=True)
+@kind(
+    "overdue", "charge ship mail | !expire", state="failed", options={"deadline": "1d"}, release_refunds=True
+)
+async def shipping_for_good(c):
+    await charge(c)
+    await c.do("ship", irreversible=True)
+    await c.do("mail", failures=1)
+
+
+@kind("overdue_unshipped", "charge pack | !expire refund", state="failed", options={"deadline": "1d"})
+async def packing_first(c):
+    await charge(c)
+    await c.do("pack", failures=1)
+    await c.do("ship", irreversible=True)
+
+
+@kind("doubted", "charge ship | !again ship", options={"ask_before_undo": True})
+async def losing_a_reply(c):
+    await charge(c)
+    await c.do("ship", failures=1, attempts=1, irreversible=True)

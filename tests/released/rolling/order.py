@@ -14,6 +14,8 @@ class Order:
         self.name, self.kind, self.client, self._stages = name, KINDS[name], client, stages
         self.key = f"{name}:{stages[0] if stages else ''}:{number}"
         self.is_held, self.has_ended = bool(stages), False
+        self.served_by: set[str] = set()
+        """The stages that have had workers while the task was unfinished."""
         self._task_id = None
         self._script = ["!spawn"] * ("!spawn" not in self.kind.script) + self.kind.script.split()
         self._position = 0
@@ -51,6 +53,11 @@ class Order:
     def judge(self, entries: list[Entry]) -> None:
         """Check a task that has ended."""
         effects, state = _effects(self._script), self._state()
+        if self.kind.release_refunds:
+            if self._stages:
+                effects += ["refund"] * (self._stages[1] != "new")
+            elif self.served_by != {"new"} and entries[-1].effect == "refund":
+                effects += ["refund"]
         story = (
             f"{self.key} is {state}, with {entries} and the errors {self.client.ask('errors', self._task_id)}"
         )

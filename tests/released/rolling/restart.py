@@ -42,6 +42,7 @@ def test_each_release_continues_the_work_of_the_other(version: str, path: Addres
         assert [Path(stage.ask("source")) for stage in (old, new, back)] == [release, checkout, release]
         restart = Restart(tmp_path, old)
         restart.replace(old, new)
+        restart.work_alone(new)
         restart.replace(new, back)
         restart.finish(back)
         assert new.ask("engine", "check") == back.ask("engine", "check") == []
@@ -82,6 +83,12 @@ class Restart:
             order.client, order.is_held = client, False
         self.continue_schedules(before, after)
         self.wait("the held orders end", lambda: all(order.has_ended for order in held))
+
+    def work_alone(self, stage: Stage) -> None:
+        """Let the checkout serve, from beginning to end, the shipped orders that a release would refund."""
+        orders = [self.place(name, stage) for name, kind in KINDS.items() if kind.release_refunds]
+        self.wait("the shipped orders end", lambda: all(order.has_ended for order in orders))
+        assert all(order.served_by == {stage.name} for order in orders)
 
     def finish(self, last: Stage) -> None:
         self.at_once = 0
@@ -144,6 +151,7 @@ class Restart:
                 self.load.append(self.place(next(self.names), self.stages[len(self.load) % len(self.stages)]))
             entries = ledger.read(self.folder)
             for order in self.unfinished():
+                order.served_by.update(stage.name for stage in self.stages)
                 order.advance(entries[order.key])
                 if order.has_ended:
                     order.judge(ledger.read(self.folder)[order.key])

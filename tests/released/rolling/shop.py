@@ -37,9 +37,10 @@ class Calls:
     async def result(self, handle):
         return await handle.aresult() if isinstance(self.ctx, AsyncContext) else handle.result()
 
-    async def do(self, name, failures=0, attempts=2):
+    async def do(self, name, failures=0, attempts=2, *, irreversible=False):
         """A step with an effect of the same name."""
-        step = Step(name, attempts=attempts, retry=UNTIL_WOKEN)
+        new_options = {"irreversible": irreversible} if self.is_checkout else {}
+        step = Step(name, attempts=attempts, retry=UNTIL_WOKEN, **new_options)
         assert await self.step(step, effect, self.key, name, failures) == [self.key, name]
 
     async def undo(self, name, failures=0):
@@ -65,6 +66,19 @@ def effect(key, name, failures=0):
     if failures and [each.effect for each in ledger.read(Path())[key]].count(name) <= failures:
         raise OSError("planned outage")
     return [key, name]
+
+
+def expire(task_id):
+    """Move a sleeping task's deadline to now. No real deadline is sure to pass at the right place of a script."""
+
+    def move(tx):
+        tx.lock_tasks([task_id])
+        tx.execute("UPDATE tasks SET deadline_at = ? WHERE task_id = ?", (tx.now, task_id))
+        tx.execute(
+            "UPDATE runs SET available_at = ? WHERE task_id = ? AND state = 'sleeping'", (tx.now, task_id)
+        )
+
+    app.engine.database.write(move)
 
 
 def ordinary(ctx: Context, key: str) -> str:
@@ -108,6 +122,7 @@ ACTIONS = {
     "again": lambda handle, _: app.answer(handle, "again"),
     "fail": lambda handle, _: app.answer(handle, "fail"),
     "cancel": lambda handle, _: handle.cancel(),
+    "expire": lambda handle, _: expire(handle.task_id),
     "send": lambda handle, key: handle.send(key),
     "emit": lambda _, key: app.emit(key, key),
     "wake": lambda handle, _: app.engine.wake_task(handle.task_id),
