@@ -22,6 +22,8 @@ _ANSWERS: Final = {
 }
 """For each answer, the verb that the hint for `y` shows, and a description of what the answer does."""
 
+_LONGEST_LINE: Final = 190
+
 
 class UndoQuestionDialog(PlanDialog):
     """Offers both answers. It begins on `again`, and shows the plan of that answer."""
@@ -55,7 +57,9 @@ class UndoQuestionDialog(PlanDialog):
 
     def facts(self) -> list[Cell]:
         if self._question:
-            first, *rest = map(fmt.printable, self._question.splitlines())
+            lines = self._question.splitlines()
+            del lines[2:-1]  # A long error must leave room for the answers.
+            first, *rest = (fmt.clip_middle(fmt.printable(line), _LONGEST_LINE) for line in lines)
             return [*super().facts(), cell(first, "yellow"), *map(cell, rest)]
         which = "The task has" if self.selection is None else "These tasks have"
         return [*super().facts(), cell(f"{which} failed by accident, and no undo step has run.")]

@@ -1,0 +1,53 @@
+"""What the monitor says about a task with an irreversible step."""
+
+from __future__ import annotations
+
+from dura import Context, DurableEngine, Step
+from support.asking_orders import Orders
+from support.clocks import ManualClock
+from support.stores import Address
+from tui.harness import go_to, running, says
+
+
+def parcel_of(orders: Orders, *, is_lost: bool) -> str:
+    def send() -> None:
+        if is_lost:
+            raise ConnectionError("no reply")
+
+    @orders.app.task(name="parcel")
+    def parcel(ctx: Context) -> None:
+        ctx.on_failure("refund", orders.ledger.update, ["refund"])
+        ctx.step(Step("ship", irreversible=True, attempts=1), send)
+        ctx.wait_for_event("delivered")
+
+    task_id = parcel.spawn().task_id
+    orders.drain()
+    return task_id
+
+
+async def test_the_dialog_warns_of_a_late_cancellation_and_the_page_names_what_was_left_out(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    task_id = parcel_of(orders := Orders(path, engine), is_lost=False)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        await pilot.press("enter")
+        await says(pilot, "ship")
+        await pilot.press("c")
+        await says(pilot, "finished the irreversible step 'ship'")
+        await pilot.press("y")
+        await says(pilot, "stops, but it is too late")
+        orders.drain()
+        await says(pilot, "undo left out", '["refund"]')
+    assert not orders.ledger
+
+
+async def test_the_dialog_of_the_question_names_the_step_in_doubt(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    task_id = parcel_of(Orders(path, engine), is_lost=True)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        await says(pilot, "resume or undo?")
+        await pilot.press("R")
+        await says(pilot, "Resume or undo parcel", "Has 'ship' happened?", "fail: run the undo steps")
