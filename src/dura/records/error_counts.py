@@ -15,6 +15,8 @@ _MOST_CODES: Final = 10
 """A word that takes more values than this is an id, even if the values repeat."""
 
 _POSSIBLE_ID: Final = re.compile(r"(?<![\w.@-])((?=[\w.-]*[\d@])[\w.@-]+)")
+_TIMESTAMP: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(?::\d\d(?:[.,]\d+)?)?(?:Z|[+-]\d\d:?\d\d)?")
+"""Its hours and minutes repeat from task to task, and so would pass for codes."""
 _HTTP_STATUS: Final = re.compile(r"(?:4[0-2]|50)\d\.?")
 
 
@@ -32,7 +34,7 @@ class ErrorCounts:
 
 def count_errors(errors: Sequence[str]) -> ErrorCounts:
     """Count the errors of some tasks. Pass the latest first: it wins a tie, and its ids are the ones that are kept."""
-    pieces = {error: _POSSIBLE_ID.split(error) for error in set(errors)}
+    pieces = {error: _POSSIBLE_ID.split(_TIMESTAMP.sub("0", error)) for error in set(errors)}
     by_wording: defaultdict[tuple[str, ...], list[int]] = defaultdict(list)
     for index, error in enumerate(errors):
         by_wording[tuple(pieces[error][::2])].append(index)

@@ -83,6 +83,7 @@ def _trouble(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
         key=f"{end.cause} {about} {end.step.step_name if is_step and end.step else ''}".rstrip(),
         label=label,
         sentence=sentence if says_it_first else sentence + _holds_up(holdup),
+        aside="".join(sentence.partition(" (")[1:]) if says_it_first and sentence.endswith(")") else "",
         view=view,
         filter=line,
         task_id=None if of_queue or end.cause is Cause.WORKER_DIED else end.task_id,

@@ -82,6 +82,8 @@ class Problem:
     """The subject of the sentence, such as `print_label` or `5 questions`. It is printable."""
     sentence: str
     """The rest of the sentence, such as `has hung for 7m`. It is printable, and says the main thing first."""
+    aside: str = ""
+    """The part of the sentence that is in brackets, with them and the space before them."""
     view: str
     """The view that shows more: the name that `dura-tui --view` takes."""
     filter: str = ""
@@ -103,6 +105,14 @@ class Problem:
 
     Such a notice is shown first, together with its advice.
     """
+
+    @property
+    def parts(self) -> tuple[str, str]:
+        """The sentence without its aside, and the aside without its brackets."""
+        if not self.aside or self.aside not in self.sentence:
+            return self.sentence, ""
+        before, _, after = self.sentence.rpartition(self.aside)
+        return before + after, self.aside[2:-1]
 
     @property
     def text(self) -> Cell:
