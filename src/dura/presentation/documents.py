@@ -40,6 +40,7 @@ from dura.records import (
     TaskRow,
     Waiter,
 )
+from dura.records.activity import Activity
 from dura.reserved import StateNamespace
 from dura.states import State
 from dura.stored_json.jsontext import Stored, embedded, to_json
@@ -165,7 +166,7 @@ def _fields(record: Any, prefix: str, as_text: list[str]) -> dict[str, Any]:
         place, value = f"{prefix}{name}", getattr(record, name)
         if kind is FailureInfo and name == "failure_reason":
             value = record.reason_text
-        elif kind is FailureInfo and name == "reason_text":
+        elif (kind is FailureInfo and name == "reason_text") or isinstance(value, Activity):
             continue
         if name in _STORED.get(kind, ()):
             made[name] = _stored(value, place, as_text)
