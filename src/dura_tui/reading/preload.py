@@ -13,11 +13,12 @@ from dura.errors import StoreBusy
 from dura.monitor import Monitor
 from dura.presentation.changes import AUDIT
 from dura.presentation.problems.verdict import with_verdict
-from dura.records import Snapshot, TaskQuery, Want
+from dura.records import Snapshot, Want
+from dura.records.requests import DueQuery
 from dura.redaction import Redaction
 
 OVERVIEW: Final = replace(
-    with_verdict(Want(times=True, waiting=True)), audit_query=AUDIT, tasks=TaskQuery(sort="due", limit=20)
+    with_verdict(Want(times=True, waiting=True)), audit_query=AUDIT, tasks=DueQuery(limit=20)
 )
 """What the overview reads. It is here, not in `views`, because those load Textual."""
 
