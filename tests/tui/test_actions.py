@@ -415,7 +415,7 @@ async def test_no_number_of_enter_presses_does_an_action_or_closes_its_dialog(
         elif name == "set-result":
             await go_to(pilot, "4", declined)
             await pilot.press("enter")
-            await says(pilot, "WHAT")
+            await says(pilot, "TOOK", "esc back")
         elif name == "emit":
             await go_to(pilot, "5", f"awaited\0{EVENT}")
         elif name == "answer":

@@ -177,7 +177,7 @@ async def test_a_task_that_says_nothing_has_no_line_for_it(
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", task.task_id)
         await pilot.press("enter")
-        await says(pilot, "RUNS", "t timeline")
+        await says(pilot, "params", "t timeline")
         shown = {part.id for part in view(pilot).query("#error, #progress, #log") if part.display}
         assert shown == set()
         assert isinstance(pilot.app.focused, LiveTable)

@@ -29,7 +29,7 @@ def order(ctx: Context) -> int:
 async def open_task(pilot: Screen, task_id: str) -> None:
     await go_to(pilot, "4", task_id)
     await pilot.press("enter")
-    await says(pilot, "WHAT")
+    await says(pilot, "TOOK", "esc back")
 
 
 async def test_a_result_is_checked_as_it_is_typed_and_given_after_another_attempt_has_failed(

@@ -23,7 +23,7 @@ from tui.harness import Screen, caught_up, go_to, running, says, table, text
 async def open_task(pilot: Screen, task_id: str) -> None:
     await go_to(pilot, "4", task_id)
     await pilot.press("enter")
-    await says(pilot, "WHAT")
+    await says(pilot, "TOOK", "esc back")
 
 
 async def put_cursor(pilot: Screen, words: str) -> None:
@@ -75,8 +75,6 @@ async def test_the_traceback_and_the_log_follow_the_cursor(
         await says(pilot, "why attempt 1 of step hotel failed", "line 41, in book_hotel", "asking airline 1")
         assert "asking airline 3" not in text(pilot)
         assert line_of(pilot, "log of run") == log_at
-        await put_cursor(pilot, "4 sleeping")
-        await says(pilot, "log of run 4", "Nothing was logged.")
         await put_cursor(pilot, "no seats")
         await pilot.press("t", "t")
         await says(pilot, "why attempt 3 of step flight failed")
@@ -91,7 +89,7 @@ async def test_a_small_screen_shows_the_error_under_the_cursor_at_its_top(
     task_id = retried(engine, clock)
     async with running(path, clock) as pilot:
         await open_task(pilot, task_id)
-        await says(pilot, "✗ OSError: no seats", "in step flight   attempt 3 ", "attempt 4 of 5 is next")
+        await says(pilot, "✗ OSError: no seats", "in step flight   attempt 3 ", "attempt 4 of 5 in 20s")
         await put_cursor(pilot, "no rooms")
         await says(
             pilot, "✗ LookupError: no rooms", "travel.py:41 in book_hotel", "in step hotel   attempt 1"
@@ -107,11 +105,11 @@ async def test_the_cursor_goes_to_each_new_failure_until_it_is_moved(
     async with running(path, clock, size=(120, 50)) as pilot:
         await open_task(pilot, task_id)
         await says(pilot, "why attempt 3 of step flight failed")
-        table_at = line_of(pilot, "WHAT")
+        table_at = line_of(pilot, "TOOK")
         clock.advance(20)
         task = take(engine)
-        await says(pilot, "4 running")
-        assert line_of(pilot, "WHAT") == table_at
+        await says(pilot, "● running")
+        assert line_of(pilot, "TOOK") == table_at
         fail(engine, task, 4, "OSError: sold out", took=0, delay=5)
         await says(pilot, "why attempt 4 of step flight failed", "asking airline 4")
         await pilot.press("up")
@@ -129,7 +127,7 @@ async def test_no_row_is_hidden_while_the_screen_has_empty_ones(
         await open_task(pilot, task_id)
         await says(pilot, "✗ attempt 3")
         if size[1] >= 40:
-            await says(pilot, "STEPS", "4 sleeping", "2 to 3 failed", "1 failed", "params")
+            await says(pilot, "params", "✓ plan", "no rooms", "does not answer", "has hung up")
         else:
             assert not re.search(r"\n\s*\n\s*\n\s*\n", text(pilot)), text(pilot)
 

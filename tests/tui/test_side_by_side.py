@@ -136,9 +136,9 @@ async def test_views_without_tasks_have_the_whole_screen(
     fill(engine)
     async with side_by_side(path, clock, size=WIDE) as pilot:
         await pilot.press("4")
-        await until(pilot, lambda: "DATA" in beside(pilot))
+        await until(pilot, lambda: "params" in beside(pilot))
         await pilot.press("0")
-        await until(pilot, lambda: "DATA" not in beside(pilot))
+        await until(pilot, lambda: "params" not in beside(pilot))
         assert isinstance(pilot.app, DuraApp)
         assert view(pilot).size.width == WIDE[0]
 

@@ -197,7 +197,7 @@ async def test_the_detail_draws_the_task_then_its_latest_attempt_then_the_facts(
         await pilot.press("escape", "t")
         await says(pilot, "latest run", "00:01:00", "t facts")
         await pilot.press("t")
-        await says(pilot, "STEPS", "t timeline")
+        await says(pilot, "params", "t timeline")
 
 
 async def test_a_tall_screen_shows_facts_and_timeline_together(
@@ -208,6 +208,6 @@ async def test_a_tall_screen_shows_facts_and_timeline_together(
     async with running(path, clock, size=(120, 40)) as pilot:
         await go_to(pilot, "4", shop.waiting)
         await pilot.press("enter")
-        await says(pilot, "STEPS", "whole task", "◆ approval", "────", "9m 00s")
+        await says(pilot, "params", "whole task", "◆ approval", "────", "9m 00s")
         assert all(len(line) <= 120 for line in text(pilot).splitlines())
         assert view(pilot).query_one("#times").size.width == 119

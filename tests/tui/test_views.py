@@ -223,12 +223,11 @@ async def test_task_detail_shows_steps_attempts_reasons_and_values(
             pilot,
             "✗ failed   import_catalog",
             "steps ━━━━━━──── 2/3",
-            "STEPS",
             "✓ load",
             "✓ parse",
             "· store",
         )
-        await says(pilot, "RUNS", "✗ run 1 failed", "ValueError: row 7 has", "DATA", "params")
+        await says(pilot, "RUNS", "✗ run 1 failed", "ValueError: row 7 has", "params")
         await pilot.press("enter")
         await says(pilot, "why run 1 failed", "ValueError: row 7 has no price", "File catalog.py, line 12")
         await pilot.press("escape", "g", "j", "enter")

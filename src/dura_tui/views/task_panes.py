@@ -27,7 +27,10 @@ _TABLES_SHARE: Final = 0.6
 """The share of the width that the styles then give the tables."""
 
 _TALL: Final = 26
-"""Rows from which the facts make room for a traceback, and are shown together with a conversation."""
+"""Rows from which the facts make room for any traceback, and are shown together with a conversation."""
+
+_MEDIUM: Final = 20
+"""Rows from which the traceback of the task's present error gets up to half of them."""
 
 _FRONT_SHARE: Final = 0.6
 """The share of the rows that the pane in front gets before any other."""
@@ -45,6 +48,8 @@ class Contents:
 
     log_lines: int = 0
     """The length of its longest log."""
+    traceback_lines: int = 0
+    """The length of the traceback of its present error."""
     has_failures: bool = False
     has_conversation: bool = False
 
@@ -143,13 +148,19 @@ class TaskPanes(Container):
         other = self._times if front is self._facts else self._facts
         talks = contents.has_conversation and front is self._facts and room >= _TALL
         least_log = min(contents.log_lines + 1, _LEAST_TEXT)
+        traceback = contents.traceback_lines + 1 if contents.traceback_lines and front is self._facts else 0
         needs: list[tuple[Widget, int, object]] = [
+            (front, min(_height_of(front), first, _LEAST_TABLE), True),
+            (self._preview, min(traceback, room // 2), traceback and room >= _MEDIUM),
+            (self._log, least_log, traceback and room >= _MEDIUM and contents.log_lines),
             (front, min(_height_of(front), first), True),
             (self._log, least_log, contents.log_lines and (front is self._facts or room >= _TALL)),
             (self._preview, _LEAST_TRACEBACK, contents.has_failures and room >= _TALL),
             (front, _height_of(front), True),
             (self._log, least_log, contents.log_lines),
             (self._conversation, _LEAST_TABLE, talks),
+            (self._preview, _LEAST_TEXT, traceback),
+            (self._preview, traceback, traceback),
             (other, min(_height_of(other), _LEAST_TABLE), not talks),
             (self._preview, _LEAST_TEXT, True),
             (other, _height_of(other), not talks),

@@ -13,6 +13,7 @@ from dura.cli.showing import read_task
 from dura.presentation.cells import FAINT, plain
 from dura.presentation.documents import document
 from dura.presentation.task import why as words
+from dura.presentation.task.error import earlier_failure, failed_attempt
 from dura.presentation.text import ago
 from dura.records import Cause
 from dura.states import State
@@ -59,6 +60,8 @@ def why(args: Namespace) -> Exit:
         note("note: an older dura wrote this store, so idle pools and steps in progress are not known")
     page = Page()
     page.line(*text)
+    if (failed := failed_attempt(found)) and (earlier := earlier_failure(failed.failure_reason or "")):
+        page.line((earlier, ""))
     for line in words.stack_lines(chain[-1].stack) if chain else ():
         page.line(("  ", ""), *line)
     if advice:

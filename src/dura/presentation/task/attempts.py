@@ -13,7 +13,7 @@ from dura.presentation.task.steps import named_step
 from dura.presentation.text import at, attempt_of, failure, who_lost, worker_process
 from dura.records import AttemptRow, TaskDetail
 from dura.records.rows import is_out_of_reclaims
-from dura.states import State
+from dura.states import TERMINAL, State
 from dura.text.display import plural, printable
 from dura.text.durations import duration
 
@@ -72,6 +72,20 @@ def state_of(attempt: AttemptRow, detail: TaskDetail) -> str:
     return "restarted" if has_restarted else printable(attempt.state)
 
 
+def is_retrying(run_id: str, detail: TaskDetail) -> bool:
+    """Whether this is the run in which a task sleeps until it is tried again."""
+    task = detail.task
+    return run_id == task.run_id and cells.task_state(task) != cells.state(task.state)
+
+
+def repeat_the_steps(detail: TaskDetail) -> bool:
+    """Whether the runs tell no more than the summary and the attempts of the steps do."""
+    return not has_rounds(detail) and all(
+        not _is_eventful(run) and (run.state not in TERMINAL or _listed_under(run, detail))
+        for run in detail.attempts
+    )
+
+
 def attempt_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
     """A heading, then the runs with the newest first. A round with several runs has them below it."""
     if not has_rounds(detail):
@@ -104,12 +118,15 @@ def _stretches(runs: Sequence[AttemptRow], detail: TaskDetail) -> Iterator[tuple
     """
 
     def alike(run: AttemptRow) -> object:
-        is_eventful = run.loss or run.reclaims or run.deferrals
-        return run.run_id if is_eventful else _listed_under(run, detail) or run.run_id
+        return run.run_id if _is_eventful(run) else _listed_under(run, detail) or run.run_id
 
     for _, group in groupby(reversed(runs), key=alike):
         stretch = list(group)
         yield stretch[0], stretch[-1]
+
+
+def _is_eventful(run: AttemptRow) -> bool:
+    return bool(run.loss or run.reclaims or run.deferrals)
 
 
 def _numbers(first: int, last: int) -> str:
@@ -140,8 +157,15 @@ def _run(
     remarks = ", ".join(
         f"{what} {'once' if count == 1 else f'{count:,} times'}" for what, count in counts.items() if count
     )
-    ended = attempt.ended_at or (now if attempt.state == State.RUNNING else None)
-    lasted = duration((ended - first.started_at).total_seconds()) if ended and first.started_at else ""
+    # The pauses between the runs of a line do not count.
+    seconds = [
+        (ended - run.started_at).total_seconds()
+        for run in detail.attempts
+        if first.attempt <= run.attempt <= attempt.attempt
+        and run.started_at
+        and (ended := run.ended_at or (now if run.state == State.RUNNING else None))
+    ]
+    lasted = duration(sum(seconds)) if seconds else ""
     # The store does not record when a run fell asleep.
     began: dict[str, datetime | None] = {
         State.PENDING: attempt.available_at,

@@ -1,0 +1,134 @@
+"""A task's page and pane follow its latest step, and say each thing once."""
+
+import threading
+
+import pytest
+
+from dura import Context, Dura, GiveUp, RetryStrategy, Step
+from dura.cli import main
+from dura.monitor import Monitor
+from dura.presentation.cells import plain
+from dura.presentation.task.detail import facts
+from dura.presentation.task.fact import step_key
+from dura.records import Want
+from support import stalled
+from support.claims import claim
+from support.retried import retried
+from tui.harness import go_to, running, says, table, text
+from tui.test_retries import open_task
+
+
+def finish(engine, task, *numbers):
+    for number in numbers:
+        engine.checkpoint(
+            task_id=task.task_id,
+            step_name=f"chunk {number}",
+            fn=lambda: None,
+            owner_run_id=task.run_id,
+            claim_token=task.claim_token,
+        )
+
+
+@pytest.mark.parametrize("done", [62, 520])
+async def test_the_latest_step_is_followed_until_the_cursor_moves_and_again_from_the_last_row(
+    path, engine, clock, done
+):
+    engine.spawn_task(name="load", params={})
+    task = claim(engine)
+    finish(engine, task, *range(done))
+    async with running(path, clock, size=(80, 24)) as pilot:
+        await go_to(pilot, "4", task.task_id)
+        await says(pilot, f"✓ chunk {done - 1}")
+        finish(engine, task, done)
+        await says(pilot, f"✓ chunk {done}")
+        await pilot.press("enter")
+        await says(pilot, "esc back", f"✓ chunk {done}")
+        finish(engine, task, done + 1)
+        await says(pilot, f"✓ chunk {done + 1}")
+        assert not [word for word in ("null", "attempt 1", "enqueued", "RUNS") if word in text(pilot)]
+        await pilot.press("up")
+        finish(engine, task, done + 2)
+        await says(pilot, f"steps {done + 3}")
+        assert table(pilot).key == step_key(f"chunk {done}")
+        await pilot.press("G")
+        finish(engine, task, done + 3, done + 4)
+        await says(pilot, f"✓ chunk {done + 4}")
+        assert ("unlisted" in table(pilot).keys) == (done > 500)
+
+
+async def test_the_running_step_of_a_long_task_is_visible_without_a_key(path, engine, clock):
+    app, may_end = Dura(engine), threading.Event()
+
+    @app.task(name="load")
+    def load(ctx: Context) -> None:
+        for number in range(30):
+            ctx.step(f"chunk {number}", int)
+        ctx.step("chunk 30", may_end.wait)
+
+    load.spawn()
+    with app.workers(1):
+        try:
+            async with running(path, clock, size=(80, 24)) as pilot:
+                await pilot.press("4")
+                await says(pilot, "✓ chunk 29", "▶ chunk 30")
+        finally:
+            may_end.set()
+
+
+def charge():
+    post()
+
+
+def post():
+    stalled.throw(ConnectionError(MESSAGE))
+
+
+MESSAGE = "bank.example: 503"
+
+
+@pytest.mark.parametrize("failures", [2, 15])
+async def test_a_retrying_task_shows_its_message_three_times_and_its_whole_traceback(
+    path, engine, clock, failures
+):
+    def pay(ctx: Context) -> None:
+        ctx.step("reserve", str, "A4")
+        retry = RetryStrategy(kind="fixed", base_seconds=60, jitter_factor=0)
+        ctx.step(Step("charge", attempts=20, retry=retry), charge)
+
+    task_id, app = stalled.begin(engine, pay)
+    for _ in range(failures - 1):
+        clock.advance(61)
+        stalled.work(engine, app)
+    async with running(path, clock, size=(120, 35)) as pilot:
+        await open_task(pilot, task_id)
+        await says(
+            pilot, f"✗ attempt {failures}", "the same", "Traceback", ", in charge", ", in post", ", in throw"
+        )
+        assert 2 <= text(pilot).count(MESSAGE) <= 3
+        assert not [
+            word
+            for word in ("RUNS", "SIZE", "WHAT", "VALUE", "DATA", "sleeping")
+            if word in text(pilot).split("↻ retrying")[1]
+        ]
+
+
+async def test_a_failed_undo_says_why_the_task_had_failed(path, engine, clock, capsys):
+    def trip(ctx: Context) -> None:
+        ctx.step("flight", int)
+        ctx.on_failure(Step("refund", attempts=1), lambda: stalled.throw(OSError("refused")))
+        raise GiveUp("no car")
+
+    task_id, _ = stalled.begin(engine, trip)
+    main(["why", str(path), task_id])
+    assert "It had failed with GiveUp: no car" in capsys.readouterr().out
+    async with running(path, clock) as pilot:
+        await open_task(pilot, task_id)
+        await says(pilot, "UndoFailed", "It had failed with GiveUp: no car")
+        assert "should have undone" not in text(pilot)
+
+
+def test_the_time_of_several_runs_leaves_out_the_pauses_between_them(path, engine, clock):
+    task_id = retried(engine, clock)
+    with Monitor(path, clock=clock) as monitor:
+        found = facts(monitor.snapshot(Want(task_id=task_id)).task, clock())
+    assert [plain(fact.cells[3]) for fact in found if "runs 2 to 3" in plain(fact.cells[0])] == ["12s"]
