@@ -162,6 +162,19 @@ def test_the_status_names_an_order_whose_undo_step_no_search_finds(sandbox, bill
 
 
 @both_kinds
+def test_the_status_does_not_claim_that_a_hidden_undo_step_has_run(sandbox, billing, done, kind):
+    text = f"ctx.on_failure('release', int)\n{CHARGE}\n{BUG}\nvars(__import__('billing'))['protect'](ctx, record)"
+    shop = Shop(kind, done, text, attempts=100, deadline="3s")
+    sandbox.advance(minutes=1)
+    assert (shop.order.status(), done) == ("failed", ["charge"])
+    engine = shop.app.engine
+    with Monitor(engine.database.address, clock=engine.now) as monitor:
+        found = problems(monitor.snapshot(with_verdict(Want())), engine.now())
+    [advice] = [each.advice for each in found if "a requeue would repeat" in each.advice]
+    assert advice.startswith("check whether a bug has hidden an undo step")
+
+
+@both_kinds
 def test_a_missed_deadline_does_not_lose_the_refund(sandbox, done, kind):
     shop = Shop(kind, done, OWING["above"], attempts=100, deadline="3s")
     assert_a_requeue_refunds(sandbox, shop, done, "failed")

@@ -102,7 +102,10 @@ class _Operator:
 
     def _follow(self, problem: dict[str, Any]) -> None:
         command = _command_in(advice := problem["advice"])
-        if "again" in command:
+        if "`fail` only if" in advice:
+            for task in self._read("tasks", "--filter", f"step:dura.undo {problem['filter']}")["tasks"]:
+                self._answer(task)
+        elif "again" in command:
             tasks = self._read("tasks", "--filter", command[command.index("--filter") + 1])["tasks"]
             # The command shows a plan first only for several tasks, and that plan is declined as a whole.
             reads_first = len(tasks) == 1 and "warnings first" in advice
@@ -124,6 +127,11 @@ class _Operator:
     def _answer(self, task: dict[str, Any]) -> None:
         command = _command_in(advice := self._read("why", task["task_id"])["advice"] or "")
         question = self._call("answer", task["task_id"])[1] if "warnings first" in advice else ""
+        if "`fail` only if" in advice:
+            question, command = self._call(*command)[1], [*command, "again"]
+            if "no longer wanted" in advice:
+                self._give_up(task)
+                return
         if command and (self._is_sold_out(task) or _confirm(question) == "no" or not self._run(*command)):
             self._give_up(task)
 

@@ -51,3 +51,19 @@ async def test_the_dialog_of_the_question_names_the_step_in_doubt(
         await says(pilot, "resume or undo?")
         await pilot.press("R")
         await says(pilot, "Resume or undo parcel", "Has 'ship' happened?", "fail: run the undo steps")
+
+
+async def test_an_answer_to_many_leaves_out_a_task_in_doubt(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    task_id = parcel_of(orders := Orders(path, engine), is_lost=True)
+    orders.run(2, ConnectionError("no reply"))
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "7", "ConnectionError")
+        await pilot.press("R")
+        await says(pilot, "Type 2 to go on", "1 with an irreversible step")
+        await pilot.press("down", "2", "y")
+        await says(pilot, "Answered 2 ")
+    orders.drain()
+    assert orders.ledger == {"charge": 2, "refund": 2}
+    assert [each.task_id for each in engine.open_questions()] == [task_id]

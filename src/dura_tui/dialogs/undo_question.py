@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
+from datetime import datetime
 from typing import Final
 
 from textual.widget import Widget
 
 from dura.actions.events import Answer
 from dura.presentation.cells import Cell, cell
-from dura.records import TaskDetail
+from dura.records import Snapshot, TaskDetail, Want
 from dura.reserved import UNDO_QUESTION
 from dura_tui import format as fmt
 from dura_tui.actions.requests import Target
@@ -32,6 +34,22 @@ class UndoQuestionDialog(PlanDialog):
 
     _question = ""
     """The text of the question, if it concerns an irreversible step."""
+
+    _doubting: frozenset[str] = frozenset()
+    """The ids of the tasks that ask whether an irreversible step has happened. No answer is right for all of them."""
+
+    def wants(self, want: Want) -> Want:
+        wanted = super().wants(want)
+        return wanted if self.found else replace(wanted, open_failures=True)
+
+    def show(self, snapshot: Snapshot, now: datetime) -> None:
+        self._doubting = frozenset(task_id for group in snapshot.asking for task_id in group.task_ids)
+        super().show(snapshot, now)
+
+    def unfit(self, target: Target) -> str:
+        if target.task_id in self._doubting:
+            return "with an irreversible step in doubt (answer each alone)"
+        return super().unfit(target)
 
     def fields(self) -> Sequence[Widget]:
         self.heading = f"Resume or undo{self.task_label and ' '}{self.task_label}?"
@@ -61,6 +79,8 @@ class UndoQuestionDialog(PlanDialog):
             del lines[2:-1]  # A long error must leave room for the answers.
             first, *rest = (fmt.clip_middle(fmt.printable(line), _LONGEST_LINE) for line in lines)
             return [*super().facts(), cell(first, "yellow"), *map(cell, rest)]
+        if not self.targets:
+            return super().facts()
         which = "The task has" if self.selection is None else "These tasks have"
         return [*super().facts(), cell(f"{which} failed by accident, and no undo step has run.")]
 

@@ -27,6 +27,7 @@ from dura.forms import read_answer
 from dura.presentation.cells import plain
 from dura.presentation.documents import document
 from dura.presentation.lists.questions import QUESTIONS, heading, wanted
+from dura.presentation.task.why import doubt_advice
 from dura.presentation.text import details, json_lines
 from dura.records import Condition, Question, TaskQuery, Want
 from dura.redaction import MARK, holds_mark
@@ -76,14 +77,15 @@ def _answer_arguments(parser: ArgumentParser) -> None:
         "and what can be answered.\n\n"
         "An answer that does not fit the question exits with 2. Only the first answer counts, and a second "
         "answer exits with 1.\n\n"
-        "--filter gives the same answer to many tasks. The filter step:dura.undo selects the tasks that have "
-        "failed by accident and ask before undo. The answer `again` resumes them with their finished steps, "
+        "--filter gives the same answer to many tasks. The filter step:dura.undo selects the tasks that "
+        "ask before undo. The answer `again` resumes them with their finished steps, "
         "and `fail` undoes their steps.\n\n"
         "`again` has the warnings of a requeue, for example about a refund in an `except` block. They do not stop "
         "the answer, so read them first: leave out ANSWER, or use `dura replay` for many tasks.\n\n"
         "With --filter, a task is skipped and reported if the answer does not fit its question, or if it asks "
         "several. So is a step in doubt, unless --step names it, because repeating that step may repeat its "
-        "effect. The exit code is 1 if a task was skipped, or if nothing matches."
+        "effect. A task that asks whether an irreversible step has happened needs --step dura.undo, because `fail` "
+        "is right only if it has not, and `again` takes a cancellation back. The exit code is 1 if a task was skipped, or if nothing matches."
     ),
     takes="(TASK [ANSWER] | --filter LINE ANSWER)",
     arguments=_answer_arguments,
@@ -148,25 +150,32 @@ def _answer_matching(args: Namespace) -> Exit:
     # filter, that question gets no answer.
     asked: dict[str, list[Question]] = {}
     with open_monitor(args) as monitor:
-        for row in monitor.snapshot(Want(questions=_ALL, complete=True)).questions:
+        snapshot = monitor.snapshot(Want(questions=_ALL, open_failures=True, complete=True))
+        doubts = {task_id: group.in_doubt for group in snapshot.asking for task_id in group.task_ids}
+        for row in snapshot.questions:
             if row.question is not None and args.step in (None, row.step_name):
                 asked.setdefault(row.task_id, []).append(row.question)
     matching = Matching(
         TaskQuery(where=(*args.filter, Condition(field="state", values=tuple(LIVE)))),
         lambda task: task.task_id in asked,
         f"that match {to_line(args.filter)}",
-        options=lambda task: _answer_to(asked[task.task_id], text, args.step),
+        options=lambda task: _answer_to(asked[task.task_id], text, args.step, doubts.get(task.task_id, ())),
     )
     return act_on_tasks(args, Answer, matching=matching)
 
 
-def _answer_to(asked: list[Question], text: str, step: str | None) -> dict[str, Any]:
+def _answer_to(asked: list[Question], text: str, step: str | None, doubts: tuple[str, ...]) -> dict[str, Any]:
     """The fields of the `Answer` for one of many tasks, with an objection if the task is to be skipped."""
     question, value, objection = asked[0], None, None
     if len(asked) > 1:
         objection = f"it asks several questions: give --step, one of {', '.join(quoted(each.step_name) for each in asked)}"
     elif question.in_doubt and step is None:
         objection = f"its step is in doubt and may have taken effect: check that, then give --step {quoted(question.step_name)}"
+    elif doubts and step is None:
+        objection = (
+            f"an irreversible step is in doubt: {doubt_advice(doubts)}; "
+            f"check that, then answer it alone or give --step {quoted(question.step_name)}"
+        )
     else:
         try:
             value = read_answer(json.loads(question.form), text)

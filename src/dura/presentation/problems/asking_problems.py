@@ -1,8 +1,9 @@
-"""Tasks that have failed by accident and ask before undo, as problems."""
+"""Tasks that ask before undo, after an accident or about an irreversible step, as problems."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from dura.filters import to_line
@@ -11,10 +12,10 @@ from dura.presentation.group_errors import main_error
 from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter
 from dura.presentation.problems.undone_parents import with_undone_parents
 from dura.presentation.task.error import raised_at
-from dura.presentation.task.why import where
+from dura.presentation.task.why import any_of, doubt_advice, where
 from dura.records import Condition, OpenFailures, Snapshot, StackFrame
 from dura.reserved import UNDO_QUESTION
-from dura.text.display import printable
+from dura.text.display import number, printable, short_id
 from dura.text.shell import quoted, quoted_path
 
 ASKING: Final = Condition(field="step", values=(UNDO_QUESTION,))
@@ -22,7 +23,7 @@ ASKING: Final = Condition(field="step", values=(UNDO_QUESTION,))
 
 
 def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
-    """A warning for each type of error after which tasks ask before undo."""
+    """A warning for each type of error after which tasks ask before undo. Tasks with an irreversible step in doubt get their own."""
     for group in snapshot.asking:
         # The `error` filter searches a text that begins with the error's type.
         error = Condition(field="error", values=(f"{group.error_type}: *",))
@@ -43,13 +44,35 @@ def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
             actions=("requeue",),
             subject=group.error_type,
         )
-        yield with_undone_parents(problem, [group], snapshot.file.path)
+        if group.in_doubt:
+            yield _with_doubt(problem, group, snapshot.file.path)
+        else:
+            yield with_undone_parents(problem, [group], snapshot.file.path)
 
 
 def resuming_command(path: str, conditions: Sequence[Condition]) -> str:
     """The command that resumes the tasks which ask before undo and meet the conditions."""
     line = to_line(dict.fromkeys((ASKING, *conditions)))
     return printable(f"dura answer {quoted_path(path)} --filter {quoted(line)} again")
+
+
+def _with_doubt(problem: Problem, group: OpenFailures, path: str) -> Problem:
+    """Advise no answer for all tasks, since the step may have happened in some of them and not in others."""
+    latest, is_one = group.task_ids[0], group.tasks == 1
+    advice = ("" if is_one else "decide for each task: ") + doubt_advice(group.in_doubt)
+    if group.with_undone_parent:
+        whose = "its" if is_one else f"for {number(len(group.with_undone_parent))} of them, the"
+        advice += f"; {whose} parent was undone, so resuming may do work that is no longer wanted"
+    advice += f"; `dura answer {quoted_path(path)} {short_id(latest)}` shows the {'' if is_one else 'latest '}question"
+    if not is_one:
+        advice += f", and `dura questions {quoted_path(path)}` lists the others"
+    return replace(
+        problem,
+        key=f"doubting {group.error_type}",
+        advice=printable(advice),
+        task_id=latest if is_one else None,
+        actions=problem.actions if is_one else (),
+    )
 
 
 def _sentence(group: OpenFailures) -> str:
@@ -66,4 +89,7 @@ def _sentence(group: OpenFailures) -> str:
         )
         error += f"{'; the latest failed' if is_mixed else ','} at {plain(where([place]))}"
     many = f"{bound(group.tasks, capped=group.capped)} {'task' if group.tasks == 1 else 'tasks'}"
-    return f"{'asks' if len(group.names) == 1 else 'ask'} before undo in {many}: {error}"
+    what = (
+        f"whether the irreversible {any_of(group.in_doubt)} has happened" if group.in_doubt else "before undo"
+    )
+    return f"{'asks' if len(group.names) == 1 else 'ask'} {what} in {many}: {error}"
