@@ -32,8 +32,8 @@ INTERNAL = {
     "dura.Task": {"definition", "new"},
     "dura.TaskNotFound": {"of"},
     "dura.metrics.StoreCollector": {"measure"},
-    "dura.monitor.Sleeper": {"activity"},
-    "dura.monitor.TaskRow": {"activity"},
+    "dura.records.Sleeper": {"activity"},
+    "dura.records.TaskRow": {"activity"},
     "dura.contrib.pydantic_ai.Approvals": {"handle_deferred_tool_calls"},
     "dura.contrib.pydantic_ai.Durability": {
         "durable_sleep", "engine_spec", "for_agent", "get_default_conversation_id", "get_default_run_id",

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from collections import Counter
 from datetime import datetime, timedelta
 from itertools import pairwise
@@ -124,8 +123,10 @@ def overview(store: Store) -> Lines:
         """
     )
     problems += [
-        f"images is paused; {waiting:,} tasks wait (ann, {store.ago(paused)} ago: disk)",
-        f"2 questions wait for an answer (the oldest was asked {store.ago(asked)} ago)",
+        f"images is paused; {waiting:,} tasks wait",
+        f"ann, {store.ago(paused)} ago: disk",
+        "2 questions wait for an answer",
+        f"the oldest was asked {store.ago(asked)} ago",
     ]
     return {
         "problems": problems,
@@ -190,7 +191,7 @@ def _failing(store: Store) -> tuple[list[str], list[str]]:
         elif latest <= store.before(900):
             problems.append(f"{many}, {since[11:16]} to {latest[11:16]} UTC: {said}")
         else:
-            problems.append(f"{many}: {said} (within {lasted})")
+            problems += [f"{many}: {said}", f"within {lasted}"]
     [(tasks, since, latest, names)] = store.all(
         f"SELECT count(*), min(failed_at), max(failed_at), group_concat(DISTINCT name) FROM ({_older(store)})"
     )
@@ -262,12 +263,10 @@ def chart(store: Store, period: str) -> list[str]:
         )
     )
     most = max(map(sum, zip(done, failed, strict=True)))
-    highest, unit = most * max(60 / seconds, 1), "h" if seconds == 3600 else "min"
     bar = {10: "10s", 60: "1m", 3600: "1h"}[seconds]
-    scale = [f"{most} in {bar}"] if most < 10 else [f"{rate(highest)}/{unit}", f"{rate(highest / 2)}/{unit}"]
     return [
         f"Throughput {compact(sum(done))} done {compact(sum(failed))} failed attempts in {short}",
-        *scale, "0", f"{period} ago {half} ago now",
+        f"{compact(most)} in {bar}", "0", f"{period} ago {half} ago now",
     ]  # fmt: skip
 
 
@@ -304,7 +303,7 @@ def sleeping(store: Store) -> Lines:
         run, of = (f"{attempt}/{limit}", f" of {limit}") if limit else (attempt, "")
         what = (
             {
-                "backoff": f"↻ retrying {name} {task_id[-8:]} {queue} {run} attempt {attempt}{of}",
+                "backoff": f"↻ retrying {name} {task_id[-8:]} {queue} {run} attempt {attempt}{of}, {_latest_error(store, task_id)}",
                 "delay": f"◷ delay {name} {task_id[-8:]} {queue} {run} its start time",
             }.get(cause)
             or f"◆ {'answer' if question else 'event'} {name} {task_id[-8:]} {queue} {run} {f'an answer: {question}' if question else event} step {step}"
@@ -317,6 +316,14 @@ def sleeping(store: Store) -> Lines:
         "LiveTable": lines,
         "status": [f"{more}{found[0][2]} {found[0][3][-8:]} due {due:%Y-%m-%d %H:%M:%S} UTC"],
     }
+
+
+def _latest_error(store: Store, task_id: str) -> str | None:
+    return store.one(
+        "SELECT (SELECT (failure_reason ->> 'type') || ': ' || (failure_reason ->> 'message') FROM runs "
+        "WHERE task_id = ? AND state = 'failed' ORDER BY attempt DESC LIMIT 1)",
+        task_id,
+    )
 
 
 def tasks(store: Store) -> Lines:
@@ -352,16 +359,20 @@ def tasks(store: Store) -> Lines:
             then = f"took {duration((datetime.fromisoformat(ended) - datetime.fromisoformat(started)).total_seconds())}"
         if state == "failed":
             then, error = error, None
-        if state in ("running", "sleeping"):
-            words = {"backoff": "retry in {}", "delay": "starts in {}", "event": "an event"}
-            if cause == "event" and store.one("SELECT count(question) FROM waits WHERE task_id = ?", task_id):
-                words["event"] = "an answer"
-            then = words.get(cause, "lease: {} left").format(store.left(due))
-            if len(then) > 15:
-                then = re.sub(r"(\d+\w) \d+\w", r"\1", then)
+        if state == "running":
+            then = f"lease: {store.left(due)} left"
+        elif state == "sleeping" and cause == "event":
+            then = store.one(
+                "SELECT COALESCE('asks ' || (question ->> 'question'), 'awaits ' || event_name) FROM waits WHERE task_id = ?",
+                task_id,
+            )
+        elif state == "sleeping" and queue != "images":
+            then = f"{f'{error};' if cause == 'backoff' else 'starts'} in {store.left(due)}"
+        if error and error not in then:
+            then += f" earlier: {error}"
         of = f"/{limit}" if limit else ""
         word = "↻ retrying" if (state, cause) == ("sleeping", "backoff") else f"{GLYPHS[state]} {state}"
-        line = f"{word} {name} {task_id[-8:]} {queue} {priority} {attempts}{of} {NOTHING} {then} {store.ago(spawned)} {error or ''}"
+        line = f"{word} {name} {task_id[-8:]} {queue} {priority} {attempts}{of} {NOTHING} {then} {store.ago(spawned)}"
         lines.append(line.strip())
     return {
         "caption": [f"1 to 200 of {store.tasks():,} newest first"],

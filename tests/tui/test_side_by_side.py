@@ -125,9 +125,9 @@ async def test_a_screen_that_becomes_narrow_gives_an_open_task_all_its_room(
         await until(pilot, lambda: view(pilot).size.width == 100)
         await pilot.press("enter")
         await says(pilot, "RUNS")
-        assert "NEXT" not in text(pilot)
+        assert "NOW" not in text(pilot)
         await pilot.resize_terminal(*WIDE)
-        await says(pilot, "NEXT")
+        await says(pilot, "NOW")
 
 
 async def test_views_without_tasks_have_the_whole_screen(

@@ -77,7 +77,7 @@ async def test_a_page_takes_only_the_room_that_a_long_list_leaves(path, engine, 
         await pilot.press("4")
         assert view(pilot).size.width == 160
         await pilot.resize_terminal(240, 24)
-        await says(pilot, "PRIORITY", "left-28 a-key-that-is-too-long-28", "enqueued")
+        await says(pilot, "QUEUE", "left-28 a-key-that-is-too-long-28", "enqueued")
         await pilot.press("enter")
         assert (view(pilot).id, view(pilot).size.width) == ("detail", 240)
         await pilot.press("F", "colon", *"lamp", "enter")

@@ -18,7 +18,7 @@ from dura.records.requests import DueQuery
 from dura.redaction import Redaction
 
 OVERVIEW: Final = replace(
-    with_verdict(Want(times=True, waiting=True)), audit_query=AUDIT, tasks=DueQuery(limit=20)
+    with_verdict(Want(times=True, waiting=True)), audit_query=AUDIT, leases=20, tasks=DueQuery(limit=20)
 )
 """What the overview reads. It is here, not in `views`, because those load Textual."""
 

@@ -77,8 +77,12 @@ def target_of_task(task_id: str, snapshot: Snapshot) -> Target | None:
 
 
 def known_leases(snapshot: Snapshot) -> list[Lease]:
-    """The leases in this snapshot: those that are in danger, and the first few of each worker."""
-    return [*snapshot.endangered, *(lease for worker in snapshot.workers for lease in worker.holding)]
+    """The leases in this snapshot: those that are listed or in danger, and the first few of each worker."""
+    return [
+        *snapshot.leases,
+        *snapshot.endangered,
+        *(lease for worker in snapshot.workers for lease in worker.holding),
+    ]
 
 
 def _target(problem: Problem, snapshot: Snapshot) -> Target | None:

@@ -60,6 +60,16 @@ def registered_tasks(tx: ReadTransaction) -> tuple[RegisteredTask, ...]:
     return tuple(found[name] for name in sorted(found))
 
 
+def allowed_attempts(tx: ReadTransaction, names: Set[str]) -> dict[str, int]:
+    """Return the `attempts` with which pools have defined these tasks. Pools of 2.5.0 and older do not register them."""
+    found: dict[str, int | None] = {}
+    for pool in sorted(pools(tx), key=lambda pool: pool.presence != "alive"):
+        if missing := set(pool.task_names).intersection(names) - found.keys():
+            stored = _definitions(tx, pool)
+            found |= {name: _integer(_object(stored.get(name)).get("attempts")) for name in missing}
+    return {name: attempts for name, attempts in found.items() if attempts}
+
+
 def task_origins(stored: str | None) -> dict[str, tuple[str, dict[str, Any]]]:
     """Return each task's application and code checksums from a pool's definitions.
 
