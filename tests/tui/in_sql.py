@@ -124,9 +124,9 @@ def overview(store: Store) -> Lines:
     )
     problems += [
         f"images is paused; {waiting:,} tasks wait",
-        f"ann, {store.ago(paused)} ago: disk",
+        f"images is paused; {waiting:,} tasks wait (ann, {store.ago(paused)} ago: disk)",
         "2 questions wait for an answer",
-        f"the oldest was asked {store.ago(asked)} ago",
+        f"2 questions wait for an answer (the oldest was asked {store.ago(asked)} ago)",
     ]
     return {
         "problems": problems,
@@ -191,7 +191,7 @@ def _failing(store: Store) -> tuple[list[str], list[str]]:
         elif latest <= store.before(900):
             problems.append(f"{many}, {since[11:16]} to {latest[11:16]} UTC: {said}")
         else:
-            problems += [f"{many}: {said}", f"within {lasted}"]
+            problems += [f"{many}: {said}", f"{many}: {said} (within {lasted})"]
     [(tasks, since, latest, names)] = store.all(
         f"SELECT count(*), min(failed_at), max(failed_at), group_concat(DISTINCT name) FROM ({_older(store)})"
     )
@@ -371,8 +371,11 @@ def tasks(store: Store) -> Lines:
         if error and error not in then:
             then += f" earlier: {error}"
         of = f"/{limit}" if limit else ""
+        rank = f" {priority}" if any(row[4] != priority for row in found) else ""
         word = "↻ retrying" if (state, cause) == ("sleeping", "backoff") else f"{GLYPHS[state]} {state}"
-        line = f"{word} {name} {task_id[-8:]} {queue} {priority} {attempts}{of} {NOTHING} {then} {store.ago(spawned)}"
+        line = (
+            f"{word} {name} {task_id[-8:]} {queue}{rank} {attempts}{of} {NOTHING} {then} {store.ago(spawned)}"
+        )
         lines.append(line.strip())
     return {
         "caption": [f"1 to 200 of {store.tasks():,} newest first"],
