@@ -114,6 +114,15 @@ def test_a_group_shows_a_failed_task_then_a_retrying_one_then_a_recovered_one(by
     assert shown() == (recovered, 0, False)
 
 
+def test_the_verdict_is_the_same_without_the_descriptions_of_the_groups(path, engine, clock):
+    fail(engine, clock, "sync", "OSError: down", count=3)
+    lean, full = (read(path, clock, with_verdict(Want(failure_groups=by))) for by in (None, "error"))
+    [counted], [described] = lean.failure_groups.groups, full.failure_groups.groups
+    assert (counted.by, counted.tasks, counted.burst) == ("error", 3, described.burst)
+    assert (counted.errors.tasks, described.errors.tasks) == (0, 3)
+    assert problems(lean, lean.taken_at) == problems(full, full.taken_at) != []
+
+
 def test_failed_tasks_are_found_behind_many_attempts_that_have_recovered(path, engine, clock, monkeypatch):
     monkeypatch.setattr("dura.store.queries.failure_groups._DESCRIBED", 2)
     failed = fail(engine, clock, "sync", "OSError: down", count=3)

@@ -42,6 +42,7 @@ from dura.presentation.task.steps import retry_wait
 from dura.presentation.task.why import unnamed
 from dura.presentation.text import ago, worker_process
 from dura.records import Cause, Snapshot, Want
+from dura.records.constants import ERROR_TOTALS
 from dura.records.pools import BLOCKED_SECONDS, living
 from dura.text.display import printable, size
 
@@ -73,7 +74,7 @@ def with_verdict(want: Want) -> Want:
         open_failures=True,
         other_arguments=True,
         schedules=True,
-        failure_groups="error",
+        failure_groups="error" if want.failure_groups == "error" else ERROR_TOTALS,
         questions=QUESTIONS,
         throughput=True,
         retrying=True,

@@ -15,11 +15,20 @@ from typing import Final, NamedTuple
 
 from dura.clock import add_seconds
 from dura.records import Condition, FailureBurst, FailureGroup, FailureGroups
+from dura.records.constants import ERROR_TOTALS
 from dura.records.error_counts import count_errors
 from dura.states import State
 from dura.store.core.connection import Row
 from dura.store.core.counts import MESSAGE
-from dura.store.queries.failures import NO_TYPE, asking_attempts, attempts_with_tasks, error_in, group_key
+from dura.store.queries.failures import (
+    NO_TYPE,
+    asking_attempts,
+    attempts_with_tasks,
+    error_in,
+    group_key,
+    last_attempts,
+    latest_attempts,
+)
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 
 _SAMPLE: Final = 5_000
@@ -58,10 +67,15 @@ def failure_groups(tx: ReadTransaction, by: str, where: Sequence[Condition] = ()
 
     The groups are sorted by how many of their tasks have failed or ask before undo, and then by their number
     of attempts, both descending. `where` has conditions on the tasks, but a condition on `error` applies to
-    the attempt.
+    the attempt. `ERROR_TOTALS` groups by error, but reads no attempts only to describe the groups.
     """
+    by, describes = ("error", False) if by == ERROR_TOTALS else (by, True)
     asking = asking_attempts(tx, by, where)
-    counted = _counted(tx, asking) if by == "error" and not where and tx.counts_failures else None
+    counted = (
+        _counted(tx, asking, describes=describes)
+        if by == "error" and not where and tx.counts_failures
+        else None
+    )
     found = counted or _sampled(tx, by, where, asking)
     counts = Counter(group_key(row, by) for row in asking)
     groups = (replace(group, asking=counts[group.key]) for group in found.groups)
@@ -69,7 +83,7 @@ def failure_groups(tx: ReadTransaction, by: str, where: Sequence[Condition] = ()
     return replace(found, groups=tuple(order))
 
 
-def _counted(tx: ReadTransaction, asking: Sequence[Row]) -> FailureGroups | None:
+def _counted(tx: ReadTransaction, asking: Sequence[Row], *, describes: bool) -> FailureGroups | None:
     """Group all attempts by error. Returns None if there are too many counters."""
     totals = tx.rows(
         "SELECT error, last_run, task_name, tasks, attempts, first_at, last_at, message FROM failure_counts "
@@ -103,20 +117,21 @@ def _counted(tx: ReadTransaction, asking: Sequence[Row]) -> FailureGroups | None
         task_id, message = run or ("", "")
         groups.append(_group(tx, "error", error or NO_TYPE, parts, periods[error], task_id, (error, message)))
     oldest = tx.first("SELECT min(failed_at) FROM runs WHERE state = 'failed'")
-    rows_of = _by_group("error", (*_latest_of_each(tx, names), *asking))
-    groups = [_described(group, rows_of[group.key], asking, capped=False) for group in groups]
+    if describes:
+        rows_of = _by_group("error", (*_latest_of_each(tx, names), *asking))
+        groups = [_described(group, rows_of[group.key], asking, capped=False) for group in groups]
     return _groups("error", groups, sum(group.attempts for group in groups), oldest[0] if oldest else None)
 
 
 def _latest_of_each(tx: ReadTransaction, names: Mapping[str, Sequence[_Part]]) -> list[Row]:
     """Read the latest attempts, and failed tasks of the errors that have more than those attempts show."""
     was_truncated = tx.truncated
-    rows = list(attempts_with_tasks(tx, "error", (), _DESCRIBED))
+    rows = latest_attempts(tx, _DESCRIBED)
     found = Counter(row["type"] for row in rows if row["is_last"])
     failed = Counter({error: sum(part.tasks for part in parts) for error, parts in names.items()})
     for error, _ in (failed - found).most_common(_MOST_SEARCHES):
         until = max(part.last_at for part in names[error] if part.tasks)
-        rows += attempts_with_tasks(tx, "error", (), _DESCRIBED, latest=True, until=until)
+        rows += last_attempts(tx, _DESCRIBED, until, rows)
     tx.truncated = was_truncated  # The numbers are whole, and each group says how much of it was read.
     return rows
 
