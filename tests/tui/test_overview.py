@@ -266,8 +266,8 @@ async def test_the_totals_come_first_and_then_the_names_with_failures(
         first = line_of(pilot, "PENDING") + 1
         assert [" ".join(line.split()) for line in text(pilot).splitlines()[first : first + 3]] == [
             "all 3 · · · 1",
-            "default import_catalog · · · · 1",
-            "default busy 3 · · · ·",
+            "import_catalog · · · · 1",
+            "busy 3 · · · ·",
         ]
 
 
