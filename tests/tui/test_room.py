@@ -93,7 +93,7 @@ async def test_leases_say_what_follows_only_if_a_run_would_fail_and_mark_only_wh
         await pilot.press("2")
         await says(pilot, "EXPIRES IN")
         assert "THEN" not in text(pilot)
-        hangs = [("hangs", "bold red") in row.cells[2] for row in table(pilot).rows.values()]
+        hangs = [("hangs", "bold red") in row.cells[3] for row in table(pilot).rows.values()]
         assert hangs == [True, True, False]
         engine.spawn_task(name="fragile", params=None, max_reclaims=0)
         claim(engine)
