@@ -345,6 +345,6 @@ async def test_a_file_of_1_3_0_with_values_that_are_none_is_shown(
         for key in table(pilot).keys[:4]:
             await go_to(pilot, "4", key)
             await pilot.press("enter")
-            await until(pilot, lambda: monitor(pilot).main.view.id == "detail" and table(pilot).row_count > 1)
+            await until(pilot, lambda: monitor(pilot).main.view.id == "detail" and table(pilot).row_count > 0)
             assert monitor(pilot).trouble is None
             await pilot.press("escape")

@@ -77,7 +77,7 @@ async def test_hostile_text_is_shown_as_it_is_in_every_view(
         table(pilot).move_to(f"step\0{EVIL}")
         await pilot.press("enter")
         await says(pilot, f"step {SEEN}")
-        await pilot.press("escape", "G", "k", "k", "enter")
+        await pilot.press("escape", "G", "enter")
         await says(pilot, "why run 1 failed", f"{SEEN}: {SEEN}")
         await pilot.press("escape", "c")
         await says(pilot, f"only a task that has not ended can be cancelled: {SEEN}")

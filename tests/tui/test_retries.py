@@ -57,7 +57,7 @@ def test_each_call_is_drawn_and_parallel_steps_overlap(engine: DurableEngine, cl
         ("  ✗ attempt 2", "      ━━━✗"),
         ("  ✗ attempt 3", "                   ━━✗"),
     ]
-    assert [label for label, _ in drawn(brief=True)] == ["◐ 4 runs", "✓ plan", "✓ hotel", "↻ flight"]
+    assert [label for label, _ in drawn(brief=True)] == ["↻ 4 runs", "✓ plan", "✓ hotel", "↻ flight"]
 
 
 @pytest.mark.parametrize("size", [(200, 50), (120, 50)])

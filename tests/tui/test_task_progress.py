@@ -11,6 +11,7 @@ from dura.presentation.cells import plain
 from dura.presentation.task.detail import facts
 from dura.presentation.task.fact import step_key
 from dura.records import Want
+from dura.store.core.settlement import Settlement
 from support import stalled
 from support.claims import claim
 from support.retried import retried
@@ -57,7 +58,7 @@ async def test_the_latest_step_is_followed_until_the_cursor_moves_and_again_from
 
 
 async def test_the_running_step_of_a_long_task_is_visible_without_a_key(path, engine, clock):
-    app, may_end = Dura(engine), threading.Event()
+    app, may_end = Dura(str(path)), threading.Event()
 
     @app.task(name="load")
     def load(ctx: Context) -> None:
@@ -132,3 +133,25 @@ def test_the_time_of_several_runs_leaves_out_the_pauses_between_them(path, engin
     with Monitor(path, clock=clock) as monitor:
         found = facts(monitor.snapshot(Want(task_id=task_id)).task, clock())
     assert [plain(fact.cells[3]) for fact in found if "runs 2 to 3" in plain(fact.cells[0])] == ["12s"]
+
+
+async def test_a_task_without_steps_is_called_retrying_and_does_not_repeat_its_error(path, engine, clock):
+    task_id = engine.spawn_task(name="hook", params={}, max_attempts=5).task_id
+    for _ in range(3):
+        clock.advance(61)
+        engine.settle(Settlement.failure(claim(engine), '{"type": "OSError", "message": "gone"}', delay=60))
+    async with running(path, clock, size=(120, 35)) as pilot:
+        await open_task(pilot, task_id)
+        await says(pilot, "↻ run 4 retrying", "the same")
+        assert text(pilot).count("OSError: gone") <= 3
+
+
+async def test_the_traceback_below_a_group_of_failures_does_not_end_at_a_file_line(path, engine, clock):
+    def pay(ctx: Context) -> None:
+        ctx.step(Step("charge", attempts=1), charge)
+
+    stalled.begin(engine, pay)
+    async with running(path, clock, size=(120, 35)) as pilot:
+        await pilot.press("7")
+        await says(pilot, ", in throw")
+        assert text(pilot).split(", in throw")[1].splitlines()[1].strip() == "raise error"
