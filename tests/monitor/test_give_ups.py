@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 
-from dura import Context, Dura, DurableEngine, Every, GiveUp
+from dura import Context, Dura, DurableEngine, Every, GiveUp, Limit
 from dura.presentation.cells import plain
 from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import Want
 from dura.store.lifecycle.failure_reasons import of_class
 from dura.store.operations.registry import schedules
 from dura.store.queries import open_failures
-from dura.store.upkeep.series import text_at
+from dura.store.upkeep.series import HOURS_KEPT, Period, replace_periods, text_at
 from support.clocks import ManualClock
 from support.pools import hurry, seen
 from support.stores import Address, rows
@@ -226,3 +228,49 @@ def test_no_advice_is_to_requeue_an_undone_task_however_old(shop: Shop, poll: Po
         assert problem.advice.startswith("acknowledge the failure")
         assert "repeat" in problem.advice
         assert problem.actions == ("acknowledge",)
+
+
+def test_a_daily_task_warns_when_it_gives_up_for_the_tenth_time(shop: Shop) -> None:
+    shown = []
+    for _ in range(11):
+        shop.clock.advance(86_401)
+        shop.end("payout", GiveUp)
+        shown += [each.severity for each in shop.failures()]
+    assert shown == ["notice"] * 9 + ["warning"] * 2
+
+
+def test_an_incident_that_is_over_does_not_make_a_later_refusal_warn(shop: Shop) -> None:
+    shop.end("payout", GiveUp, 12)
+    shop.clock.advance(2 * 86_400)
+    shop.end("payout", None, 11)
+    shop.end("payout", GiveUp)
+    assert [each.severity for each in shop.failures()] == ["notice"]
+
+
+def test_rare_refusals_stay_a_notice_when_the_tasks_between_them_are_forgotten(shop: Shop) -> None:
+    for _ in range(10):
+        shop.clock.advance(4 * 86_400)
+        shop.end("payout", GiveUp)
+    now = shop.clock().timestamp()
+    nine_days = Period(now - HOURS_KEPT, now, arrived=9, completed=6, failed=3)
+    shop.engine.database.write(lambda tx: replace_periods(tx, "payout", [], [nine_days]))
+    assert [each.severity for each in shop.failures()] == ["notice"]
+
+
+def test_a_deadlock_that_dura_detects_is_no_refusal(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    hurry(monkeypatch)
+    app, one = Dura(shop.path), Limit("order", 1)
+    app.use(shop.engine)
+
+    @app.task(limit=one)
+    def invoice() -> None:
+        pass
+
+    @app.task(limit=one)
+    def order(ctx: Context) -> None:
+        ctx.gather(ctx.spawn(invoice))
+
+    with suppress(GiveUp), app.workers(1):
+        handle = order.spawn()
+        wait_until(lambda: handle.status() == "failed")
+    assert [(each.label, each.severity) for each in shop.failures()] == [("order", "warning")]
