@@ -529,3 +529,33 @@ def test_the_first_line_has_the_two_names_with_the_oldest_unfinished_tasks(site)
         site.spawn(name=name)
         site.clock.advance(3600)
     assert plain(headline(site.look(), site.clock())).endswith("  oldest unfinished: trial 4h, order 3h")
+
+
+@pytest.mark.sqlite
+@pytest.mark.parametrize(("burst", "served", "is_stuck"), [(24, 3, True), (9, 3, False), (48, 4, False)])
+def test_a_line_that_delays_every_task_by_minutes_may_stay_for_half_an_hour(site, burst, served, is_stuck):
+    site.spawn(burst)
+    shown = []
+    for _ in range(40):
+        site.spawn(3)
+        site.complete(served)
+        site.minute()
+        shown.append("stuck" in site.symptoms())
+    assert (any(shown[:30]), shown[33:]) == (False, [is_stuck] * 7)
+
+
+@pytest.mark.sqlite
+@pytest.mark.parametrize("symptom", ["stuck", "failing"])
+def test_a_daily_task_that_does_not_start_or_keeps_failing_has_a_symptom_that_day(site, symptom):
+    for _ in range(5):
+        site.spawn()
+        site.complete(seconds=5)
+        for seconds in (60, series.DAY):
+            site.minute(seconds)
+            assert site.symptoms() == []
+    site.spawn(retry=RetryStrategy(kind="fixed", base_seconds=120, jitter_factor=0), max_attempts=99)
+    for _ in range(8):
+        if symptom == "failing":
+            site.fail()
+        site.minute(120)
+    assert site.symptoms() == [symptom]

@@ -31,8 +31,9 @@ class Shop:
         def order(ctx: Context, way: str, key: str) -> None:
             if way == "poll":
                 ctx.poll("paid", bool, False, every="2h")
-            elif way == "sleep":
-                ctx.sleep("a week", "7d")
+            elif way == "loop":
+                for turn in count():
+                    ctx.sleep(f"pause {turn}", "10m")
             elif way == "ask":
                 ctx.ask("approval", "Ship it?")
             elif way == "child":
@@ -147,9 +148,9 @@ def test_polls_and_restarts_do_not_renew_the_age_of_a_task(shop, way):
 
 def test_timers_alarm_only_when_the_name_has_stopped_completing(shop):
     shop.learn()
-    shop.order(10, "sleep")
+    shop.order(10, "loop")
     assert shop.wait(paid=1) == ""
-    shop.order(10, "sleep")
+    shop.order(10, "loop")
     assert "10 tasks are late" in shop.wait()
 
 
