@@ -8,8 +8,6 @@ import pytest
 
 from dura import DurableEngine
 from dura.address import is_server
-from dura.presentation.cells import Cell
-from dura.records import Snapshot
 from dura_tui.app import DuraApp
 from dura_tui.settings.keys import KEYS
 from dura_tui.settings.view_specs import VIEW_SPECS
@@ -468,13 +466,13 @@ async def test_the_overview_is_drawn_to_no_width_but_its_own(
     path: Address, shop: Shop, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     widths: list[int] = []
-    totals = overview._totals
+    due_rows = overview.due_next.due_rows
 
-    def spy(snapshot: Snapshot, width: int) -> tuple[Cell, ...]:
+    def spy(tasks, differences, context, width: int):
         widths.append(width)
-        return totals(snapshot, width)
+        return due_rows(tasks, differences, context, width)
 
-    monkeypatch.setattr(overview, "_totals", spy)
+    monkeypatch.setattr(overview.due_next, "due_rows", spy)
     monkeypatch.setattr(DuraApp, "tick", lambda self: None)
     async with running(path, clock) as pilot:
         await says(pilot, "FAILED")
