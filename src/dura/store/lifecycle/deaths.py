@@ -79,7 +79,7 @@ def note_trial(tx: Transaction, run_id: str, token: int) -> None:
     _write(tx, run_id, _read(tx.connection, run_id)[0]._replace(trial=token))
 
 
-def excuse_blocking(tx: Transaction, run_id: str, token: int) -> bool:
+def excuse_blocking(tx: Transaction, run_id: str, token: int | None) -> bool:
     """Count that a run's process is replaced while its call ignores a timeout. Returns whether the run may be given back.
 
     Otherwise it has to die with its process, which is a crash. Without that bound, it would block one event loop after another.
