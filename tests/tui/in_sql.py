@@ -352,7 +352,7 @@ def tasks(store: Store) -> Lines:
         due,
         error,
     ) in found:
-        then = "queue paused" if queue == "images" else "a worker"
+        then = "queue paused" if queue == "images" else "awaits a worker"
         if ended:
             then = f"ended {store.ago(ended).split()[0]} ago"
         if state == "completed":

@@ -114,7 +114,7 @@ async def test_progress_has_numbers_a_rate_and_the_time_that_is_left(
     note(engine, task, done=1000)
     async with running(path, clock, size=(120, 24)) as pilot:
         await pilot.press("2")
-        await says(pilot, "load  33%")
+        await says(pilot, "STEP", "load", "33%")
         await go_to(pilot, "4", task.task_id)
         await says(pilot, "33%")
         await pilot.press("enter")

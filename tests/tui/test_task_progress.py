@@ -30,7 +30,7 @@ def finish(engine, task, *numbers):
         )
 
 
-@pytest.mark.parametrize("done", [62, 520])
+@pytest.mark.parametrize("done", [62, 10_000])
 async def test_the_latest_step_is_followed_until_the_cursor_moves_and_again_from_the_last_row(
     path, engine, clock, done
 ):
