@@ -97,6 +97,7 @@ def pytest(tests: Path, *, root: Path, release: Path) -> int:
         "pytest",
         "-q",
         *("-p", "no:cacheprovider", "-p", "no:asyncio", "-c", os.devnull),
+        *("-p", "no:langsmith_plugin"),  # It comes with LangGraph, and is slow to import.
     ]
     environment = {**os.environ, "DURA_RELEASE": str(release)}
     return subprocess.run(

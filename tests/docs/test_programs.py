@@ -162,6 +162,7 @@ def run_pytest(folder: Path) -> None:
         "-q",
         "-p",
         "no:cacheprovider",
+        *("-p", "no:langsmith_plugin"),  # It comes with LangGraph, and is slow to import.
         "-W",
         "error",
         "-o",

@@ -131,6 +131,7 @@ def run_pytest(tree: Path, tests: list[str], arguments: list[str]) -> int:
         "excepting",
         "-p",
         "no:cacheprovider",
+        *("-p", "no:langsmith_plugin"),  # It comes with LangGraph, and is slow to import.
         *tests,
         *arguments,
     ]
