@@ -19,6 +19,7 @@ from rich.live import Live
 from rich.text import Text
 
 from dura.errors import StoreBusy
+from dura.ids import named_key
 from dura.monitor import Monitor
 from dura.presentation import cells
 from dura.presentation.cells import FAINT, Cell, cell
@@ -81,6 +82,8 @@ def find(monitor: Monitor, part: str) -> str:
         return found[0].task_id
     if found:
         raise NoSingleTask(ambiguous_id(part, found), several=True)
+    if (key := named_key(part)) is not None:
+        raise NoSingleTask(f"no task has the key {printable(key)!r}", several=False)
     least = f"; {MIN_ID_PART} characters of it are needed" if len(part) < MIN_ID_PART else ""
     raise NoSingleTask(f"no task's id holds {printable(part)!r}{least}", several=False)
 
