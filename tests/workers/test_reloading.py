@@ -11,12 +11,14 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 
-from dura import DurableEngine, InvalidValue
+from dura import DurableEngine, InvalidValue, Monitor
 from dura.cli import main
+from dura.records import Want
 from dura.workers import reloading, run_reloading
 from support.waiting import (
     OWN_CONSOLE,
@@ -96,6 +98,18 @@ def save(file: Path, text: str) -> None:
     draft.write_text(text)
     os.utime(draft, (1e9, 1e9 + next(_saves) % 100 / 100))
     draft.replace(file)
+
+
+def test_lease_option_reaches_the_workers(tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(SHOP)
+    with worker_in(tmp_path, "shop:app", "--reload", "--lease", "10h") as worker:
+        worker.says("workers on")
+        worker.spawn(until="seen")
+        worker.says("begun")
+        with Monitor(tmp_path / "shop.db") as monitor:
+            [lease] = monitor.snapshot(Want(leases=1)).leases
+        (tmp_path / "seen").touch()
+    assert lease.expires_at > datetime.now(UTC) + timedelta(hours=9)
 
 
 def test_workers_drain_and_restart_with_the_new_code_and_survive_errors(tmp_path: Path) -> None:

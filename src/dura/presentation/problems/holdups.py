@@ -132,6 +132,8 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
     if end.cause is Cause.CRASHES:
         others = f", as {'has' if tasks == 2 else 'have'} {plural(tasks - 1, 'other')}" if tasks > 1 else ""
         sentence = f"has lost its worker {end.count} times{others}: {'one of them' if others else 'it'} may be what kills them"
+        if end.note:
+            sentence = f"has lost its lease {end.count} times{others}, but {end.note}"
         return Severity.CRITICAL, plain(why.who(*why.unnamed([end]))), sentence, "leases", ""
     if end.cause is Cause.LEASE_EXPIRED:
         others = f", as did {plural(tasks - 1, 'other task')}" if tasks > 1 else ""

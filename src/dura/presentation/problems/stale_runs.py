@@ -56,6 +56,6 @@ def _problem(runs: Sequence[tuple[str, StaleRun]], snapshot: Snapshot) -> Proble
         view="workers",
         task_id=run.task_id,
         tasks=1 + others,
-        advice="restart that worker if it hangs" if run.renews else why.LONGER_LEASE,
+        advice=f"restart that worker if it hangs; {why.LEASE_OPTION}" if run.renews else why.LONGER_LEASE,
         actions=("extend",) if run.task_id in held and not run.renews else (),
     )

@@ -1,0 +1,37 @@
+"""A task that living workers keep losing needs a longer lease, and is not said to kill them."""
+
+from dura import Dura
+from dura.presentation.problems.verdict import problems, with_verdict
+from dura.records import Want
+from dura.store.operations.claims.due import make_due
+from support.claims import claim
+from support.pools import seen
+from support.waiting import wait_until
+
+
+def test_alarm_advises_a_longer_lease_only_while_the_worker_lives(engine, path, clock):
+    app = Dura(path)
+    app.use(engine)
+
+    @app.task
+    def index() -> None: ...
+
+    def alarm():
+        [found] = [
+            each for each in problems(seen(engine, with_verdict(Want())), clock()) if each.kind == "crashes"
+        ]
+        return found
+
+    index.spawn()
+    # The test claims in the name of the pool's worker, so nothing renews these leases.
+    with app.workers(1, queues=["other"]):
+        wait_until(lambda: seen(engine, Want(pools=True)).pools)
+        [pool] = seen(engine, Want(pools=True)).pools
+        for _ in range(3):
+            claim(engine, pool.worker_ids[0], timeout_secs=5)
+            clock.advance(6)
+            engine.database.write(make_due)
+        assert alarm().sentence == "has lost its lease 3 times, but no worker has died"
+        claim(engine, pool.worker_ids[0])
+        assert "dura worker --lease" in alarm().advice
+    assert "--lease" not in alarm().advice
