@@ -28,10 +28,10 @@ def test_alarm_advises_a_longer_lease_only_while_the_worker_lives(engine, path, 
         wait_until(lambda: seen(engine, Want(pools=True)).pools)
         [pool] = seen(engine, Want(pools=True)).pools
         for _ in range(3):
-            claim(engine, pool.worker_ids[0], timeout_secs=5)
+            claim(engine, worker_id=pool.worker_ids[0], timeout_secs=5)
             clock.advance(6)
             engine.database.write(make_due)
         assert alarm().sentence == "has lost its lease 3 times, but no worker has died"
-        claim(engine, pool.worker_ids[0])
+        claim(engine, worker_id=pool.worker_ids[0])
         assert "dura worker --lease" in alarm().advice
     assert "--lease" not in alarm().advice

@@ -11,13 +11,14 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
 from dura import DurableEngine, InvalidValue, Monitor
 from dura.cli import main
+from dura.clock import system_clock
 from dura.records import Want
 from dura.workers import reloading, run_reloading
 from support.waiting import (
@@ -109,7 +110,7 @@ def test_lease_option_reaches_the_workers(tmp_path: Path) -> None:
         with Monitor(tmp_path / "shop.db") as monitor:
             [lease] = monitor.snapshot(Want(leases=1)).leases
         (tmp_path / "seen").touch()
-    assert lease.expires_at > datetime.now(UTC) + timedelta(hours=9)
+    assert lease.expires_at > system_clock() + timedelta(hours=9)
 
 
 def test_workers_drain_and_restart_with_the_new_code_and_survive_errors(tmp_path: Path) -> None:
