@@ -327,3 +327,25 @@ def test_aiosqlite_has_the_private_names_that_dura_uses():
             await driver._execute(bool)
 
     asyncio.run(main())
+
+
+def test_sessions_that_race_for_a_key_start_one_task_and_a_rollback_none(shop, ship, path, driver):
+    button = ship.options(key=WORD, new_if_ended=True)
+
+    async def press(end):
+        async with AsyncSession(engine_on(driver, path)) as session:
+            handle = await shop.using(session).aspawn(button, WORD)
+            await end(session)
+        return handle
+
+    async def main():
+        for _ in range(3):
+            _, *kept = await asyncio.gather(*map(press, [AsyncSession.rollback, *[AsyncSession.commit] * 3]))
+            [new] = [each for each in kept if each.created]
+            assert {each.task_id for each in kept} == {new.task_id}
+            await new.acancel()
+            assert (await press(AsyncSession.rollback)).created
+            assert (await ship.ahandle(key=WORD)).task_id == new.task_id
+
+    asyncio.run(main())
+    assert counts(path) == [0, 3]

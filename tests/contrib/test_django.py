@@ -146,3 +146,13 @@ def test_replay_knows_the_tasks_of_the_project_and_opens_no_store_for_writing(pr
     assert "of `shop.tasks.review`" in project.manage("dura", "replay", code=1)
     assert dump(project.store) == before
     assert not (project.folder / "own.db").exists()
+
+
+def test_requests_that_race_for_a_key_start_one_task_and_a_rollback_none(project: Project) -> None:
+    with (project.folder / "settings.py").open("a") as settings:
+        settings.write(
+            "DATABASES['default'].get('OPTIONS', {})['timeout'] = 60\n"
+        )  # Only SQLite has options.
+    project.manage("migrate", "--run-syncdb")
+    project.manage("shell", "-c", "import racing_for_a_key")
+    assert rows(project.store, "SELECT state FROM tasks") == [("cancelled",)] * 3

@@ -1,0 +1,58 @@
+"""`key=KEY` in place of an id, and the filter `key:`."""
+
+from contextlib import closing
+
+import pytest
+
+from dura import Dura, Monitor
+from dura.records import Want
+
+
+@pytest.fixture
+def order(store, path):
+    app = Dura(path)
+    app.use(store)
+
+    @app.task
+    def order() -> None: ...
+
+    return lambda key: order.options(key=key, new_if_ended=True).spawn()
+
+
+@pytest.mark.parametrize("key", ["order:1", "7", 'Ann "Lee" ü@3', "k" * 1200], ids=range(4))
+def test_a_whole_key_names_one_task_in_commands_and_in_the_monitor(dura, order, path, key):
+    one, longer = order(key), order(f"{key}2")
+    assert dura("cancel", path, f"key={key}").code == 0
+    assert (one.status(), longer.status()) == ("cancelled", "pending")
+    with closing(Monitor(path)) as monitor:
+        assert [each.task_id for each in monitor.snapshot(Want(find=f"key={key}")).found] == [one.task_id]
+
+
+def test_a_missing_key_is_never_read_as_an_id_and_a_bare_key_gets_advice(dura, order, path):
+    one = order("order:1")
+    for key in ("", "order:", one.task_id, "a\0"):
+        assert "has no task with the key" in dura("cancel", path, f"key={key}").err
+    assert dura("cancel", path, "key=\udcff").code != 0
+    assert "'key=order:1'" in dura("cancel", path, "order:1").err
+    assert one.status() == "pending"
+
+
+def test_a_task_that_has_passed_its_key_on_is_still_listed_with_it(dura, order, path):
+    old = order("sync:ü")
+    old.cancel()
+    new = order("sync:ü")
+    listed = dura("tasks", path, "--filter", "key:sync:ü", "--json").json["tasks"]
+    assert {each["task_id"]: each["idempotency_key"] for each in listed} == {
+        old.task_id: "sync:ü",
+        new.task_id: "sync:ü",
+    }
+    assert new.task_id in dura("task", path, "key=sync:ü").out
+    assert new.task_id in dura("requeue", path, old.task_id).err
+
+
+@pytest.mark.parametrize(("part", "warns"), [("order:1", True), ("order:", False), ("order:1*", False)])
+def test_a_filter_that_cuts_a_number_warns_and_still_acts(dura, order, path, part, warns):
+    handles = order("order:1"), order("order:12")
+    assert ("also takes 'order:12'" in dura("cancel", path, "--filter", f"key:{part}").err) == warns
+    assert [each.status() for each in handles] == ["cancelled"] * 2
+    assert ("also takes 'order:12'" in dura("cleanup", path, "--filter", f"key:{part}").err) == warns
