@@ -22,7 +22,11 @@ def test_alarm_advises_a_longer_lease_only_while_the_worker_lives(engine, path, 
         ]
         return found
 
-    index.spawn()
+    def is_taken_back():
+        engine.database.write(make_due)  # It skips the run while the pool has locked it.
+        return handle.status() == "pending"
+
+    handle = index.spawn()
     # The test claims in the name of the pool's worker, so nothing renews these leases.
     with app.workers(1, queues=["other"]):
         wait_until(lambda: seen(engine, Want(pools=True)).pools)
@@ -30,7 +34,7 @@ def test_alarm_advises_a_longer_lease_only_while_the_worker_lives(engine, path, 
         for _ in range(3):
             claim(engine, worker_id=pool.worker_ids[0], timeout_secs=5)
             clock.advance(6)
-            engine.database.write(make_due)
+            wait_until(is_taken_back)
         assert alarm().sentence == "has lost its lease 3 times, but no worker has died"
         claim(engine, worker_id=pool.worker_ids[0])
         assert "dura worker --lease" in alarm().advice
