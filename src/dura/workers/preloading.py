@@ -18,6 +18,7 @@ from dura.workers.task_handler import TaskHandler
 _LATE_MODULES: Final = (
     "dura.engine.cleaning",
     "dura.redaction.text",
+    "dura.store.lifecycle.keys",
     "dura.store.sqlite.store_watcher",
     "dura.store.upkeep.damaged_runs",
 )
