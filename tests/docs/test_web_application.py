@@ -11,13 +11,15 @@ from dura import DurableEngine
 from support.waiting import wait_until
 
 IN_THE_SERVER = """
+import threading
 import time
+from dura import Context, Dura, Handle
 from fastapi.testclient import TestClient
 from web import current_user, web
 
-def state(client, task_id, wanted):
+def state(client, month, wanted):
     give_up = time.monotonic() + 60
-    while (shown := client.get(f"/reports/{task_id}").json())["state"] != wanted:
+    while (shown := client.get(f"/reports/{month}").json())["state"] != wanted:
         assert time.monotonic() < give_up, shown
         time.sleep(0.01)
     return shown
@@ -25,14 +27,39 @@ def state(client, task_id, wanted):
 def test_workers_run_while_the_server_does():
     web.dependency_overrides[current_user] = lambda: "ada"
     with TestClient(web) as client:
-        ordered = client.post("/reports?month=may").json()["id"]
-        [question] = state(client, ordered, "sleeping")["questions"]
+        client.post("/reports/may")
+        [question] = state(client, "may", "sleeping")["questions"]
         answer = {"seen": question["event_name"], "yes": True}
-        assert client.post(f"/reports/{ordered}/answer", params=answer).status_code == 200
-        assert state(client, ordered, "completed")["result"] == "may: 3 orders"
+        assert client.post("/reports/may/answer", params=answer).status_code == 200
+        assert state(client, "may", "completed")["result"] == "may: 3 orders"
+
+def test_restart_waits_for_the_undo_steps(monkeypatch):
+    other, may_end = Dura("undoing.db"), threading.Event()
+
+    @other.task(name="report")
+    def undoing(ctx: Context, month: str) -> None:
+        ctx.step("book", str)
+        ctx.on_failure("release", lambda: may_end.wait(60))
+        ctx.wait_for_event("never")
+
+    monkeypatch.setattr("web.app", other)
+    monkeypatch.setattr("web.report", undoing)
+    wait, timeouts = Handle.aresult, [0.01, 60]
+    monkeypatch.setattr(Handle, "aresult", lambda self, timeout: wait(self, timeouts.pop(0)))
+    web.dependency_overrides[current_user] = lambda: "ada"
+    with TestClient(web) as client:
+        first = client.post("/reports/may").json()["id"]
+        state(client, "may", "sleeping")
+        assert client.post("/reports/may/restart").status_code == 409
+        assert client.post("/reports/may").json() == {"id": first, "new": False}
+        may_end.set()
+        assert client.post("/reports/may/restart").json()["new"]
+        assert state(client, "may", "sleeping")["id"] != first
+        assert other.info(first).state == "cancelled"
 """
 
 IDS = """
+import links
 import pytest
 from dura import Context, Dura, GiveUp
 from fastapi.testclient import TestClient
@@ -49,23 +76,23 @@ def log_in(user):
     web.dependency_overrides[current_user] = lambda: user
 
 def order():
-    return client.post("/reports?month=may").json()["id"]
+    return client.post("/reports/may").json()["id"]
 
-def answer(task_id, seen):
-    return client.post(f"/reports/{task_id}/answer", params={"seen": seen, "yes": True})
+def answer(seen):
+    return client.post("/reports/may/answer", params={"seen": seen, "yes": True})
 
 @app.task
 def payout(ctx: Context) -> bool:
     return ctx.ask("agree", "Pay?")
 
 def test_nobody_is_served_without_a_login():
-    assert client.post("/reports?month=may").status_code == 401
-    assert client.get(f"/reports/{report.spawn('may').task_id}").status_code == 401
+    assert client.post("/reports/may").status_code == client.get("/reports").status_code == 401
+    assert client.get(f"/links/{report.spawn('may').task_id}").status_code == 401
 
 @pytest.mark.parametrize("spawn", [
-    lambda: report.options(meta={"user": "bob"}).spawn("may"),
+    lambda: report.options(key="report:bob:may", meta={"user": "bob"}).spawn("may"),
     lambda: report.spawn("may"),
-    lambda: payout.options(meta={"user": "ada"}).spawn(),
+    lambda: payout.options(key="report:ada:may", meta={"user": "ada"}).spawn(),
 ], ids=["another user's", "nobody's", "another kind"])
 def test_foreign_task_looks_like_a_missing_one(dura_sandbox, spawn):
     foreign = spawn().task_id
@@ -73,9 +100,23 @@ def test_foreign_task_looks_like_a_missing_one(dura_sandbox, spawn):
     [question] = app.engine.open_questions(foreign)
     log_in("ada")
     for task_id in (foreign, "nothing", "%20"):
-        for response in (client.get(f"/reports/{task_id}"), answer(task_id, question.event_name)):
+        for response in (client.get(f"/links/{task_id}"), answer(question.event_name), client.post("/reports/may/stop")):
             assert (response.status_code, response.json()) == (404, {"detail": "Not Found"})
     assert app.engine.open_questions(foreign) == [question]
+    assert client.get("/reports").json() == []
+
+def test_stopped_and_restarted_reports_are_listed_for_their_owner():
+    log_in("ann lee")
+    first = order()
+    assert client.post("/reports/may/stop").status_code == 202
+    second = order()
+    third = client.post("/reports/may/restart").json()["id"]
+    listed = [(each["id"], each["state"]) for each in client.get("/reports").json()]
+    assert listed == [(third, "pending"), (second, "cancelled"), (first, "cancelled")]
+    assert client.get(f"/reports?before={second}").json() == [{"id": first, "month": "may", "state": "cancelled"}]
+    assert client.get("/reports?before=x").status_code == client.post("/reports/a:may").status_code == 422
+    log_in("*")
+    assert client.get("/reports").json() == []
 
 def test_each_user_has_one_report_for_a_month():
     log_in("ada")
@@ -90,7 +131,7 @@ def test_only_the_first_answer_to_the_open_question_counts(dura_sandbox):
     dura_sandbox.drain()
     [question] = app.engine.open_questions(ordered)
     seen = ("another question", question.event_name, question.event_name)
-    assert [answer(ordered, each).status_code for each in seen] == [409, 200, 409]
+    assert [answer(each).status_code for each in seen] == [409, 200, 409]
 
 def test_old_id_leads_to_the_task_that_requeues_have_put_in_its_place(dura_sandbox):
     errors = [GiveUp("no printer"), GiveUp("no paper")]
@@ -115,10 +156,10 @@ def test_old_id_leads_to_the_task_that_requeues_have_put_in_its_place(dura_sandb
         ids.append(undone.handle(ids[-1]).info().replaced_by)
     dura_sandbox.drain()
     log_in("ada")
-    shown = client.get(f"/reports/{ids[0]}").json()
+    shown = client.get(f"/links/{ids[0]}").json()
     assert (len(set(ids)), shown["id"], shown["result"]) == (3, ids[-1], "may")
     log_in("bob")
-    assert [client.get(f"/reports/{each}").status_code for each in ids] == [404] * 3
+    assert [client.get(f"/links/{each}").status_code for each in ids] == [404] * 3
 """
 
 ORDER = "from tasks import report; report.spawn('may')"
@@ -126,7 +167,7 @@ ORDER = "from tasks import report; report.spawn('may')"
 
 def save(folder: Path) -> None:
     for block in blocks(DOCS / "howto" / "web-application.md", "python"):
-        if block.saved_as in ("tasks.py", "web.py"):
+        if block.saved_as in ("tasks.py", "web.py", "links.py"):
             (folder / block.saved_as).write_text(block.text)
 
 
