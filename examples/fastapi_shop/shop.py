@@ -1,4 +1,4 @@
-"""A shop on FastAPI and async SQLAlchemy. Kill it at any time, and start it again: each order has exactly one task.
+"""A shop on FastAPI and async SQLAlchemy. Kill it at any time, and start it again: each order is stored together with its task.
 
 Usage: uvicorn --app-dir examples/fastapi_shop shop:web
 
@@ -6,7 +6,8 @@ It needs `pip install . fastapi uvicorn 'sqlalchemy[asyncio]' aiosqlite` in the 
 "tea", and watch it in `dura-tui shop.db`. For PostgreSQL, install '.[postgres]' and asyncpg too, and set SHOP_DATABASE to an
 address such as postgresql://shop@localhost/shop.
 
-There is no login. The customer chooses a random id for an order. Anyone with that id can see the order.
+There is no login. The customer chooses a random id for an order. Anyone with that id can see the order, and stop or resume its
+shipping. So no route lists the orders; docs/howto/web-application.md has such a list.
 """
 
 import asyncio
@@ -21,7 +22,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-from dura import Dura, current_context
+from dura import Dura, Handle, TaskNotFound, current_context
 
 
 class Base(DeclarativeBase):
@@ -41,7 +42,6 @@ class Order(Base):
     id: Mapped[UUID] = mapped_column(primary_key=True)
     item: Mapped[str]
     parcels: Mapped[int]
-    task_id: Mapped[str]
     shipped: Mapped[bool] = mapped_column(default=False)
 
 
@@ -107,8 +107,8 @@ async def place_order(
     try:
         # An exception in this block rolls back the task, the order and the stock together.
         async with AsyncSession(database) as session, session.begin():
-            shipping = await app.using(session).aspawn(ship, order_id, parcels)
-            session.add(Order(id=order_id, item=item, parcels=parcels, task_id=shipping.task_id))
+            await app.using(session).aspawn(ship.options(key=f"ship:{order_id}"), order_id, parcels)
+            session.add(Order(id=order_id, item=item, parcels=parcels))
             await session.flush()
             enough = update(Stock).where(Stock.item == item, Stock.parcels >= parcels)
             taken = await session.execute(enough.values(parcels=Stock.parcels - parcels))
@@ -125,9 +125,38 @@ async def show_order(order_id: UUID):
         order = await session.get(Order, order_id)
     if order is None:
         raise HTTPException(404)
-    info = await ship.handle(order.task_id).ainfo()
+    shipping = await shipping_of(order_id)
+    info = await shipping.ainfo()
     return {
         "state": info.state,
         "booked": info.progress.done if info.progress else 0,
         "shipped": order.shipped,
     }
+
+
+@web.post("/orders/{order_id}/stop", status_code=202)
+async def stop_shipping(order_id: UUID):
+    """Stop booking parcels. The order keeps its stock, and the parcels that are booked."""
+    shipping = await shipping_of(order_id)
+    await shipping.acancel()
+
+
+@web.post("/orders/{order_id}/resume", status_code=202)
+async def resume_shipping(order_id: UUID):
+    """Ship an order whose task was stopped or has failed. A second click joins the unfinished task."""
+    async with AsyncSession(database) as session, session.begin():
+        order = await session.get(Order, order_id)
+        if order is None:
+            raise HTTPException(404)
+        if order.shipped:
+            raise HTTPException(409, "already shipped")
+        again = ship.options(key=f"ship:{order_id}", new_if_ended=True)
+        shipping = await app.using(session).aspawn(again, order_id, order.parcels)
+    return {"new": shipping.created}
+
+
+async def shipping_of(order_id: UUID) -> Handle[None]:
+    try:
+        return await ship.ahandle(key=f"ship:{order_id}")
+    except TaskNotFound:
+        raise HTTPException(404) from None

@@ -50,3 +50,19 @@ def test_order_outlasts_an_outage_of_the_carrier(client, dura_sandbox, monkeypat
     assert not client.get(ORDER).json()["shipped"]
     dura_sandbox.advance(minutes=1)
     assert client.get(ORDER).json()["shipped"]
+
+
+def test_stopped_order_is_shipped_once_it_is_resumed(client, dura_sandbox):
+    client.put(ORDER, json=TEA)
+    assert client.post(f"{ORDER}/stop").status_code == 202
+    dura_sandbox.drain()
+    assert client.get(ORDER).json() == {"state": "cancelled", "booked": 0, "shipped": False}
+    assert [client.post(f"{ORDER}/resume").json()["new"] for _ in range(2)] == [True, False]
+    dura_sandbox.drain()
+    assert client.get(ORDER).json() == {"state": "completed", "booked": 3, "shipped": True}
+    assert client.post(f"{ORDER}/resume").status_code == 409
+    assert [task.state for task in shop.app.find(name="ship")] == ["completed", "cancelled"]
+
+
+def test_unknown_order_cannot_be_stopped_or_resumed(client):
+    assert [client.post(f"{ORDER}/{button}").status_code for button in ("stop", "resume")] == [404, 404]
