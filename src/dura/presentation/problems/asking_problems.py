@@ -58,7 +58,7 @@ def resuming_command(path: str, conditions: Sequence[Condition]) -> str:
 
 def _with_doubt(problem: Problem, group: OpenFailures, path: str) -> Problem:
     """Advise no answer for all tasks, since the step may have happened in some of them and not in others."""
-    latest, is_one = group.task_ids[0], group.tasks == 1
+    latest, is_one = next(iter(group.task_ids), "ID"), group.tasks == 1
     advice = ("" if is_one else "decide for each task: ") + doubt_advice(group.in_doubt)
     if group.with_undone_parent:
         whose = "its" if is_one else f"for {number(len(group.with_undone_parent))} of them, the"
