@@ -63,7 +63,7 @@ def clean_up(
     stopped: Callable[[], bool] | None = None,
 ) -> int:
     """Remove what is older than its cutoff, and return how many tasks. `DurableEngine.cleanup` describes the rest."""
-    entry_id, removed, halted = new_id(), 0, False
+    entry_id, removed, halted, passed = new_id(), 0, False, set[str]()
 
     def note(tx: Transaction, after: str) -> None:
         target = f"tasks that ended before {cutoffs.usual}"
@@ -72,7 +72,7 @@ def clean_up(
     def remove_tasks(
         tx: Transaction, most: int, after: retention.Cursor
     ) -> tuple[int, retention.Cursor | None]:
-        count, cursor = retention.remove_tasks(tx, most, plan, after)
+        count, cursor = retention.remove_tasks(tx, most, plan, after, passed)
         if count:
             note(tx, f"removed {removed + count}, not finished")
         return count, cursor
@@ -95,7 +95,7 @@ def clean_up(
                 progress(removed)
             sleep(retention.PAUSE)
         unneeded = database.read(partial(retention.events_unneeded_before, cutoff=cutoffs.usual))
-        remove_events = partial(retention.remove_events, before=unneeded)
+        remove_events = partial(retention.remove_events, before=min([unneeded, *passed]))
         _finish(database, is_halted, remove_events, retention.remove_rate_slots)
         if by.actor is not None:
             database.write(lambda tx: note(tx, f"removed {removed}{', stopped' if halted else ''}"))
