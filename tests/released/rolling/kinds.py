@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
@@ -130,6 +131,23 @@ async def receiving(c):
     for effect in ("pack", "ship"):
         assert await c.receive(f"may {effect}", str) == c.key
         await c.do(effect)
+
+
+@kind("key_passed_on", "charge | !emit ship")
+async def passing_a_key_on(c):
+    """The checkout stores a former key, and the discrepancy of a refused call."""
+
+    def start_twice():
+        options = {"new_if_ended": True} if c.is_checkout else {}
+        for _ in range(2):
+            c.child.options(key=f"job {c.key}", delay="1d", **options).spawn([c.key, 1]).cancel()
+
+    await c.do("charge")
+    await c.step("start twice", start_twice)
+    with suppress(Exception):
+        await c.do("charge")
+    await c.wait_for_event(c.key)
+    await c.do("ship")
 
 
 @kind("parent", "charge label | !emit stick ship")
