@@ -2,7 +2,8 @@
 
 A transaction of the application would keep the lock of a key until it commits, and every worker that ends a task of the key would wait
 for it. So a task that such a transaction spawns or wakes **arrives** instead: it is delayed by no time, and takes its slot when a claim
-makes it due. Until then, later spawns of the key arrive too, so that they keep their order.
+makes it due. Until then, later spawns of the key arrive too, so that they keep their order. Programs are told the state that
+the claim will give a new task, since some take `sleeping` to mean that it has reached its first wait.
 
 A task whose key the server may refuse also arrives when it is woken. The refusal then cannot fail the emit or the job that woke it.
 """
@@ -12,13 +13,17 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
+from dura.reserved import LIMIT_EVENT, StateNamespace
 from dura.states import State
+from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 
 _SAFE_KEY_BYTES: Final = 2000
 """Whether a longer key fits into an index depends on how well the server can compress it."""
 
 _MOST_DUE: Final = 200
+
+_MOST_COMPARED: Final = 2_000
 
 _SLEEPING: Final = """
     SELECT r.run_id, (SELECT limit_key FROM tasks WHERE task_id = r.task_id AND enqueue_at = r.available_at)
@@ -30,6 +35,31 @@ _FIRST_DUE: Final = _SLEEPING.format("r.available_at <= ?") + f"LIMIT {_MOST_DUE
 
 _UP_TO_RUN: Final = _SLEEPING.format("""(r.available_at, r.rowid) <= (
     (SELECT available_at FROM runs WHERE run_id = :run), (SELECT rowid FROM runs WHERE run_id = :run))""")
+
+IS_NEW_ARRIVAL: Final = (
+    "(r.sleep_cause = 'delay' AND t.limit_key IS NOT NULL AND r.available_at = t.enqueue_at)"
+)
+"""Whether the task `t` with the run `r` has arrived by its spawn, as SQL."""
+
+_ROOM: Final = f"""
+    SELECT t.limit_key, t.last_attempt_run, t.limit_count
+        - (SELECT count(*) FROM tasks o INDEXED BY tasks_with_place
+           WHERE o.limit_key = t.limit_key AND o.has_place = 1 AND o.terminal_at IS NULL)
+        - (SELECT count(*) FROM state WHERE namespace = '{StateNamespace.SLOTS}' AND CASE WHEN json_valid(value)
+           THEN json_extract(value, '$.limit_key') = t.limit_key AND json_extract(value, '$.worker') != '' END),
+        (SELECT 1 FROM waits WHERE event_name = '{LIMIT_EVENT}' || t.limit_key LIMIT 1)
+    FROM tasks t WHERE t.task_id = ?
+"""  # noqa: S608 - constants
+
+
+def state_of_new_arrival(connection: Connection, task_id: str) -> str:
+    """`pending` if a slot is free for the task after the earlier spawns of its key, and otherwise `sleeping`."""
+    key, run_id, room, has_line = connection.execute(_ROOM, (task_id,)).fetchone() or ("", "", 0, None)
+    if has_line or room <= 0:
+        return State.SLEEPING.value
+    due = connection.execute(f"{_UP_TO_RUN} LIMIT {_MOST_COMPARED}", {"run": run_id}).fetchall()
+    ahead = sum(other != run_id and its_key == key for other, its_key in due)
+    return (State.PENDING if ahead < room else State.SLEEPING).value
 
 
 def arriving_keys(tx: Transaction, keys: Collection[str]) -> set[str]:

@@ -25,6 +25,7 @@ from dura.states import LIVE, TERMINAL, State
 from dura.store.core.backend import Backend
 from dura.store.core.connection import Connection
 from dura.store.core.statement import with_fragments
+from dura.store.lifecycle.arrivals import IS_NEW_ARRIVAL
 from dura.store.operations.task_info import full_info
 from dura.stored_json.codec import decode
 
@@ -35,6 +36,10 @@ _BATCH: Final = 200
 """The most matching tasks that one read returns."""
 
 _AFTER_ALL_IDS: Final = "\U0010ffff"
+
+_HAS_ARRIVED: Final = f"""(state || '' = 'sleeping' AND limit_key IS NOT NULL AND (
+    SELECT {IS_NEW_ARRIVAL} FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = tasks.task_id))"""  # noqa: S608 - a constant
+"""Such a task is stored as sleeping, but `full_info` may call it pending."""
 
 _HAS_TIME: Final = "substr(task_id, 13, 1) = '7'"
 """`_has_time` in SQL."""
@@ -80,7 +85,8 @@ class _Search:
             terms.append("task_name || '' = ?")
             values.append(self.name)
         if self.states:
-            terms.append(f"state || '' IN ({_marks(self.states)})")
+            arrived = f" OR {_HAS_ARRIVED}" * (State.PENDING in self.states)
+            terms.append(f"(state || '' IN ({_marks(self.states)}){arrived})")
             values += self.states
         for text in (*self.meta.values(), *self.meta):
             # Notices store their metadata as ASCII.
