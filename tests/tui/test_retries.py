@@ -126,7 +126,7 @@ async def test_no_row_is_hidden_while_the_screen_has_empty_ones(
     async with running(path, clock, size=size) as pilot:
         await open_task(pilot, task_id)
         await says(pilot, "✗ attempt 3")
-        if size[1] >= 40:
+        if size[1] >= 36:
             await says(pilot, "params", "✓ plan", "no rooms", "does not answer", "has hung up")
         else:
             assert not re.search(r"\n\s*\n\s*\n\s*\n", text(pilot)), text(pilot)
