@@ -23,7 +23,7 @@ ANNOUNCE = '    ctx.step("announce", app.emit, f"placed:{order_id}")\n'
 
 
 @pytest.mark.parametrize("first_step", ["", ANNOUNCE], ids=["as printed", "with emit as a step"])
-@pytest.mark.parametrize("release", ["2.1.0-dev", "2.1.0", "2.2.0", "2.3.0", "2.4.0", "2.5.0"])
+@pytest.mark.parametrize("release", ["2.1.0-dev", "2.1.0", "2.2.0", "2.3.0", "2.4.0"])
 def test_waiting_orders_finish_and_no_effect_is_repeated(
     release: str, first_step: str, path: Address, tmp_path: Path
 ) -> None:
@@ -51,12 +51,15 @@ def test_waiting_orders_finish_and_no_effect_is_repeated(
         assert engine.check() == ()
 
 
-def test_today_s_example_finishes_the_orders_that_it_began_under_2_4_0(path: Address, tmp_path: Path) -> None:
-    if problem := history.missing("2.4.0"):
+@pytest.mark.parametrize("release", ["2.4.0", "2.5.0"])
+def test_today_s_example_finishes_the_orders_that_it_began_under_a_release(
+    release: str, path: Address, tmp_path: Path
+) -> None:
+    if problem := history.missing(release):
         pytest.skip(problem)
-    history.extract("2.4.0", tmp_path, "src")
+    history.extract(release, tmp_path, "src")
     [program] = blocks(history.ROOT / "README.md", "python")
-    # 2.4.0 lacks the option, so the upgrade's deploy adds it.
+    # The release lacks the option, so the upgrade's deploy adds it.
     (tmp_path / "shop.py").write_text(program.text.replace(", irreversible=True", ""), "utf-8")
 
     assert effects_of("begin", tmp_path / "src", tmp_path, path) == [
