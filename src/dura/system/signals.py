@@ -9,6 +9,8 @@ from collections.abc import Iterable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
+from dura.system.waits import slices
+
 if sys.platform == "win32":
     STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGBREAK)
     DRAIN_SIGNALS: Final = STOP_SIGNALS
@@ -20,9 +22,6 @@ else:
     STOPPED_CODES: Final = tuple(code for number in STOP_SIGNALS for code in (-number, 128 + number))
     """The exit codes of a program that a stop signal has ended, as Python and as a shell report them."""
 
-_DEAF_SECONDS: Final = 0.5
-"""How long the main thread waits for a lock at a time on Windows, where Ctrl-C does not interrupt that."""
-
 
 def receiving_sigterm() -> AbstractContextManager[None]:
     """Inside the block, other processes can make this one call its handler of SIGTERM."""
@@ -33,18 +32,12 @@ def receiving_sigterm() -> AbstractContextManager[None]:
     return nullcontext()
 
 
-def interruptible(seconds: float) -> float:
-    """How much of a wait for a lock or an event the calling thread may spend at once, if Ctrl-C is to end it."""
-    if sys.platform == "win32" and threading.current_thread() is threading.main_thread():
-        return min(seconds, _DEAF_SECONDS)
-    return seconds
-
-
 def join_interruptibly(thread: threading.Thread) -> None:
     """Wait for the end of a thread, or for Ctrl-C."""
-    while sys.platform == "win32" and thread.is_alive():
-        thread.join(_DEAF_SECONDS)
-    thread.join()
+    for seconds in slices(None):
+        thread.join(seconds)
+        if not thread.is_alive():
+            return
 
 
 def block_signals(numbers: Iterable[int]) -> set[int]:

@@ -17,13 +17,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from dura.system.signals import STOP_SIGNALS, interruptible
+from dura.system.signals import STOP_SIGNALS
+from dura.system.waits import slices
 
 _PROGRESS: Final = "progress"
 _READY: Final = "ready"
 """The first words of the process's reports. A value in JSON follows: a percentage, or the store's path."""
-
-_LONGEST_WAIT_SECONDS: Final = 3_600.0
 
 
 class DemoProcess:
@@ -91,8 +90,9 @@ def main() -> None:
     demo = DemoStore(lambda share: report(_PROGRESS, int(100 * share)), lambda path: report(_READY, path))
     with suppress(KeyboardInterrupt, BrokenPipeError), demo:
         gc.enable()
-        while not closed.wait(interruptible(_LONGEST_WAIT_SECONDS)):
-            pass
+        for seconds in slices(None):
+            if closed.wait(seconds):
+                break
 
 
 if __name__ == "__main__":

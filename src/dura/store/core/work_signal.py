@@ -9,6 +9,7 @@ from typing import Final
 
 from dura.locks import Lock
 from dura.store.core.interrupts import start_clean_up
+from dura.system.waits import slices
 
 _MARGIN_SECONDS: Final = 1.0
 """How late the worker that looks on behalf of others may be before one of them looks itself."""
@@ -31,6 +32,9 @@ class _Waiter:
         self.woken = Lock()
         """Released to wake it."""
         self.woken.acquire()
+
+    def is_woken_within(self, seconds: float) -> bool:
+        return any(self.woken.acquire(timeout=part) for part in slices(seconds))
 
 
 class WorkSignal:
@@ -64,7 +68,7 @@ class WorkSignal:
                     return
                 seconds = self._seconds_to_wait(waiter)
                 self._waiting.append(waiter)
-            while not waiter.woken.acquire(timeout=seconds) and not waiter.looks:
+            while not waiter.is_woken_within(seconds) and not waiter.looks:
                 waiter.until = math.inf
                 with self._lock:
                     seconds = self._seconds_to_wait(waiter)
