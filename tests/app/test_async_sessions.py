@@ -14,6 +14,7 @@ import aiosqlite
 from sqlalchemy import text
 from sqlalchemy.exc import PendingRollbackError
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from dura import (
     AsyncContext,
@@ -349,3 +350,23 @@ def test_sessions_that_race_for_a_key_start_one_task_and_a_rollback_none(shop, s
 
     asyncio.run(main())
     assert counts(path) == [0, 3]
+
+
+def test_a_session_with_only_binds_is_refused_with_advice_that_works(shop, ship, path, driver):
+    class Base(DeclarativeBase):
+        pass
+
+    class Order(Base):
+        __tablename__ = "orders"
+        id: Mapped[str] = mapped_column(primary_key=True)
+
+    async def main():
+        async with AsyncSession(binds={Base: engine_on(driver, path)}) as session, session.begin():
+            session.add(Order(id="o1"))
+            with pytest.raises(InvalidValue, match="bind_arguments"):
+                await shop.using(session).aspawn(ship, "refused")
+            await shop.using(await session.connection(bind_arguments={"mapper": Order})).aspawn(ship, "kept")
+            assert counts(path) == [0, 0]
+
+    asyncio.run(main())
+    assert counts(path) == [1, 1]

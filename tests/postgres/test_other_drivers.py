@@ -133,3 +133,24 @@ def test_asyncpg_has_the_private_names_that_dura_uses(server):
         assert {name: getattr(driver._params, name) for name in login} == login
 
     asyncio.run(main())
+
+
+def test_a_spawn_that_finds_its_connection_lost_renews_the_whole_pool(shop, path, driver):
+    def lose_all(session):
+        connections = [session.bind.connect() for _ in range(3)]
+        pids = [each.scalar(text("SELECT pg_backend_pid()")) for each in connections]
+        for each in connections:
+            each.close()
+        with own_connection(path, autocommit=True) as admin:
+            for pid in pids:
+                assert admin.execute("SELECT pg_terminate_backend(%s, 600000)", [pid]).fetchone()[0]
+        with pytest.raises(StoreError):
+            spawn(shop, session)
+        session.rollback()
+        for _ in pids:
+            spawn(shop, session)
+            session.commit()
+        session.bind.dispose()
+
+    in_session(engine_on(driver, path, poolclass=None), lose_all)
+    assert len(rows(path, "SELECT 1 FROM tasks")) == 1

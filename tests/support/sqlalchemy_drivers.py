@@ -29,7 +29,7 @@ def engine_on(driver, path, **options):
         arguments |= _FOR_PGBOUNCER.get(driver, {})
     create = create_engine if driver == "psycopg2" else create_async_engine
     url = f"postgresql+{driver}:///{given['dbname']}"
-    return create(url, connect_args=arguments, poolclass=NullPool, **options)
+    return create(url, connect_args=arguments, **{"poolclass": NullPool, **options})
 
 
 def in_session(engine, function):
