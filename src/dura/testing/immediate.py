@@ -35,6 +35,12 @@ def watch_commits(stack: ExitStack) -> None:
         setattr(owner, name, _reported(getattr(owner, name)))
 
 
+def is_in_async_session() -> bool:
+    """Whether the calling code runs in a greenlet of SQLAlchemy, and can therefore await with `await_only`."""
+    greenlet = sys.modules.get("greenlet")
+    return greenlet is not None and type(greenlet.getcurrent()).__module__.startswith("sqlalchemy.")
+
+
 def _reported(commit: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(commit)
     def call(*args: Any, **kwargs: Any) -> Any:
