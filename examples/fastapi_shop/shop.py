@@ -45,14 +45,15 @@ class Order(Base):
     shipped: Mapped[bool] = mapped_column(default=False)
 
 
-def connect(address: str, **pooling) -> AsyncEngine:
+def connect(address: str) -> AsyncEngine:
     if address.startswith("postgresql://"):
-        pooling = pooling or {"pool_size": 15}  # `aworkers` runs ten tasks at once, beside the requests.
-        return create_async_engine(make_url(address).set(drivername="postgresql+asyncpg"), **pooling)
+        # `aworkers` runs ten tasks at once, beside the requests.
+        return create_async_engine(make_url(address).set(drivername="postgresql+asyncpg"), pool_size=15)
     url = URL.create("sqlite+aiosqlite", database=address)
     # SQLite has one writer, and no queue for its lock. With one connection, sessions take turns in the pool.
-    pooling = pooling or {"pool_size": 1, "max_overflow": 0, "pool_timeout": 60}
-    engine = create_async_engine(url, connect_args={"timeout": 60}, **pooling)
+    engine = create_async_engine(
+        url, connect_args={"timeout": 60}, pool_size=1, max_overflow=0, pool_timeout=60
+    )
 
     # docs/howto/transactions.md explains these two settings for a file that is shared with dura.
     @event.listens_for(engine.sync_engine, "connect")

@@ -5,17 +5,16 @@ from uuid import uuid4
 import pytest
 import shop
 from fastapi.testclient import TestClient
-from sqlalchemy import NullPool
 
 ORDER = f"/orders/{uuid4()}"
 TEA = {"item": "tea", "parcels": 3}
 
 
 @pytest.fixture
-def client(dura_sandbox, tmp_path, monkeypatch):
-    # The client and the sandbox each have an event loop, so they must not share pooled connections.
-    monkeypatch.setattr(shop, "database", shop.connect(str(tmp_path / "shop.db"), poolclass=NullPool))
-    with TestClient(shop.web) as client:  # In a sandbox, `aworkers` starts no workers.
+def client(tmp_path, monkeypatch):
+    monkeypatch.setattr(shop, "database", shop.connect(str(tmp_path / "shop.db")))
+    # With `dura_isolate` in pytest.ini, `aworkers` starts no workers, and the sandbox runs tasks on the client's loop.
+    with TestClient(shop.web) as client:
         yield client
 
 

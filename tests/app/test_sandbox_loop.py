@@ -165,7 +165,7 @@ async def test_a_task_that_uses_the_loop_of_the_test_gets_advice_for_tests(app, 
     with pytest.raises(TaskFailed) as failed:
         await (await job.aspawn()).aresult()
     [advice] = failed.value.__cause__.__notes__
-    assert "NullPool" in advice
+    assert "share_loop=True" in advice
 
 
 def test_a_loop_that_is_closed_during_a_run_ends_after_it(loops):

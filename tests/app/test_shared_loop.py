@@ -234,7 +234,7 @@ def test_each_sandbox_opens_the_hooks_again(app, job, loops):
     assert loops == [loop] * 4
 
 
-@pytest.mark.parametrize(("read", "finding"), [(itertools.count().__next__, "Before"), (time.time, "clock")])
+@pytest.mark.parametrize(("read", "finding"), [(itertools.count().__next__, "Before"), (time.time, "clock")])  # noqa: TID251
 def test_check_replay_follows_the_task_to_that_loop(app, job, loops, read, finding):
     @app.task
     async def unsteady(ctx: AsyncContext) -> None:

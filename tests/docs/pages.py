@@ -55,7 +55,7 @@ def blocks(page: Path, language: str | None = None) -> list[Block]:
         if opened is None and line.startswith("```"):
             opened, lines = (number, line[3:].strip()), []
         elif opened is not None and line.startswith("```"):
-            saved = re.search(r"\bas `([\w/]+\.py)`:$", before)
+            saved = re.search(r"\bas `([\w/]+\.(?:py|ini))`:$", before)
             found.append(Block(page, opened[0], opened[1], "\n".join(lines) + "\n", saved and saved[1]))
             opened, before = None, ""
         elif opened is not None:

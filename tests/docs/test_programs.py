@@ -144,7 +144,7 @@ def test_program_runs_and_prints_what_the_page_says(block: Block, tmp_path: Path
 
 @pytest.mark.parametrize("page", sorted(WITH_TESTS), ids=lambda page: page.stem)
 def test_tests_on_a_page_pass(page: Path, tmp_path: Path) -> None:
-    for block in blocks(page, "python"):
+    for block in blocks(page):
         if block.saved_as:
             (tmp_path / block.saved_as).write_text(block.text)
     run_pytest(tmp_path)
