@@ -127,7 +127,7 @@ def settings():
             if state != (logging.Logger, 0, True, False):
                 yield f'getLogger("{"dura" if name.startswith("dura.") else name}")', state
     for thread in threading.enumerate():
-        yield "threading.Thread" if thread.daemon else f"thread {thread.name}", True
+        yield "threading.Thread" if thread.daemon else thread.name.partition("_")[0], True
     for name in registered.copy():
         yield name, True
 
@@ -216,7 +216,7 @@ if __name__ == "__main__":
     for function in ((atexit, "register"), (os, "register_at_fork"), (sys, "addaudithook")):
         note_calls(*function)
     loop = asyncio.new_event_loop()
-    if call == "aworkers":  # `aresult` uses the loop's executor, whose thread is the program's own.
+    if call == "aworkers":  # The thread of the loop's executor is the program's own.
         loop.set_default_executor(ThreadPoolExecutor(1))
         loop.run_until_complete(asyncio.to_thread(int))
     before = snapshot()

@@ -24,11 +24,12 @@ FIRST_STAGE = {"the import": 0, "opening a store": 1, "a pool's start": 2, "a po
 
 def listed(call: str, stage: str) -> set[str]:
     section = MANUAL.read_text("utf-8").split("## What dura changes in a process")[1].split("\n## ")[0]
-    first = FIRST_STAGE | {f"`app.{call}`": 2}
+    first = FIRST_STAGE | {f"`app.{call}`": 2} | ({"an awaited call": 2} if call == "aworkers" else {})
+    lasting = "the exit", "its event loop's end"  # The program closes its loop after the last stage.
     return {
         name
         for what, start, end in re.findall(r"^\| (.+?) \| (.+?) \| (.+?) \|", section, re.MULTILINE)
-        if start in first and stage in STAGES[first[start] : None if end == "the exit" else -1]
+        if start in first and stage in STAGES[first[start] : None if end in lasting else -1]
         for name in re.findall("`(.+?)`", what)
     }
 
