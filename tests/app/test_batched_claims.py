@@ -1,0 +1,157 @@
+"""A worker claims several async runs in one transaction.
+
+Each pool has one worker, and its runs end only when the test lets them, so the batches do not depend on timing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from contextlib import contextmanager
+
+import pytest
+
+from dura import Dura
+from dura.errors import CommitUnknown, StoreBusy
+from dura.store.operations.claims.claim import Turn
+from dura.workers.aio.async_runs import AsyncRuns
+from support.pools import hurry
+from support.waiting import wait_until
+
+
+class Backlog:
+    """Async tasks that wait for `may_end`, and the sizes of the batches in which they were claimed."""
+
+    def __init__(self, engine, path):
+        self.engine, self.app = engine, Dura(path)
+        self.app.use(engine)
+        self.begun, self.batches, self.may_end = [], [], threading.Event()
+        self.write_batch, self._try_writes = self.write, engine.database.try_writes
+
+        @self.app.task
+        async def fetch(number: int) -> None:
+            self.begun.append(number)
+            while not self.may_end.is_set():
+                await asyncio.sleep(0.05)
+
+    def try_writes(self, requests, meanwhile):
+        if isinstance(turn := requests[0].argument, Turn) and turn.settlement is None:
+            self.write_batch(requests, meanwhile)
+            self.batches.append(sum(bool(each.error is None and each.result.claim) for each in requests))
+        else:
+            self._try_writes(requests, meanwhile)
+
+    def write(self, requests, meanwhile):
+        """Commit a batch. On a slow server, a single attempt may give up waiting for a lock."""
+
+        def is_written():
+            for each in requests:
+                each.error = None
+            self._try_writes(requests, meanwhile)
+            return requests[0].error is None
+
+        wait_until(is_written)
+
+    def spawn(self, numbers, **options):
+        self.engine.spawn_many([{"name": "fetch", "params": {"number": each}, **options} for each in numbers])
+
+    def counts(self):
+        return self.engine.task_counts_by_name_and_state()["fetch"]
+
+    @contextmanager
+    def running(self, count, *, slots):
+        """Run a pool, and enter the block when so many tasks have begun."""
+        with self.app.workers(1, concurrency=slots):
+            try:
+                wait_until(lambda: len(self.begun) >= count)
+                yield
+            finally:
+                self.may_end.set()
+
+
+@pytest.fixture
+def backlog(engine, path, monkeypatch):
+    hurry(monkeypatch)
+    backlog = Backlog(engine, path)
+    monkeypatch.setattr(engine.database, "try_writes", backlog.try_writes)
+    return backlog
+
+
+def test_batches_at_most_double_the_runs_of_a_pool_and_end_with_its_slots(backlog):
+    backlog.spawn(range(30))
+    with backlog.running(20, slots=20):
+        assert backlog.batches == [2, 5, 9]
+        assert backlog.counts() == {"running": 20, "pending": 10}
+        backlog.may_end.set()
+        wait_until(lambda: backlog.counts() == {"completed": 30})
+    assert sorted(backlog.begun) == list(range(30))
+
+
+def test_batches_follow_priorities_across_queues_and_keep_their_limits(backlog, engine):
+    engine.limit_queue("limited", 3)
+    engine.pause_queue("paused")
+    backlog.spawn(range(100, 105), queue="paused", priority=99)
+    backlog.spawn(range(200, 205), queue="limited", priority=50)
+    for number in range(12):
+        backlog.spawn([number], queue="ab"[number % 2], priority=number)
+    with backlog.running(10, slots=10):
+        assert backlog.batches == [2, 5]
+        assert sorted(backlog.begun) == [*range(5, 12), 200, 201, 202]
+
+
+def test_a_batch_ends_before_an_ordinary_run_and_frees_its_other_slots(backlog):
+    @backlog.app.task
+    def mail() -> int:
+        return backlog.counts()["running"]
+
+    backlog.spawn(range(7), priority=2)
+    handle = mail.options(priority=1).spawn()
+    backlog.spawn(range(7, 12))
+    with backlog.running(12, slots=12):
+        assert handle.result(timeout=60) == 7
+        assert backlog.batches[:2] == [2, 2]
+
+
+@pytest.mark.parametrize("error", [StoreBusy, CommitUnknown])
+def test_a_failed_batch_loses_neither_runs_nor_slots(backlog, path, error):
+    def fail(requests, meanwhile):
+        if error is CommitUnknown:
+            backlog.write(requests, meanwhile)
+        for each in requests:
+            each.error = error("no answer", path=str(path))
+
+    backlog.write_batch = fail
+    backlog.spawn(range(5))
+    with backlog.running(5, slots=5):
+        assert set(backlog.batches) == {0}
+    assert sorted(backlog.begun) == list(range(5))
+
+
+def test_a_batch_that_is_claimed_as_the_pool_stops_is_given_back_unbegun(backlog, monkeypatch):
+    workers, claim_more, claimed = [], AsyncRuns.claim_more, threading.Event()
+
+    def noted(runs, worker):
+        workers.append(worker)
+        claim_more(runs, worker)
+
+    def until_the_stop(requests, meanwhile):
+        backlog.write(requests, meanwhile)
+        claimed.set()
+        wait_until(workers[0].is_stopping)
+
+    monkeypatch.setattr(AsyncRuns, "claim_more", noted)
+    backlog.write_batch = until_the_stop
+    backlog.spawn(range(4))
+    with backlog.running(2, slots=4):
+        assert claimed.wait(60)
+    assert (sorted(backlog.begun), backlog.batches) == ([0, 1], [2])
+    assert backlog.counts() == {"completed": 2, "pending": 2}
+
+
+def test_runs_that_have_lost_their_process_are_claimed_one_by_one(backlog, engine, clock):
+    backlog.spawn(range(6))
+    for _ in range(6):
+        assert engine.claim_task(worker_id="dead")
+    clock.advance(3600)
+    with backlog.running(6, slots=6):
+        assert backlog.batches == []
