@@ -250,9 +250,8 @@ def _signature(call: Any, name: str) -> str:
     keyword = "async " if "async" in call.labels else ""
     if any(str(each.value).endswith("contextmanager") for each in call.decorators):
         return _code(f"{keyword}with {text}")
-    return _code(
-        f"{keyword}{text} -> {call.returns}" if call.is_function and str(call.returns) != "None" else text
-    )
+    result = f" -> {call.returns}" if call.is_function and str(call.returns) != "None" else ""
+    return _code(f"{keyword}{text}{result}")
 
 
 def _parameters(call: Any) -> list[Any]:

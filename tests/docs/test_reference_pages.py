@@ -87,7 +87,8 @@ def test_async_context_has_the_calls_of_the_context() -> None:
             if not name.startswith("_")
         }
 
-    assert calls(dura.AsyncContext) == calls(dura.Context)
+    ordinary = calls(dura.Context)
+    assert calls(dura.AsyncContext) == ordinary | {"apatched": ordinary["patched"]}
 
 
 def test_every_table_and_column_has_a_description() -> None:
