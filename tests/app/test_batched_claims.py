@@ -77,6 +77,19 @@ def backlog(engine, path, monkeypatch):
     return backlog
 
 
+@pytest.fixture
+def workers(monkeypatch):
+    """The worker of each batch."""
+    workers, claim_more = [], AsyncRuns.claim_more
+
+    def noted(runs, worker):
+        workers.append(worker)
+        claim_more(runs, worker)
+
+    monkeypatch.setattr(AsyncRuns, "claim_more", noted)
+    return workers
+
+
 def test_batches_at_most_double_the_runs_of_a_pool_and_end_with_its_slots(backlog):
     backlog.spawn(range(30))
     with backlog.running(20, slots=20):
@@ -85,6 +98,19 @@ def test_batches_at_most_double_the_runs_of_a_pool_and_end_with_its_slots(backlo
         backlog.may_end.set()
         wait_until(lambda: backlog.counts() == {"completed": 30})
     assert sorted(backlog.begun) == list(range(30))
+
+
+def test_a_pool_that_has_just_ended_a_burst_claims_the_next_one_in_one_batch(backlog, workers, monkeypatch):
+    monkeypatch.setattr("dura.workers.aio.async_runs._RECENT_SECONDS", 3600)
+    backlog.spawn(range(10))
+    with backlog.running(10, slots=30):
+        backlog.may_end.set()
+        wait_until(lambda: not workers[0].async_runs.tasks())
+        backlog.may_end.clear()
+        backlog.spawn(range(10))
+        wait_until(lambda: len(backlog.begun) == 20)
+        # It claims two runs singly first, or one if it has not looked in between.
+        assert backlog.batches in ([2, 5, 8], [2, 5, 9])
 
 
 def test_batches_follow_priorities_across_queues_and_keep_their_limits(backlog, engine):
@@ -127,19 +153,14 @@ def test_a_failed_batch_loses_neither_runs_nor_slots(backlog, path, error):
     assert sorted(backlog.begun) == list(range(5))
 
 
-def test_a_batch_that_is_claimed_as_the_pool_stops_is_given_back_unbegun(backlog, monkeypatch):
-    workers, claim_more, claimed = [], AsyncRuns.claim_more, threading.Event()
-
-    def noted(runs, worker):
-        workers.append(worker)
-        claim_more(runs, worker)
+def test_a_batch_that_is_claimed_as_the_pool_stops_is_given_back_unbegun(backlog, workers):
+    claimed = threading.Event()
 
     def until_the_stop(requests, meanwhile):
         backlog.write(requests, meanwhile)
         claimed.set()
         wait_until(workers[0].is_stopping)
 
-    monkeypatch.setattr(AsyncRuns, "claim_more", noted)
     backlog.write_batch = until_the_stop
     backlog.spawn(range(4))
     with backlog.running(2, slots=4):
