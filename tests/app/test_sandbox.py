@@ -10,14 +10,14 @@ from typing import Any
 
 import pytest
 
-from app import test_using
-from app.test_using import Atomic
 from dura import Context, Dura, FullTaskInfo, InvalidValue, KeyConflict, Notice, TaskNotFound
 from dura.address import is_server
 from dura.testing import Sandbox
+from support import own_transactions
+from support.own_transactions import Atomic
 from support.stores import Address, own_connection, rows
 
-atomic = test_using.atomic
+atomic = own_transactions.atomic
 
 
 @pytest.fixture

@@ -11,15 +11,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from app import test_using
-from app.test_using import INSERT, Atomic, counts
 from dura import Dura, DurableEngine, NotADuraStore, StoreBusy, TransactionError
+from support import own_transactions
+from support.own_transactions import INSERT, Atomic, counts
 from support.stores import lock_out, plain
 from support.waiting import wait_until
 
 # Fixtures of the shared tests.
-atomic = test_using.atomic
-shop = test_using.shop
+atomic = own_transactions.atomic
+shop = own_transactions.shop
 
 
 def test_a_write_that_would_wait_for_its_own_thread_names_the_remedy(
