@@ -141,7 +141,7 @@ def test_the_words_say_when_it_is_due_and_not_how_it_is_spelled(expression: str,
 
 
 def test_the_table_in_the_documentation_has_these_words() -> None:
-    page = (Path(__file__).parents[2] / "docs/howto/sleep-and-recurring.md").read_text("utf-8")
+    page = (Path(__file__).parents[3] / "docs/howto/sleep-and-recurring.md").read_text("utf-8")
     examples = re.findall(r"(?m)^\| `([@*\d].*)` \| (.*) \|$", page)
     assert examples
     assert [Cron(expression).description for expression, _ in examples] == [

@@ -154,7 +154,7 @@ def test_replay_keeps_the_answer_of_a_step_and_reads_again_between_steps(
 
 @pytest.mark.sqlite
 def test_tasks_of_release_1_3_0_come_last(tmp_path: Path) -> None:
-    app = Dura(shutil.copy(Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db", tmp_path / "old.db"))
+    app = Dura(shutil.copy(Path(__file__).parents[2] / "fixtures" / "store-1.3.0.db", tmp_path / "old.db"))
     try:
         old = ids(app.find())
         assert len(old) == sum(app.engine.task_counts_by_state().values()) > 2
