@@ -76,7 +76,8 @@ database = connect(ADDRESS)  # Routes and tasks share it.
 async def ship(order_id: UUID, parcels: int) -> None:
     for parcel in range(1, parcels + 1):
         await book_parcel(reference=f"{order_id}/{parcel}")
-        current_context().progress(parcel, parcels, "parcels")
+        if ctx := current_context():  # None if a test calls the function directly.
+            ctx.progress(parcel, parcels, "parcels")
     async with AsyncSession(database) as session, session.begin():
         await session.execute(update(Order).where(Order.id == order_id).values(shipped=True))
 
