@@ -16,10 +16,8 @@ from typing import Final
 from dura.reserved import LIMIT_EVENT, StateNamespace
 from dura.states import State
 from dura.store.core.connection import Connection
+from dura.store.core.tables import MOST_KEY_BYTES
 from dura.store.core.transaction import Transaction
-
-_SAFE_KEY_BYTES: Final = 2000
-"""Whether a longer key fits into an index depends on how well the server can compress it."""
 
 _MOST_DUE: Final = 200
 
@@ -101,4 +99,4 @@ def overtaking(tx: Transaction, keys: Mapping[str, str]) -> set[str]:
 
 
 def _is_safe(key: str) -> bool:
-    return len(key.encode(errors="replace")) <= _SAFE_KEY_BYTES
+    return len(key.encode(errors="replace")) <= MOST_KEY_BYTES
