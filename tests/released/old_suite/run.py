@@ -60,6 +60,10 @@ EDITS = {
     "for apps in sandbox._apps.values():\n            assert apps[0].engine.check() == ()": (
         "import stand_ins\n        stand_ins.check_stores(sandbox)"
     ),
+    # Every test of tests/app takes the detector of blocked loops, which patches the store.
+    'watching_loops(on_server=pytestconfig.getoption("--postgres"))': (
+        '__import__("contextlib").nullcontext(set())'
+    ),
     # The fixture for Django has a branch for a server, which is never taken here.
     "site_{new_ids(1)[0][-12:].lower()}": "site",
     '"ENGINE": "django.db.backends.postgresql", "NAME": name, "HOST": str(server.folder)': "",
@@ -92,8 +96,9 @@ def run_release(release: str, known: set[str], arguments: list[str]) -> int:
         reasons = {name: reason for name, reason in tests.items() if name.split("/")[1] in FOLDERS}
         for file in {name.partition("::")[0] for name in reasons}:
             found = fingerprints((tree / file).read_text("utf-8"))
-            reasons |= {f"{file}::{name}": REPEATED for name in found if f"{file} {found[name]}" in known}
-            known.update(f"{file} {each}" for each in found.values())
+            place = f"{file.split('/')[1]} {Path(file).name}"  # Releases differ in their subfolders.
+            reasons |= {f"{file}::{name}": REPEATED for name in found if f"{place} {found[name]}" in known}
+            known.update(f"{place} {each}" for each in found.values())
         for reason, count in Counter(reasons.values()).most_common():
             print(f"{count} tests of {release}: {f'left out, {reason}' if reason else 'taken'}", flush=True)  # noqa: T201
         return run_pytest(tree, [name for name, reason in reasons.items() if reason is None], arguments)
