@@ -1,7 +1,7 @@
 """`make mutants`: a pytest plugin that tries the collected tests on a sample of mutants.
 
 The tests are collected once, and run in forks of that process. Programs that they start are not mutated.
-Two files beside the copy of the checkout serve later calls: what each test executes, and which tests have caught mutants.
+Files beside the copy of the checkout serve later calls: what each test executes, and which tests have caught mutants.
 """
 
 import json
@@ -14,17 +14,17 @@ import tempfile
 import time
 from collections import Counter
 from concurrent.futures import ProcessPoolExecutor, as_completed
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import cache
 from importlib import import_module
 from pathlib import Path
 
 import pytest
 
-import dura
 from mutants.functions import all_mutants, digest
+from postgres.server import QUICK, LocalServer
 
-SURVEY, CATCHES = Path("../survey.jsonl"), Path("../catches.jsonl")
+CATCHES = Path("../catches.jsonl")
 LONGEST_TEST = 20
 """Seconds after which a test of the unchanged code is left out."""
 HUNG = "did not end in time"
@@ -51,10 +51,13 @@ def pytest_runtestloop(session):
     sample = options.only or shuffled[options.skip :][: options.mutants]
     if unknown := set(sample) - set(mutants):
         raise pytest.UsageError(f"There are no mutants with these names: {' '.join(sorted(unknown))}")
-    for module in pkgutil.walk_packages(dura.__path__, "dura."):
-        if module.name.startswith(("dura.app.", "dura.store.", "dura.presentation.")):
+    for package in ("dura.app", "dura.store", "dura.presentation"):
+        for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):
             import_module(module.name)  # Otherwise each fork would load them.
-    _survey(options.processes)
+    if options.postgres:  # A server of each fork would be slow to start, and be killed with it.
+        session.config.add_cleanup((servers := ExitStack()).close)
+        os.environ["DURA_TEST_SERVER"] = servers.enter_context(LocalServer(**QUICK)).url
+    _survey(Path("../survey-postgres.jsonl" if options.postgres else "../survey.jsonl"), options.processes)
     survivors, jobs = [], [(name, options.seconds) for name in sample]
     for progress, (name, is_caught, how) in _in_parallel(_judge, jobs, options.processes):
         _say(f"{progress} {name} {how}")
@@ -68,10 +71,10 @@ def pytest_runtestloop(session):
     return True
 
 
-def _survey(processes):
+def _survey(saved, processes):
     """Find out what each test executes, unless that is known and neither its file nor those functions have changed."""
     probes = {probe for function in _functions() for probe in function.probes.values()}
-    known, files = {result["test"]: result for result in _read(SURVEY)}, {}
+    known, files = {result["test"]: result for result in _read(saved)}, {}
     for test, item in items.items():
         result = known.get(test)
         if not (result and result["version"] == _version(item.path) and probes >= set(result["reached"])):
@@ -80,10 +83,10 @@ def _survey(processes):
         _say(f"{progress} surveyed {results[0]['test'].partition('::')[0]}")
         for result in results:
             known[result["test"]] = result
-            _append(SURVEY, result | {"version": _version(items[result["test"]].path)})
+            _append(saved, result | {"version": _version(items[result["test"]].path)})
     for test in items:
         if failure := known[test]["failure"]:
-            _say(f"Left out {test}, which fails without a mutant: {failure}")
+            _say(f"Left out {test}. Without a mutant: {failure}")
         else:
             surveyed[test] = known[test] | {"reached": frozenset(known[test]["reached"])}
 
@@ -114,16 +117,16 @@ def _judge(name, seconds):
 
 
 def _likely_first(mutant):
-    """Order the tests that execute a mutant: earlier catchers, then quick tests of different files and paths through the code."""
+    """Order the tests that execute a mutant: earlier catchers, then quick tests with a rare file, path or probe."""
     function = mutant.function
     probe, own = function.probe_at(mutant.mutation.source_span), frozenset(function.probes.values())
     catchers = {each["test"] for each in _read(CATCHES) if each["function"] == function.name}
     seen, rank = Counter(), {}
     for test in sorted((test for test in surveyed if probe in surveyed[test]["reached"]), key=_cost):
         reached = surveyed[test]["reached"]
-        file, path, whole_path = items[test].path, reached & own, ("whole", reached)
-        seen.update([file, path, whole_path])
-        rank[test] = (test not in catchers, _cost(test) * min(seen[path], seen[file] + seen[whole_path]))
+        traits = [items[test].path, reached & own, *reached]
+        seen.update(traits)
+        rank[test] = (test not in catchers, _cost(test) * min(map(seen.get, traits)))
     return sorted(rank, key=rank.get)
 
 
