@@ -102,7 +102,8 @@ class _Writer:
             case "scope":
                 return self._scoped(node, scope)
             case "patched":
-                return _suite(f"if at.patched({ctx}.patched({name}), {place})", self.block(first, scope))
+                asks = f"await {ctx}.apatched" if self._await and node.id % 2 else f"{ctx}.patched"
+                return _suite(f"if at.patched({asks}({name}), {place})", self.block(first, scope))
             case "on_exit":
                 self._define(node, "call.undo()")
                 header = f"{self._async}with {ctx}.on_exit({name}, do{node.id}, at.owes({place}))"

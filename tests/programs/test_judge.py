@@ -187,5 +187,6 @@ def test_a_seed_gives_one_program() -> None:
 def test_programs_make_every_call_of_a_context(context: type, kind: type) -> None:
     functions = [each for seed in range(100) for each in ast.parse(generate(seed)).body if type(each) is kind]
     used = {node.attr for each in functions for node in ast.walk(each) if isinstance(node, ast.Attribute)}
-    assert used >= {name for name, value in vars(context).items() if isfunction(value) and name[0] != "_"}
+    calls = {name for name, value in vars(context).items() if isfunction(value) and name[0] != "_"}
+    assert used >= calls - {"apatched"}  # Patches need a deploy, so the programs of tests/deploys have them.
     assert used >= {"publish", "send" if context is Context else "asend"}
