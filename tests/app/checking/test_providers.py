@@ -21,7 +21,7 @@ def attributes_of_dura() -> dict[tuple[str, str], object]:
     owners: dict[str, object] = {module.__name__: module for module in modules}
     for module in modules:
         for name, value in list(vars(module).items()):
-            if isinstance(value, type) and value.__module__ == module.__name__:
+            if issubclass(type(value), type) and value.__module__ == module.__name__:
                 owners[f"{module.__name__}:{name}"] = value
     return {(where, name): value for where, owner in owners.items() for name, value in vars(owner).items()}
 
