@@ -9,6 +9,7 @@ import multiprocessing
 import os
 import pkgutil
 import signal
+import socket
 import sys
 import tempfile
 import time
@@ -56,7 +57,11 @@ def pytest_runtestloop(session):
             import_module(module.name)  # Otherwise each fork would load them.
     if options.postgres:  # A server of each fork would be slow to start, and be killed with it.
         session.config.add_cleanup((servers := ExitStack()).close)
-        os.environ["DURA_TEST_SERVER"] = servers.enter_context(LocalServer(**QUICK)).url
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            port = free.getsockname()[1]
+        server = LocalServer(**QUICK, listen_addresses="127.0.0.1", port=port)
+        os.environ["DURA_TEST_SERVER"] = server.url = f"postgresql://dura@127.0.0.1:{port}/postgres"
+        servers.enter_context(server)
     _survey(Path("../survey-postgres.jsonl" if options.postgres else "../survey.jsonl"), options.processes)
     survivors, jobs = [], [(name, options.seconds) for name in sample]
     for progress, (name, is_caught, how) in _in_parallel(_judge, jobs, options.processes):
@@ -74,7 +79,7 @@ def pytest_runtestloop(session):
 def _survey(saved, processes):
     """Find out what each test executes, unless that is known and neither its file nor those functions have changed."""
     probes = {probe for function in _functions() for probe in function.probes.values()}
-    known, files = {result["test"]: result for result in _read(saved)}, {}
+    known, files = {result["test"]: result for result in _read(saved) if not result["failure"]}, {}
     for test, item in items.items():
         result = known.get(test)
         if not (result and result["version"] == _version(item.path) and probes >= set(result["reached"])):
