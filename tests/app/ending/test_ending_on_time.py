@@ -9,6 +9,7 @@ import pytest
 
 from dura import AsyncContext, Context, Step, StepFailed, StoreBusy, TaskFailed
 from dura.app.running.abandoned import Abandoned
+from dura.app.running.run_end import RunEnd
 from dura.current import current
 from support.waiting import wait_until
 
@@ -128,6 +129,8 @@ def test_an_undo_never_overtakes_a_thread_by_itself(real, clock, done, release, 
         clock.advance(10)
         with pytest.raises(TaskFailed, match="'charge' still executes, so its outcome is unknown"):
             handle.result(60)
+        reason = handle.info().failure_reason
+        assert (reason["type"], reason["step"], reason["unknown"]) == ("UndoFailed", "charge", ["charge"])
         assert done == ["begins"]
         if then == "returns":
             release.set()
@@ -136,6 +139,29 @@ def test_an_undo_never_overtakes_a_thread_by_itself(real, clock, done, release, 
         wait_until(lambda: "refund" in done and handle.status() == "failed")
     late = ["charged"] + ["apology"] * (limit == "deadline")
     assert done == ["begins", *late * (then == "returns"), "refund"]
+
+
+def test_the_thread_that_ends_a_late_run_cannot_keep_the_process_alive(
+    real, clock, done, release, monkeypatch
+):
+    go_on_without = RunEnd.go_on_without
+
+    def watched(*args):
+        done.append(threading.current_thread().daemon)
+        go_on_without(*args)
+
+    @real.task(deadline=30)
+    def hanging() -> None:
+        done.append("hangs")
+        release.wait(100)
+
+    monkeypatch.setattr(RunEnd, "go_on_without", watched)
+    handle = hanging.spawn()
+    with real.workers(1):
+        wait_until(lambda: done)
+        clock.advance(30)
+        wait_until(lambda: handle.status() == "failed")
+    assert done == ["hangs", True]
 
 
 def test_a_timed_out_run_is_settled_when_the_store_is_free_again(real, release, monkeypatch):

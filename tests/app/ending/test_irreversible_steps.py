@@ -11,7 +11,18 @@ from typing import Any
 
 import pytest
 
-from dura import ActionRefused, AsyncContext, Context, Dura, GiveUp, Handle, InvalidValue, Step, TaskFailed
+from dura import (
+    ActionRefused,
+    AsyncContext,
+    Context,
+    Dura,
+    GiveUp,
+    Handle,
+    InvalidValue,
+    RetryStrategy,
+    Step,
+    TaskFailed,
+)
 from dura.app.running.aio.async_work import Work
 from dura.app.running.no_return import PointOfNoReturn
 from dura.app.running.store import RunStore
@@ -194,6 +205,27 @@ def test_a_finished_step_counts_across_a_deploy(app, sandbox, paid, done, kind, 
     handle.cancel()
     sandbox.drain()
     assert (done, end_of(handle)) == (["ship"], ("cancelled", True))
+
+
+@both_kinds
+def test_a_step_that_has_finished_under_its_new_name_counts(app, sandbox, paid, done, kind):
+    step = Step("send", was="ship", irreversible=True)
+    handle = paid(app, kind, lambda ctx: ctx.step(step, done.append, "ship"), wait).spawn()
+    sandbox.drain()
+    handle.cancel()
+    sandbox.drain()
+    assert (done, end_of(handle)) == (["ship"], ("cancelled", True))
+
+
+@both_kinds
+def test_an_attempt_from_before_the_step_had_the_option_is_in_doubt(app, sandbox, paid, done, kind):
+    step = Step("ship", retry=RetryStrategy(kind="fixed", base_seconds=3600))
+    handle = paid(app, kind, lambda ctx: ctx.step(step, throw, ConnectionError("no reply"))).spawn()
+    sandbox.drain()
+    step = SHIP
+    handle.cancel()
+    sandbox.drain()
+    assert (done, questions(app)) == ([], ["Has 'ship' happened"])
 
 
 @both_kinds

@@ -77,6 +77,20 @@ def test_a_higher_count_applies_only_to_new_tasks(sandbox: Sandbox, app: Dura, d
     assert done == [0, 1]
 
 
+def test_a_new_task_with_a_higher_count_does_not_pass_the_line(
+    sandbox: Sandbox, app: Dura, done: list[object]
+) -> None:
+    sync = define(app, done, Limit("crm"))
+    sync.spawn(0)
+    sync.spawn(1)
+    sync.definition.limit = Limit("crm", 3)
+    sync.spawn(2)
+    sandbox.drain()
+    assert done == [0]
+    sandbox.advance(60)
+    assert done == [0, 1, 2]
+
+
 def test_old_arguments_that_give_no_key_do_not_strand_their_task(
     sandbox: Sandbox, app: Dura, done: list[object], caplog: pytest.LogCaptureFixture
 ) -> None:
