@@ -30,6 +30,15 @@ def begin_cases(engine: dura.DurableEngine, world: World, never_closed: ExitStac
         for name, case in chosen.items():
             if case.by_name:
                 world.ids[name] = engine.spawn_task(name=name, params={"case": name}).task_id
+            elif when == "successor":
+                keyed = app.tasks[name].options(key=name, new_if_ended=True)
+                world.ids[f"before_{name}"] = keyed.spawn(name).task_id
+                engine.cancel_task(world.ids[f"before_{name}"])
+                world.ids[name] = keyed.spawn(name).task_id
+            elif when == "rerun":
+                [original] = app.find(name=name)
+                app.remove_schedule(name)
+                world.ids[name] = engine.rerun_task(original.task_id, actor="ada").task_id
             else:
                 world.ids[name] = app.tasks[name].spawn(name).task_id
         return len(chosen)
@@ -43,11 +52,15 @@ def begin_cases(engine: dura.DurableEngine, world: World, never_closed: ExitStac
 
     if HAS_2_2:
         app.add_schedule("stocktaking", dura.Every(24 * HOUR, overlap="skip"), app.tasks["stocktaking"])
+    scheduled = [name for name, case in CASES.items() if case.spawned == "rerun"]
+    for name in scheduled:
+        app.add_schedule(name, dura.Every(24 * HOUR), app.tasks[name], name)
     spawn("first")
     work(app)
     world.seconds += 2
     act(app, world, CASES, "early")
     work(app, lambda: "nightly" in world.ledger and ("stocktaking" in world.ledger or not HAS_2_2))
+    work(app, lambda: all(name in world.ledger for name in scheduled))
 
     # The public API cannot stop between the transactions of a map, and their 500 tasks would make the fixture unreadable.
     # These are the paths in the releases, whose code runs here.
@@ -61,7 +74,8 @@ def begin_cases(engine: dura.DurableEngine, world: World, never_closed: ExitStac
     world.seconds += 0.5
     crash(crashing)
     act(app, world, CASES, "unseen")
-    spawn("last")
+    for when in ("last", "successor", "rerun"):
+        spawn(when)
     if HAS_2_1:
         app.add_schedule(
             "digest", dura.Every(24 * HOUR), app.tasks["digest"].options(meta={"tenant": "acme"}), "ada"

@@ -16,9 +16,11 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, Literal
 
+from pydantic import BaseModel
+
 import dura
 from dura import EventTimeout, GiveUp, Question, RetryAfter, StepFailed, TaskFailed
-from released.program import HAS_2_1, HAS_2_2, HAS_2_3, HAS_2_4, HAS_2_5, Calls, Case
+from released.program import HAS_2_1, HAS_2_2, HAS_2_3, HAS_2_4, HAS_2_5, HAS_2_6, Calls, Case
 from released.world import HOUR, MIDNIGHT, VALUE, until
 
 CASES: dict[str, Case] = {}
@@ -41,6 +43,7 @@ case_of_2_2 = partial(case, possible=HAS_2_2)
 case_of_2_3 = partial(case, possible=HAS_2_3)
 case_of_2_4 = partial(case, possible=HAS_2_4)
 case_of_2_5 = partial(case, possible=HAS_2_5)
+case_of_2_6 = partial(case, possible=HAS_2_6)
 
 
 @dataclass
@@ -878,3 +881,71 @@ async def undone_with_its_child(c: Calls) -> None:
 @case_of_2_5("refund", "refund sleeping late", state="failed", result="GiveUp")
 async def undone_without_its_child(c: Calls) -> None:
     await _give_up_on_a_child(c)
+
+
+# --- irreversible steps, keys that pass on, replies of SDKs and reruns in 2.6 ---------------------------------------------
+
+
+async def _charge_and_ship(c: Calls, error: Exception | None = None) -> None:
+    """Only the release has the option, so today's code depends on the stored mark."""
+    await c.do("charge")
+    await c.undo("refund")
+    await c.do("ship", error, times=1, attempts=1, irreversible=c.world.recording)
+
+
+@case_of_2_6("charge ship", "recall", state="cancelled", actions={"go": "cancel"})
+async def shipped_and_cancelled(c: Calls) -> None:
+    await _charge_and_ship(c)
+    await c.undo("recall")
+    await c.wait_for_event("never")
+
+
+@case_of_2_6("charge ship recall", "recall", state="failed", result="GiveUp")
+async def shipped_and_half_undone(c: Calls) -> None:
+    await _charge_and_ship(c)
+    await c.undo("recall", RetryAfter(60), times=1)
+    raise GiveUp("no receipt")
+
+
+@case_of_2_6("charge ship", "ship", actions={"go": "decide again"})
+async def shipment_in_doubt_and_resumed(c: Calls) -> None:
+    await _charge_and_ship(c, OSError("no reply"))
+
+
+@case_of_2_6("charge ship", "refund", state="failed", result="OSError", actions={"go": "decide fail"})
+async def shipment_in_doubt_and_undone(c: Calls) -> None:
+    await _charge_and_ship(c, OSError("no reply"))
+
+
+@case_of_2_6("", "a", spawned="successor")
+async def key_passed_on(c: Calls) -> None:
+    await c.do("a")
+
+
+@case_of_2_6("bill", "bill", spawned="rerun", result=str(MIDNIGHT))
+async def rerun_of_a_scheduled_task(c: Calls) -> Any:
+    await c.do("bill")
+    return str(c.ctx.scheduled_for)
+
+
+class Reply(BaseModel):
+    """It has the two methods by which dura recognises a model of an SDK."""
+
+    tier: Literal["default"]
+
+    @classmethod
+    def model_construct(cls, _fields_set: set[str] | None = None, **values: Any) -> Any:
+        return super().model_construct(_fields_set, **values)
+
+    def to_dict(self, **options: Any) -> dict[str, Any]:
+        return self.model_dump(**options)
+
+
+@case_of_2_6("unlisted", "", result=["Reply", "unlisted"])
+async def reply_that_fails_validation(c: Calls) -> Any:
+    def complete() -> Reply:
+        return Reply.model_construct(tier=c.effect("unlisted"))
+
+    reply = await c.step("complete", complete)
+    await c.upgrade()
+    return [type(reply).__name__, reply.tier]

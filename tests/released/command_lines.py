@@ -239,7 +239,28 @@ _SCRIPT_2_5 = f"""
     {_SCRIPT_2_4.strip()}
 """
 
+_SCRIPT_2_6 = f"""
+    dura task STORE @shipped_and_half_undone --json
+    dura task STORE @shipment_in_doubt_and_resumed --json
+    dura why STORE @shipment_in_doubt_and_resumed --json
+    dura answer STORE --filter name:async_shipment_in_doubt_and_undone fail --yes --json
+    dura answer STORE --filter name:async_shipment_in_doubt_and_undone fail --step dura.undo --yes --json
+    dura cancel STORE @shipped_and_cancelled --yes --json
+    dura task STORE @before_key_passed_on --json
+    dura task STORE key=key_passed_on --json
+    dura task STORE key=key_passed
+    dura why STORE key=key_passed_on --json
+    dura requeue STORE @before_key_passed_on --yes
+    dura cancel STORE key=key_passed_on --json
+    dura-tui STORE --watch key=key_passed_on
+    dura requeue STORE @before_key_passed_on --yes --json
+    dura worker released.deployed:app --lease 5m --help
+    dura worker released.deployed:app --lease soon --help
+    {_SCRIPT_2_5.strip()}
+"""
+
 _EARLIER_SCRIPTS = {
+    "2.5.0": _SCRIPT_2_5,
     "2.4.0": _SCRIPT_2_4,
     "2.3.0": _SCRIPT_2_3,
     "2.2.0": _SCRIPT_2_2,
@@ -279,7 +300,7 @@ def outputs(folder: Path, release: str) -> dict[str, list[str]]:
         patch.dict(os.environ, XDG_CONFIG_HOME=str(folder)),
         patch.object(sys, "path", list(sys.path)),  # `dura replay` adds the working folder.
     ):
-        for line in map(str.strip, _EARLIER_SCRIPTS.get(release, _SCRIPT_2_5).strip().splitlines()):
+        for line in map(str.strip, _EARLIER_SCRIPTS.get(release, _SCRIPT_2_6).strip().splitlines()):
             code, printed = run(*(meanings.get(word, word) for word in line.split()))
             fields = _fields(json.loads(printed), "") if printed and "--json" in line else ()
             found[line] = [f"exit {code}", *sorted(set(fields))]

@@ -25,6 +25,9 @@ HAS_2_4 = hasattr(dura, "Expect")
 HAS_2_5 = hasattr(Dura, "aworkers")
 """Whether it has those of dura 2.5."""
 
+HAS_2_6 = hasattr(dura, "raise_if_cancelled")
+"""Whether it has those of dura 2.6."""
+
 QUEUES = ("default", "killed", "crashing")
 
 
@@ -45,7 +48,8 @@ class Case:
     """If it fails, the type of the error."""
     spawned: str = "first"
     """`first`; `killed`, if it is running when the release ends; `crashing`, if two workers in turn die as soon as they have
-    claimed it; or `last`, if the release never runs it."""
+    claimed it; or `last`, if the release never runs it. Nor does it run `successor`, which has taken its key from a cancelled task,
+    and `rerun`, which is the copy of a task that was scheduled for midnight."""
     by_name: bool = False
     before_2_1: bool = False
     """Whether only earlier releases leave a task that behaves so."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from dura import DurableEngine, Finding, Item
+from dura import ActionRefused, DurableEngine, Finding, Item
 from dura.monitor import Monitor
 from dura.presentation.problems.problem import Kind
 from dura.presentation.problems.verdict import problems, with_verdict
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 SINCE_2_2 = RELEASES[RELEASES.index("2.2.0") :]
 SINCE_2_4 = RELEASES[RELEASES.index("2.4.0") :]
+SINCE_2_6 = RELEASES[RELEASES.index("2.6.0") :]
 
 
 @dataclass(frozen=True)
@@ -258,3 +259,20 @@ def test_a_stored_notice_rule_holds_before_any_pool_has_started(
         )
     told = rows(path, "SELECT task_name FROM tasks WHERE meta LIKE ?", f"%{task_id}%")
     assert told == ([] if release == "2.1.0-dev" else [("tell",)])
+
+
+@pytest.mark.parametrize("release", SINCE_2_6)
+def test_a_requeue_takes_a_key_back_only_when_its_new_task_has_ended(
+    path: Address, server: LocalServer | None, release: str
+) -> None:
+    restore(store_of(release, server), path)
+    world, name = World.load(store_of(release, server)), "key_passed_on"
+    old, new = world.ids[f"before_{name}"], world.ids[name]
+    with closing(DurableEngine(path, clock=world.now)) as engine:
+        task = application(engine, world, {name: CASES[name]}).tasks[name]
+        assert task.handle(key=name).task_id == new
+        with pytest.raises(ActionRefused, match=new):
+            engine.requeue_task(old)
+        engine.cancel_task(new)
+        revived = engine.requeue_task(old).task_id
+        assert task.handle(key=name).task_id == revived != new
