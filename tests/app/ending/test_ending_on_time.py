@@ -147,7 +147,8 @@ def test_the_thread_that_ends_a_late_run_cannot_keep_the_process_alive(
     go_on_without = RunEnd.go_on_without
 
     def watched(*args):
-        done.append(threading.current_thread().daemon)
+        thread = threading.current_thread()
+        done.append((thread.name, thread.daemon))
         go_on_without(*args)
 
     @real.task(deadline=30)
@@ -161,7 +162,7 @@ def test_the_thread_that_ends_a_late_run_cannot_keep_the_process_alive(
         wait_until(lambda: done)
         clock.advance(30)
         wait_until(lambda: handle.status() == "failed")
-    assert done == ["hangs", True]
+    assert done == ["hangs", ("dura-deadline", True)]
 
 
 def test_a_timed_out_run_is_settled_when_the_store_is_free_again(real, release, monkeypatch):

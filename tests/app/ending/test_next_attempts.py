@@ -9,6 +9,7 @@ from datetime import timedelta
 import pytest
 
 from dura import AsyncContext, Context, GiveUp, RetryStrategy, Step, StoreError
+from dura.store.core.backend import RefusedError
 from dura.store.lifecycle import transitions
 from support.kinds import both_kinds, task_of
 from support.stores import rows
@@ -104,3 +105,21 @@ def test_only_a_task_that_may_be_replayed_writes_that_it_owes_nothing(
     sandbox.drain()
     [(owed,)] = rows(app.engine.db_path, "SELECT owed FROM tasks")
     assert (owed is not None) == is_written
+
+
+def test_a_write_that_the_store_always_refuses_uses_up_the_attempts(app, sandbox, monkeypatch):
+    def refuse():
+        raise RefusedError("not allowed")
+
+    @app.task(attempts=2)
+    def order(ctx: Context) -> None:
+        ctx.sleep("courier", 600)
+
+    update = transitions._update_task
+    monkeypatch.setattr(
+        transitions, "_update_task", lambda *args: refuse() if "'sleeping'" in args[2] else update(*args)
+    )
+    handle = order.spawn()
+    sandbox.advance(minutes=5)
+    info = handle.info()
+    assert (info.state, [run.error_message for run in info.runs]) == ("failed", ["not allowed"] * 2)

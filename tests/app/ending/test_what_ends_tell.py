@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
+from contextlib import suppress
 from contextvars import Context as Variables
 
 import pytest
 
-from dura import Context, GiveUp, Monitor, RetryStrategy, Step, StepFailed
+from dura import Context, GiveUp, Monitor, RetryStrategy, Step, StepFailed, StoreError
+from dura.app.running.store import RunStore
 from dura.records import Want
 
 SHIP = Step("ship", irreversible=True, attempts=1)
@@ -106,7 +109,7 @@ def test_the_page_names_the_point_of_no_return_and_the_undo_steps_on_both_sides(
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
-def test_failed_undo_steps_do_not_hide_why_the_task_was_undone(app, sandbox, is_cancelled):
+def test_failed_undo_steps_do_not_hide_why_the_task_was_undone(app, sandbox, caplog, is_cancelled):
     @app.task
     def order(ctx: Context) -> None:
         ctx.on_failure("release", throw, GiveUp("no stock"))
@@ -124,6 +127,8 @@ def test_failed_undo_steps_do_not_hide_why_the_task_was_undone(app, sandbox, is_
     assert "no card; step 'release'" in reason["message"]
     assert f"no stock. The task {'was cancelled' if is_cancelled else 'had failed'}," in reason["message"]
     assert reason["message"].endswith("Requeue it to try that again.")
+    assert caplog.messages[-1] == f"{order.name}: task {handle.task_id} failed for good: {reason['message']}"
+    assert caplog.records[-1].exc_info[1].step == "refund"
 
 
 @pytest.mark.parametrize("error", [None, OSError, GiveUp])
@@ -196,3 +201,85 @@ def test_the_page_shows_an_undo_step_that_only_the_last_replay_has_registered(ap
     handle.cancel()
     sandbox.drain()
     assert page(app, handle).undo_steps == ("refund", "release")
+
+
+def test_the_question_names_each_step_in_doubt_and_has_no_due_time(app, sandbox):
+    @app.task(ask_before_undo=True, deadline=60)
+    def order(ctx: Context) -> None:
+        ctx.on_failure("refund", str)
+        with suppress(StepFailed):
+            ctx.step(Step("engrave", irreversible=True, attempts=1), throw, OSError())
+        ctx.step(SHIP, throw, OSError())
+
+    order.spawn()
+    sandbox.drain()
+    [asked] = app.engine.open_questions()
+    assert asked.question.startswith("Has 'engrave' or 'ship' happened?")
+    assert sandbox.advance(hours=1) == 0
+
+
+@pytest.mark.parametrize("asks", [False, True])
+def test_an_accident_records_what_a_requeue_or_an_answer_has_to_retry(app, sandbox, caplog, asks):
+    @app.task(name="order", ask_before_undo=asks, attempts=1)
+    def order(ctx: Context) -> None:
+        ctx.on_failure("refund", str)
+        try:
+            ctx.step(Step("pack", attempts=1), throw, OSError())
+        except StepFailed as error:
+            ctx.step("tell", str)
+            ctx.wait_for_event("told")
+            raise ValueError("no box") from error
+
+    handle = order.spawn()
+    sandbox.drain()
+    app.emit("told")
+    sandbox.drain()
+    if asks:
+        app.answer(handle, "fail")
+        sandbox.drain()
+    reason = handle.info().failure_reason
+    assert (reason["final"], reason["raised_from"], reason["handled"]["tell"]) == (True, ["pack"], "pack")
+    assert reason.get("passes_on") == (["pack"] if asks else None)
+    assert ("tell" in reason.get("handlers", ())) == asks
+    assert (f"order: task {handle.task_id} failed for good: no box (It is undone now;" in caplog.text) != asks
+
+
+def test_the_advice_names_an_undo_step_that_a_bug_has_hidden(app, sandbox, caplog):
+    @app.task(attempts=1)
+    def order(ctx: Context) -> None:
+        payment = ctx.step("charge", dict)
+        ctx.on_failure("refund", str, payment["id"])
+
+    handle = order.spawn()
+    sandbox.drain()
+    advice = handle.info().failure_reason["advice"]
+    assert advice.endswith(". Correct the function, and requeue the task to resume it.")
+    assert f"failed for good: 'id' ({advice})" in caplog.text
+
+
+def test_the_log_names_a_task_that_is_left_to_other_workers(app, sandbox, caplog):
+    @app.task(name="order")
+    def order(number: int) -> None: ...
+
+    task_id = app.engine.spawn_task(name="order", params={"id": 1}).task_id
+    sandbox.drain()
+    assert re.search(
+        rf" order: task {task_id} is left to other workers for [\d.]+ s: order has no", caplog.text
+    )
+
+
+@pytest.mark.parametrize("is_readable", [True, False])
+def test_the_log_says_why_a_hook_has_missed_the_end(app, sandbox, caplog, monkeypatch, is_readable):
+    class Broken:
+        def ended(self, ctx, info, error):
+            raise OSError
+
+    app.hook(Broken())
+    if not is_readable:
+        monkeypatch.setattr(RunStore, "ended_task", lambda _: throw(StoreError("gone")))
+    handle = app.task(name="order")(lambda: None).spawn()
+    sandbox.drain()
+    end = f"the end of task {handle.task_id}"
+    why = f"a hook has failed after {end}" if is_readable else f"the hooks for {end} are not called: gone"
+    assert f"order: {why}" in caplog.messages
+    assert handle.status() == "completed"
