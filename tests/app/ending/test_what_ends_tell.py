@@ -20,6 +20,10 @@ def throw(error):
     raise error
 
 
+def last_failure(caplog):
+    return [record for record in caplog.records if "failed for good" in record.getMessage()][-1]
+
+
 def page(app, handle):
     with Monitor(app.engine.db_path, clock=app.engine.now) as monitor:
         return monitor.snapshot(Want(task_id=handle.task_id)).task
@@ -127,8 +131,11 @@ def test_failed_undo_steps_do_not_hide_why_the_task_was_undone(app, sandbox, cap
     assert "no card; step 'release'" in reason["message"]
     assert f"no stock. The task {'was cancelled' if is_cancelled else 'had failed'}," in reason["message"]
     assert reason["message"].endswith("Requeue it to try that again.")
-    assert caplog.messages[-1] == f"{order.name}: task {handle.task_id} failed for good: {reason['message']}"
-    assert caplog.records[-1].exc_info[1].step == "refund"
+    assert (
+        last_failure(caplog).getMessage()
+        == f"{order.name}: task {handle.task_id} failed for good: {reason['message']}"
+    )
+    assert last_failure(caplog).exc_info[1].step == "refund"
 
 
 @pytest.mark.parametrize("error", [None, OSError, GiveUp])
@@ -254,6 +261,7 @@ def test_the_advice_names_an_undo_step_that_a_bug_has_hidden(app, sandbox, caplo
     sandbox.drain()
     advice = handle.info().failure_reason["advice"]
     assert advice.endswith(". Correct the function, and requeue the task to resume it.")
+    assert last_failure(caplog).exc_info[0] is KeyError
     assert f"failed for good: 'id' ({advice})" in caplog.text
 
 

@@ -91,6 +91,17 @@ def test_a_new_task_with_a_higher_count_does_not_pass_the_line(
     assert done == [0, 1, 2]
 
 
+def test_the_slots_of_a_raised_limit_go_to_the_earliest_tasks_of_all_queues(
+    app: Dura, done: list[object]
+) -> None:
+    sync = define(app, done, Limit("crm", only_running=True))
+    holder, first = sync.spawn(0), sync.options(queue="b").spawn(1)
+    sync.definition.limit = Limit("crm", 2, only_running=True)
+    line = [first, sync.options(queue="b").spawn(2), sync.options(queue="a").spawn(3)]
+    holder.cancel()
+    assert [each.status() for each in line] == ["pending", "pending", "sleeping"]
+
+
 def test_old_arguments_that_give_no_key_do_not_strand_their_task(
     sandbox: Sandbox, app: Dura, done: list[object], caplog: pytest.LogCaptureFixture
 ) -> None:
