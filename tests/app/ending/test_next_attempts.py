@@ -76,7 +76,9 @@ def test_the_replay_for_undo_steps_meets_the_timeout_that_has_failed_the_task(ap
     @app.task(attempts=1)
     async def order(ctx: AsyncContext) -> None:
         try:
-            async with asyncio.timeout(600 if done else 0.01):
+            async with asyncio.timeout(None) as limit:
+                # On a slow machine, a short timeout could be over before it has set its timer.
+                asyncio.get_running_loop().call_later(600 if done else 0.01, limit.reschedule, 0)
                 await ctx.step("charge", asyncio.Event().wait)
         except TimeoutError:
             done.append("timeout")
