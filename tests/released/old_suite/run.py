@@ -60,6 +60,8 @@ EDITS = {
     "for apps in sandbox._apps.values():\n            assert apps[0].engine.check() == ()": (
         "import stand_ins\n        stand_ins.check_stores(sandbox)"
     ),
+    # `pytest_configure` has a branch for borrowed loops, which is never taken here.
+    "from support.borrowed_loops import BorrowedLoops": "raise NotImplementedError",
     # Every test of tests/app takes the detector of blocked loops, which patches the store.
     'watching_loops(on_server=pytestconfig.getoption("--postgres"))': (
         '__import__("contextlib").nullcontext(set())'
