@@ -1,4 +1,4 @@
-"""A program can wait for tasks after Ctrl-C has interrupted an earlier wait, and in a child that it has forked."""
+"""A program can wait for tasks after Ctrl-C has interrupted an earlier wait, in a forked child, and through an outage."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from dura import Dura
+from dura import Dura, StoreError
 from dura.app.endings import Endings
 from support.interrupting import Interrupted
 from support.stores import Address
@@ -39,3 +39,29 @@ def test_a_child_that_is_forked_while_the_store_is_watched_can_wait(path: Addres
             threading.Timer(60, os._exit, (1,)).start()
             os._exit(0 if endings.future("next").result(60) is None else 2)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
+
+
+@pytest.mark.parametrize("gives_up", [False, True])
+def test_an_outage_is_logged_and_waited_out_only_while_somebody_waits(engine, monkeypatch, caplog, gives_up):
+    monkeypatch.setattr("dura.app.endings._IDLE_SECONDS", 0.0)
+    reads, fails = threading.Event(), threading.Event()
+    read = engine.database.read
+
+    def read_in_outage(function):
+        if reads.is_set():
+            return read(function)
+        reads.set()
+        assert fails.wait(60)
+        raise StoreError("the server cannot be used", path=engine.db_path)
+
+    monkeypatch.setattr(engine.database, "read", read_in_outage)
+    endings = Endings(engine)
+    ended = endings.future("gone")
+    assert reads.wait(60)
+    watcher = endings._watcher
+    if gives_up:
+        ended.cancel()
+    fails.set()
+    watcher.join(60)
+    assert (watcher.is_alive(), ended.done()) == (False, True)
+    assert ("cannot see whether tasks have ended" in caplog.text) is not gives_up
