@@ -20,13 +20,15 @@ from textual.renderables.background_screen import BackgroundScreen
 from textual.screen import ModalScreen
 from textual.strip import Strip
 
+from dura_tui.terminal.sizing import SizingScreen
+
 Result = TypeVar("Result")
 
 _FADE: Final = 0.6
 """How far the colours of the view move towards the background."""
 
 
-class Backdrop(ModalScreen[Result]):
+class Backdrop(ModalScreen[Result], SizingScreen[Result]):
     """A modal screen that shows the main screen dimmed.
 
     Textual would do that too, but it renders the view and mixes its colours anew for each layout of the dialog.
