@@ -9,6 +9,7 @@ import shlex
 import shutil
 import signal
 import sys
+import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator
@@ -34,6 +35,8 @@ from support.suites import SUITES, belongs, one_in
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer
+
+_EARLIER_THREADS = pytest.StashKey[list[threading.Thread]]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -172,6 +175,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if (end := item.config.getoption("--until")) and time.time() >= end:  # noqa: TID251
         pytest.skip("the time is over")
+    if "caplog" in getattr(item, "fixturenames", ()):
+        item.stash[_EARLIER_THREADS] = threading.enumerate()
 
 
 @pytest.hookimpl(wrapper=True)
@@ -190,6 +195,19 @@ def pytest_collection() -> Generator[None, object, object]:
 def count(record_property: Callable[[str, object], None]) -> Count:
     """Says how often something was tried, for `--counts`."""
     return counter(record_property)
+
+
+@pytest.fixture
+def caplog(caplog, request):
+    """pytest's fixture, without what the threads of earlier tests log while they come to their end."""
+    # The threads that call the store for an event loop can serve several tests.
+    stale = {
+        thread
+        for thread in request.node.stash[_EARLIER_THREADS]
+        if thread.name.startswith("dura-") and thread.name != "dura-store"
+    }
+    with caplog.filtering(lambda _: threading.current_thread() not in stale):
+        yield caplog
 
 
 @pytest.fixture

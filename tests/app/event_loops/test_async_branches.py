@@ -299,6 +299,8 @@ def test_a_step_that_nobody_awaits_is_finished(
         done.append("mail")
 
     began, kept = asyncio.Event(), list[asyncio.Task[object]]()
+    gc.collect()  # Earlier tests may have left asyncio tasks behind.
+    caplog.clear()
     with real.workers(1):
         assert job.spawn().result(timeout=60) == "ended"
     assert done == ["mail"]
