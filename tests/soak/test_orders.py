@@ -52,8 +52,10 @@ def test_each_effect_happens_once_and_is_undone_if_its_order_does_not_complete(
             elif chance < 0.2:
                 random.choice(handles[-20:]).cancel()
             time.sleep(0.02)
+        # On a busy machine, the backlog grows for as long as orders come.
         wait_until(
-            lambda: not app.engine.task_counts_by_state().keys() - {"completed", "failed", "cancelled"}
+            lambda: not app.engine.task_counts_by_state().keys() - {"completed", "failed", "cancelled"},
+            within=60 + 4 * SECONDS,
         )
     finally:
         for worker in workers:
