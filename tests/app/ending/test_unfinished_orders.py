@@ -1,0 +1,263 @@
+"""What people learn about an order whose irreversible step may have happened, or has left work behind it."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime
+
+import pytest
+
+from dura import ActionRefused, AsyncContext, GiveUp, Monitor, RetryAfter, Step
+from dura.app.running.variables import current_attempt
+from dura.cli import main
+from dura.presentation.problems.discrepancy_problems import discrepancy_problems
+from dura.records import Want
+from support.kinds import both_kinds, task_of
+from support.shells import split
+
+SHIP = Step("ship", irreversible=True, attempts=2)
+
+
+@pytest.fixture
+def order(app, done):
+    """Make a task that registers a refund, awaits each of `calls`, and captures the money."""
+
+    def make(kind, *calls, name="order", refunds=True, **options):
+        @task_of(app, kind, name=name, **options)
+        async def task(ctx: AsyncContext) -> None:
+            if refunds:
+                ctx.on_failure("refund", done.append, "refund")
+            for call in calls:
+                await call(ctx)
+            if name == "order":
+                await ctx.step("capture", done.append, "capture")
+
+        return task
+
+    return make
+
+
+@pytest.fixture
+def below(order):
+    """Move a call into a descendant without undo steps."""
+
+    def move(kind, call, depth):
+        if depth == 0:
+            return call
+        child = order(kind, move(kind, call, depth - 1), name=f"level{depth}", refunds=False)
+
+        async def await_child(ctx):
+            await ctx.gather(await ctx.spawn(child))
+
+        return await_child
+
+    return move
+
+
+@pytest.fixture
+def ship(done):
+    return lambda ctx: ctx.step(SHIP, done.append, "ship")
+
+
+def wait(ctx):
+    return ctx.wait_for_event("go on")
+
+
+def carrier(replies, how="step"):
+    """Return a call of `SHIP` that gets these replies, one after the other."""
+    left = replies.split()
+
+    def send(*_):
+        reply = left.pop(0)
+        if reply == "stop":  # Like a crash, this ends the run and counts no failure.
+            raise current_attempt.get().run.end.pause()
+        if reply != "nothing":
+            raise {"lost": TimeoutError(), "busy": RetryAfter(1), "refused": GiveUp("409")}[reply]
+
+    return lambda ctx: getattr(ctx, how)(SHIP, send, **({"every": 1} if how == "poll" else {}))
+
+
+def snapshot(app, **wanted):
+    with Monitor(app.engine.database.address, clock=app.engine.now) as monitor:
+        return monitor.snapshot(Want(**wanted))
+
+
+def problems(app, kind):
+    found = discrepancy_problems(snapshot(app, other_arguments=True), app.engine.now())
+    return [each for each in found if each.key.startswith(kind)]
+
+
+def follow(problem, command, sandbox):
+    """Run a command as the problem's advice spells it."""
+    [line] = re.findall(f"`dura ({command} [^`]+)`", problem.advice)
+    assert main(split(line)) == 0
+    catch_up(sandbox)
+
+
+def catch_up(sandbox):
+    """Run the tasks that a command has made due by the real clock."""
+    sandbox.now = max(sandbox.now, datetime.now(UTC))
+    sandbox.advance(hours=1)
+
+
+# --- a refused repetition ---------------------------------------------------------------------------------
+
+
+@both_kinds
+@pytest.mark.parametrize(
+    ("replies", "how", "is_reported"),
+    [
+        ("lost refused", "step", True),
+        ("stop refused", "step", True),
+        ("busy stop refused", "step", True),
+        ("lost busy refused", "step", True),
+        ("lost nothing refused", "poll", True),
+        ("refused", "step", False),
+        ("busy busy refused", "step", False),
+        ("nothing refused", "poll", False),
+        ("lost refused", "transaction", False),
+    ],
+)
+def test_a_refund_after_a_lost_reply_is_reported(app, sandbox, order, done, kind, replies, how, is_reported):
+    handle = order(kind, carrier(replies, how)).spawn()
+    sandbox.advance(hours=1)
+    assert (done, handle.status(), handle.info().failed_too_late) == (["refund"], "failed", False)
+    assert [each.task_id for each in problems(app, "may_have_happened")] == [handle.task_id] * is_reported
+
+
+@pytest.mark.parametrize("depth", [1, 2])
+def test_the_report_names_the_descendant_that_lost_the_reply(app, sandbox, order, below, done, caplog, depth):
+    handle = order("ordinary", below("ordinary", carrier("lost refused"), depth)).spawn()
+    sandbox.advance(hours=1)
+    [found] = snapshot(app, task_id=handle.task_id).task.discrepancies
+    assert (done, found.kind) == (["refund"], "may_have_happened")
+    assert app.engine.get_task(found.child_id).failure_reason["step"] == "ship"
+    assert caplog.text.count(f"See step 'ship' of task {found.child_id}") == 1
+
+
+def test_a_refusal_that_a_requeue_repeats_is_not_reported(app, sandbox, order, done):
+    child = order("ordinary", carrier("refused refused"), name="parcel", refunds=False).options(key="p1")
+    handle = order("ordinary", lambda ctx: ctx.spawn(child), wait).spawn()
+    sandbox.drain()
+    app.engine.requeue_task(child.spawn().task_id)
+    sandbox.drain()
+    handle.cancel()
+    sandbox.drain()
+    assert (done, problems(app, "may_have_happened")) == (["refund"], [])
+
+
+@both_kinds
+@pytest.mark.parametrize("depth", [0, 1])
+@pytest.mark.parametrize("has_shipped", [False, True])
+def test_a_refusal_after_again_asks_once_more(app, sandbox, order, below, done, kind, depth, has_shipped):
+    handle = order(kind, below(kind, carrier("lost lost refused"), depth)).spawn()
+    sandbox.advance(hours=1)
+    app.answer(handle, "again")
+    sandbox.advance(hours=1)
+    [asked] = app.engine.open_questions()
+    assert (done, "`dura set-result`" in asked.question) == ([], True)
+    if has_shipped:
+        owner = re.match(r"Has 'ship'(?: of task (\S+))? happened", asked.question)[1] or handle.task_id
+        assert main(["set-result", str(app.engine.database.address), owner, "ship", "--value", "null"]) == 0
+        if 'and then answer "again"' in asked.question:
+            app.answer(handle, "again")
+    else:
+        app.answer(handle, "fail")
+    catch_up(sandbox)
+    assert (done, handle.status()) == ((["capture"], "completed") if has_shipped else (["refund"], "failed"))
+    assert problems(app, "may_have_happened") == []
+
+
+# --- work that is left ------------------------------------------------------------------------------------
+
+
+@both_kinds
+@pytest.mark.parametrize("command", ["requeue", "acknowledge"])
+@pytest.mark.parametrize("deadline", [None, 60])
+def test_work_left_warns_until_its_advice_is_followed(
+    app, sandbox, order, ship, done, kind, command, deadline
+):
+    handle = order(kind, ship, wait, deadline=deadline).spawn()
+    sandbox.drain()
+    if deadline is None:
+        handle.cancel()
+    sandbox.advance(days=2)
+    app.emit("go on")
+    [problem] = problems(app, "")
+    assert (problem.severity, problem.actions) == ("warning", ("requeue", "acknowledge"))
+    follow(problem, command, sandbox)
+    assert (done, problems(app, "")) == (["ship"] + ["capture"] * (command == "requeue"), [])
+
+
+def test_no_requeue_is_advised_after_a_later_undo_step(app, sandbox, order, ship, done):
+    async def book(ctx):
+        ctx.on_failure("unbook", done.append, "unbook")
+
+    handle = order("ordinary", ship, book, wait).spawn()
+    sandbox.drain()
+    handle.cancel()
+    sandbox.drain()
+    [problem] = problems(app, "work_left")
+    assert (problem.actions, "dura requeue" in problem.advice) == (("acknowledge",), False)
+    follow(problem, "acknowledge", sandbox)
+    assert (done, problems(app, "work_left")) == (["ship", "unbook"], [])
+
+
+def test_no_acknowledgement_is_advised_while_an_undo_step_is_owed(app, sandbox, order, ship):
+    bookings = []
+
+    async def book(ctx):
+        ctx.on_failure(Step("unbook", attempts=1), bookings.pop)
+
+    handle = order("ordinary", ship, book, wait, deadline=60).spawn()
+    sandbox.advance(hours=1)
+    assert (handle.info().failure_reason["type"], problems(app, "work_left")) == ("UndoFailed", [])
+    bookings.append("courier")
+    app.engine.requeue_task(handle.task_id)
+    sandbox.drain()
+    assert [each.actions for each in problems(app, "work_left")] == [("acknowledge",)]
+
+
+@both_kinds
+@pytest.mark.parametrize("step", [SHIP, Step("send", was="ship", irreversible=True)], ids=["same", "renamed"])
+def test_a_task_without_undo_steps_warns_after_each_cancellation(app, sandbox, order, kind, step):
+    handle = order(kind, lambda ctx: ctx.step(step, int), wait, refunds=False).spawn()
+    for _ in range(2):
+        sandbox.drain()
+        handle.cancel()
+        sandbox.drain()
+        assert len(problems(app, "work_left")) == 1
+        assert app.engine.acknowledge_task(handle.task_id)
+        app.engine.requeue_task(handle.task_id)
+
+
+@pytest.mark.parametrize("undo", [False, True], ids=["without undo", "before the step"])
+def test_other_cancellations_leave_nothing_to_acknowledge(app, sandbox, order, ship, done, undo):
+    handle = order("ordinary", *((wait, ship) if undo else (ship, wait))).spawn()
+    sandbox.drain()
+    app.engine.cancel_task(handle.task_id, undo=undo)
+    sandbox.drain()
+    assert (done, problems(app, "work_left")) == (["refund" if undo else "ship"], [])
+    with pytest.raises(ActionRefused, match="cancelled"):
+        app.engine.acknowledge_task(handle.task_id)
+
+
+@pytest.mark.parametrize("depth", [0, 1])
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_failed_order_says_whether_it_has_shipped(app, sandbox, order, below, ship, depth, is_late):
+    ship = below("ordinary", ship, depth)
+    handle = order("ordinary", *((ship, wait) if is_late else (wait, ship)), deadline=60).spawn()
+    sandbox.drain()
+    assert not handle.info().failed_too_late
+    sandbox.advance(hours=1)
+    info = handle.info()
+    assert (info.state, info.failed_too_late, info.cancelled_too_late) == ("failed", is_late, False)
+
+
+def test_erasing_the_task_that_has_shipped_allows_no_refund(app, sandbox, order, below, ship, done):
+    handle = order("ordinary", below("ordinary", ship, 2), wait).spawn()
+    sandbox.drain()
+    assert main(["cleanup", str(app.engine.database.address), "--filter", "name:level1", "--yes"]) == 0
+    handle.cancel()
+    sandbox.drain()
+    assert (done, handle.info().cancelled_too_late) == (["ship"], True)
