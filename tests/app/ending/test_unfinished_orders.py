@@ -96,7 +96,7 @@ def follow(problem, command, sandbox):
 
 def catch_up(sandbox):
     """Run the tasks that a command has made due by the real clock."""
-    sandbox.now = max(sandbox.now, datetime.now(UTC))
+    sandbox.now = max(sandbox.now, datetime.now(UTC))  # noqa: TID251 - commands use the real clock
     sandbox.advance(hours=1)
 
 
