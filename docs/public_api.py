@@ -32,6 +32,8 @@ INTERNAL = {
     "dura.Task": {"definition", "new"},
     "dura.TaskNotFound": {"of"},
     "dura.metrics.StoreCollector": {"measure"},
+    "dura.records.OpenFailures": {"outdated"},
+    "dura.records.SeenTask": {"is_outdated"},
     "dura.records.Sleeper": {"activity"},
     "dura.records.TaskRow": {"activity"},
     "dura.contrib.pydantic_ai.Approvals": {"handle_deferred_tool_calls"},

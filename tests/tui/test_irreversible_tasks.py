@@ -67,3 +67,42 @@ async def test_an_answer_to_many_leaves_out_a_task_in_doubt(
     orders.drain()
     assert orders.ledger == {"charge": 2, "refund": 2}
     assert [each.task_id for each in engine.open_questions()] == [task_id]
+
+
+def cancelled_after_shipping(path: Address, engine: DurableEngine) -> str:
+    task_id = parcel_of(orders := Orders(path, engine), is_lost=False)
+    engine.cancel_task(task_id)
+    orders.drain()
+    return task_id
+
+
+async def test_work_that_is_left_is_acknowledged_from_the_overview(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    task_id = cancelled_after_shipping(path, engine)
+    async with running(path, clock) as pilot:
+        await says(pilot, "left unfinished", "K acknowledge")
+        await pilot.press("K")
+        await says(pilot, "1 task.", "y acknowledge")
+        await pilot.press("y")
+        await says(pilot, "✓ Acknowledged 1 ", "no alarm")
+    assert not engine.acknowledge_task(task_id)
+
+
+async def test_a_cancelled_task_is_acknowledged_only_if_it_has_left_work(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    task_id = cancelled_after_shipping(path, engine)
+    engine.cancel_task(other := engine.spawn_task(name="report", params=None).task_id)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", other)
+        await pilot.press("K")
+        await says(pilot, "only a failed task can be acknowledged")
+        await go_to(pilot, "4", task_id)
+        await pilot.press("enter")
+        await says(pilot, "undo left out")
+        await pilot.press("K")
+        await says(pilot, "Acknowledge the unfinished work of parcel", "It stays cancelled")
+        await pilot.press("y")
+        await says(pilot, "✓ acknowledged")
+    assert not engine.acknowledge_task(task_id)

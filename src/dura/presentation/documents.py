@@ -28,10 +28,12 @@ from dura.records import (
     Lease,
     LostRun,
     MessageRow,
+    OpenFailures,
     OtherArguments,
     Passage,
     Question,
     Reason,
+    SeenTask,
     Sleeper,
     Snapshot,
     StateRow,
@@ -40,7 +42,6 @@ from dura.records import (
     TaskRow,
     Waiter,
 )
-from dura.records.activity import Activity
 from dura.reserved import StateNamespace
 from dura.states import State
 from dura.stored_json.jsontext import Stored, embedded, to_json
@@ -67,6 +68,15 @@ _STORED: Final[dict[type, frozenset[str]]] = {
     Waiter: frozenset({"params"}),
 }
 """Fields that hold JSON text from the store."""
+
+_LEFT_OUT: Final[dict[type, tuple[str, ...]]] = {
+    FailureInfo: ("reason_text",),
+    OpenFailures: ("outdated",),
+    SeenTask: ("is_outdated",),
+    Sleeper: ("activity",),
+    TaskRow: ("activity",),
+}
+"""Fields that are internal, or that the document has under another name."""
 
 _PROPERTIES: Final[dict[type, tuple[str, ...]]] = {CheckpointRow: ("timed_out",), Lease: ("fails_at_expiry",)}
 """Properties that are in the document too."""
@@ -166,7 +176,7 @@ def _fields(record: Any, prefix: str, as_text: list[str]) -> dict[str, Any]:
         place, value = f"{prefix}{name}", getattr(record, name)
         if kind is FailureInfo and name == "failure_reason":
             value = record.reason_text
-        elif (kind is FailureInfo and name == "reason_text") or isinstance(value, Activity):
+        elif name in _LEFT_OUT.get(kind, ()):
             continue
         if name in _STORED.get(kind, ()):
             made[name] = _stored(value, place, as_text)

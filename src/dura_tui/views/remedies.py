@@ -17,7 +17,7 @@ from dura.text.display import printable
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import Found, Target
 from dura_tui.settings.keys import Keymap
-from dura_tui.views.selections import all_tasks, failed_in_group
+from dura_tui.views.selections import all_tasks, failed_in_group, one_task
 from dura_tui.views.targets import target_of, task_target
 
 _NOT_ACKNOWLEDGED: Final = (Condition(field="acknowledged", values=("no",)),)
@@ -87,6 +87,9 @@ def known_leases(snapshot: Snapshot) -> list[Lease]:
 
 def _target(problem: Problem, snapshot: Snapshot) -> Target | None:
     """What the problem is about, if the snapshot has all that an action compares with the store."""
+    if problem.task_id is not None and problem.kind is Kind.OTHER_ARGUMENTS and problem.actions:
+        # The warning `work_left` lasts, so the snapshot seldom has a row for its task.
+        return Target(many=one_task(problem.task_id, "left unfinished"))
     if problem.task_id is not None:
         return target_of_task(problem.task_id, snapshot)
     if problem.kind is Kind.RETRYING:

@@ -17,6 +17,7 @@ from dura.actions.request import Status, Target
 from dura.actions.tasks import Cancel, Requeue, SetResult
 from dura.presentation.dry_run import report_lines
 from dura.records.plans import Fate
+from dura.store.operations.repairs.plans import plan_again
 from dura.testing import check_deploy
 from support.kinds import both_kinds, task_of
 
@@ -475,3 +476,50 @@ def test_a_second_cancellation_says_that_the_child_of_an_undo_step_goes_on(app, 
     assert not act(app, handle, Cancel).warning
     sandbox.advance(days=1)
     assert world.done == ["refund"]
+
+
+@pytest.mark.parametrize("deadline", [None, "1h"])
+def test_a_requeue_says_that_it_removes_a_deadline(app, sandbox, world, dura, deadline):
+    @app.task(deadline=deadline)
+    def report(ctx: Context) -> None:
+        ctx.step("fetch", world.call, "fetch")
+        ctx.wait_for_event("approved")
+
+    handle = failed(sandbox, world, report, "fetch")
+    assert ("will no longer have a deadline" in dura("requeue", handle.task_id).out) == bool(deadline)
+    sandbox.advance(hours=2)
+    assert handle.status() == "sleeping"
+
+
+def test_the_answer_again_does_not_claim_to_remove_a_deadline(app, sandbox):
+    @app.task(deadline="1h", ask_before_undo=True)
+    def order(ctx: Context) -> None:
+        ctx.on_failure("refund", print)
+        ctx.step(Step("charge", attempts=1), lambda: 1 / 0)
+
+    handle = order.spawn()
+    sandbox.drain()
+    assert not plan_again(app.engine.database, handle.task_id).task.loses_deadline
+
+
+def test_a_requeue_that_needs_a_child_to_ship_again_is_refused_with_advice(app, sandbox, world, dura):
+    @app.task(deadline="1h")
+    def shipment(ctx: Context) -> None:
+        with ctx.on_exit("log out", world.call, "log out"):
+            ctx.step(Step("ship", irreversible=True), world.call, "ship")
+            ctx.wait_for_event("labelled")
+
+    @app.task(attempts=1)
+    def order(ctx: Context) -> None:
+        shipment.spawn().result()
+
+    handle = order.spawn()
+    sandbox.advance(hours=2)
+    app.emit("labelled")
+    done = dura("requeue", handle.task_id)
+    assert (done.code, handle.status(), world.done.count("ship")) == (1, "failed", 1)
+
+    [child] = re.findall(r"needs task (\S+), which would repeat the irreversible step 'ship'", done.err)
+    assert dura("requeue", child, "--from-scratch").code == dura("requeue", handle.task_id).code == 0
+    sandbox.drain()
+    assert (handle.status(), world.done.count("ship")) == ("completed", 2)
