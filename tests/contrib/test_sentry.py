@@ -7,6 +7,7 @@ import logging
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import wraps
 from types import SimpleNamespace
 from typing import Any
 
@@ -335,3 +336,31 @@ def test_a_further_failure_after_the_answer_is_another_event(app, sandbox, event
     app.answer(handle, answer)
     sandbox.advance(hours=1)
     assert [summary(event)[0] for event in events] == ["OSError", second]
+
+
+@pytest.mark.parametrize("overrides", [False, True])
+def test_a_subclass_hears_of_a_question_unless_it_overrides_ended(sandbox, events, overrides):
+    app, ends = Dura("app.db"), []
+
+    class Inheriting(Sentry):
+        pass
+
+    class Overriding(Sentry):
+        @wraps(Sentry.ended)
+        def ended(self, ctx, info, error):
+            ends.append(info.state)
+            super().ended(ctx, info, error)
+
+    app.hook(Overriding() if overrides else Inheriting())
+
+    @app.task(attempts=1, ask_before_undo=True)
+    def order(ctx: Context):
+        ctx.on_failure("refund", str)
+        raise OSError
+
+    handle = order.spawn()
+    sandbox.drain()
+    assert (len(events), ends) == (0 if overrides else 1, [])
+    app.answer(handle, "fail")
+    sandbox.drain()
+    assert (len(events), ends) == (1, ["failed"] if overrides else [])
