@@ -4,6 +4,7 @@ import asyncio
 import threading
 from collections import Counter
 from contextlib import suppress
+from datetime import timedelta
 
 import anyio
 import pytest
@@ -427,3 +428,63 @@ def test_eager_tasks_get_their_outcomes_one_at_a_time_too(app, sandbox, done):
     job.spawn()
     sandbox.advance(60)
     assert done == [["a"], ["a"]]
+
+
+@pytest.fixture
+def left(sandbox):
+    """Returns the seconds until a fixed end, which is an hour after the start of the test."""
+    end = sandbox.now + timedelta(hours=1)
+    return lambda: (end - sandbox.now).total_seconds()
+
+
+def test_a_timeout_that_was_met_stays_met_in_a_replay_after_its_end(app, sandbox, done, left):
+    @app.task(attempts=1)
+    async def job(ctx: AsyncContext) -> None:
+        async with asyncio.timeout(left()):
+            await ctx.step("reserve", done.append, "reserve")
+            await ctx.step("charge", done.append, "charge")
+        await ctx.sleep("pack", "2h")
+        await ctx.step("ship", done.append, "ship")
+
+    handle = job.spawn()
+    sandbox.advance(hours=3)
+    assert (handle.status(), done) == ("completed", ["reserve", "charge", "ship"])
+
+
+def test_an_inner_timeout_fires_again_inside_one_that_is_overdue_in_a_replay(
+    app, sandbox, done, left, caplog
+):
+    @app.task(attempts=1)
+    async def job(ctx: AsyncContext) -> None:
+        async with asyncio.timeout(left()):
+            with suppress(TimeoutError):
+                await with_timeout(ctx.wait_for_event("coupon"), 60)
+            await ctx.step("charge", done.append, "charge")
+        await ctx.sleep("pack", "2h")
+
+    handle = job.spawn()
+    sandbox.advance(hours=3)
+    assert (handle.status(), done) == ("completed", ["charge"])
+    assert "does not come to" not in caplog.text
+
+
+@pytest.mark.parametrize("waits", [False, True])
+def test_no_step_begins_inside_an_overdue_timeout(app, sandbox, done, left, caplog, waits):
+    @app.task(attempts=1)
+    async def job(ctx: AsyncContext) -> None:
+        try:
+            async with asyncio.timeout(left() if waits else 0):
+                if waits:
+                    await ctx.wait_for_event("agreed")
+                await ctx.step("charge", done.append, "charge")
+        except TimeoutError:
+            await ctx.step("apologize", done.append, "apologize")
+        await ctx.sleep("later", "3h")
+
+    handle = job.spawn()
+    sandbox.drain()
+    app.emit("agreed")
+    sandbox.now += timedelta(hours=2)
+    sandbox.advance(hours=4)
+    assert (handle.status(), done) == ("completed", ["apologize"])
+    assert "does not come to" not in caplog.text
