@@ -4,12 +4,14 @@ import asyncio
 import threading
 from contextlib import suppress
 from contextvars import ContextVar
+from types import SimpleNamespace
 
 import pytest
 
 from dura import AsyncContext, Context, Step, StepFailed, StoreBusy, TaskFailed
 from dura.app.running.abandoned import Abandoned
 from dura.app.running.run_end import RunEnd
+from dura.app.running.undoing import Undoing
 from dura.current import current
 from support.waiting import wait_until
 
@@ -215,3 +217,35 @@ def test_the_step_of_on_exit_waits_for_a_step_that_has_timed_out(real, release, 
     with real.workers(1):
         job.spawn().result(60)
     assert done == ["use", "stop"]
+
+
+@pytest.mark.parametrize("undoes", [False, True])
+def test_ended_is_called_although_the_pool_interrupts_a_run_that_has_just_ended_its_task(
+    real, clock, done, monkeypatch, undoes
+):
+    end, begun = Undoing.end, threading.Event()
+
+    def end_and_wait_for_the_interruption(undoing):
+        end(undoing)
+        wait_until(undoing._run.claim.driver.cancelling)
+        done.append("interrupted")
+
+    monkeypatch.setattr(Undoing, "end", end_and_wait_for_the_interruption)
+    real.hook(SimpleNamespace(ended=lambda ctx, info, error: done.append(info.state)))
+
+    async def hang() -> None:
+        begun.set()
+        await asyncio.Event().wait()
+
+    @real.task(deadline=5)
+    async def job(ctx: AsyncContext) -> None:
+        if undoes:
+            ctx.on_failure("refund", int)
+        await ctx.step("call", hang)
+
+    job.spawn()
+    with real.workers(1, grace=60):
+        wait_until(begun.is_set)
+        clock.advance(5)
+        wait_until(lambda: done)
+    assert done == ["interrupted", "failed"]

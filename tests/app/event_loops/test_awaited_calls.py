@@ -315,3 +315,12 @@ def test_a_locked_key_holds_up_only_its_own_caller(real, double, server, path):
 def test_aspawn_calls_a_wrapper_of_spawn(double, monkeypatch):
     monkeypatch.setattr(type(double), "spawn", lambda _, number: -number)
     assert gathered(*map(double.aspawn, range(3))) == [0, -1, -2]
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_spawns_in_the_background_are_stored_although_their_loop_ends(real, double, count):
+    async def view():
+        return [asyncio.create_task(double.aspawn(number)) for number in range(count)]
+
+    assert all(call.cancelled() for call in asyncio.run(view()))
+    assert len(real.find()) == count

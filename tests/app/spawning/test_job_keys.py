@@ -6,7 +6,7 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from subprocess import PIPE
 
@@ -303,3 +303,28 @@ def test_a_spawner_that_is_killed_before_its_commit_leaves_the_key_where_it_was(
     assert button.handle(key=KEY).task_id == old.task_id
     new = button.spawn()
     assert rows(path, UNFINISHED) == [(new.task_id,)]
+
+
+@pytest.mark.parametrize("place", ["job", "body", "step", "async"])
+@pytest.mark.parametrize(
+    "options", [{}, {"new_if_ended": True}, {"delay": "10m"}, {"delay": datetime(2100, 1, 1, tzinfo=UTC)}]
+)
+def test_a_job_that_spawns_its_next_round_with_its_own_key_is_warned(app, sandbox, caplog, place, options):
+    def job() -> None:
+        poll.options(**options).spawn()
+
+    def body(ctx: Context) -> None:
+        job()
+
+    def step(ctx: Context) -> None:
+        ctx.step("again", job)
+
+    async def awaiting() -> None:
+        await poll.options(**options).aspawn()
+
+    function = {"job": job, "body": body, "step": step, "async": awaiting}[place]
+    poll = app.task(function).options(key=KEY)
+    poll.spawn()
+    sandbox.drain()
+    assert [info.state for info in app.find()] == ["completed"]
+    assert sum("ctx.restart" in message for message in caplog.messages) == bool(options)
