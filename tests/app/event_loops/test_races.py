@@ -451,6 +451,25 @@ def test_a_timeout_that_was_met_stays_met_in_a_replay_after_its_end(app, sandbox
     assert (handle.status(), done) == ("completed", ["reserve", "charge", "ship"])
 
 
+@pytest.mark.parametrize("minutes", [59, 61])
+def test_an_event_before_a_fixed_end_counts_although_no_worker_looked(app, sandbox, done, left, minutes):
+    @app.task
+    async def job(ctx: AsyncContext) -> None:
+        try:
+            done.append(await with_timeout(ctx.wait_for_event("paid"), left()))
+        except TimeoutError:
+            done.append("late")
+        await ctx.sleep("later", 60)
+
+    job.spawn()
+    sandbox.drain()
+    sandbox.now += timedelta(minutes=minutes)
+    app.emit("paid", "paid")
+    sandbox.now += timedelta(hours=1)
+    sandbox.advance(hours=1)
+    assert done == ["paid" if minutes < 60 else "late"] * 2
+
+
 def test_an_inner_timeout_fires_again_inside_one_that_is_overdue_in_a_replay(
     app, sandbox, done, left, caplog
 ):
