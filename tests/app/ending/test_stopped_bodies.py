@@ -336,3 +336,13 @@ def test_loop_that_is_moved_into_a_step_stops_without_a_warning(app, kind, done,
         await ctx.step("mail", mail, app, done)
 
     assert (end_of(job.spawn()), done, warnings()) == ("cancelled", [*FIVE, "refund"], [])
+
+
+@both_kinds
+def test_loop_after_a_step_runs_to_its_end_once_in_a_sandbox(app, kind, done):
+    @task_of(app, kind)
+    async def job(ctx: AsyncContext) -> None:
+        await ctx.step("load", int)
+        await off_loop(kind, mail, app, done)
+
+    assert (end_of(job.spawn()), done) == ("cancelled", ALL)
