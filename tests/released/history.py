@@ -17,7 +17,7 @@ COMMITS = {
     "2.3.0": "d281aee7",
     "2.4.0": "7d50e732",
     "2.5.0": "f61d58da",
-    "2.6.0": "1d77c5dc",
+    "2.6.0": "520b82ed",
 }
 """The commit of each release. A `-dev` release came out between two versions, and still carries the earlier number."""
 

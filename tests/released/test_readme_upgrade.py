@@ -51,7 +51,7 @@ def test_waiting_orders_finish_and_no_effect_is_repeated(
         assert engine.check() == ()
 
 
-@pytest.mark.parametrize("release", ["2.4.0", "2.5.0"])
+@pytest.mark.parametrize("release", ["2.4.0", "2.5.0", "2.6.0"])
 def test_today_s_example_finishes_the_orders_that_it_began_under_a_release(
     release: str, path: Address, tmp_path: Path
 ) -> None:
