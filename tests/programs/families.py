@@ -17,9 +17,11 @@ _DEEPEST: Final = 2
 _MOST_FUNCTIONS: Final = 5
 
 
-def generate(seed: int, undoing: float = 0.35, *, has_timeouts: bool = False, irreversible: float = 0) -> str:
+def generate(
+    seed: int, undoing: float = 0.35, *, has_timeouts: bool = False, irreversible: float = 0, loops: float = 0
+) -> str:
     """Return the source of a family, in which this share of the functions may have undo steps."""
-    writer = _Writer(Random(seed), undoing, has_timeouts, irreversible)
+    writer = _Writer(Random(seed), undoing, has_timeouts, irreversible, loops)
     writer.function("main")
     return "\n\n".join(reversed(writer.functions.values()))
 
@@ -36,6 +38,8 @@ class _Writer:
     """Whether a task may give up waiting for a child."""
     irreversible: float
     """The share of the steps that are irreversible."""
+    loops: float
+    """The share of the statements that work outside of steps."""
     is_async: bool = False
     undoes: bool = False
     """A task that has undone steps never resumes, so most functions have no undo steps."""
@@ -68,6 +72,8 @@ class _Writer:
         return [line for _ in range(size) for line in self.statement()]
 
     def statement(self) -> Lines:
+        if self.loops and self.chance(self.loops):
+            return [f"run.loop({self.name('loop')!r})"]
         choices = [self.step, self.step, self.sleep, self.handled_step]
         if self.undoes:
             choices += [self.on_failure, self.on_exit] * 2

@@ -18,7 +18,7 @@ from itertools import takewhile
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
-from dura import AsyncContext, Context, Dura, GiveUp, Handle, Step, StepFailed, TaskFailed
+from dura import AsyncContext, Context, Dura, GiveUp, Handle, Step, StepFailed, TaskFailed, raise_if_cancelled
 from dura.actions.perform import perform
 from dura.actions.request import Target
 from dura.actions.tasks import Cancel, PlannedRequest, Requeue, SetResult
@@ -161,7 +161,7 @@ class World:
                 self.requeue(task_id)
 
     def interrupt(self) -> None:
-        """Sometimes cancel a task while a step executes."""
+        """Sometimes cancel a task while a step or a loop executes."""
         if self.actions_left and self.random.random() < 0.06:
             self.actions_left -= 1
             Variables().run(self.look)
@@ -279,6 +279,9 @@ class Run:
         except Exception as error:
             self._write("fails", type(error).__name__, self._causes(error))
             raise
+        except BaseException:
+            self._write("stops")
+            raise
 
     def _causes(self, error: BaseException) -> list[str]:
         if isinstance(error, ExceptionGroup):
@@ -308,6 +311,13 @@ class Run:
     def patience(self) -> int | None:
         """How many seconds the task waits for a child."""
         return None if self._world.is_repaired else 300
+
+    def loop(self, name: str) -> None:
+        """Work outside of steps, which each run repeats."""
+        for _ in range(3):
+            self._write("item", name)
+            self._world.interrupt()
+            raise_if_cancelled()
 
     def owes(self, name: str) -> None:
         self._write("owes", name)

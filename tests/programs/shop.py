@@ -72,6 +72,10 @@ class Shop:
         self.trouble: str | None = None
         self.story: list[str] = []
         self.seen: Counter[str] = Counter()
+        self.doubted: set[str] = set()
+        """The payments for which the operator was asked whether they have been shipped."""
+        self.refused: dict[str, list[str]] = {}
+        """By payment, the task of each repeated shipment that the carrier has refused."""
 
         @task_of(self.app, kind)
         async def parcel(ctx: AsyncContext, number: int, payment: str) -> None:
@@ -107,9 +111,7 @@ class Shop:
         @task_of(self.app, self._kind, name=style, deadline=deadline)
         async def order(ctx: AsyncContext, number: int) -> None:
             payment = ctx.task_id
-            await ctx.step(Step("charge", give_up_on=(DeclinedError,)), self._charge, number, payment)
-            self._reach("above on_failure")
-            ctx.on_failure(undo, self._book, undo, number, payment)
+            await self._pay(ctx, undo, number)
             await ctx.sleep("pack", "1h")
             self._reach("below on_failure")
             try:
@@ -123,6 +125,11 @@ class Shop:
                     await ctx.step("pay back", self._book, "refund", number, payment)
                 raise
             await self._follow_up(ctx)
+
+    async def _pay(self, ctx: AsyncContext, undo: str, number: int) -> None:
+        await ctx.step(Step("charge", give_up_on=(DeclinedError,)), self._charge, number, ctx.task_id)
+        self._reach("above on_failure")
+        ctx.on_failure(undo, self._book, undo, number, ctx.task_id)
 
     async def _follow_up(self, ctx: AsyncContext) -> None:
         """What an order does after its delivery. In this shop, it ends."""

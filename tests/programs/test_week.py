@@ -12,7 +12,9 @@ from typing import Final
 
 import pytest
 
-from dura import Step
+from dura import Monitor, Step
+from dura.records import Want
+from programs.harsh_shop import HarshShop
 from programs.shop import Order, Shop, ShopWithoutRecalls
 from programs.week import judge, live_through
 from support.kinds import both_kinds
@@ -22,6 +24,7 @@ from support.searching import usual_or_new
 pytestmark = pytest.mark.search
 
 SEEDS: Final = range(3)
+HARSH_SEEDS: Final = range(5, 6)
 
 
 def seeds(server, usual=SEEDS):
@@ -84,6 +87,45 @@ def test_an_irreversible_shipment_is_never_refunded_and_every_other_payment_is(k
         count("paid orders with irreversible shipments", shop.seen["charge"])
         if seed == SEEDS[0]:
             assert shop.seen.keys() >= {"ship", "refund", "crash", "lost reply", "answer"}
+
+
+def is_reported(shop, payment):
+    """If the child that has shipped was replaced, the report is on that child, and not on the order."""
+    replaced = [each for each in shop.refused[payment] if shop.app.info(each).replaced_by]
+    with Monitor(shop.app.engine.database.address) as monitor:
+        tasks = [monitor.snapshot(Want(task_id=each)).task for each in (payment, *replaced)]
+    return any(each.kind == "may_have_happened" for task in tasks for each in task.discrepancies)
+
+
+def harsh_week(kind, seed, server):
+    """Return the shop and its faults. A refused automatic retry excuses a refund, if dura has reported it."""
+    with sandbox_on(server) as sandbox:
+        sandbox.run_schedules = False
+        shop = HarshShop(sandbox, kind, Random(f"crashes {seed}"))
+        with shop.open():
+            unsolved = live_through(shop, Random(f"harsh week {seed}"))
+        assert shop.app.engine.check() == ()
+        reported = [each for each in shop.refused.keys() - shop.doubted if is_reported(shop, each)]
+    return shop, [*unsolved, *judge(shop.orders, warnings=(), excused=reported)]
+
+
+@both_kinds
+def test_no_refund_overtakes_its_charge_or_follows_a_shipment_in_silence(kind, server, count):
+    for seed in seeds(server, HARSH_SEEDS):
+        shop, faults = harsh_week(kind, seed, server)
+        if faults:
+            again = (
+                f"DURA_TEST_PROGRAMS={seed} pytest tests/programs/test_week.py{' --postgres' * bool(server)}"
+            )
+            pytest.fail("\n".join([again, *faults, "", *shop.story]), pytrace=False)
+        count("paid orders with a slow bank and a strict carrier", shop.seen["charge"])
+        if seed in HARSH_SEEDS:
+            assert shop.seen.keys() >= {
+                "cancelled while paying",
+                "refused retry",
+                "refused answer",
+                "set-result",
+            }
 
 
 def test_without_the_option_shipped_orders_are_refunded(monkeypatch):

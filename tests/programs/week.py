@@ -58,13 +58,18 @@ def live_through(shop: Shop, random: Random) -> list[str]:
     return operator.unsolved
 
 
-def judge(orders: Sequence[Order], warnings: Sequence[str]) -> Iterator[str]:
-    """Yield the payments that have ended wrong. `warnings` are the lines of the log."""
+def judge(orders: Sequence[Order], warnings: Sequence[str], excused: Sequence[str] = ()) -> Iterator[str]:
+    """Yield the payments that have ended wrong.
+
+    `warnings` are the lines of the log. The payments in `excused` may be refunded after their shipment.
+    """
     for order in orders:
         if not order.payments:
             yield f"{order.style} {order.task_id} never reaches the bank"
         for payment, effects in order.payments.items():
             found = " ".join(sorted(each for each in effects if each not in ("alert", "release", "unpack")))
+            if payment in excused and found == "charge refund ship":
+                continue
             said = [each for each in warnings if f"task {payment} undoes its steps, but" in each]
             # dura cannot stop a child that has finished, and must not stop one that other tasks may share.
             is_beyond_reach = found == "charge refund ship" and (
@@ -91,6 +96,7 @@ class _Operator:
         for _ in range(_MOST_VISITS):
             if not (problems := self._problems()):
                 return
+            self._note_doubts()
             for problem in problems:
                 self._shop.tell(f"status: {problem['text']}: {problem['advice']}")
                 self._follow(problem)
@@ -99,6 +105,12 @@ class _Operator:
 
     def _problems(self) -> list[dict[str, Any]]:
         return [each for each in self._read("status")["problems"] if each["severity"] != "notice"]
+
+    def _note_doubts(self) -> None:
+        app = self._shop.app
+        for each in app.engine.open_questions():
+            if "happened?" in each.question:
+                self._shop.doubted.add(app.info(each.task_id).params.get("payment", each.task_id))
 
     def _follow(self, problem: dict[str, Any]) -> None:
         command = _command_in(advice := problem["advice"])
@@ -109,7 +121,7 @@ class _Operator:
             tasks = self._read("tasks", "--filter", command[command.index("--filter") + 1])["tasks"]
             # The command shows a plan first only for several tasks, and that plan is declined as a whole.
             reads_first = len(tasks) == 1 and "warnings first" in advice
-            if reads_first or any(map(self._is_sold_out, tasks)) or not self._run(*command):
+            if reads_first or any(map(self._is_hopeless, tasks)) or not self._run(*command):
                 for task in tasks:
                     self._answer(task)
         elif command:
@@ -120,20 +132,32 @@ class _Operator:
             for task in self._read("tasks", "--filter", f"state:failed {problem['filter']}")["tasks"]:
                 self._requeue_or_acknowledge(task)
 
-    def _is_sold_out(self, task: dict[str, Any]) -> bool:
-        """The advice begins with "correct the cause", and this is the one cause that nobody can correct."""
-        return task["name"] == "wrapping" and self._shop.orders[task["params"]["number"]].fate == "sold out"
+    def _is_hopeless(self, task: dict[str, Any]) -> bool:
+        """The advice begins with "correct the cause", but nobody can correct a refusal of the carrier."""
+        shop, payment = self._shop, task["task_id"]
+        if task["name"] != "wrapping":
+            return False
+        is_refused_again = len(shop.refused.get(payment, ())) > 1 and payment not in shop.doubted
+        return is_refused_again or shop.orders[task["params"]["number"]].fate == "sold out"
 
     def _answer(self, task: dict[str, Any]) -> None:
         command = _command_in(advice := self._read("why", task["task_id"])["advice"] or "")
         question = self._call("answer", task["task_id"])[1] if "warnings first" in advice else ""
         if "`fail` only if" in advice:
             question, command = self._call(*command)[1], [*command, "again"]
-            if "no longer wanted" in advice:
+            if "set-result" in question and self._set_result(task):
+                return
+            # After `again`, a refusal asks once more, and repeating that answer cannot help.
+            if "no longer wanted" in advice or "sold out" in question:
                 self._give_up(task)
                 return
-        if command and (self._is_sold_out(task) or _confirm(question) == "no" or not self._run(*command)):
+        if command and (self._is_hopeless(task) or _confirm(question) == "no" or not self._run(*command)):
             self._give_up(task)
+
+    def _set_result(self, task: dict[str, Any]) -> bool:
+        """The operator tries `again` first, and gives the result only once the carrier has refused that."""
+        shippers = self._shop.refused.get(task["params"].get("payment", task["task_id"]))
+        return shippers is not None and self._run("set-result", shippers[-1], "ship", "--value", "null")
 
     def _give_up(self, task: dict[str, Any]) -> None:
         """The operator calls the carrier only if dura asks whether the shipment has happened."""
