@@ -110,7 +110,7 @@ WORKERS: Final[Table[WorkerRow]] = Table(
             sort_key=lambda row: latest_first(row.last_seen),
         ),
         Column("QUEUES", 12, _queues, min_width=134),
-        Column("DOING", 0, _doing, min_width=60),
+        Column("DOING", 0, _doing, min_width=60, reserved=24),
     ),
 )
 

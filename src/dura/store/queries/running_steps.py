@@ -1,0 +1,83 @@
+"""Where running tasks are: the steps that they execute, or else the step that they have finished last."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Final
+
+from dura.records import StepInProgress
+from dura.states import OutcomeKind
+from dura.store.core.connection import Row
+from dura.store.queries.conditions import IS_STEP
+from dura.store.queries.pools import steps_in_progress
+from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction, declared_steps
+
+_MOST_OWN: Final = 500
+"""How many steps of one task `latest_steps` reads."""
+
+_MOST_RECENT: Final = 2_000
+"""How many of the store's newest outcomes it reads for the tasks that have more steps."""
+
+
+def unfinished_steps(tx: ReadTransaction, runs: Sequence[Row]) -> dict[str, tuple[StepInProgress, ...]]:
+    """Return by run the steps that its pool reports as running, without those that have finished.
+
+    Pools report only once a second, so their last report may name a step that has finished since.
+    """
+    reported = [(run, steps_in_progress(run["activity"], run["claim_token"])) for run in runs]
+    outcomes = tx.rows_for_each(
+        "SELECT task_id, checkpoint_name, kind FROM checkpoints WHERE task_id = ? AND checkpoint_name = ?",
+        [(run["task_id"], step.step_name) for run, steps in reported for step in steps if step.step_name],
+    )
+    failures = (OutcomeKind.FAILURE, OutcomeKind.UNDO_FAILURE)
+    finished = {(row["task_id"], row["checkpoint_name"]) for row in outcomes if row["kind"] not in failures}
+    return {
+        run["run_id"]: tuple(step for step in steps if (run["task_id"], step.step_name) not in finished)
+        for run, steps in reported
+    }
+
+
+def next_declared_steps(tx: ReadTransaction, tasks: Sequence[Row]) -> dict[str, str]:
+    """Return by task the first of its declared steps that has not finished."""
+    declared = {task["task_id"]: steps for task in tasks if (steps := declared_steps(task["steps"]))}
+    rows = tx.rows_for_each(
+        f"""
+        SELECT c.task_id, c.checkpoint_name FROM json_each(?) pick
+        CROSS JOIN checkpoints c ON c.task_id = ? AND c.checkpoint_name = pick.value WHERE {IS_STEP}
+        """,  # noqa: S608 - a constant
+        [(json.dumps(steps), task_id) for task_id, steps in declared.items()],
+    )
+    finished = {(row[0], row[1]) for row in rows}
+    return {
+        task_id: following
+        for task_id, steps in declared.items()
+        if (following := next((step for step in steps if (task_id, step) not in finished), None))
+    }
+
+
+def latest_steps(tx: ReadTransaction, tasks: Sequence[Row]) -> dict[str, str]:
+    """Return by task the step that it has finished last.
+
+    No index has a task's steps in their order. So a task with very many steps is looked for among the
+    store's newest outcomes, and is left out if it has none of them.
+    """
+    ids = [task["task_id"] for task in tasks if task["steps_done"]]
+    rows = tx.rows_for_each(
+        f"""
+        SELECT task_id, checkpoint_name FROM checkpoints WHERE rowid = (
+            SELECT CASE WHEN COUNT(*) < {_MOST_OWN} THEN MAX(l.seq) END
+            FROM (SELECT rowid AS seq FROM checkpoints WHERE task_id = ? AND {IS_STEP} LIMIT {_MOST_OWN}) l)
+        """,  # noqa: S608 - constants
+        [(task_id,) for task_id in ids],
+    )
+    if missing := set(ids) - {row[0] for row in rows}:
+        recent = tx.rows(
+            f"""
+            SELECT task_id, CASE WHEN {IS_STEP} THEN checkpoint_name END FROM checkpoints
+            WHERE rowid < ? ORDER BY rowid DESC LIMIT ?
+            """,  # noqa: S608 - a constant
+            (LAST_ROWID, _MOST_RECENT),
+        )
+        rows += [row for row in reversed(recent) if row[0] in missing and row[1] is not None]
+    return {row[0]: str(row[1]) for row in rows}
