@@ -160,9 +160,9 @@ def test_a_missed_deadline_is_found_before_later_waits(site, monkeypatch):
     assert truncated(site) == ("holdups",)
 
 
-def fail(site, error):
+def fail(site, error, name="refund"):
     site.clock.advance(1)
-    task = site.engine.spawn_task(name="refund", params=None, max_attempts=1)
+    task = site.engine.spawn_task(name=name, params=None, max_attempts=1)
     claim(site, 60)
     site.engine.fail_run(run_id=task.run_id, reason={"type": error, "message": "no"})
 
@@ -171,6 +171,23 @@ def test_a_failed_undo_is_found_before_later_failures(site):
     for error in ["UndoFailed", *["KeyError"] * MANY]:
         fail(site, error)
     assert found(site) == [("undo_failed", "critical"), ("failed", "warning")]
+
+
+@pytest.mark.parametrize(
+    ("error", "lines"), [("OSError", {"refund", "export"}), ("KeyError", {"refund, export"})]
+)
+def test_many_failures_of_one_name_do_not_hide_earlier_ones_of_another(site, error, lines):
+    fail(site, error, "export")
+    for _ in range(MANY):
+        fail(site, "KeyError")
+    assert {each.label for each in alarms(site.problems())} == lines
+
+
+def test_the_search_behind_an_alarm_is_bounded(site, monkeypatch):
+    monkeypatch.setattr("dura.store.queries.open_failures._MOST_SEARCHED", MANY)
+    for error in ["EOFError", *["KeyError"] * MANY, "OSError", *["KeyError"] * MANY]:
+        fail(site, error)
+    assert {each.key for each in alarms(site.problems())} == {"KeyError", "OSError"}
 
 
 def test_a_failure_is_found_before_the_children_of_an_acknowledged_parent(site):
