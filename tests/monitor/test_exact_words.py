@@ -4,9 +4,10 @@ from contextlib import closing
 
 import pytest
 
-from dura import ActionRefused, Context
+from dura import ActionRefused, Context, GiveUp
 from dura.filters import parse
 from dura.presentation.cells import plain
+from dura.presentation.problems.verdict import problems
 from dura.presentation.task.why import advice, is_plain
 from dura.records import TaskQuery, Want
 from monitor import test_pacing
@@ -38,6 +39,24 @@ def test_failed_undos_are_counted(site):
         site.engine.fail_run(run_id=task.run_id, reason={"type": "UndoFailed", "message": "no refund"})
     [problem] = site.problems()
     assert plain(problem.text) == "refund could not undo the finished steps of 3 tasks: UndoFailed: no refund"
+
+
+def test_a_failed_undo_ends_with_its_error_and_only_commands_name_a_flag(site):
+    def refund() -> None:
+        raise GiveUp("closed")
+
+    @site.app.task(name="order")
+    def order(ctx: Context) -> None:
+        ctx.on_failure("refund", refund)
+        raise GiveUp("sold out")
+
+    order.spawn()
+    site.work()
+    [printed] = site.problems()
+    [watched] = problems(site.monitor.snapshot(Want(open_failures=True)), site.clock(), watched=True)
+    assert watched.sentence.endswith("step 'refund' failed: GiveUp: closed")
+    assert "requeue it to undo the rest, or with --no-undo" in printed.advice
+    assert "requeue it to undo the rest, or choose in the dialog" in watched.advice
 
 
 @pytest.fixture

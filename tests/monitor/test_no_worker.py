@@ -172,15 +172,15 @@ def test_only_the_pool_that_ended_last_decides_on_patience(engine: DurableEngine
     assert severities(engine) == {"no_pool": "critical"}
 
 
-def test_before_the_first_pool_the_notice_stands_first_with_its_advice(
+def test_before_the_first_pool_the_notice_follows_the_warnings_with_its_advice(
     engine: DurableEngine, clock: ManualClock
 ) -> None:
     engine.spawn_task(name="job", params=None, queue="mail")
     engine.pause_queue("mail")
     engine.spawn_task(name="job", params=None)
     clock.advance(119)
-    first, advice, warning, *_ = map(plain, verdict(look(engine), clock()))
-    assert first == "· no worker takes up tasks: 1 waiting, the oldest 1m"
+    warning, _, notice, advice, *_ = map(plain, verdict(look(engine), clock()))
+    assert notice == "· no worker takes up tasks: 1 waiting, the oldest 1m"
     assert advice == "  → start a worker that serves its queue"
     assert warning.startswith("! mail is paused")
     clock.advance(1)

@@ -91,6 +91,16 @@ def test_one_late_event_hides_nothing_and_the_verdict_gives_the_true_wait(shop):
     assert "the oldest has waited for 7h;" in shop.wait(6 * HOUR)
 
 
+def test_the_advice_for_late_events_names_expect_and_cancels_nothing(shop):
+    shop.learn()
+    shop.order(5)
+    shop.wait()
+    snapshot = seen(shop.app.engine, Want(symptoms=True))
+    [problem] = problems(snapshot, snapshot.taken_at)
+    assert "`Expect(finish_within=...)`, but a plain handler cannot" in problem.advice
+    assert "cancel" not in problem.advice
+
+
 def test_an_alarm_lasts_for_days_ends_with_the_trouble_and_comes_again(shop):
     shop.learn()
     lost = shop.order(40)

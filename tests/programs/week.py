@@ -126,7 +126,7 @@ class _Operator:
                     self._answer(task)
         elif command:
             self._run(*command)
-        elif "requeue them to undo the rest" in advice:
+        elif "to undo the rest" in advice:
             self._run("requeue", "--filter", problem["filter"])
         elif "acknowledge the failure" in advice:
             for task in self._read("tasks", "--filter", f"state:failed {problem['filter']}")["tasks"]:

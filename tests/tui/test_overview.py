@@ -85,7 +85,7 @@ async def test_the_selected_problem_shows_what_its_row_cuts_and_nothing_moves_wi
     engine.pause_queue("empty")
     async with running(path, clock) as pilot:
         await says(pilot, "begin", "[b]the day[/b]", "R requeue  K acknowledge")
-        assert "on which its prices begin → Requeue them, or acknowledge the failures." in unbroken(pilot)
+        assert "on which its prices begin → Requeue it, or acknowledge the failure." in unbroken(pilot)
         names = line_of(pilot, "PENDING")
         await pilot.press("j")
         await says(pilot, "→ Resume the queue.   Z resume")

@@ -103,7 +103,7 @@ class Problem:
     is_early: bool = False
     """Whether the problem is a notice only because a worker is still expected to start.
 
-    Such a notice is shown first, together with its advice.
+    Such a notice is shown before the other notices, together with its advice.
     """
 
     @property

@@ -21,7 +21,10 @@ def with_undone_parents(problem: Problem, groups: Sequence[OpenFailures], path: 
     if not ids:
         return problem
     if problem.kind is Kind.UNDO_FAILED:
-        advice = "correct the cause, and requeue them to undo the rest; a parent was undone too, so do not resume its children"
+        advice = (
+            f"correct the cause, and requeue {'it' if problem.tasks == 1 else 'them'} to undo the rest; "
+            "a parent was undone too, so do not resume its children"
+        )
         return replace(problem, advice=advice)
     line, store = f"id:{','.join(ids[:_MOST_IDS])}", quoted_path(path)
     which = "it" if len(ids) == 1 else "them" if len(ids) <= _MOST_IDS else f"the first {_MOST_IDS}"

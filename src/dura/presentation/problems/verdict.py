@@ -94,7 +94,8 @@ def problems(
             may look for any of their kinds.
         watched: Whether a person watches the verdict as it changes, and so can extend a lease in time. An expiring
             lease is then a warning. Otherwise it is a notice, which changes no exit code and pages nobody.
-            That person is also reminded of failures from before the last day.
+            That person is also reminded of failures from before the last day, and is advised to use
+            the monitor's dialogs instead of a command's flags.
         named: Whether chains call tasks by their keys and parameters too. Checks, metrics and alerts must not hold those.
     """
     if snapshot.moved is not None:
@@ -121,7 +122,7 @@ def problems(
         *crash_loop(snapshot, now),
         *write_problems(snapshot),
         *process_problems(snapshot, now),
-        *failure_problems(snapshot, now),
+        *failure_problems(snapshot, now, watched=watched),
         *(older_failure_problems(snapshot, now) if watched else ()),
         *asking_problems(snapshot),
         *_pauses(snapshot, now),
@@ -150,15 +151,6 @@ def alarms(found: Sequence[Problem]) -> list[Problem]:
     return [problem for problem in found if problem.severity is not Severity.NOTICE]
 
 
-def as_shown(found: Sequence[Problem]) -> list[Problem]:
-    """Sort the problems for display.
-
-    A notice about a worker that is still expected comes first, since somebody may have forgotten to start
-    that worker.
-    """
-    return sorted(found, key=lambda problem: not problem.is_early)
-
-
 def signed(problem: Problem) -> Cell:
     """The text of a problem, after the sign of its severity."""
     return (_SIGNS[problem.severity], *problem.text)
@@ -168,7 +160,7 @@ def verdict(snapshot: Snapshot, now: datetime) -> list[Cell]:
     """Lines for each problem and what helps, after the headline if there is no alarm."""
     found = problems(snapshot, now)
     lines = [] if alarms(found) else [headline(snapshot, now)]
-    for problem in as_shown(found):
+    for problem in found:
         lines.append(signed(problem))
         lists_tasks = problem.kind is Kind.OTHER_ARGUMENTS and problem.tasks > 1
         if problem.advice and (problem.is_early or lists_tasks or problem.severity is not Severity.NOTICE):
@@ -287,7 +279,7 @@ def _questions(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         sentence=f"{verb} for an answer{when}{aside}",
         view="approvals",
         tasks=len(asked),
-        advice="answer them",
+        advice="answer it" if len(asked) == 1 else "answer them",
         actions=("answer",),
     )
 
