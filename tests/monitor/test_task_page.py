@@ -1,17 +1,19 @@
 """A task's page says what has happened to the task, when, and no more than the store knows."""
 
 from contextlib import nullcontext, suppress
+from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 
 from dura import AsyncContext, Context, GiveUp, RetryStrategy, Step, process_task
 from dura.presentation.cells import plain
-from dura.presentation.task.detail import facts, summary
+from dura.presentation.task.detail import facts, summary, why_lines
 from dura.presentation.task.error import error_lines
 from dura.presentation.task.family import family_progress
-from dura.presentation.task.why import task_advice
+from dura.presentation.task.why import predicate, task_advice
 from dura.presentation.text import at
-from dura.records import Want
+from dura.records import Cause, StackFrame, StepInProgress, Want
 from monitor import test_pacing
 from support.stalled import throw
 from support.waiting import wait_until
@@ -190,3 +192,51 @@ def test_a_result_by_hand_is_advised_only_if_the_engine_takes_it(site, is_caught
     is_advised = "set-result" in task_advice(read(site, task), path)
     is_taken = test_pacing.dura(["set-result", path, task.task_id, "greet", "--value", "1"]) == 0
     assert is_advised == is_taken != is_caught
+
+
+def started(site, after=0):
+    task = site.engine.spawn_task(name="import", params=None)
+    site.clock.advance(after)
+    site.engine.claim_task(worker_id="worker")
+    return read(site, task)
+
+
+def moments(site):
+    return [site.clock() + timedelta(seconds=quarter / 4) for quarter in range(1000)]
+
+
+@pytest.mark.parametrize(("waited", "is_shown"), [(0.5, False), (20, True)])
+def test_the_time_of_enqueueing_does_not_come_and_go(site, waited, is_shown):
+    detail = started(site, after=waited)
+    assert {"enqueued" in plain(summary(detail, now, brief=True)[2]) for now in moments(site)} == {is_shown}
+
+
+def test_the_time_without_progress_does_not_come_and_go(site):
+    step = StepInProgress(step_name="ask", since=site.clock())
+    reason = replace(started(site, after=0.5).why[0], step=step, since=site.clock())
+    assert not any("without progress" in plain(predicate(reason, now)) for now in moments(site))
+
+
+def test_the_end_of_a_task_follows_its_start(site):
+    task = site.engine.spawn_task(name="import", params=None, idempotency_key="k")
+    handlers = {"import": lambda *_: later(site)}
+    process_task(site.engine, handlers=handlers, task=site.engine.claim_task(worker_id="worker"))
+    _, progress, times = map(plain, summary(read(site, task), site.clock(), brief=True))
+    assert (progress, times) == ("attempt 1   key k", "started 10s ago   ended 0s ago   took 10s")
+
+
+def test_a_task_that_waits_for_its_retry_has_the_limit_of_its_definition(site):
+    task = site.app.task(name="ping", attempts=2)(lambda: throw(OSError("away"))).spawn()
+    with site.app.workers():
+        wait_until(lambda: read(site, task).task.activity.attempt)
+    assert plain(summary(read(site, task), site.clock())[1]).startswith("attempt 2 of 2 ")
+
+
+@pytest.mark.parametrize("cause", [Cause.RUNNING, Cause.HUNG])
+def test_only_a_step_that_hangs_gets_a_sentence_besides_its_line(site, cause):
+    detail = started(site)
+    stack = (StackFrame(path="shop.py", line=3, function="ask", code="model()", own=True),)
+    step = StepInProgress(step_name="ask", since=site.clock(), stack=stack)
+    reason = replace(detail.why[0], cause=cause, step=step, stack=stack)
+    detail = replace(detail, in_progress=(step,), why=(reason,))
+    assert bool(why_lines(detail, site.clock(), "db", named=True)) == (cause is Cause.HUNG)

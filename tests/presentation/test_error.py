@@ -7,7 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from dura.presentation.task.error import raised_at
+from dura.presentation.cells import plain
+from dura.presentation.task.error import raised_at, traceback_lines
 from dura.workers.executor import describe
 
 STEP = '  File "/v/lib/python3.11/site-packages/dura/app/context.py", line 131, in step\n    value = fn()\n'
@@ -68,3 +69,13 @@ def test_what_a_worker_stores_of_an_exception_names_the_line() -> None:
     assert found is not None
     assert found.path == __file__
     assert "json.loads" in found.code
+
+
+@pytest.mark.parametrize(("last", "kept"), [(PARSE, False), ("", True), (STANDARD, True)])
+def test_a_traceback_has_the_frames_of_dura_only_if_the_error_comes_from_there(last, kept):
+    traceback = f"{BEGIN}{CALL}{STEP}{last}KeyError: 'price'\n"
+    reason = json.dumps({"type": "KeyError", "message": "'price'", "traceback": traceback})
+    text = "\n".join(map(plain, traceback_lines(reason)))
+    assert ("context.py" in text, "fn()" in text) == (kept, kept)
+    assert CALL in text
+    assert text.endswith("KeyError: 'price'")

@@ -37,7 +37,8 @@ def shown(tasks: list[Row], differences: Differences | None = None) -> list[str]
         ([{"row": 1}, {"row": 1, "dry": True}], ["", "dry=true"]),
         ([["a", 1], ["a", 2], 3, None], ["1, a", "2, a", "3", ""]),
         ([{"to": with_note({"id": n}, {"set": n})} for n in (1, 2)], ["id=1", "id=2"]),
-        ([{"customer_id": n, "quantity": n} for n in (1, 2)], ["id=1, quant…=1", "id=2, quant…=2"]),
+        ([{"customer_id": n, "quantity": n} for n in (1, 2)], ["id=1, quantity=1", "id=2, quantity=2"]),
+        ([{"version": 1.4, "internationalized": 1}], ["version=1.4, internation…=1"]),
         ([{"row": 7, "token": "[hidden]"}], ["row=7, token=[hidden]"]),
     ],
 )

@@ -87,7 +87,7 @@ def test_a_name_that_is_made_of_parameters_hides_secrets(app, path, engine, cloc
     )
     found = read(path, clock, audit_query=AuditQuery(), failed_tasks=FailureKey(by="error", key="KeyError"))
     rows = (waiter, *found.audit_page.entries, *found.failed_tasks.tasks)
-    assert [task_name(row) for row in rows] == ["login passw…=[hidden]"] * 2 + ["logout passw…=[hidden]"]
+    assert [task_name(row) for row in rows] == ["login password=[hidden]"] * 2 + ["logout password=[hidden]"]
 
 
 def test_a_question_is_no_event_except_in_a_pipe(path, engine, clock):

@@ -6,6 +6,7 @@ from dura.presentation.cells import cell
 from dura.presentation.task.error import traceback_lines
 from dura_tui.widgets.live_table import Row
 from dura_tui.widgets.preview import Preview
+from tui.harness import claim, running, says
 from tui.settling import settled
 from tui.test_live_table import NOW, drawn, shown
 
@@ -35,3 +36,17 @@ async def test_the_count_of_hidden_rows_leaves_out_headings_and_covers_no_label(
             await settled(pilot.app)
             assert table.scroll_offset.y == top
             assert sorted(table.render_line(0).text.split()) == sorted(["KEY", "VALUE", "MORE", *count])
+
+
+async def test_the_page_below_a_wide_list_has_no_empty_preview(path, engine, clock):
+    task = engine.spawn_task(name="import", params=None)
+    claim(engine)
+    engine.checkpoint(task_id=task.task_id, step_name="fetch", fn=str)
+    async with running(path, clock, size=(160, 45)) as pilot:
+        await pilot.press("4")
+        await says(pilot, "✓ fetch")
+        preview = pilot.app.screen.query_one("#detail #preview")
+        assert not preview.display
+        await pilot.press("enter")
+        await says(pilot, "esc back", "✓ fetch")
+        assert preview.display

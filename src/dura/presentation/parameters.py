@@ -28,7 +28,8 @@ _DEEPEST: Final = 4
 """Maximum number of values that are compared and shown of one task, and of the objects around them."""
 
 _LONGEST_VALUE: Final = 32
-_LONGEST_LABEL: Final = 6
+_LONGEST_LABEL: Final = 12
+_SHORT_LABEL: Final = 6
 _SHORT: Final = 12
 """Lengths in characters. A short value is shown whole, and before others that tell as many tasks apart."""
 
@@ -142,7 +143,7 @@ def _label(path: _Path, *, whole: bool) -> str:
     if not keys:
         return ""
     label, longest = (".".join(keys), _LONGEST_VALUE) if whole else (keys[-1], _LONGEST_LABEL)
-    if len(label) > longest and not whole:
+    if len(label) > _SHORT_LABEL and not whole:
         # The last word says most: `customer_id`, `startDate`.
         label = re.split(r"_+(?=[^_])|(?<=[a-z])(?=[A-Z])", label)[-1]
     return f"{label}=" if len(label) <= longest else f"{label[: longest - 1]}…="

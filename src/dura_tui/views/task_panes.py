@@ -113,11 +113,17 @@ class TaskPanes(Container):
         least = max(_TWO_COLUMNS, self._facts.whole_width / _TABLES_SHARE + 2)
         two_columns = self.size.width >= least and front in (self._facts, self._times)
         needs = self._needs(room)
+        # Below a list, the page has no cursor, so the preview is empty unless it is in front.
+        has_preview = front is self._preview or not (self.parent and self.parent.has_class("-below"))
+        if not has_preview:
+            needs = [need for need in needs if need[0] is not self._preview]
+            two_columns = two_columns and self._contents.log_lines > 0
         if two_columns:
             tables = [need for need in needs if need[0].parent is self._tables]
             heights = share(room, tables, (self._conversation, self._times, front))
             log = [(self._log, _LEAST_TEXT)] if self._contents.log_lines else []
-            heights |= share(room, [(self._preview, room // 2), *log], (self._log, self._preview))
+            preview = [(self._preview, room // 2)] if has_preview else []
+            heights |= share(room, [*preview, *log], (self._log, self._preview))
         else:
             heights = share(room, needs, (self._conversation, self._log, self._preview, front))
         self.set_class(two_columns, "-two-columns")

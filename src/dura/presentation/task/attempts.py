@@ -50,6 +50,8 @@ def position(detail: TaskDetail) -> Cell:
         in_round += cell("   ")
     if retry := next((each for each in detail.retries if each.failures and each.attempts), None):
         number, limit = retry.failures + 1, retry.attempts
+    elif detail.task.activity.attempt:
+        number, limit = detail.task.activity.attempt
     elif detail.failed_calls:
         return (*in_round, ("run ", FAINT), (str(number), ""))
     return (*in_round, (attempt_of(number, limit), "yellow" if limit and 1 < limit <= number else ""))
