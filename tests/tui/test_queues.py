@@ -111,7 +111,7 @@ def test_a_queue_drains_only_while_a_pool_can_take_its_tasks(
         ping.spawn().result(timeout=30)
         ping.options(queue="other").spawn()
         ping.options(delay=3_600).spawn()
-        assert drains() == {"default": "1 waiting", "other": "no worker"}
+        assert drains() == {"default": "none due", "other": "no worker"}
     ping.spawn()
     assert drains() == {"default": "no worker", "other": "no worker"}
 

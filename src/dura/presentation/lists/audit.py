@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
+from dura.clock import from_text
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.naming import task_cell
 from dura.presentation.parameters import differences_in
@@ -34,11 +36,16 @@ def _target(entry: AuditRow, context: CellContext) -> Cell:
         return cell(f"task {context.id(entry.target)}")
     if entry.action.endswith("-schedule"):
         return cell(f"schedule {printable(entry.target)}")
-    kind = "queue " if entry.action in ("pause", "resume") and entry.total is None else ""
+    if entry.total is not None:
+        return ((printable(entry.target), ""), ("", ""))  # A narrow column keeps the count at its start.
+    kind = "queue " if entry.action in ("pause", "resume") else ""
     return cell(f"{kind}{printable(entry.target)}")
 
 
-def _change(entry: AuditRow, _: CellContext) -> Cell:
+def _change(entry: AuditRow, context: CellContext) -> Cell:
+    if entry.action == "extend" and entry.after and not context.full_ids:
+        with suppress(ValueError, OverflowError):  # What is not a time is shown as it is stored.
+            return cell(f"until {at(from_text(entry.after), context.now)}")
     if entry.before is None:
         return cell(printable(entry.after or ""), FAINT)
     before = folded(entry.before) if entry.action == "answer" else printable(entry.before)

@@ -62,16 +62,15 @@ def latest_steps(tx: ReadTransaction, tasks: Sequence[Row]) -> dict[str, str]:
     No index has a task's steps in their order. So a task with very many steps is looked for among the
     store's newest outcomes, and is left out if it has none of them.
     """
-    ids = [task["task_id"] for task in tasks if task["steps_done"]]
     rows = tx.rows_for_each(
         f"""
         SELECT task_id, checkpoint_name FROM checkpoints WHERE rowid = (
             SELECT CASE WHEN COUNT(*) < {_MOST_OWN} THEN MAX(l.seq) END
             FROM (SELECT rowid AS seq FROM checkpoints WHERE task_id = ? AND {IS_STEP} LIMIT {_MOST_OWN}) l)
         """,  # noqa: S608 - constants
-        [(task_id,) for task_id in ids],
+        [(task["task_id"],) for task in tasks],
     )
-    if missing := set(ids) - {row[0] for row in rows}:
+    if missing := {task["task_id"] for task in tasks if task["steps_done"]} - {row[0] for row in rows}:
         recent = tx.rows(
             f"""
             SELECT task_id, CASE WHEN {IS_STEP} THEN checkpoint_name END FROM checkpoints
