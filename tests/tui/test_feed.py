@@ -16,6 +16,7 @@ from dura_tui.reading.feed import Feed
 from dura_tui.reading.messages import NothingChanged, ReadFailed, SnapshotArrived
 from dura_tui.reading.sparing import SparingReader
 from support.waiting import wait_until
+from tui.harness import running, says
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 EMPTY = Snapshot(
@@ -188,3 +189,37 @@ def test_a_source_that_cannot_be_opened_is_tried_again() -> None:
     feed.stop()
     reasons = [message.reason for message in posted if isinstance(message, ReadFailed)]
     assert reasons == ["not\\nyet"] * 2
+
+
+def test_only_requests_are_read_while_the_app_is_behind():
+    source, checks = Scripted(), []
+
+    def is_behind():
+        checks.append(True)
+        return True
+
+    feed = Feed(
+        lambda: source,
+        lambda _: None,
+        refresh=0.01,
+        clock=lambda: NOW,
+        always_reads=True,
+        is_behind=is_behind,
+    )
+    feed.start()
+    wait_until(lambda: len(checks) >= 5)
+    assert len(source.reads) == 1
+    feed.want(Want(leases=5))
+    wait_until(lambda: len(source.reads) == 2)
+    feed.read_now()
+    wait_until(lambda: len(source.reads) == 3)
+    feed.stop()
+
+
+async def test_a_blocked_app_falls_behind_and_then_goes_on_without_a_key(path, engine, clock):
+    async with running(path, clock) as pilot:
+        await pilot.press("4")
+        # This wait blocks the event loop, as a terminal that takes no output does.
+        wait_until(pilot.app.store.feed._is_behind)
+        engine.spawn_task(name="newest", params=None)
+        await says(pilot, "newest")

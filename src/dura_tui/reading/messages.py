@@ -22,6 +22,8 @@ class FromStore(Message):
 
     sender: object
     """The open store."""
+    sequence = 0
+    """Its number among the messages about that store."""
 
 
 class _Latest(FromStore):
