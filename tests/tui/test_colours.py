@@ -189,10 +189,10 @@ def test_a_terminal_with_sixteen_colours_uses_its_own(path: Address) -> None:
         terminal.press("4")
         wait_until(lambda: "✗ failed" in terminal.shown().text)
         told = {int(number or 0) for style in terminal.shown().styles for number in style.split(";")}
-        assert {31, 32, 33, 34, 35} <= told, "red, green, yellow, blue and magenta"
+        assert {31, 32, 33, 35, 36} <= told, "red, green, yellow, magenta and cyan"
         styles = [set(style.split(";")) for style in terminal.shown().styles]
         assert any({"1", "36"} <= style for style in styles), "keys are cyan"
-        assert not any({"1", "34"} <= style for style in styles), "dark blue on black"
+        assert 34 not in told, "dark blue on black"
         assert {"0", "7", "37", "40"} in styles, "the tab and the cursor are plainly reversed"
         assert not told & {38, 48}, "colours by number or by value"
     finally:

@@ -148,8 +148,8 @@ def _of_sixteen(style: Style) -> Style:
     if style.bgcolor is None or style.color is None or style.color == style.bgcolor:
         return style
     text, ground = (each.downgrade(ColorSystem.STANDARD).number for each in (style.color, style.bgcolor))
-    if style.color.number == _BLUE and ground in (_BLACK, _GREY) and (style.bold or style.reverse):
-        # These are the keys and the current tab. Many consoles have a very dark blue.
+    if style.color.number == _BLUE and ground in (_BLACK, _GREY):
+        # Many consoles have a very dark blue.
         return style + (Style(color="white", bold=False) if style.reverse else Style(color="cyan"))
     if text == ground:
         return style + Style(color="white" if ground == _GREY else "bright_black")
