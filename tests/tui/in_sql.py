@@ -303,7 +303,7 @@ def sleeping(store: Store) -> Lines:
         run, of = (f"{attempt}/{limit}", f" of {limit}") if limit else (attempt, "")
         what = (
             {
-                "backoff": f"↻ retrying {name} {task_id[-8:]} {queue} {run} attempt {attempt}{of}, {_latest_error(store, task_id)}",
+                "backoff": f"↻ retrying {name} {task_id[-8:]} {queue} {run} {_latest_error(store, task_id)}; attempt {attempt}{of}",
                 "delay": f"◷ delay {name} {task_id[-8:]} {queue} {run} its start time",
             }.get(cause)
             or f"◆ {'answer' if question else 'event'} {name} {task_id[-8:]} {queue} {run} {f'an answer: {question}' if question else event} step {step}"
@@ -543,13 +543,7 @@ def queues(store: Store) -> Lines:
     for queue, oldest, *counts in found:
         come, go, ready = spawned[queue], ended[queue], counts[3]
         drains = (
-            "‖ paused"
-            if queue == "images"
-            else f"{counts[1]} waiting"
-            if counts[1]
-            else "busy"
-            if counts[0]
-            else "empty"
+            "‖ paused" if queue == "images" else "busy" if counts[0] else "none due" if counts[1] else "empty"
         )
         if ready and queue != "images":
             drains = (
