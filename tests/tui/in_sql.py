@@ -178,7 +178,8 @@ def _failing(store: Store) -> tuple[list[str], list[str]]:
         message = store.one(f"SELECT message {of_error} ORDER BY failed_at DESC, run_id DESC", error)
         is_bound = _is_cut(store)
         [(began, _, in_burst, *_)] = store.all(BURST.format(FAILED), error)
-        if is_bound and in_burst > tasks:  # Then the counters have the whole burst.
+        # The counters have the whole burst, if it began within the last day.
+        if is_bound and in_burst > tasks and began >= store.before(86_400):
             since, tasks = began, in_burst
             is_bound = tasks < store.one(f"SELECT sum(is_last) FROM ({FAILED}) WHERE error = ?", error)
         many = f"{names} {'at least ' * is_bound}{tasks:,} tasks failed"
@@ -229,8 +230,12 @@ def _retried(store: Store) -> list[str]:
 
 
 def _open(store: Store) -> str:
-    """The last attempts of the latest 2,000 tasks that have failed within a day."""
-    return f"SELECT * FROM ({FAILED}) WHERE is_last AND failed_at >= '{store.before(86_400)}' ORDER BY failed_at DESC LIMIT 2000"
+    """The last attempts of the latest 2,000 tasks that have failed within a day, and of other kinds."""
+    of_day = f"SELECT * FROM ({FAILED}) WHERE is_last AND failed_at >= '{store.before(86_400)}'"
+    return f"""
+        WITH latest AS ({of_day} ORDER BY failed_at DESC LIMIT 2000)
+        SELECT * FROM latest UNION ALL {of_day} AND (error, name) NOT IN (SELECT error, name FROM latest)
+    """
 
 
 def _older(store: Store) -> str:
@@ -238,7 +243,7 @@ def _older(store: Store) -> str:
 
 
 def _is_cut(store: Store) -> bool:
-    return bool(store.one(f"SELECT count(*) = 2000 FROM ({_open(store)})"))
+    return bool(store.one(f"SELECT count(*) >= 2000 FROM ({_open(store)})"))
 
 
 PERIODS: Final = {
