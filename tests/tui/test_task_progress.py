@@ -55,6 +55,10 @@ async def test_the_latest_step_is_followed_until_the_cursor_moves_and_again_from
         finish(engine, task, done + 3, done + 4)
         await says(pilot, f"✓ chunk {done + 4}")
         assert ("unlisted" in table(pilot).keys) == (done > 500)
+        if done > 500:
+            # The rows above are the parameters and all steps that are out of sight.
+            above = 1 + done + 5 - len(table(pilot).keys[table(pilot).scroll_offset.y :])
+            await says(pilot, f"▴ {above:,} above   ")
 
 
 async def test_the_running_step_of_a_long_task_is_visible_without_a_key(path, engine, clock):
