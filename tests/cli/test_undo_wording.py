@@ -21,6 +21,7 @@ def test_a_cancelled_task_is_not_undoing_until_it_has_left_its_step(dura, sandbo
     def look(step):
         store = app.engine.db_path
         seen[step] = dura("task", store, task.task_id).out, dura("tasks", store).out
+        seen[f"why {step}"] = dura("why", store, task.task_id).out
 
     def pack():
         app.engine.cancel_task(task_id=task.task_id)
@@ -37,6 +38,8 @@ def test_a_cancelled_task_is_not_undoing_until_it_has_left_its_step(dura, sandbo
     assert task.status() == "cancelled"
     assert all("stopping" in shown and "undoing " not in shown for shown in seen["pack"])
     assert all("undoing " in shown and "stopping" not in shown for shown in seen["refund"])
+    assert "it was cancelled" in seen["why pack"]
+    assert "has stopped" not in seen["why refund"]
 
 
 def test_a_requeue_does_not_call_a_step_undone_that_has_no_undo_step(dura, sandbox):

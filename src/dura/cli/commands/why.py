@@ -49,6 +49,8 @@ def why(args: Namespace) -> Exit:
         or (chain and chain[0].cause is Cause.RETRY and not chain[0].note)
     ):
         text = (*text, (f", after {printable(task.error)}", ""))
+    if task.is_stopping:
+        text = (*text, ("; it was cancelled, and undoes its steps once its function has stopped", "yellow"))
     advice = words.task_advice(found, snapshot.file.path)
     if args.json:
         facts = {"task_id": task.task_id, "state": task.state, "text": plain(text), "advice": advice}
