@@ -7,15 +7,21 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import pytest
 
 from dura import Dura
+from dura.address import is_server
+from dura.current import CurrentClaim
+from dura.engine.tasks import claimed_task
 from dura.errors import CommitUnknown, StoreBusy
 from dura.store.operations.claims.claim import Turn
 from dura.workers.aio.async_runs import AsyncRuns
+from dura.workers.aio.store_calls import StoreCalls
+from dura.workers.worker import Worker, WorkerOptions, default_worker_id
 from support.pools import hurry
+from support.stores import rows
 from support.waiting import wait_until
 
 
@@ -151,6 +157,111 @@ def test_a_failed_batch_loses_neither_runs_nor_slots(backlog, path, error):
     with backlog.running(5, slots=5):
         assert set(backlog.batches) == {0}
     assert sorted(backlog.begun) == list(range(5))
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["late", "lost"])
+def test_a_successor_is_given_back_only_if_its_answer_is_lost(backlog, engine, path, monkeypatch, is_lost):
+    workers, tokens, may_answer = [], [], threading.Event()
+    start, wait_for_claims = AsyncRuns.start, AsyncRuns.wait_for_claims
+
+    def answer_late(requests, meanwhile):
+        backlog.write(requests, meanwhile)
+        if not tokens:
+            tokens.append(requests[0].result.claim.claim_token)
+            workers[0].note_unknown_claim()  # As after an earlier answer that was lost.
+            workers[0]._options.signal.notify()
+            wait_until(lambda: may_answer.is_set() or held_tokens() != tokens)
+            if is_lost:
+                requests[0].error = CommitUnknown("no answer", path=str(path))
+
+    def held_tokens():
+        return [token for (token,) in rows(path, "SELECT claim_token FROM runs WHERE state = 'running'")]
+
+    monkeypatch.setattr(engine.database, "try_writes", answer_late)
+    monkeypatch.setattr(AsyncRuns, "claim_more", lambda *_: None)
+    monkeypatch.setattr(AsyncRuns, "start", lambda *given: workers.append(given[-1]) or start(*given))
+    monkeypatch.setattr(AsyncRuns, "wait_for_claims", lambda runs: may_answer.set() or wait_for_claims(runs))
+    backlog.spawn(range(2))
+    with backlog.running(1, slots=1):
+        backlog.may_end.set()
+        wait_until(lambda: backlog.counts() == {"completed": 2})
+    assert backlog.begun == [0, 1]
+
+
+@pytest.mark.parametrize("mishap", ["another answer is lost", "the store is busy"])
+def test_a_worker_looks_for_unreceived_claims_again(engine, path, monkeypatch, mishap):
+    options = WorkerOptions(engine=engine, handlers={})
+    worker, looks = Worker(options, worker_id=default_worker_id("w"), max_priority=None), []
+
+    def look(connection, worker_id):
+        looks.append(worker_id)
+        if len(looks) == 1:
+            if mishap == "the store is busy":
+                raise StoreBusy("no answer", path=str(path))
+            worker.note_unknown_claim()
+        return []
+
+    monkeypatch.setattr("dura.workers.worker.unreceived_claims", look)
+    worker.note_unknown_claim()
+    for _ in range(3):
+        with suppress(StoreBusy):
+            worker._settle_and_claim()
+    assert len(looks) == 2
+
+
+def test_a_worker_leaves_a_claim_that_is_on_its_way_to_another_pool_with_its_id(engine, monkeypatch):
+    stop, calls, same_id = threading.Event(), [], default_worker_id("w")
+    handlers = {"job": lambda *_: stop.set()}
+    first, second = (
+        Worker(
+            WorkerOptions(engine=engine, handlers=handlers, stop_event=stop),
+            worker_id=same_id,
+            max_priority=None,
+        )
+        for _ in range(2)
+    )
+
+    def receive_late(*given):
+        calls.append(given)
+        if len(calls) == 1:
+            second.note_unknown_claim()
+            second._settle_and_claim()
+        return claimed_task(*given)
+
+    monkeypatch.setattr("dura.engine.tasks.claimed_task", receive_late)
+    engine.spawn_task(name="job", params=None)
+    first.work()
+    assert second.task is None
+    assert engine.task_counts_by_state() == {"completed": 1}
+
+
+@pytest.mark.parametrize(("slots", "on_server"), [(20, [20]), (99, [50, 49])])
+def test_a_server_gets_the_writes_of_many_runs_in_halves(engine, monkeypatch, slots, on_server):
+    calls, sizes = StoreCalls(engine.database, slots), []
+    monkeypatch.setattr(engine.database, "try_writes", lambda requests, _: sizes.append(len(requests)))
+
+    async def write():
+        await calls.write(None, lambda _: True, None)
+
+    async def write_all():
+        await asyncio.gather(*[write() for _ in range(slots)])
+
+    asyncio.run(write_all())
+    calls.shutdown(60)
+    assert sizes == (on_server if is_server(engine.db_path) else [slots])
+
+
+def test_a_commit_without_new_work_is_signalled_only_beside_an_ordinary_run(engine):
+    options = WorkerOptions(engine=engine, handlers={})
+    options.workers.add(worker := Worker(options, worker_id="w", max_priority=None))
+    engine.spawn_task(name="job", params=None)
+    task = engine.claim_task(worker_id="w")
+    options.executing.add(CurrentClaim(engine, task))
+    options.note_commit()
+    assert options.signal.version == 0
+    worker.task = task
+    options.note_commit()
+    assert options.signal.version == 1
 
 
 def test_a_batch_that_is_claimed_as_the_pool_stops_is_given_back_unbegun(backlog, workers):
