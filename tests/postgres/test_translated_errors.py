@@ -77,6 +77,13 @@ def test_so_does_one_that_pgbouncer_times_out(way):
         assert calls_until_failure(server, server.new_address() + POOLED, None, way) <= 1
 
 
+@pytest.mark.parametrize(("code", "is_overridden"), [("25P03", True), ("25P04", False)])
+def test_a_timeout_that_dura_overrides_is_advised_only_for_the_applications_transactions(code, is_overridden):
+    message = str(unreachable("shop", "Zeitüberschreitung", code))
+    assert "raise that timeout of shop." in message
+    assert ("If your code opened the transaction" in message) is is_overridden
+
+
 @pytest.mark.parametrize("error_of", [unreachable, commit_unknown])
 @pytest.mark.parametrize(
     ("code", "words", "is_free"),
