@@ -22,11 +22,16 @@ from benchmarks.systems import (
     DBOS_IDLE,
     DBOS_LIMITED,
     DBOS_ON_SERVER,
+    DBOS_PARENTS,
+    DBOS_SLEEPERS,
+    DBOS_SLEEPERS_ON_SERVER,
     DBOS_WAL,
     ENGINE,
     ENGINE_ON_SERVER,
     HUEY,
     LIMITED,
+    MIXED,
+    MIXED_ON_SERVER,
     PGQUEUER,
     PGQUEUER_BATCHES,
     PGQUEUER_LIMITED,
@@ -53,6 +58,27 @@ def _async_steps(name: str, title: str, ours: System, peer: System) -> Row:
     """Async tasks should reach at least 0.8 of the rate of ordinary ones."""
     measures = (Measure("rate", "rate", reference="ordinary tasks"), *_RATE_AND_CPU[1:])
     return Row(name, title, "async_drain", measures, ours, (peer,), _FIVE_STEPS, _SHORT, fill=0.25)
+
+
+def _sleepers(name: str, title: str, ours: System, peer: System) -> Row:
+    """One task's sleep should not slow the steps of the others."""
+    sized = {
+        "tiny": {"tasks": 10, "of_peers": 10},
+        "quick": {"tasks": 500, "of_peers": 50},
+        "full": {"tasks": 1_500, "of_peers": 200},
+    }
+    return Row(
+        name,
+        title,
+        "sleepers",
+        _RATE_AND_CPU,
+        ours,
+        (peer,),
+        {"workers": 8},
+        sized,
+        timed=False,
+        most_rounds=3,
+    )
 
 
 def _rate_limit(name: str, title: str, system: System) -> Row:
@@ -177,6 +203,7 @@ PUBLISHED: Final = (
         fill=0.25,
     ),
     _async_steps("async-steps", "Async five-step tasks, `Dura`", APP, DBOS_ASYNC),
+    _sleepers("mixed", "Async tasks, one in ten sleeps, `Dura`", MIXED, DBOS_SLEEPERS),
     Row(
         "waiting",
         "Tasks that wait 20 ms, `Dura`, 32 workers",
@@ -346,6 +373,12 @@ PUBLISHED: Final = (
         APP_ON_SERVER,
         DBOS_ASYNC_ON_SERVER,
     ),
+    _sleepers(
+        "postgres-mixed",
+        "PostgreSQL: async tasks, one in ten sleeps, `Dura`",
+        MIXED_ON_SERVER,
+        DBOS_SLEEPERS_ON_SERVER,
+    ),
     Row(
         "postgres-empty",
         "PostgreSQL: empty tasks",
@@ -398,6 +431,19 @@ PUBLISHED: Final = (
         {**_FIVE_STEPS, "processes": 1},
         {"full": {"seconds": 3.0}},
         fill=0.25,
+        most_rounds=3,
+    ),
+    Row(
+        "network-mixed",
+        "2 ms away: a child and a sleep, `Dura`",
+        "parents",
+        (*_RATE, Measure("round trips", "number", "round trips")),
+        MIXED_ON_SERVER,
+        (DBOS_PARENTS,),
+        {"workers": 8},
+        {"tiny": {"tasks": 2}, "quick": {"tasks": 40}, "full": {"tasks": 120}},
+        timed=False,
+        published=2,
         most_rounds=3,
     ),
     Row(

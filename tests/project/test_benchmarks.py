@@ -23,7 +23,7 @@ ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "benchmarks.md"
 
 ROWS_OF_EACH_WORKLOAD = (
-    ("steps", "async-steps", "waiting"),
+    ("steps", "async-steps", "mixed", "waiting"),
     ("processes", "spawn", "web-spawns", "requests"),
     ("latency", "recovery", "dry-run"),
     ("start", "help", "result"),
@@ -34,7 +34,7 @@ ROWS_OF_EACH_WORKLOAD = (
 )
 """Each group is one run of the command, whose start takes as long as a tiny row."""
 
-ROWS_ACROSS_A_NETWORK = ("network-steps", "network-limit", "network-idle")
+ROWS_ACROSS_A_NETWORK = ("network-steps", "network-mixed", "network-limit", "network-idle")
 
 
 @pytest.fixture
