@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from dura import AsyncContext, Context, Dura, FullTaskInfo, GiveUp, InvalidValue, Notice, Task
-from dura.store.operations import finding
+from dura import AsyncContext, Context, Dura, FullTaskInfo, GiveUp, InvalidValue, Notice, Step, Task
+from dura.store.operations import finding, task_info
 from dura.testing import Sandbox
 
 ODD = ["ann", "Ann", "ann lee", "ann ", "*", "a%", "a_n", "a.b", "$[0]", "a=b", '"', '"ann', "\\", "'", "?",
@@ -178,3 +178,27 @@ def test_bad_arguments_are_refused_by_name(sandbox: Sandbox, app: Dura, job: Job
         for value in values:
             with pytest.raises(InvalidValue, match=argument):
                 app.find(**{argument: value})
+
+
+@pytest.mark.parametrize("most_relatives", [2, 100])
+def test_a_page_tells_which_tasks_have_failed_too_late(app, sandbox, monkeypatch, most_relatives):
+    monkeypatch.setattr(task_info, "_MOST_RELATIVES", most_relatives)
+
+    @app.task
+    def part(ctx: Context, depth: int, ships: bool) -> None:
+        if depth:
+            ctx.spawn(part, depth - 1, ships).result()
+        else:
+            ctx.step(Step("ship", irreversible=ships), int)
+
+    @app.task(name="order")
+    def order(ctx: Context, shipper: str) -> None:
+        ctx.step(Step("ship", irreversible=shipper == "itself"), int)
+        ctx.spawn(part, 1, shipper == "grandchild").result()
+        raise GiveUp("no")
+
+    handles = [order.spawn(each) for each in ("itself", "nobody", "grandchild")]
+    sandbox.drain()
+    page = app.find(name="order")
+    assert [each.failed_too_late for each in page] == [True, False, True]
+    assert page == [each.info() for each in reversed(handles)]

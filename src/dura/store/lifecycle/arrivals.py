@@ -10,7 +10,8 @@ A task whose key the server may refuse also arrives when it is woken. The refusa
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+import json
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from dura.reserved import LIMIT_EVENT, StateNamespace
@@ -39,25 +40,40 @@ IS_NEW_ARRIVAL: Final = (
 )
 """Whether the task `t` with the run `r` has arrived by its spawn, as SQL."""
 
-_ROOM: Final = f"""
-    SELECT t.limit_key, t.last_attempt_run, t.limit_count
-        - (SELECT count(*) FROM tasks o INDEXED BY tasks_with_place
-           WHERE o.limit_key = t.limit_key AND o.has_place = 1 AND o.terminal_at IS NULL)
-        - (SELECT count(*) FROM state WHERE namespace = '{StateNamespace.SLOTS}' AND CASE WHEN json_valid(value)
-           THEN json_extract(value, '$.limit_key') = t.limit_key AND json_extract(value, '$.worker') != '' END),
-        (SELECT 1 FROM waits WHERE event_name = '{LIMIT_EVENT}' || t.limit_key LIMIT 1)
-    FROM tasks t WHERE t.task_id = ?
+_WITH_FREE_SLOT: Final = f"""
+    WITH asked AS MATERIALIZED (
+        SELECT t.task_id, t.limit_key, r.available_at, r.rowid AS run_row, t.limit_count
+            - (SELECT count(*) FROM tasks o INDEXED BY tasks_with_place
+               WHERE o.limit_key = t.limit_key AND o.has_place = 1 AND o.terminal_at IS NULL)
+            - (SELECT count(*) FROM state s WHERE namespace = '{StateNamespace.SLOTS}'
+               AND CASE WHEN json_valid(s.value) THEN json_extract(s.value, '$.limit_key') = t.limit_key
+               AND json_extract(s.value, '$.worker') != '' END) AS room
+        FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value
+        CROSS JOIN runs r ON r.run_id = t.last_attempt_run
+        WHERE (SELECT 1 FROM waits WHERE event_name = '{LIMIT_EVENT}' || t.limit_key LIMIT 1) IS NULL
+    ), due AS MATERIALIZED (
+        SELECT r.available_at, r.rowid AS run_row,
+            (SELECT limit_key FROM tasks WHERE task_id = r.task_id AND enqueue_at = r.available_at) AS its_key
+        FROM runs r INDEXED BY runs_sleeping WHERE r.state = 'sleeping' AND (r.available_at, r.rowid) <= (
+            (SELECT max(available_at) FROM asked), (SELECT max(run_row) FROM asked))
+        ORDER BY r.available_at, r.rowid LIMIT {_MOST_COMPARED}
+    )
+    SELECT task_id FROM asked a WHERE CASE WHEN room > 0 THEN room > (
+        SELECT count(*) FROM due d
+        WHERE d.its_key = a.limit_key AND (d.available_at, d.run_row) < (a.available_at, a.run_row)) END
 """  # noqa: S608 - constants
+"""The given tasks whose keys have no waiting task, and more free slots than earlier arrivals."""
 
 
 def state_of_new_arrival(connection: Connection, task_id: str) -> str:
     """`pending` if a slot is free for the task after the earlier spawns of its key, and otherwise `sleeping`."""
-    key, run_id, room, has_line = connection.execute(_ROOM, (task_id,)).fetchone() or ("", "", 0, None)
-    if has_line or room <= 0:
-        return State.SLEEPING.value
-    due = connection.execute(f"{_UP_TO_RUN} LIMIT {_MOST_COMPARED}", {"run": run_id}).fetchall()
-    ahead = sum(other != run_id and its_key == key for other, its_key in due)
-    return (State.PENDING if ahead < room else State.SLEEPING).value
+    return states_of_new_arrivals(connection, [task_id])[task_id]
+
+
+def states_of_new_arrivals(connection: Connection, ids: Sequence[str]) -> dict[str, str]:
+    """Return the `state_of_new_arrival` of each task by its id, with at most one statement."""
+    rows = connection.execute(_WITH_FREE_SLOT, (json.dumps(ids),)).fetchall() if ids else []
+    return dict.fromkeys(ids, State.SLEEPING.value) | {task_id: State.PENDING.value for (task_id,) in rows}
 
 
 def arriving_keys(tx: Transaction, keys: Collection[str]) -> set[str]:

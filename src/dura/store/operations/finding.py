@@ -12,21 +12,20 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from typing import Final
 
 from dura.checks import check_integer, check_one_or_more_names, check_optional_name
-from dura.errors import InvalidValue, TaskNotFound
+from dura.errors import InvalidValue
 from dura.records import FullTaskInfo
 from dura.states import LIVE, TERMINAL, State
 from dura.store.core.backend import Backend
 from dura.store.core.connection import Connection
 from dura.store.core.statement import with_fragments
 from dura.store.lifecycle.arrivals import IS_NEW_ARRIVAL
-from dura.store.operations.task_info import full_info
+from dura.store.operations.task_info import full_infos
 from dura.stored_json.codec import decode
 
 _RANGE: Final = 5_000
@@ -179,13 +178,11 @@ def _next_range(
 
 def _still_matching(connection: Connection, search: _Search, ids: list[str]) -> list[FullTaskInfo]:
     """Read the tasks. Since they were found, they may have changed state, been removed, or been debounced with other metadata."""
-    found = []
-    for task_id in ids:
-        with suppress(TaskNotFound):
-            info = full_info(connection, task_id)
-            if (not search.states or info.state in search.states) and search.has_entries(info.meta):
-                found.append(info)
-    return found
+    return [
+        info
+        for info in full_infos(connection, ids)
+        if (not search.states or info.state in search.states) and search.has_entries(info.meta)
+    ]
 
 
 def _position(task_id: str) -> tuple[bool, str]:
