@@ -19,7 +19,11 @@ def lazy_exports(package: str, modules: Mapping[str, Sequence[str]]) -> Callable
         asked = sys.modules[package]
         if (module_name := module_of.get(name)) is None:
             raise AttributeError(f"module {package!r} has no attribute {name!r}", name=name, obj=asked)
-        module = import_module(f"{package}.{module_name}")
+        try:
+            module = import_module(f"{package}.{module_name}")
+        except AttributeError as error:
+            # Python would take it to mean that the package lacks the name, and would drop the traceback.
+            raise ImportError(f"{package}.{name} could not be loaded: {error}") from error
         found = module if name == module_name else getattr(module, name)
         setattr(asked, name, found)
         return found

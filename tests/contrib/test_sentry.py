@@ -364,3 +364,11 @@ def test_a_subclass_hears_of_a_question_unless_it_overrides_ended(sandbox, event
     app.answer(handle, "fail")
     sandbox.drain()
     assert (len(events), ends) == (1, ["failed"] if overrides else [])
+
+
+def test_a_task_begins_its_trace_through_the_public_function(app, sandbox, monkeypatch):
+    begun = []
+    monkeypatch.setattr(sentry_sdk, "new_trace", lambda: begun.append(sentry_sdk.get_isolation_scope()))
+    handle = app.task(name="job")(lambda: begun == [sentry_sdk.get_isolation_scope()]).spawn()
+    sandbox.drain()
+    assert handle.result() is True

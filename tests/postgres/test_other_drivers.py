@@ -8,7 +8,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 from sqlalchemy import text
 
-from dura import Dura, DurableEngine, InvalidValue, StoreBusy, StoreError, TransactionError
+from dura import Dura, DurableEngine, InvalidValue, Limit, StoreBusy, StoreError, TransactionError
 from postgres.hosted import POOLED, pgbouncer
 from postgres.proxy import Proxy
 from support.sqlalchemy_drivers import engine_on, in_session
@@ -154,3 +154,21 @@ def test_a_spawn_that_finds_its_connection_lost_renews_the_whole_pool(shop, path
 
     in_session(engine_on(driver, path, poolclass=None), lose_all)
     assert len(rows(path, "SELECT 1 FROM tasks")) == 1
+
+
+def test_a_spawn_works_without_the_private_names_of_asyncpg(shop, path, monkeypatch):
+    monkeypatch.setattr(
+        "dura.store.postgres.foreign.ForeignConnection.options", lambda self: self._driver._renamed
+    )
+    in_session(engine_on("asyncpg", path), lambda session: (spawn(shop, session), session.commit()))
+    assert len(rows(path, "SELECT 1 FROM tasks")) == 1
+
+
+def test_a_session_sees_which_of_its_limited_tasks_have_a_slot(shop, path, driver):
+    task = shop.task(name="export", limit=Limit("exports", 1))(lambda: None)
+
+    def write(session):
+        writer = shop.using(session)
+        assert [writer.info(writer.spawn(task).task_id).state for _ in range(2)] == ["pending", "sleeping"]
+
+    in_session(engine_on(driver, path), write)

@@ -6,9 +6,9 @@ shared part is measured once. What is stored already is never measured.
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Callable, Collection, Iterable, Sized
-from json.encoder import encode_basestring
 from typing import Any, Final, TypeVar
 
 from dura.errors import InvalidValue, NotStorable
@@ -177,7 +177,7 @@ def _measure_object(
 def _escaped_length(text: str) -> int:
     size = 0
     for start in range(0, len(text), _PIECE):
-        size += len(encode_basestring(text[start : start + _PIECE])) - 2
+        size += len(json.dumps(text[start : start + _PIECE], ensure_ascii=False)) - 2
         check_length(size)
     return size
 
