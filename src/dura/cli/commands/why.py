@@ -21,7 +21,9 @@ from dura.text.display import printable, short_id
 
 
 def _why_arguments(parser: ArgumentParser) -> None:
-    arguments.add(parser, "id", "ID", "at least 4 characters of its id, or the whole id of one of its runs")
+    arguments.add(
+        parser, "id", "ID", "at least 4 characters of its id, the whole id of one of its runs, or key=KEY"
+    )
     arguments.reveal(parser)
 
 
