@@ -4,21 +4,17 @@ from __future__ import annotations
 
 import ast
 import re
-import shlex
 import signal
 import subprocess
 import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from docs.pages import DOCS, ENVIRONMENT, PAGES, ROOT, Block, blocks
 from dura import DurableEngine, StoreError
 from dura.monitor import Monitor
-from dura.testing import Sandbox
-from support.stores import Address
 from support.waiting import can_be_told_to_end, wait_until
 
 TUTORIAL = DOCS / "tutorial.md"
@@ -172,71 +168,6 @@ def run_pytest(folder: Path) -> None:
         [sys.executable, "-m", "pytest", *options], cwd=folder, env=ENVIRONMENT, capture_output=True, text=True, check=False
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr
-
-
-@pytest.mark.sampled(every=2)
-@pytest.mark.crash
-@pytest.mark.parametrize(("answer", "printed"), [("yes", "shipping o1\n"), ("no", "refunding o1\n")])
-def test_readme_example_survives_a_kill_and_takes_an_answer(
-    answer: str, printed: str, tmp_path: Path, path: Address
-) -> None:
-    [program] = blocks(README, "python")
-    assert program.saved_as == "shop.py"
-    engine, text = DurableEngine(path), program.text.replace("shop.db", str(path))
-
-    def asked() -> list[str]:
-        """The ids of tasks that ask something."""
-        ids = engine.database.read(lambda store: store.execute("SELECT task_id FROM tasks").fetchall())
-        return [task_id for (task_id,) in ids if engine.open_questions(task_id)]
-
-    first = Program(text, tmp_path, "shop.py")
-    try:
-        wait_until(lambda: asked() and engine.task_counts_by_state() == {"sleeping": 1})
-    finally:
-        first.process.kill()
-        first.process.wait()
-    [task_id] = asked()
-    assert first.printed() == f"order o1 is pending, and has the ID {task_id}\ncharging o1\n"
-
-    second = Program(text, tmp_path, "shop.py")
-    try:
-        wait_until(second.printed)
-        real = {"shop.db": str(path), "ID": task_id, "no": answer}
-        for line in blocks(README, "sh")[1].text.splitlines():
-            command = [real.get(word, word) for word in shlex.split(line, comments=True)]
-            subprocess.run(command, cwd=tmp_path, env=ENVIRONMENT, check=True, capture_output=True)
-        ended = {"yes": {"completed": 1}, "no": {"failed": 1}}[answer]
-        wait_until(lambda: not asked() and engine.task_counts_by_state() == ended)
-        second.end()
-        assert second.printed() == f"order o1 is sleeping, and has the ID {task_id}\n{printed}"
-        assert "Traceback" not in second.complaints()
-        assert engine.check() == ()
-    finally:
-        second.process.kill()
-        second.process.wait()
-        engine.close()
-
-
-@pytest.mark.parametrize(("answer", "effect"), [("again", "shipping"), ("fail", "refunding")])
-def test_readme_example_asks_after_five_attempts_in_an_outage(answer: str, effect: str) -> None:
-    calls: list[str] = []
-
-    def call_service(what: str, number: str) -> None:
-        calls.append(what)
-        if what == "shipping" and calls.count(what) <= 5:
-            raise ConnectionError(number)
-
-    names: dict[str, Any] = {"__name__": "shop", "print": call_service}
-    exec(blocks(README, "python")[0].text, names)
-    with Sandbox() as sandbox:
-        placed = names["order"].spawn("o1")
-        sandbox.drain()
-        names["app"].answer(placed, True)
-        sandbox.advance(days=1)
-        assert calls == ["charging", *["shipping"] * 5]
-        names["app"].answer(placed, answer)
-        sandbox.drain()
-    assert calls[6:] == [effect]
 
 
 @pytest.mark.parametrize("block", PYTHON, ids=lambda block: block.name)

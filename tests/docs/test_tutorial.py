@@ -17,6 +17,7 @@ from typing import Final
 
 import pytest
 
+from docs.checkout import copy_checkout, folder_after
 from docs.pages import DOCS, ENVIRONMENT, Block, blocks, masked, on_a_terminal, session
 from dura import DurableEngine
 from support.waiting import wait_until
@@ -116,10 +117,16 @@ class Reader:
 
 
 @pytest.fixture
-def reader() -> Iterator[Reader]:
+def reader(monkeypatch: pytest.MonkeyPatch) -> Iterator[Reader]:
+    # The reader has installed no other plugin.
+    monkeypatch.setitem(ENVIRONMENT, "PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    monkeypatch.setitem(ENVIRONMENT, "PYTEST_ADDOPTS", "-p dura")
     # The folder's name is printed, and must be as short as a reader's own.
     with TemporaryDirectory(prefix="dura-", dir="/tmp") as folder:
-        reader = Reader(Path(folder))
+        checkout = copy_checkout(Path(folder))
+        first, second = (folder_after(block.text, checkout) for block in blocks(DOCS / "tutorial.md", "sh"))
+        assert first == second
+        reader = Reader(first)
         yield reader
         if reader.worker is not None:
             reader.worker.kill()
@@ -170,7 +177,6 @@ def follow(reader: Reader) -> None:
     reader.save("prices.py")
     reader.run(reader.next("console"))
     reader.save("test_shop.py")
-    (reader.folder / "pytest.ini").write_text("[pytest]\nasyncio_default_fixture_loop_scope = function\n")
     reader.run(reader.next("console"))
 
     reader.start_worker()

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 import dura
-from docs.pages import blocks
 from dura import DurableEngine
 from released import history
 from support.stores import Address, rows
@@ -20,6 +19,20 @@ from support.stores import Address, rows
 CHARGE = '    paid = ctx.step("charge"'
 ANNOUNCE = '    ctx.step("announce", app.emit, f"placed:{order_id}")\n'
 """Under 2.1.0-dev this step stored None. Today `emit` returns a bool."""
+
+PAID_ORDER = """\
+from dura import Context, Dura, GiveUp, Step
+
+app = Dura("shop.db", ask_before_undo=True)
+
+@app.task
+def order(ctx: Context, number: str) -> None:
+    ctx.step("charge", print, "charging", number)
+    ctx.on_failure("refund", print, "refunding", number)
+    if not ctx.ask("approve", f"Ship order {number}?"):
+        raise GiveUp("not approved")
+    ctx.step(Step("ship", irreversible=True), print, "shipping", number)
+"""
 
 
 @pytest.mark.parametrize("first_step", ["", ANNOUNCE], ids=["as printed", "with emit as a step"])
@@ -52,21 +65,20 @@ def test_waiting_orders_finish_and_no_effect_is_repeated(
 
 
 @pytest.mark.parametrize("release", ["2.4.0", "2.5.0", "2.6.0"])
-def test_today_s_example_finishes_the_orders_that_it_began_under_a_release(
+def test_orders_of_a_release_finish_after_shipping_has_become_irreversible(
     release: str, path: Address, tmp_path: Path
 ) -> None:
     if problem := history.missing(release):
         pytest.skip(problem)
     history.extract(release, tmp_path, "src")
-    [program] = blocks(history.ROOT / "README.md", "python")
     # The release lacks the option, so the upgrade's deploy adds it.
-    (tmp_path / "shop.py").write_text(program.text.replace(", irreversible=True", ""), "utf-8")
+    (tmp_path / "shop.py").write_text(PAID_ORDER.replace(", irreversible=True", ""), "utf-8")
 
     assert effects_of("begin", tmp_path / "src", tmp_path, path) == [
         *(f"charging {order}" for order in ("approved", "cancelled", "refused", "sleeping", "unanswered")),
         "shipping sleeping",
     ]
-    (tmp_path / "shop.py").write_text(program.text, "utf-8")
+    (tmp_path / "shop.py").write_text(PAID_ORDER, "utf-8")
     assert effects_of("finish", Path(dura.__file__).parents[1], tmp_path, path) == [
         "charging pending",
         *(f"refunding {order}" for order in ("cancelled", "refused")),
