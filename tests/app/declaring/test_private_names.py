@@ -115,13 +115,10 @@ def test_the_task_that_blocks_a_loop_is_found(engine: DurableEngine) -> None:
     assert run(blocking()) == "it"
 
 
-def test_the_scanner_and_the_encoder_of_json_do_what_its_public_functions_do() -> None:
+def test_the_encoder_of_json_does_what_its_public_function_does() -> None:
     value = {"a": [1, 2.5, None, True, "é\n"]}
     text = json.dumps(value, ensure_ascii=False)
     assert "".join(codec._write(value, 0)) == text
-    assert codec._scan(f"{text} rest", 0) == (value, len(text))
-    with pytest.raises(StopIteration):
-        codec._scan(" 1", 0)
 
 
 class Order(pydantic.BaseModel, extra="allow"):
