@@ -95,7 +95,7 @@ def test_a_wrong_pattern_in_the_environment_is_refused_by_the_name_of_the_variab
 
 
 def test_the_page_on_secrets_names_every_built_in_pattern() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "reference" / "formats.md").read_text("utf-8")
+    page = (Path(__file__).parents[2] / "docs" / "reference" / "secrets.md").read_text("utf-8")
     in_one_word = {pattern.replace("_", "") for pattern in HIDDEN if "_" in pattern}
     named = {pattern.strip("*") for pattern in HIDDEN} - in_one_word
     assert {name for name in named if not re.search(rf"[`…]{name}`", page)} == set()
