@@ -1,0 +1,147 @@
+"""The examples on the page of exact rules do what the page says."""
+
+from datetime import timedelta
+from unittest.mock import Mock
+
+import pytest
+
+import dura
+from docs.pages import DOCS, blocks
+from dura import Context, Dura, GiveUp
+from dura.testing import Sandbox
+
+EFFECTS = (
+    "post", "charge", "refund", "ship", "send_mail", "send_sms", "send_coupon", "revoke_coupon", "reserve",
+    "release", "next_user", "mark_greeted", "geocode",
+)  # fmt: skip
+
+
+class Page:
+    """Runs the page's examples, and records their effects."""
+
+    def __init__(self, app, sandbox):
+        self.app, self.sandbox = app, sandbox
+        self.effects = Mock(**{f"{name}.return_value": None for name in EFFECTS})
+        self.mails = []
+
+        @app.task
+        def mail(user: str, text: str) -> None:
+            self.mails.append((user, text))
+
+        self.names = {name: getattr(dura, name) for name in dura.__all__}
+        self.names |= {name: getattr(self.effects, name) for name in EFFECTS}
+        self.names |= {"__name__": __name__, "app": app, "timedelta": timedelta, "mail": mail}
+
+    def run(self, text, **names):
+        [block] = [block for block in blocks(DOCS / "reference" / "rules.md", "python") if text in block.text]
+        self.names |= names
+        exec(block.text, self.names)
+        return self.names
+
+    def task(self, name):
+        return self.run(f"def {name}(")[name]
+
+    def called(self):
+        return [call[0] for call in self.effects.mock_calls]
+
+    def requeue(self, handle):
+        self.effects.reset_mock(side_effect=True)
+        self.app.engine.requeue_task(handle.task_id)
+        handle.result()
+
+
+@pytest.fixture
+def page(tmp_path):
+    with Sandbox() as sandbox:
+        yield Page(Dura(tmp_path / "rules.db"), sandbox)
+
+
+def test_own_delays_are_kept_and_a_requeue_repeats_the_last_call(page):
+    page.effects.post.side_effect = ConnectionError
+    handle = page.task("deliver").spawn("url")
+    page.sandbox.advance(minutes=60)
+    assert page.called() == ["post"] * 2
+    page.sandbox.advance(minutes=1)
+    assert page.called() == ["post"] * 3
+    page.requeue(handle)
+    assert page.called() == ["post"]
+
+
+@pytest.mark.parametrize(("delay", "called"), [("9m", ["send_mail"]), ("11m", [])])
+def test_task_that_starts_late_is_skipped(page, delay, called):
+    handle = page.task("remind").options(delay=delay).spawn()
+    page.sandbox.advance(delay)
+    assert (handle.status(), page.called()) == ("completed", called)
+
+
+def test_irreversible_step_of_a_child_protects_what_precedes_the_spawn(page):
+    handle = page.task("order").spawn()
+    page.sandbox.drain()
+    handle.cancel()
+    page.sandbox.drain()
+    assert page.called() == ["charge", "ship", "send_coupon", "revoke_coupon"]
+
+
+def test_undo_step_below_a_raise_does_not_run(page):
+    handle = page.task("buy").spawn(5)
+    page.sandbox.advance(minutes=10)
+    with pytest.raises(dura.TaskFailed) as failed:
+        handle.result()
+    assert "UndoFailed" not in str(failed.value)
+    assert page.called() == ["reserve", "charge", "release"]
+
+
+@pytest.mark.parametrize(("failing", "called"), [("ship", ["ship"]), ("send_mail", ["send_sms", "ship"])])
+def test_requeue_keeps_a_failure_only_if_its_fallback_succeeded(page, failing, called):
+    page.effects.send_sms.side_effect = GiveUp("down")
+    getattr(page.effects, failing).side_effect = GiveUp("down")
+    handle = page.task("dispatch").spawn()
+    page.sandbox.drain()
+    page.requeue(handle)
+    assert page.called() == called
+
+
+def test_key_passes_on_only_after_the_end(page):
+    @page.app.task
+    def export() -> None:
+        pass
+
+    names = page.run("new_if_ended", export=export)
+    assert names["first"].task_id != names["second"].task_id == names["third"].task_id
+
+
+def test_unchanged_argument_identifies_the_earlier_child(page):
+    page.effects.next_user.side_effect = ["ann", "bob"]
+    page.effects.mark_greeted.side_effect = [ConnectionError, None]
+    handle = page.task("greet").spawn()
+    page.sandbox.advance(minutes=2)
+    assert (handle.status(), page.mails) == ("completed", [("ann", "welcome")])
+
+
+def test_spawn_of_an_except_block_is_kept_apart(page):
+    page.effects.ship.side_effect = [ConnectionError, ConnectionError, None]
+    page.task("send_parcel").spawn("ann")
+    page.sandbox.advance(minutes=2)
+    assert page.mails == [("ann", "delayed"), ("ann", "shipped")]
+
+
+def test_rate_of_a_step_holds_under_that_of_its_task(page):
+    locate = page.task("locate")
+    for number in range(11):
+        locate.spawn(str(number))
+    page.sandbox.drain()
+    assert len(page.called()) == 10
+    page.sandbox.advance(seconds=2)
+    assert len(page.called()) == 11
+
+
+@pytest.mark.parametrize("first_reads", [True, False])
+def test_message_is_read_by_exactly_one_task(page, first_reads):
+    @page.app.task
+    def chat(ctx: Context, reads: bool = True) -> None:
+        if reads:
+            ctx.step("post", page.effects.post, ctx.receive("message", str))
+
+    page.run("except ActionRefused", chat=chat, handle=chat.spawn(first_reads))
+    page.sandbox.drain()
+    page.effects.post.assert_called_once_with("hello")
