@@ -22,11 +22,11 @@ def test_page_names_no_machine(page: Path) -> None:
     assert [path for path in MACHINE if path in page.read_text("utf-8")] == []
 
 
-def test_glossary_is_sorted() -> None:
-    tables = (DOCS / "glossary.md").read_text("utf-8").split("\n## ")[1:]
-    rows = [re.findall(r"^\| \*\*(.+?)\*\* \|", table, re.MULTILINE) for table in tables]
-    assert rows
-    assert rows == [sorted(words) for words in rows]
+@pytest.mark.parametrize("page", ["glossary.md", "architecture.md"])
+def test_terms_are_sorted(page: str) -> None:
+    words = re.findall(r"^\| \*\*([^*]+)\*\* \|", (DOCS / page).read_text("utf-8"), re.MULTILINE)
+    assert words
+    assert words == sorted(words)
 
 
 def test_glossary_and_schema_name_every_state_and_cause() -> None:
