@@ -1,4 +1,4 @@
-"""The results as Markdown: the main rows with their chart, all rows, and where they were measured."""
+"""The results as Markdown: a chart of the main rows, all rows, and where they were measured."""
 
 from __future__ import annotations
 
@@ -73,14 +73,15 @@ def report(results: Results) -> str:
 def publish(results: Results, page: Path) -> None:
     """Replace the marked parts of the page and of its details, and write its chart."""
     rows = {row.id: results.rows[row.id] for row in PUBLISHED if row.id in results.rows}
+    details = page.parent / DETAILS
     if not rows:
-        for file, mark in ((page, "summary"), (page, "losses"), (page.parent / DETAILS, "results")):
+        for file, mark in ((page, "summary"), (details, "losses"), (details, "results")):
             _replace_part(file, mark, "No results yet: run `make bench`.")
         return
     headlines = list(_headlines(rows))
-    _replace_part(page, "summary", _summary(headlines, list(rows.values())))
-    _replace_part(page, "losses", _losses(rows))
-    _replace_part(page.parent / DETAILS, "results", _details(rows))
+    _replace_part(page, "summary", _summary(list(rows.values())))
+    _replace_part(details, "losses", _losses(rows))
+    _replace_part(details, "results", _details(rows))
     figure = page.parent / CHART
     figure.parent.mkdir(exist_ok=True)
     figure.write_text(chart([_bar(line) for line in headlines], _origin(list(rows.values()))), "utf-8")
@@ -123,29 +124,13 @@ def _bar(line: Comparison) -> Bar:
     return Bar(line.what, figures, line.speedup, line.outcome, _in_words(line))
 
 
-def _summary(lines: Sequence[Comparison], rows: Sequence[RowResult]) -> str:
-    cells = [
-        [
-            line.what,
-            _written(line.ours, line.unit),
-            line.other,
-            _written(line.theirs, line.unit) if line.other else "",
-            f"**{_in_words(line)}**" if line.outcome == "worse" else _in_words(line),
-        ]
-        for line in lines
-    ]
+def _summary(rows: Sequence[RowResult]) -> str:
     origin = _origin(rows)
     if len({_machine(row) for row in rows}) > 1:
         origin += " Compare the two figures within a row, but not the figures of different rows."
     else:
         origin += f" The machine was: {_machine(rows[0])}."
-    return "\n\n".join(
-        [
-            f"![A bar chart of the table below]({CHART})",
-            _table(("What", "dura", "Compared with", "Its figure", "Result for dura"), cells, "lrlrl"),
-            _paragraph(origin),
-        ]
-    )
+    return f"![A bar chart of the main results]({CHART})\n\n{_paragraph(origin)}"
 
 
 def _origin(rows: Sequence[RowResult]) -> str:

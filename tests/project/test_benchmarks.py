@@ -11,6 +11,7 @@ import subprocess
 import sys
 import threading
 from contextlib import closing
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
@@ -162,11 +163,12 @@ def test_each_headline_of_a_row_has_its_own_best_peer(page, harness):
     for series, rate, memory in zip(row.series, (100, 300, 10), (1e6, 8e6, 4e6), strict=True):
         series.rounds[0] |= {"rate": rate, "memory": memory}
     harness("report").publish(harness("results").Results({"result": row}), page)
-    lines = [line.split("|") for line in page.read_text("utf-8").splitlines() if line.startswith("|")]
-    assert [(cells[3].strip(), cells[5].strip()) for cells in lines[2:]] == [
-        ("quick", "2.0 times faster"),
-        ("quick", "**3.0 times slower**"),
-        ("small", "4.0 times smaller"),
+    texts = ElementTree.parse(page.parent / harness("report").CHART).findall("{*}text")
+    bars = [(one.text, label.text) for one, label in pairwise(texts) if one.text.startswith("dura:")]
+    assert bars == [
+        ("dura: 1.00 s · quick: 2.00 s", "2.0 times faster"),
+        ("dura: 100/s · quick: 300/s", "3.0 times slower"),
+        ("dura: 1.00 MB · small: 4.00 MB", "4.0 times smaller"),
     ]
 
 
@@ -239,7 +241,7 @@ def test_page_names_the_rows_that_dura_loses(page: Path, harness: Any) -> None:
         "recovery": row_result(harness, "seconds", dura=[3, 3, 3], DBOS=[2, 2, 2]),
     }
     harness("report").publish(harness("results").Results(rows), page)
-    assert page.read_text("utf-8").split("<!-- losses -->\n\n")[1].split("\n\n")[0].splitlines() == [
+    assert details_of(page).split("<!-- losses -->\n\n")[1].split("\n\n")[0].splitlines() == [
         "- Empty tasks, 1 worker: 65.0/s, against 100/s for huey.",
         "- Recovery after `kill -9`, `Dura`: 3.00 s, against 2.00 s for DBOS.",
     ]
@@ -263,7 +265,7 @@ def test_page_counts_a_ratio_within_the_noise_as_a_tie(
     harness("report").publish(harness("results").Results(rows), page)
     [line] = [line for line in details_of(page).splitlines() if line.startswith("| From spawn to start ")]
     assert line.split("|")[-2].strip() == expected
-    assert ("- From spawn to start: " in page.read_text("utf-8")) == (expected == "**worse**")
+    assert ("- From spawn to start: " in details_of(page)) == (expected == "**worse**")
 
 
 @pytest.mark.parametrize(("seconds", "quartiles"), [([2], "measured once"), ([2, 2, 2], "2.00 to 2.00")])
