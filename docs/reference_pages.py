@@ -9,8 +9,10 @@ import sqlite3
 import tempfile
 import tomllib
 from contextlib import closing
+from datetime import timedelta
 from functools import cache
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import Any
 from unittest import mock
 
@@ -59,6 +61,26 @@ class PublicNames(griffe.Extension):
                 pkg.set_member(short, griffe.Alias(short, target))
 
 
+class PublicSignatures(griffe.Extension):
+    """Shows the values of defaults instead of the names of constants, and hides private parameters."""
+
+    def on_package(self, *, pkg: griffe.Module, **_: Any) -> None:
+        """Rewrite the public signatures and fields. griffe must have added the constructors of dataclasses."""
+        if pkg.name != "dura":
+            return
+        for name in public_api.public_names():
+            found = pkg[name.removeprefix("dura.")]
+            for member in found.all_members.values() if found.is_class else [found]:
+                target = member.final_target if member.is_alias else member
+                if target.is_function:
+                    shown = [each for each in target.parameters if not each.name.startswith("_")]
+                    for parameter in shown:
+                        parameter.default = _value_of(parameter.default)
+                    target.parameters = griffe.Parameters(*shown)
+                elif "dataclass" in found.labels and target.is_attribute:
+                    target.value = _value_of(target.value)
+
+
 def find(name: str) -> Any:
     """What the source says about a public name."""
     return _package()[name.removeprefix("dura.")]
@@ -87,9 +109,20 @@ def shows_constructor(found: Any) -> bool:
     return found.name not in _MADE_BY_DURA and not found.canonical_path.startswith("dura.records.")
 
 
+def _value_of(default: Any) -> Any:
+    """The value in place of a constant's name, and `...` for an object, such as one that means "not given"."""
+    is_name = isinstance(default, griffe.ExprName | griffe.ExprAttribute)
+    if not is_name or not default.canonical_path.startswith("dura."):
+        return default
+    value = resolve_name(default.canonical_path)
+    if isinstance(value, timedelta):
+        return repr(value).removeprefix("datetime.")
+    return json.dumps(value) if isinstance(value, int | float | str) else "..."
+
+
 @cache
 def _package() -> Any:
-    extensions = griffe.load_extensions(PublicNames())
+    extensions = griffe.load_extensions("dataclasses", PublicNames(), PublicSignatures())
     return griffe.load("dura", search_paths=[SOURCE], extensions=extensions)
 
 

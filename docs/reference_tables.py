@@ -6,13 +6,11 @@ Signatures come from the source and options from the parsers' lists, because eac
 from __future__ import annotations
 
 import argparse
-import json
 import os
 import re
 import tomllib
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from datetime import timedelta
 from itertools import groupby
 from pkgutil import resolve_name
 from typing import Any
@@ -256,22 +254,13 @@ def _signature(call: Any, name: str) -> str:
 
 def _parameters(call: Any) -> list[Any]:
     is_bound = call.is_class or (call.parent.is_class and "staticmethod" not in call.labels)
-    return [each for each in list(call.parameters)[1 if is_bound else 0 :] if not each.name.startswith("_")]
+    return list(call.parameters)[1 if is_bound else 0 :]
 
 
 def _default(parameter: Any) -> str:
-    """The value in place of a constant's name, and `...` for an object, such as one that means "not given"."""
-    default = parameter.default
-    if default is None or parameter.kind in _STARS:
+    if parameter.default is None or parameter.kind in _STARS:
         return ""
-    if isinstance(default, griffe.ExprName | griffe.ExprAttribute) and default.canonical_path.startswith(
-        "dura."
-    ):
-        value = resolve_name(default.canonical_path)
-        if isinstance(value, timedelta):
-            return repr(value).removeprefix("datetime.")
-        return json.dumps(value) if isinstance(value, int | float | str) else "..."
-    return str(default).replace("'", '"')
+    return str(parameter.default).replace("'", '"')
 
 
 def _about(found: Any) -> str:

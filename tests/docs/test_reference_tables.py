@@ -52,6 +52,17 @@ def test_signatures_have_the_parameters_and_defaults_that_python_finds():
     assert {"Dura", "task", "Step", "step", "register_type", "spawn_many", "snapshot"} <= compared
 
 
+def test_full_reference_shows_values_and_no_private_parameters(monkeypatch, tmp_path):
+    monkeypatch.syspath_prepend(DOCS)
+    pages = import_module("reference_pages")
+    for name in pages.PAGES:
+        (tmp_path / name).write_bytes((REFERENCE / name).read_bytes())
+    pages.fill(tmp_path, plain=True)
+    page = (tmp_path / "app.md").read_text("utf-8")
+    assert "concurrency: int = 10" in page
+    assert re.findall("UNSET_ATTEMPTS|_SHARED_CONCURRENCY|_leaves_attempts", page) == []
+
+
 def test_each_command_has_the_options_of_its_help(monkeypatch):
     monkeypatch.setenv("PYTHON_COLORS", "0")
     described = sections("cli.md")
