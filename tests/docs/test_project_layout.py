@@ -1,4 +1,4 @@
-"""Both layouts that the guide to web applications describes work, with workers in several processes."""
+"""Both layouts that the guide describes work, with workers in several processes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from shop.factory import create_app
 
 app = create_app(os.environ["SHOP_STORE"])
 """
-SHOWN = [block.text for block in blocks(DOCS / "howto" / "web-application.md", "python")]
+SHOWN = [block.text for block in blocks(DOCS / "howto" / "layout.md", "python")]
 LAYOUTS = {
     "modules": [text for text in SHOWN if text.startswith("# shop/")],
     "factory": [FACTORY, WORKER_OF_FACTORY],

@@ -1,23 +1,29 @@
-"""The recipes for Flask and for SQLAlchemy work with the real libraries."""
+"""The recipes for web applications work with the real libraries, and after a replay."""
 
 from __future__ import annotations
 
+import runpy
 from contextlib import closing, suppress
+from types import SimpleNamespace
 
 import pytest
 import sqlalchemy as sa
+from fastapi.testclient import TestClient
 from flask import Flask, current_app
 from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
 from docs.pages import DOCS, blocks
-from dura import AsyncContext, Context, Dura, GiveUp, Step, TaskFailed
+from dura import ActionRefused, AsyncContext, Context, Dura, GiveUp, Step, TaskFailed
 from support.stores import rows
+
+GUIDES = ("web-application.md", "layout.md", "conversations.md")
+SHOWN = [block.text for guide in GUIDES for block in blocks(DOCS / "howto" / guide, "python")]
 
 
 def recipe(name, **names):
     """Run the block that defines a name, and return its value."""
-    [text] = [each.text for each in blocks(DOCS / "howto" / "web-application.md") if name in each.text]
+    [text] = [each for each in SHOWN if name in each]
     exec(text, names)
     return names[name]
 
@@ -134,3 +140,65 @@ async def test_task_and_route_share_an_async_engine(tmp_path):
             await app.tasks["ship"].handle(task_id).aresult(60)
         await database.dispose()
     assert rows(app.path, "SELECT id, shipped FROM orders") == [(7, True)]
+
+
+@pytest.fixture
+def program(dura_sandbox, tmp_path, monkeypatch):
+    """Load the program that defines a name, without the `with` block at its end."""
+    monkeypatch.chdir(tmp_path)
+
+    def load(name):
+        [text] = [each for each in SHOWN if name in each]
+        (tmp_path / "program.py").write_text(text.split("\nwith ")[0])
+        return SimpleNamespace(**runpy.run_path(str(tmp_path / "program.py")))
+
+    return load
+
+
+def test_first_route_spawns_its_task(program, dura_sandbox):
+    shop = program("sign_up")
+    task_id = TestClient(shop.web).post("/signup?name=ada").json()["id"]
+    dura_sandbox.drain()
+    assert shop.app.info(task_id).state == "completed"
+
+
+def test_replays_publish_no_earlier_status(program, dura_sandbox):
+    shop = program("status_of")
+    placed, cancelled = shop.order.spawn("o1"), shop.order.spawn("o2")
+    dura_sandbox.drain()
+    seen = [shop.status_of(placed)]
+    cancelled.cancel()
+    for event in ("paid:o1", "delivered:o1"):
+        shop.app.emit(event)
+        dura_sandbox.drain()
+        seen.append(shop.status_of(placed))
+    assert seen == ["waiting for payment", "on its way", "delivered"]
+    assert [item.value for item in placed.stream(stream="status")] == seen
+    assert shop.status_of(cancelled) == "cancelled"
+
+
+def test_request_counts_once_if_the_task_fails_after_its_reply(program, dura_sandbox, monkeypatch):
+    shop, restart, errors = program("add_to_cart"), Context.restart, [OSError()]
+
+    def fail_once(ctx, total):
+        if errors:
+            raise errors.pop()
+        restart(ctx, total)
+
+    monkeypatch.setattr(Context, "restart", fail_once)
+    cart = shop.cart.spawn()
+    dura_sandbox.drain()
+    for amount, request_id, total in [(5, "r1", 5), (3, "r2", 8), (5, "r1", 5), (1, "r3", 9)]:
+        cart.send({"id": request_id, "amount": amount}, key=request_id)
+        dura_sandbox.advance("1h")
+        assert shop.add_to_cart(cart, amount, request_id) == total
+    assert not errors
+
+
+def test_caller_hears_that_the_task_has_ended_without_a_reply(program):
+    shop = program("add_to_cart")
+    cart = shop.cart.spawn()
+    cart.send({"id": "r1", "amount": 5}, key="r1")
+    cart.cancel()
+    with pytest.raises(ActionRefused):
+        shop.add_to_cart(cart, 5, "r1")
