@@ -23,8 +23,8 @@ from support.stores import dump
 ADDRESS = "postgresql://shop@db.internal/shop"
 
 
-def block_with(text: str) -> str:
-    [found] = [block.text for block in blocks(DOCS / "howto" / "postgres.md") if text in block.text]
+def block_with(text: str, page: str = "postgres.md") -> str:
+    [found] = [block.text for block in blocks(DOCS / "howto" / page) if text in block.text]
     return found
 
 
@@ -92,10 +92,10 @@ def test_going_back_from_an_upgrade_gives_the_store_of_the_old_release(
     with pytest.raises(StoreNeedsUpgrade):
         _ = Dura(ADDRESS, upgrade=False).engine
     assert "pg_dump" in shell(f"! dura upgrade {ADDRESS} --backup copy.db 2>&1", tmp_path)
-    assert "upgraded" in shell(block_with("dura upgrade"), tmp_path)
+    assert "upgraded" in shell(block_with("pg_dump", "upgrade.md"), tmp_path)
     with closing(Dura(ADDRESS, upgrade=False).engine) as engine:
         engine.spawn_task(name="newcomer", params=None)
-    shell(block_with("RENAME"), tmp_path)
+    shell(block_with("RENAME", "upgrade.md"), tmp_path)
     assert shell(described, tmp_path) == before
     assert "newcomer" in shell(f"dura tasks '{ADDRESS}?schema=dura_upgraded'", tmp_path)
     administrator.execute("DROP SCHEMA dura_upgraded CASCADE")
@@ -123,8 +123,9 @@ def test_granted_permissions_are_enough(
     DurableEngine(f"{worker}?schema=given").close()
 
 
-def test_program_about_transactions_needs_only_the_address(tmp_path: Path) -> None:
-    program, printed, *_ = blocks(DOCS / "howto" / "transactions.md")
+@pytest.mark.parametrize("first", [0, 2], ids=["spawn", "step"])
+def test_program_about_transactions_needs_only_the_address(first: int, tmp_path: Path) -> None:
+    program, printed, *_ = blocks(DOCS / "howto" / "transactions.md")[first:]
     (tmp_path / "program.py").write_text(program.text.replace("shop.db", ADDRESS))
     assert shell("python program.py", tmp_path) == printed.text
 
