@@ -18,7 +18,11 @@ from support.waiting import wait_until
 
 pytestmark = pytest.mark.crash
 
-FILES = {block.saved_as: block.text for block in blocks(DOCS / "howto" / "agent-libraries.md", "python")}
+FILES = {
+    block.saved_as: block.text
+    for block in blocks(DOCS / "howto" / "agent-libraries.md", "python")
+    if block.saved_as
+}
 RECIPES = [name.removesuffix(".py") for name in FILES if name != "shop.py"]
 
 # A worker that records the calls of the shop's functions, lets some fail, and prints the outcome of each prompt.
