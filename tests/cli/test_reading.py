@@ -8,13 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from cli.reading_commands import LOOKS
 from cli.shop import NASTY, Command, Shop
 from dura import DurableEngine
 from support.stores import Address, plain
 
 pytestmark = pytest.mark.core
-
-LOOKS = ("status", "tasks", "leases", "sleeping", "events", "state", "audit")
 
 
 @pytest.mark.parametrize("look", [*LOOKS, "task"])

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from docs.pages import DOCS, ENVIRONMENT, PAGES, ROOT, Block, blocks
+from docs.pytest_runs import run_pytest
 from dura import DurableEngine, StoreError
 from dura.monitor import Monitor
 from support.waiting import can_be_told_to_end, wait_until
@@ -150,24 +151,6 @@ def test_tests_on_a_page_pass(page: Path, tmp_path: Path) -> None:
 def test_guide_has_a_program_whose_outcome_is_checked(guide: str) -> None:
     page = DOCS / "howto" / f"{guide}.md"
     assert page in WITH_TESTS or any(printed_after(block) for block in PROGRAMS if block.page == page)
-
-
-def run_pytest(folder: Path) -> None:
-    """Run the tests in a folder. Warnings are errors."""
-    options = [
-        "-q",
-        "-p",
-        "no:cacheprovider",
-        *("-p", "no:langsmith_plugin"),  # It comes with LangGraph, and is slow to import.
-        "-W",
-        "error",
-        "-o",
-        "asyncio_default_fixture_loop_scope=function",
-    ]
-    done = subprocess.run(
-        [sys.executable, "-m", "pytest", *options], cwd=folder, env=ENVIRONMENT, capture_output=True, text=True, check=False
-    )  # fmt: skip
-    assert done.returncode == 0, done.stdout + done.stderr
 
 
 @pytest.mark.parametrize("block", PYTHON, ids=lambda block: block.name)

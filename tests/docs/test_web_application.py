@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 from docs.pages import DOCS, ENVIRONMENT, blocks
-from docs.test_programs import run_pytest
+from docs.pytest_runs import run_pytest
 from dura import DurableEngine
 from support.waiting import wait_until
 

@@ -14,12 +14,14 @@ import pytest
 
 from dura import DurableEngine, EngineError, RetryStrategy, process_task
 from dura.address import is_server
-from dura.monitor import Monitor
 from dura.store.core import counts, transaction
-from dura.store.sqlite.versions import statements
+from engine import counted_stores
+from engine.counted_stores import seen
 from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address, plain, rows
+
+either = counted_stores.either
 
 
 def counted(path: Address) -> dict[tuple[str, str, str], int]:
@@ -30,23 +32,6 @@ def counted(path: Address) -> dict[tuple[str, str, str], int]:
 def kept(path: Address) -> dict[tuple[str, str, str], int]:
     found = rows(path, counts.STORED)
     return {tuple(json.loads(key)): int(value) for key, value in found}
-
-
-def seen(path: Address) -> dict[tuple[str, str, str], int]:
-    """What the monitor shows."""
-    with Monitor(path) as monitor:
-        return {(row.queue, row.name, row.state): row.count for row in monitor.snapshot().counts}
-
-
-@pytest.fixture(params=["the engine counts", pytest.param("triggers count", marks=pytest.mark.sqlite)])
-def either(request: pytest.FixtureRequest, engine: DurableEngine, path: Address) -> DurableEngine:
-    """An engine on a new store, or on one whose triggers keep the counters, as an upgraded one's do."""
-    if request.param == "triggers count":
-        engine.close()
-        with plain(path) as other:
-            for statement in statements("compat_1_3_0/triggers.sql"):
-                other.execute(statement)
-    return engine
 
 
 @pytest.mark.parametrize("seed", range(6))

@@ -8,17 +8,11 @@ from random import Random
 import pytest
 
 from dura import ClaimedTask, DurableEngine, EngineError
+from engine.file_backups import copy
 from support.claims import claim, started
 from support.clocks import ManualClock
 from support.counts import Count
-from support.stores import Address, plain, rows
-
-
-def copy(source: Path, target: Path) -> None:
-    """What `.backup` and `.restore` do."""
-    with plain(source) as one, plain(target) as other:
-        other.execute("PRAGMA synchronous = OFF")  # quicker, and no power cut is tried
-        one.backup(other)
+from support.stores import Address, rows
 
 
 class Play:

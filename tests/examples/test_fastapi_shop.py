@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from docs.test_programs import run_pytest
+from docs.pytest_runs import run_pytest
 from dura import DurableEngine
 from examples.shop_customers import EXAMPLE, check_orders_through_restarts
 

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dura import Context, Dura, DurableEngine, EngineError, InvalidValue, NotStorable
+from fuzz.arguments import some
 from fuzz.scene import SETTINGS
-from fuzz.test_other_calls import some
 from fuzz.values import JSON, TEXTS, WILD
 from support import conversations, stalled
 from support.stores import Address, dump

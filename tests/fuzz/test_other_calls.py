@@ -33,6 +33,7 @@ from dura.address import is_server
 from dura.errors import NotStorable
 from dura.monitor import Monitor
 from dura.retry import delay_seconds
+from fuzz.arguments import some, storing
 from fuzz.calls import obey
 from fuzz.scene import SETTINGS
 from fuzz.values import NUMBERS, OTHERS, TEXTS, WILD, Values, returning
@@ -42,11 +43,6 @@ from support.counts import Count
 from support.stores import dump
 
 pytestmark = pytest.mark.search
-
-
-def some(**plausible: Values) -> Values:
-    """Keyword arguments: each plausible, wild or left out."""
-    return st.fixed_dictionaries({}, optional={name: values | WILD for name, values in plausible.items()})
 
 
 OPTIONS: Final = some(
@@ -266,26 +262,6 @@ def test_keep_alive_refuses_what_is_not_a_duration(name: str, value: Any) -> Non
 # --- large values -----------------------------------------------------------------------------------------------------
 
 LARGE: Final = 20_000_000
-
-
-def storing(engine: DurableEngine, value: Any) -> dict[str, Callable[[], Any]]:
-    """Every call that keeps a value; each can be made once."""
-    engine.spawn_many([{"name": "job", "params": None}] * 3)
-    tasks = [claim(engine) for _ in range(3)]
-    return {
-        "params": lambda: engine.spawn_task(name="large", params=value),
-        "many": lambda: engine.spawn_many(
-            [{"name": "small", "params": 1}, {"name": "large", "params": value}]
-        ),
-        "result": lambda: engine.complete_run(run_id=tasks[0].run_id, result=value),
-        "reason": lambda: engine.fail_run(run_id=tasks[1].run_id, reason={"type": "E", "message": value}),
-        "step": lambda: engine.checkpoint(task_id=tasks[2].task_id, step_name="large", fn=returning(value)),
-        "payload": lambda: engine.emit_event(event_name="large", payload=value),
-        "state": lambda: engine.set_state(namespace="large", key="large", value=value),
-        "update": lambda: engine.update_state(namespace="large", key="other", fn=returning(value)),
-        "name": lambda: engine.spawn_task(name=value, params=None),
-        "key": lambda: engine.set_state(namespace="large", key=value, value=None),
-    }
 
 
 def test_values_of_twenty_megabytes_are_kept_and_come_back(engine: DurableEngine, path: Path) -> None:

@@ -8,8 +8,8 @@ from functools import partial
 import pytest
 
 from dura import StoreBusy
+from interleavings.seeding import seeds
 from interleavings.stage import Stage, exceptions
-from interleavings.test_interleavings import seeds
 from model.families import PARTS, POLL_SECONDS, QUESTIONS, Program
 from support.stores import Address
 

@@ -19,7 +19,7 @@ from dura.records.discrepancy_kinds import DiscrepancyKind
 from dura.redaction import MARK, Redaction
 from dura.store.lifecycle import discrepancies
 from dura.store.lifecycle.discrepancies import NewDiscrepancy
-from sqlite.test_migrations import take_back
+from sqlite.earlier_formats import take_back
 from support.stalled import with_other_arguments
 from support.stores import dump
 

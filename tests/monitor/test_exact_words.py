@@ -10,10 +10,10 @@ from dura.presentation.cells import plain
 from dura.presentation.problems.verdict import problems
 from dura.presentation.task.why import advice, is_plain
 from dura.records import TaskQuery, Want
-from monitor import test_pacing
-from monitor.test_pacing import Site
+from monitor import sites
+from monitor.sites import Site
 
-site = test_pacing.site
+site = sites.site
 
 
 def test_a_message_of_some_failures_is_not_given_as_that_of_all(site):

@@ -11,29 +11,17 @@ from dura.cli import main as dura
 from dura.presentation.cells import plain
 from dura.presentation.problems.verdict import alarms, verdict
 from dura.presentation.task.why import sentence
-from monitor import incidents
-from monitor.incidents import HEALTHY, INCIDENTS, Shop
+from monitor import incidents, running_shop
+from monitor.incidents import INCIDENTS, Shop
+from monitor.running_shop import do_healthy_work
 from support.pools import hurry
 from support.searching import SOAK
 from support.stores import rows
 from support.waiting import wait_until
 
+shop = running_shop.shop
+
 ROUNDS = 10 if SOAK else 2
-
-
-@pytest.fixture
-def shop(engine, path, clock, monkeypatch):
-    hurry(monkeypatch)
-    with closing(Shop(engine, path, clock)) as shop:
-        shop.start_pool()
-        yield shop
-
-
-def do_healthy_work(shop, dice, share):
-    for work in HEALTHY:
-        if dice.random() < share:
-            work(shop, dice)
-    shop.settle()
 
 
 def first_line(shop):

@@ -8,13 +8,13 @@ from dura.presentation.problems.verdict import problems, with_verdict
 from dura.presentation.task.why import task_advice
 from dura.records import Want
 from dura.store.lifecycle.transitions import give_back
-from monitor import test_incidents
+from monitor import running_shop
 from support.claims import claim
 from support.pools import seen
 from support.stores import rows
 from support.waiting import wait_until
 
-shop = test_incidents.shop
+shop = running_shop.shop
 
 
 def found(engine, clock):

@@ -16,9 +16,12 @@ from dura.errors import InvalidValue
 from dura.monitor import Monitor
 from dura.records import TASK_SORTS, TaskDetail, TaskPage, TaskQuery, TaskRow, Want
 from dura.store.lifecycle.transitions import note_activity
+from monitor import monitored
 from support.claims import claim, started
 from support.clocks import ManualClock
-from support.stores import Address, plain
+from support.stores import Address
+
+large = monitored.large
 
 STATES = (None, "pending", "running", "sleeping", "completed", "failed", "cancelled")
 
@@ -234,31 +237,6 @@ def test_page_of_another_order_is_refused(populated: DurableEngine, monitor: Mon
 
 
 # --- a search that runs out of time -----------------------------------------------------------------------------------
-
-MANY = 12_000
-
-
-@pytest.fixture
-def large(path: Address, clock: ManualClock) -> Address:
-    """A store with very many pending tasks, the oldest of which alone is named `needle`."""
-    DurableEngine(path, clock=clock).close()
-    at = clock().isoformat(timespec="microseconds")
-    with plain(path) as connection:
-        connection.execute("BEGIN")
-        connection.executemany(
-            "INSERT INTO tasks (task_id, task_name, params, state, attempts, enqueue_at, last_attempt_run) "
-            "VALUES (?, ?, 'null', 'pending', 1, ?, ?)",
-            ((f"t{n:06}", "hay" if n else "needle", at, f"r{n:06}") for n in range(MANY)),
-        )
-        connection.executemany(
-            "INSERT INTO runs (run_id, task_id, attempt, state, available_at) VALUES (?, ?, 1, 'pending', ?)",
-            ((f"r{n:06}", f"t{n:06}", at) for n in range(MANY)),
-        )
-        connection.execute("COMMIT")
-    engine = DurableEngine(path, clock=clock)
-    engine.check(repair=True)
-    engine.close()
-    return path
 
 
 def test_sorting_without_an_index_is_bounded_and_says_so(large: Path, clock: ManualClock) -> None:

@@ -8,10 +8,10 @@ from dura import Context, GiveUp, Limit, process_task
 from dura.presentation.problems.verdict import alarms, with_verdict
 from dura.records import Want
 from dura.store.upkeep.series import Durations, Period, replace_periods
-from monitor import test_pacing
+from monitor import sites
 from support.waiting import wait_until
 
-site = test_pacing.site
+site = sites.site
 
 MANY = 8
 

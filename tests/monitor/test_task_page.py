@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 
 from dura import AsyncContext, Context, GiveUp, RetryStrategy, Step, process_task
+from dura.cli import main as dura
 from dura.presentation.cells import plain
 from dura.presentation.task.detail import facts, summary, why_lines
 from dura.presentation.task.error import error_lines
@@ -14,11 +15,11 @@ from dura.presentation.task.family import family_progress
 from dura.presentation.task.why import predicate, task_advice
 from dura.presentation.text import at
 from dura.records import Cause, StackFrame, StepInProgress, Want
-from monitor import test_pacing
+from monitor import sites
 from support.stalled import throw
 from support.waiting import wait_until
 
-site = test_pacing.site
+site = sites.site
 
 
 def read(site, task):
@@ -142,7 +143,7 @@ def test_an_action_on_many_tasks_is_listed_for_those_that_it_changed(site):
     *chosen, other = (site.engine.spawn_task(name="mail", params=None) for _ in range(3))
     why = f'as "{other.task_id}", password=hunter2'
     ids = [task.task_id for task in chosen]
-    assert test_pacing.dura(["cancel", str(site.engine.db_path), *ids, "--yes", "--reason", why]) == 0
+    assert dura(["cancel", str(site.engine.db_path), *ids, "--yes", "--reason", why]) == 0
     for task in chosen:
         [action] = read(site, task).actions
         assert (action.action, action.reason) == ("cancel", why.replace("hunter2", "[hidden]"))
@@ -190,7 +191,7 @@ def test_a_result_by_hand_is_advised_only_if_the_engine_takes_it(site, is_caught
     task, path = order.spawn(), str(site.engine.db_path)
     site.work()
     is_advised = "set-result" in task_advice(read(site, task), path)
-    is_taken = test_pacing.dura(["set-result", path, task.task_id, "greet", "--value", "1"]) == 0
+    is_taken = dura(["set-result", path, task.task_id, "greet", "--value", "1"]) == 0
     assert is_advised == is_taken != is_caught
 
 

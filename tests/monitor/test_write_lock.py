@@ -2,50 +2,19 @@
 
 import os
 import sys
-from contextlib import closing
 
 import pytest
 
-from dura import Monitor
 from dura.cli import main as dura
 from dura.presentation.cells import plain
-from dura.presentation.problems.verdict import problems, with_verdict
-from dura.records import Want
+from monitor import lock_watcher
+from monitor.lock_watcher import LONG
 from support.stores import lock_out
 from support.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists the locks of files")
 
-
-class Watcher:
-    """A monitor whose stopwatch only the test moves."""
-
-    def __init__(self, path, clock, monkeypatch):
-        self.monitor, self.elapsed = Monitor(path, clock=clock), 0.0
-        monkeypatch.setattr("dura.store.queries.lock_watch.monotonic", lambda: self.elapsed)
-        monkeypatch.setattr("dura.cli.showing.sleep", self.wait)
-
-    def wait(self, seconds):
-        self.elapsed += seconds
-
-    def problems(self, after=0.0):
-        self.wait(after)
-        snapshot = self.monitor.snapshot(with_verdict(Want()))
-        return [each for each in problems(snapshot, snapshot.taken_at) if each.kind == "write_lock"]
-
-    def close(self):
-        self.monitor.close()
-
-
-LONG = 100_000
-"""Beyond the limit that all tests run with."""
-
-
-@pytest.fixture
-def watcher(engine, path, clock, monkeypatch):
-    engine.set_state(namespace="shop", key="open", value=True)
-    with closing(Watcher(path, clock, monkeypatch)) as watcher:
-        yield watcher
+watcher = lock_watcher.watcher
 
 
 def test_a_lock_that_lasts_is_named_with_its_holder_until_it_ends(watcher, path, server):

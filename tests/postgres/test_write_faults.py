@@ -7,12 +7,12 @@ import pytest
 
 from dura import StoreBusy
 from dura.presentation.cells import plain as text_of
-from monitor import test_write_lock
-from monitor.test_write_lock import LONG
+from monitor import lock_watcher
+from monitor.lock_watcher import LONG
 from support.stores import plain, rows
 from support.waiting import wait_until
 
-watcher = test_write_lock.watcher
+watcher = lock_watcher.watcher
 
 
 def begin(session, statement):

@@ -21,7 +21,7 @@ from dura.store.operations.steps.history import read_history
 from released.cases import CASES
 from released.dumps import restore
 from released.program import application
-from released.test_unfinished_tasks import store_of
+from released.stored_schemas import store_of
 from released.world import RELEASES, World
 from support.old_store import RELEASE_1_3_0
 from support.stores import Address, dump, files_beside, rows

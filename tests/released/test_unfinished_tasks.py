@@ -19,6 +19,7 @@ from released import handlers
 from released.cases import CASES
 from released.dumps import restore
 from released.program import act, application, work
+from released.stored_schemas import store_of
 from released.world import HOUR, RELEASES, VALUE, World, until
 from support.claims import claim
 from support.stores import Address, rows
@@ -88,10 +89,6 @@ def finish(store: str, address: Address) -> Iterator[Finished]:
         read_streams()
         shown = {name: [item.value for item in items] for name, items in seen.items()}
         yield Finished(engine, World.load(store), world, findings, early_states, shown)
-
-
-def store_of(release: str, server: LocalServer | None) -> str:
-    return f"store-{release}" if server is None else f"store-{release}-postgres"
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ from dura import DurableEngine, Monitor
 from dura.records import Want
 from dura.store.core import schema_version
 from released.dumps import restore
-from released.test_equal_schemas import schema_after_opening
+from released.stored_schemas import schema_after_opening
 from support import conversations, stalled
 from support.stores import Address, dump, rows
 

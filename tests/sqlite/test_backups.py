@@ -19,7 +19,7 @@ from dura import DurableEngine, EngineError, StoreBusy, run_workers
 from dura.cli import main
 from dura.monitor import Monitor
 from dura.store.sqlite import connections
-from engine.test_restore import copy
+from engine.file_backups import copy
 from sqlite.openers import spawn_at
 from support.claims import claim, started
 from support.stores import plain

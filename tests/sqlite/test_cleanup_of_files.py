@@ -7,7 +7,7 @@ from datetime import timedelta
 from pathlib import Path
 
 from dura import DurableEngine
-from engine.test_cleanup import DAY, finish, of_kind, transactions
+from engine.cleaning import DAY, finish, of_kind, transactions
 from support.claims import at_once, started
 from support.clocks import ManualClock
 from support.stores import plain, rows, trace

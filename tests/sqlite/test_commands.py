@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from cli.reading_commands import LOOKS
 from cli.shop import Command, Shop, run_command, stock
-from cli.test_reading import LOOKS
 from dura.text.shell import quoted_path
 from support.stores import dump, plain, rows
-from tui.test_once import run
+from tui.without_textual import run
 
 
 @pytest.fixture

@@ -16,8 +16,8 @@ from dura import ActionRefused, Context, DamagedValue, DurableEngine, Step, proc
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
 from dura.store.operations.steps import checkpoints
-from engine import test_counts
-from engine.test_counts import seen
+from engine import counted_stores
+from engine.counted_stores import seen
 from hostile.damaged_rows import HANDLERS, Scene, cells, loosen, of_victims, spoil, stock
 from hostile.entry_points import EVERYTHING, once, once_as_json, reading_command
 from support import conversations, stalled
@@ -32,7 +32,7 @@ from support.waiting import wait_until
 pytestmark = pytest.mark.search
 
 # Fixtures of the shared tests.
-either = test_counts.either
+either = counted_stores.either
 
 EVERY: Final = 19
 """Every how many-th value is damaged."""

@@ -18,7 +18,7 @@ from dura import DurableEngine
 from dura.errors import NotADuraStore, StoreBusy, StoreError, StoreNotFound
 from dura.store.sqlite.faults import translate, translating_errors
 from dura.stored_json.codec import decode
-from fuzz.test_other_calls import storing
+from fuzz.arguments import storing
 from support.stores import dump
 
 pytestmark = pytest.mark.core

@@ -23,10 +23,10 @@ from dura.system import lock_files
 from dura.workers.maintenance.takeover import end_leases_of_dead_pools
 from support.stores import commits, plain, rows
 from support.waiting import wait_until
-from workers import test_takeover
+from workers import takeover_cases
 from workers.conftest import ledger, start, start_pool  # noqa: F401
 from workers.program import Ledger, Program
-from workers.test_takeover import HOUR, left
+from workers.takeover_cases import HOUR, left
 
 removable = pytest.mark.posix(reason="Windows does not let anyone remove or replace a held lock file")
 
@@ -38,11 +38,11 @@ sys.stdin.read()
 """
 
 test_another_process_continues_the_run_of_a_killed_one = (
-    test_takeover.test_another_process_continues_the_run_of_a_killed_one
+    takeover_cases.test_another_process_continues_the_run_of_a_killed_one
 )
-test_a_stopped_process_keeps_its_run = test_takeover.test_a_stopped_process_keeps_its_run
+test_a_stopped_process_keeps_its_run = takeover_cases.test_a_stopped_process_keeps_its_run
 test_a_child_that_outlives_its_process_does_not_keep_the_run = (
-    test_takeover.test_a_child_that_outlives_its_process_does_not_keep_the_run
+    takeover_cases.test_a_child_that_outlives_its_process_does_not_keep_the_run
 )
 
 

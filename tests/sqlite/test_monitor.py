@@ -23,17 +23,16 @@ from dura.store.sqlite.read_transaction import FileReadTransaction
 from dura.store.sqlite.reading import Reader
 from dura.store.sqlite.versions import statements
 from dura_tui.views.all_views import make_views
-from monitor import test_monitor, test_monitor_tasks
-from monitor.test_monitor import EVERYTHING, park
-from monitor.test_monitor_tasks import MANY
-from presentation import test_verdict
-from presentation.test_verdict import Look, fail, lines
+from monitor import monitored
+from monitor.monitored import EVERYTHING, MANY, park
+from presentation import verdict_lines
+from presentation.verdict_lines import Look, fail, lines
 from support.claims import started
 from support.clocks import ManualClock
 from support.old_store import RELEASE_1_3_0
 from support.stores import Address, plain
 from tui.harness import fill
-from tui.test_queues import found
+from tui.stored import found
 
 STATEMENTS, OF_LARGER_VIEWS = 40, {"overview": 216, "leases": 52}
 """That a look at a view may ask; the overview counts two outcomes in each of sixty buckets of time, and judges
@@ -41,9 +40,9 @@ three minutes of a store in which no pool records. Leases also finds out which s
 which workers are still in a run that they have lost, and what their tasks are called."""
 
 # Fixtures of the shared tests.
-look = test_verdict.look
-monitor = test_monitor.monitor
-large = test_monitor_tasks.large
+look = verdict_lines.look
+monitor = monitored.monitor
+large = monitored.large
 
 
 def test_a_count_that_was_cut_says_at_least(

@@ -9,7 +9,7 @@ import pytest
 from dura import Dura, DurableEngine, Expect
 from dura.records import CountRow
 from dura.store.queries.expectations import expectations
-from sqlite.test_plans_of_views import plans, scans
+from sqlite.query_plans import plans, scans
 from support.claims import started
 from support.clocks import ManualClock
 

@@ -4,16 +4,16 @@ from random import Random
 
 from dura.presentation.problems.verdict import with_verdict
 from dura.records import Want
-from monitor import incidents, test_incidents, test_pacing
-from sqlite.test_plans_of_views import plans, scans, wanted
+from monitor import incidents, running_shop, sites
+from sqlite.query_plans import plans, scans, wanted
 
-shop = test_incidents.shop
-site = test_pacing.site
+shop = running_shop.shop
+site = sites.site
 
 
 def test_the_verdict_and_a_chain_are_read_along_indexes(shop, path, clock):
     dice = Random(0)
-    test_incidents.do_healthy_work(shop, dice, 1)
+    running_shop.do_healthy_work(shop, dice, 1)
     incidents.failed_task(shop, dice)
     incidents.deadlock(shop, dice)
     _, _, task_id, _ = incidents.hung_step(shop, dice)

@@ -14,14 +14,14 @@ from dura_tui.settings.alerts import Alarms, parse_alert
 from support.clocks import ManualClock
 from support.old_store import RELEASE_1_3_0
 from support.stores import dump
-from tui import test_finding, test_trouble
+from tui import filtering, scenes
+from tui.filtering import names, type_filter
 from tui.harness import gone, monitor, running, says, table, text, tick, until, view
-from tui.test_alerts import look
-from tui.test_finding import names, type_filter
+from tui.stored import look
 
 # Fixtures of the shared tests.
-still = test_trouble.still
-kept = test_finding.kept
+still = scenes.still
+kept = filtering.kept
 
 
 def test_the_size_of_the_log_counts(path: Path, engine: DurableEngine, clock: ManualClock) -> None:

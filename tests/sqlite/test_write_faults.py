@@ -13,13 +13,13 @@ from dura.cli import main as dura
 from dura.presentation.cells import plain
 from dura.records import Want
 from dura.workers.maintenance.registration import FaultReport
-from monitor import test_write_lock
+from monitor import lock_watcher
 from support.pools import hurry, seen
 from support.stores import lock_out
 from support.waiting import wait_until
 
-pytestmark = test_write_lock.pytestmark
-watcher = test_write_lock.watcher
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists the locks of files")
+watcher = lock_watcher.watcher
 
 
 def age(path):
@@ -59,7 +59,7 @@ def test_a_transaction_that_writes_to_the_log_without_a_commit_is_found(watcher,
     with lock_out(path):
         assert watcher.problems() == []
         os.utime(f"{path}-wal", (2**32, 2**32))
-        assert len(watcher.problems(after=test_write_lock.LONG)) == 1
+        assert len(watcher.problems(after=lock_watcher.LONG)) == 1
 
 
 @pytest.fixture
@@ -115,7 +115,7 @@ def test_a_pool_reports_no_lock_while_others_commit(watcher, engine, path, monke
         with lock_out(path):
             write()
             report.renew()
-            assert watcher.problems(after=test_write_lock.LONG) == []
+            assert watcher.problems(after=lock_watcher.LONG) == []
         engine.set_state(namespace="shop", key="number", value=number)
     report.stop()
 

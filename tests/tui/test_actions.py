@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import socket
 
 import pytest
@@ -20,7 +19,6 @@ from support.scheduling import scheduled
 from support.stores import Address, dump, rows
 from tui.harness import (
     EVENT,
-    Screen,
     Shop,
     ask,
     fail_in_step,
@@ -33,10 +31,12 @@ from tui.harness import (
     says,
     table,
     text,
+    type_over,
     until,
     view,
 )
 from tui.settling import LONGEST
+from tui.stored import audit, run_of
 
 pytestmark = [pytest.mark.core, pytest.mark.server_screen]
 
@@ -44,29 +44,6 @@ pytestmark = [pytest.mark.core, pytest.mark.server_screen]
 @pytest.fixture
 def shop(engine: DurableEngine) -> Shop:
     return fill(engine)
-
-
-def run_of(path: Address, task_id: str) -> dict[str, object]:
-    """A task's latest run."""
-    names = ("run_id", "state", "attempt", "claim_expires_at")
-    found = rows(
-        path, f"SELECT {', '.join(names)} FROM runs WHERE task_id = ? ORDER BY attempt DESC LIMIT 1", task_id
-    )
-    return dict(zip(names, found[0], strict=True))
-
-
-def audit(path: Address) -> list[dict[str, object]]:
-    """The audit entries, oldest first."""
-    found = rows(path, "SELECT value FROM state WHERE namespace = 'dura.audit' ORDER BY key")
-    return [json.loads(value) for (value,) in found]
-
-
-async def type_over(pilot: Screen, value: str) -> None:
-    """Put a text in place of what the focused input holds."""
-    line = pilot.app.focused
-    assert isinstance(line, Input)
-    line.value = value
-    await pilot.pause()
 
 
 async def test_emit_previews_the_woken_runs_asks_and_wakes_them(

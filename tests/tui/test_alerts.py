@@ -8,8 +8,6 @@ from random import Random
 import pytest
 
 from dura import DurableEngine
-from dura.monitor import Monitor
-from dura.records import Snapshot, Want
 from dura_tui.app import DuraApp
 from dura_tui.settings.alerts import MEASURES, Alarms, Measure, parse_alert
 from dura_tui.settings.config import Settings
@@ -17,11 +15,7 @@ from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import Address
 from tui.harness import Screen, gone, monitor, running, says, text, tick, until
-
-
-def look(path: Address, clock: ManualClock) -> Snapshot:
-    with Monitor(path, clock=clock) as monitor:
-        return monitor.snapshot(Want(throughput=True))
+from tui.stored import look
 
 
 @pytest.mark.parametrize(

@@ -35,7 +35,7 @@ from tui.harness import (
     until,
 )
 from tui.settling import LONGEST
-from tui.test_actions import audit, run_of
+from tui.stored import audit, run_of
 
 pytestmark = pytest.mark.sqlite
 

@@ -23,6 +23,8 @@ from dura_tui.views.state import StateView
 from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import Address
+from tui import filtering
+from tui.filtering import names, type_filter
 from tui.harness import (
     Screen,
     Shop,
@@ -39,30 +41,12 @@ from tui.harness import (
     view,
 )
 
+kept = filtering.kept
+
 
 @pytest.fixture
 def shop(engine: DurableEngine) -> Shop:
     return fill(engine)
-
-
-@pytest.fixture(autouse=True)
-def kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Where filters are saved in this test."""
-    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
-    return tmp_path / "config" / "dura-tui" / "filters.json"
-
-
-def names(pilot: Screen) -> list[str]:
-    """The tasks that are listed, in their order."""
-    return [record.name for record in table(pilot).records.values()]
-
-
-async def type_filter(pilot: Screen, line: str) -> None:
-    await pilot.press("slash")
-    focused = monitor(pilot).focused
-    assert focused is not None
-    focused.value = line  # type: ignore[attr-defined]
-    await pilot.press("enter")
 
 
 def out_of_time_in_walks() -> Callable[[ReadTransaction], bool]:

@@ -3,46 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from random import Random
 
-from textual.app import App, ComposeResult
 from textual.events import Resize
 from textual.geometry import Region, Size
-from textual.pilot import Pilot
 
 from dura.presentation.cells import cell
 from dura.presentation.table import Column
 from dura_tui.widgets.live_table import GHOST_SECONDS, LiveTable, Row
 from tui.settling import settled
-
-NOW = datetime(2026, 1, 1, tzinfo=UTC)
-
-
-class TableApp(App[None]):
-    COLUMNS = (Column("KEY"), Column("VALUE", 8), Column("MORE", 8, min_width=60))
-
-    def compose(self) -> ComposeResult:
-        yield LiveTable[str](self.COLUMNS, empty="Nothing here.")
-
-
-def rows(keys: list[str], value: str = "v") -> list[Row[str]]:
-    return [Row(key, (cell(key), cell(value), cell("more")), key) for key in keys]
-
-
-@asynccontextmanager
-async def shown(
-    keys: list[str], size: tuple[int, int] = (80, 12)
-) -> AsyncIterator[tuple[LiveTable[str], Pilot[None]]]:
-    app = TableApp()
-    async with app.run_test(size=size) as pilot:
-        table = app.query_one(LiveTable)
-        await settled(pilot.app)
-        table.show_rows(rows(keys), NOW)
-        await settled(pilot.app)
-        yield table, pilot
+from tui.table_app import NOW, TableApp, drawn, rows, shown
 
 
 def names(count: int) -> list[str]:
@@ -119,10 +90,6 @@ async def test_a_list_at_its_top_stays_at_its_top_while_the_cursor_is_in_sight()
 def arrived(count: int) -> list[str]:
     """A list in which `count` rows have come so far, the newest first."""
     return [f"row-{place:03}" for place in reversed(range(count))]
-
-
-def drawn(pilot: Pilot[None]) -> list[str]:
-    return [strip.text.rstrip() for strip in pilot.app.screen._compositor.render_strips()]
 
 
 async def test_a_list_shows_the_newest_row_until_somebody_moves_in_it_then_holds_still_and_says_so() -> None:

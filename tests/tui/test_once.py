@@ -18,16 +18,9 @@ from dura_tui.cli import main
 from support.clocks import ManualClock
 from support.stores import Address
 from tui.harness import EVENT, Shop, fill
+from tui.without_textual import NO_TEXTUAL, run
 
 pytestmark = pytest.mark.server_screen
-
-NO_TEXTUAL = """
-import sys
-from dura_tui.cli import main
-code = main(sys.argv[1:])
-loaded = [name for name in sys.modules if name.split(".")[0] == "textual"]
-sys.exit(f"textual was loaded: {loaded[:3]}" if loaded else code)
-"""
 
 
 @pytest.fixture
@@ -36,17 +29,6 @@ def shop(ready_store: Address, clock: ManualClock) -> Shop:
     shop = fill(engine)
     engine.close()
     return shop
-
-
-def run(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-c", NO_TEXTUAL, *arguments],
-        capture_output=True,
-        encoding="utf-8",
-        timeout=60,
-        check=False,
-        env={**os.environ, "PYTHONIOENCODING": "utf-8", **environment},
-    )
 
 
 def test_tables_are_printed_without_textual(path: Address, shop: Shop) -> None:

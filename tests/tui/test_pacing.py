@@ -1,9 +1,9 @@
 """The screens of tasks that wait for a rate limit, are debounced, or are notices."""
 
-from monitor import test_pacing
+from monitor import sites
 from tui.harness import gone, running, says, unbroken
 
-site = test_pacing.site
+site = sites.site
 
 
 async def test_a_wake_starts_a_debounced_task_and_warns_one_that_waits_for_its_rate(site, path, clock):

@@ -25,7 +25,7 @@ from support.clocks import ManualClock
 from support.odd_values import odd_value
 from support.stores import Address, rows
 from tui.harness import Screen, go_to, monitor, running, says, text, until
-from tui.test_approvals import wait
+from tui.scenes import wait
 
 TEXTS = st.one_of(
     st.text(max_size=8), st.sampled_from(["<text>", "<value>", '"<text>', "\0<text>", "\\", MARK])

@@ -11,24 +11,12 @@ from dura.monitor import Monitor
 from dura.presentation.cells import plain
 from dura.presentation.lists.queues import QUEUES
 from dura.presentation.table import CellContext
-from dura.records import QueueRow, Want
+from dura.records import Want
 from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import Address
 from tui.harness import go_to, running, says, table, tick, until
-
-
-def found(path: Address, clock: ManualClock) -> dict[str, QueueRow]:
-    with Monitor(path, clock=clock) as monitor:
-        snapshot = monitor.snapshot(Want(queues=True))
-    assert snapshot.truncated == ()
-    # What the rows hold is what is counted anyway.
-    totals = snapshot.totals()
-    for state in ("pending", "running", "sleeping", "completed", "failed", "cancelled"):
-        assert sum(getattr(row, state) for row in snapshot.queues) == totals.get(state, 0)
-    if snapshot.file.origin == "dura":  # An old file can hold pending runs of tasks that have ended.
-        assert sum(row.ready for row in snapshot.queues) == snapshot.ready
-    return {row.queue: row for row in snapshot.queues}
+from tui.stored import found
 
 
 def work(engine: DurableEngine, queue: str, count: int) -> None:

@@ -17,13 +17,7 @@ from dura_tui.views.task_panes import share
 from support.clocks import ManualClock
 from support.retried import fail, restarted, retried, take
 from support.stores import Address
-from tui.harness import Screen, caught_up, go_to, running, says, table, text
-
-
-async def open_task(pilot: Screen, task_id: str) -> None:
-    await go_to(pilot, "4", task_id)
-    await pilot.press("enter")
-    await says(pilot, "TOOK", "esc back")
+from tui.harness import Screen, caught_up, go_to, open_task, running, says, table, text
 
 
 async def put_cursor(pilot: Screen, words: str) -> None:

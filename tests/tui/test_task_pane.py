@@ -8,7 +8,7 @@ from dura_tui.widgets.live_table import Row
 from dura_tui.widgets.preview import Preview
 from tui.harness import claim, running, says
 from tui.settling import settled
-from tui.test_live_table import NOW, drawn, shown
+from tui.table_app import NOW, drawn, shown
 
 
 async def test_a_traceback_loses_its_carets_and_the_end_of_long_source_but_none_of_its_error():

@@ -15,8 +15,7 @@ from dura.store.core.settlement import Settlement
 from support import stalled
 from support.claims import claim
 from support.retried import retried
-from tui.harness import go_to, running, says, table, text
-from tui.test_retries import open_task
+from tui.harness import go_to, open_task, running, says, table, text
 
 
 def finish(engine, task, *numbers):

@@ -14,18 +14,12 @@ from dura.actions.request import Outcome
 from dura_tui.app import DuraApp
 from dura_tui.reading.messages import ActionDone
 from support.clocks import ManualClock
+from tui import scenes
 from tui.harness import Shop, fill, monitor, running, says, until
 
 pytestmark = pytest.mark.server_screen
 
-
-@pytest.fixture
-def still(path: Path, clock: ManualClock) -> Path:
-    """A store without a writer."""
-    engine = DurableEngine(path, clock=clock)
-    fill(engine)
-    engine.close()
-    return path
+still = scenes.still
 
 
 async def test_a_reader_that_breaks_is_opened_again(

@@ -12,8 +12,8 @@ from dura_tui.actions.operators import Operator
 from dura_tui.actions.requests import Target
 from support.clocks import ManualClock
 from support.stores import Address, rows
-from tui.harness import Screen, fill, go_to, gone, monitor, running, says, table, text, until
-from tui.test_actions import audit, type_over
+from tui.harness import Screen, fill, go_to, gone, monitor, running, says, table, text, type_over, until
+from tui.stored import audit
 
 
 @pytest.fixture

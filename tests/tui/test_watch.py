@@ -19,7 +19,7 @@ from support.claims import claim
 from support.stores import Address
 from support.waiting import wait_until
 from tui.far_end import Terminal
-from tui.test_once import NO_TEXTUAL
+from tui.without_textual import NO_TEXTUAL
 
 
 @pytest.fixture

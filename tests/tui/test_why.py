@@ -2,10 +2,10 @@
 
 from datetime import timedelta
 
-from monitor import test_incidents
+from monitor import running_shop
 from tui.harness import gone, running, says, text, unbroken
 
-shop = test_incidents.shop
+shop = running_shop.shop
 
 
 def hang(shop):

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import os
-import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -15,12 +13,11 @@ import pytest
 from dura import DurableEngine
 from support.stores import Address, files_beside, plain
 from support.waiting import INTERRUPTED, OWN_CONSOLE, press_ctrl_c, wait_until
+from workers.forking_runs import PROGRAM, run
 
 pytestmark = pytest.mark.crash
 
 forks = pytest.mark.posix(reason="Windows has no fork")
-
-PROGRAM = Path(__file__).with_name("forking.py")
 
 
 @pytest.mark.sampled(every=2)
@@ -43,25 +40,6 @@ def test_parent_and_forked_children_go_on_with_the_engine_and_lose_nothing(path:
 @forks
 def test_an_update_that_forks_is_its_parents_to_finish(path: Address) -> None:
     run("inside", path)
-
-
-def run(what: str, path: Address) -> str:
-    """What the program says; it must end well. None of its processes is left, whatever has happened."""
-    program = subprocess.Popen(
-        [sys.executable, str(PROGRAM), what, str(path)],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-        start_new_session=True,
-    )
-    try:
-        said, errors = program.communicate(timeout=60)
-    finally:
-        with suppress(ProcessLookupError):
-            os.killpg(program.pid, signal.SIGKILL)
-        program.communicate(timeout=60)
-    assert program.returncode == 0, errors
-    return said
 
 
 @contextmanager

@@ -1,0 +1,14 @@
+"""Copies a store with SQLite's backup API."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from support.stores import plain
+
+
+def copy(source: Path, target: Path) -> None:
+    """What `.backup` and `.restore` do."""
+    with plain(source) as one, plain(target) as other:
+        other.execute("PRAGMA synchronous = OFF")  # quicker, and no power cut is tried
+        one.backup(other)

@@ -1,0 +1,47 @@
+"""Makes tasks fail, and reads the lines of the verdict."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Callable
+from dataclasses import replace
+
+import pytest
+
+from dura import DurableEngine, RetryStrategy
+from dura.monitor import Monitor
+from dura.presentation.cells import plain
+from dura.presentation.changes import AUDIT
+from dura.presentation.problems.verdict import problems, with_verdict
+from dura.records import Snapshot, Want
+from support.claims import claim
+from support.clocks import ManualClock
+from support.stores import Address
+
+Look = Callable[[], Snapshot]
+ALIVE = f"{socket.gethostname()}:{os.getpid()}:worker_1"
+
+
+@pytest.fixture
+def look(path: Address, clock: ManualClock) -> Look:
+    """Reads what a verdict needs."""
+
+    def read() -> Snapshot:
+        with Monitor(path, clock=clock) as monitor:
+            return monitor.snapshot(replace(with_verdict(Want()), audit_query=AUDIT))
+
+    return read
+
+
+def lines(snapshot: Snapshot) -> list[str]:
+    return [plain(problem.text) for problem in problems(snapshot, snapshot.taken_at)]
+
+
+def fail(engine: DurableEngine, name: str, kind: str, message: str, *, retries: bool = False) -> None:
+    slow = RetryStrategy(kind="fixed", base_seconds=3600, jitter_factor=0)
+    engine.spawn_task(name=name, params=None, retry=slow, max_attempts=5 if retries else 1)
+    task = claim(engine, worker_id=ALIVE)
+    engine.fail_run(
+        run_id=task.run_id, reason={"type": kind, "message": message}, claim_token=task.claim_token
+    )

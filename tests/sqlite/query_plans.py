@@ -1,0 +1,79 @@
+"""SQLite's plans for the statements of a view."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Callable, Generator
+from contextlib import closing
+from pathlib import Path
+
+from dura.records import Want
+from dura.store.core.connection import Row, Values
+from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
+from dura.store.queries.snapshot import snapshot
+from dura.store.queries.tasks import Caches
+from dura.store.sqlite.read_transaction import FileReadTransaction
+from dura.store.sqlite.reading import Reader
+from support.clocks import ManualClock
+
+Plans = dict[str, list[str]]
+
+
+class Recording(FileReadTransaction):
+    """A look that remembers what it asked."""
+
+    asked: dict[str, Values]
+
+    def stream(self, sql: str, values: Values = ()) -> Generator[Row]:
+        self.__dict__.setdefault("asked", {})[sql] = values
+        return super().stream(sql, values)
+
+
+def plans(path: Path, clock: ManualClock, view: Callable[[ReadTransaction], object]) -> Plans:
+    """Each statement that the view runs, with the lines of its plan."""
+
+    def explain(connection: sqlite3.Connection, _: ReadStatus) -> Plans:
+        with closing(Recording(connection, str(path), clock())) as look:
+            look.asked.clear()
+            view(look)
+            return {
+                sql: [row["detail"] for row in connection.execute(f"EXPLAIN QUERY PLAN {sql}", values)]
+                for sql, values in look.asked.items()
+            }
+
+    with closing(Reader(str(path))) as reader:
+        return reader.read(explain)
+
+
+def wanted(want: Want) -> Callable[[ReadTransaction], object]:
+    source = ReadStatus(reading="still", size=0, wal_size=0)
+    return lambda look: snapshot(look, source, want, Caches())
+
+
+def scans(found: Plans) -> list[str]:
+    """Steps that walk a whole table; walking a partial index, which LIMIT ends, is none."""
+    walked = []
+    for lines in found.values():
+        derived = {line.split()[-1] for line in lines if line.startswith(("CO-ROUTINE", "MATERIALIZE"))}
+        for line in lines:
+            step = re.match(r"SCAN (?:main\.)?(\w+)(.*)", line)
+            if step is None or step[1] in derived or " VIRTUAL TABLE" in step[2]:
+                continue
+            if step[1] in (
+                "tasks",
+                "runs",
+                "checkpoints",
+                "step_attempts",
+                "dura_failed_calls",
+                "dura_series",
+                "a",
+                "t",
+                "r",
+                "c",
+                "f",
+            ) and not re.match(
+                " USING (COVERING )?INDEX runs_(pending|running|sleeping)| USING INDEX runs_", step[2]
+            ):
+                walked.append(line)
+    return walked
