@@ -14,6 +14,7 @@ import pytest
 from docs.pages import DOCS, blocks
 from docs.scripted_model import OUTAGE, SILENCE, ScriptedModel, scripted_model, tool_outputs
 from dura import DurableEngine
+from support.groups import require_group
 from support.waiting import wait_until
 
 pytestmark = pytest.mark.crash
@@ -86,6 +87,7 @@ def calls_of(tool: str, *orders: str) -> list[tuple[str, dict]]:
 
 @pytest.mark.parametrize("recipe", RECIPES)
 def test_no_finished_call_repeats_after_outages_approvals_and_a_kill(recipe: str, tmp_path: Path) -> None:
+    require_group("agents", "agents", "langgraph", "langchain_openai")
     for name, text in {**FILES, "worker.py": WORKER}.items():
         (tmp_path / name).write_text(text)
     handoff = [[("transfer_to_refunds", {})]] if recipe == "handoff" else []
