@@ -31,7 +31,7 @@ from support.distribution import Scheduler
 from support.hanging import Hanging
 from support.searching import SOAK, SOAK_SEED
 from support.stores import Address, NewStore, rows
-from support.suites import SUITES, belongs, one_in
+from support.suites import SERVER_CI, SUITES, belongs, one_in
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer
@@ -120,13 +120,14 @@ def pytest_report_header(config: pytest.Config) -> str | None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """`tests/sqlite` is about files, and `tests/postgres` about servers. Integrations and examples name their files for servers."""
+    """`tests/sqlite` is about files, and `tests/postgres` about servers. Integrations and examples name or list their files for servers."""
     has_tests = collection_path.match("test_*.py")
     if has_tests and not all(belongs(collection_path, suite) for suite in config.getoption("--suite")):
         return True
     of_integration = has_tests and collection_path.parent.name in ("contrib", "examples")
     if of_integration and config.getoption("--postgres"):
-        return "postgres" not in collection_path.name or None
+        name = f"{collection_path.parent.name}/{collection_path.name}"
+        return not ("postgres" in name or name in SERVER_CI) or None
     other = "sqlite" if config.getoption("--postgres") else "postgres"
     return collection_path == Path(__file__).with_name(other) or None
 
