@@ -17,7 +17,7 @@ from released.world import HOUR, World, until
 
 def begin_cases(engine: dura.DurableEngine, world: World, never_closed: ExitStack) -> None:
     from released.cases import CASES
-    from released.program import HAS_2_1, HAS_2_2, act, application, work
+    from released.program import HAS_2_1, HAS_2_2, HAS_2_7, act, application, work
 
     app = application(engine, world, CASES)
 
@@ -50,6 +50,17 @@ def begin_cases(engine: dura.DurableEngine, world: World, never_closed: ExitStac
             # A claim on PostgreSQL skips a run while the pool has locked it.
             until(partial(engine.claim_task, worker_id=worker, queue="crashing", timeout_secs=0.25))
 
+    def stop(count: int) -> None:
+        """Cancel each task during its step. The pause keeps the workers from the run that would end it."""
+        with app.workers(count, queues=["stopped"]):
+            until(lambda: len(world.hanging) == count)
+            engine.pause_queue("stopped")
+            for name in world.hanging:
+                engine.cancel_task(world.ids[name])
+            world.hanging.clear()
+            until(lambda: not engine.task_counts_by_state().get("running"))
+        engine.resume_queue("stopped")
+
     if HAS_2_2:
         app.add_schedule("stocktaking", dura.Every(24 * HOUR, overlap="skip"), app.tasks["stocktaking"])
     scheduled = [name for name, case in CASES.items() if case.spawned == "rerun"]
@@ -61,6 +72,8 @@ def begin_cases(engine: dura.DurableEngine, world: World, never_closed: ExitStac
     act(app, world, CASES, "early")
     work(app, lambda: "nightly" in world.ledger and ("stocktaking" in world.ledger or not HAS_2_2))
     work(app, lambda: all(name in world.ledger for name in scheduled))
+    if HAS_2_7:
+        stop(spawn("stopped"))
 
     # The public API cannot stop between the transactions of a map, and their 500 tasks would make the fixture unreadable.
     # These are the paths in the releases, whose code runs here.

@@ -20,19 +20,25 @@ from pydantic import BaseModel
 
 import dura
 from dura import EventTimeout, GiveUp, Question, RetryAfter, StepFailed, TaskFailed
-from released.program import HAS_2_1, HAS_2_2, HAS_2_3, HAS_2_4, HAS_2_5, HAS_2_6, Calls, Case
+from released.program import HAS_2_1, HAS_2_2, HAS_2_3, HAS_2_4, HAS_2_5, HAS_2_6, HAS_2_7, Calls, Case
 from released.world import HOUR, MIDNIGHT, VALUE, until
 
 CASES: dict[str, Case] = {}
 
 
 def case(
-    before: str, after: str, *, only_async: bool = False, possible: bool = True, **more: Any
+    before: str,
+    after: str,
+    *,
+    only_async: bool = False,
+    only_ordinary: bool = False,
+    possible: bool = True,
+    **more: Any,
 ) -> Callable[[Any], None]:
     def add(body: Any) -> None:
         for is_async in (True,) if only_async else (False, True):
             name = "async_" * is_async + body.__name__
-            if possible:
+            if possible and not (is_async and only_ordinary):
                 CASES[name] = Case(body=body, is_async=is_async, before=before, after=after, **more)
 
     return add
@@ -44,6 +50,7 @@ case_of_2_3 = partial(case, possible=HAS_2_3)
 case_of_2_4 = partial(case, possible=HAS_2_4)
 case_of_2_5 = partial(case, possible=HAS_2_5)
 case_of_2_6 = partial(case, possible=HAS_2_6)
+case_of_2_7 = partial(case, possible=HAS_2_7)
 
 
 @dataclass
@@ -949,3 +956,71 @@ async def reply_that_fails_validation(c: Calls) -> Any:
     reply = await c.step("complete", complete)
     await c.upgrade()
     return [type(reply).__name__, reply.tier]
+
+
+# --- work that is left, repeated shipments and spared replays in 2.7 ----------------------------------------
+
+
+@case_of_2_7("charge ship mail", "mail", actions={"go": "requeue"})
+async def failed_with_work_left(c: Calls) -> None:
+    await _charge_and_ship(c)
+    await c.do("mail", GiveUp("no address"), times=1)
+
+
+@case_of_2_7("charge ship", "mail", actions={"early": "cancel", "go": "requeue"})
+async def cancelled_with_work_left(c: Calls) -> None:
+    await _charge_and_ship(c)
+    await c.upgrade()
+    await c.do("mail")
+
+
+async def _ship_until_refused(c: Calls, *errors: Exception, attempts: int = 3) -> None:
+    """The calls of `ship` raise these errors in turn, and the next call gives up."""
+
+    def ship() -> None:
+        c.effect("ship", [*errors, GiveUp("refused")][c.world.ledger[c.case].count("ship")])
+
+    at_once = dura.RetryStrategy(kind="fixed", base_seconds=0)
+    await c.do("charge")
+    await c.undo("refund")
+    await c.step(dura.Step("ship", attempts=attempts, retry=at_once, irreversible=True), ship)
+
+
+@case_of_2_7("charge ship", "ship refund", state="failed", result="GiveUp")
+async def shipment_declined(c: Calls) -> None:
+    await _ship_until_refused(c, RetryAfter(60))
+
+
+@case_of_2_7("charge ship ship", "ship refund", state="failed", result="GiveUp")
+async def shipment_repeated(c: Calls) -> None:
+    await _ship_until_refused(c, OSError("no reply"), RetryAfter(60))
+
+
+@case_of_2_7("charge ship ship refund", "", state="failed", result="GiveUp")
+async def shipment_may_have_happened(c: Calls) -> None:
+    await _ship_until_refused(c, OSError("no reply"))
+
+
+@case_of_2_7(
+    "charge ship",
+    "ship refund",
+    state="failed",
+    result="GiveUp",
+    actions={"unseen": "decide again", "go": "decide fail"},
+)
+async def shipment_doubted(c: Calls) -> None:
+    """The answer at `go` is refused unless today's code has asked again."""
+    await _ship_until_refused(c, OSError("no reply"), attempts=1)
+
+
+@case_of_2_7("body", "", state="cancelled", spawned="stopped", only_ordinary=True)
+async def cancelled_without_a_replay(c: Calls) -> None:
+    """An async task that is cancelled during a step is replayed."""
+
+    def wait_for_cancellation() -> None:
+        c.world.hanging.append(c.case)
+        until(lambda: c.case not in c.world.hanging)
+
+    c.effect("body")
+    await c.step("wait", wait_for_cancellation)
+    await c.do("mail")

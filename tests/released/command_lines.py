@@ -259,7 +259,18 @@ _SCRIPT_2_6 = f"""
     {_SCRIPT_2_5.strip()}
 """
 
+_SCRIPT_2_7 = f"""
+    dura task STORE @failed_with_work_left --json
+    dura task STORE @shipment_may_have_happened --json
+    dura task STORE @cancelled_without_a_replay --json
+    dura why STORE @cancelled_with_work_left --json
+    dura acknowledge STORE @cancelled_with_work_left --json
+    dura requeue STORE @async_cancelled_with_work_left --yes --json
+    {_SCRIPT_2_6.strip()}
+"""
+
 _EARLIER_SCRIPTS = {
+    "2.6.0": _SCRIPT_2_6,
     "2.5.0": _SCRIPT_2_5,
     "2.4.0": _SCRIPT_2_4,
     "2.3.0": _SCRIPT_2_3,
@@ -300,7 +311,7 @@ def outputs(folder: Path, release: str) -> dict[str, list[str]]:
         patch.dict(os.environ, XDG_CONFIG_HOME=str(folder)),
         patch.object(sys, "path", list(sys.path)),  # `dura replay` adds the working folder.
     ):
-        for line in map(str.strip, _EARLIER_SCRIPTS.get(release, _SCRIPT_2_6).strip().splitlines()):
+        for line in map(str.strip, _EARLIER_SCRIPTS.get(release, _SCRIPT_2_7).strip().splitlines()):
             code, printed = run(*(meanings.get(word, word) for word in line.split()))
             fields = _fields(json.loads(printed), "") if printed and "--json" in line else ()
             found[line] = [f"exit {code}", *sorted(set(fields))]

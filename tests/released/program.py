@@ -28,7 +28,10 @@ HAS_2_5 = hasattr(Dura, "aworkers")
 HAS_2_6 = hasattr(dura, "raise_if_cancelled")
 """Whether it has those of dura 2.6."""
 
-QUEUES = ("default", "killed", "crashing")
+HAS_2_7 = hasattr(getattr(dura, "FullTaskInfo", None), "failed_too_late")
+"""Whether it has those of dura 2.7."""
+
+QUEUES = ("default", "killed", "crashing", "stopped")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,7 +52,8 @@ class Case:
     spawned: str = "first"
     """`first`; `killed`, if it is running when the release ends; `crashing`, if two workers in turn die as soon as they have
     claimed it; or `last`, if the release never runs it. Nor does it run `successor`, which has taken its key from a cancelled task,
-    and `rerun`, which is the copy of a task that was scheduled for midnight."""
+    and `rerun`, which is the copy of a task that was scheduled for midnight.
+    A `stopped` task is cancelled during a step, and the release leaves its next run to today's code."""
     by_name: bool = False
     before_2_1: bool = False
     """Whether only earlier releases leave a task that behaves so."""

@@ -30,10 +30,12 @@ if TYPE_CHECKING:
 SINCE_2_2 = RELEASES[RELEASES.index("2.2.0") :]
 SINCE_2_4 = RELEASES[RELEASES.index("2.4.0") :]
 SINCE_2_6 = RELEASES[RELEASES.index("2.6.0") :]
+SINCE_2_7 = RELEASES[RELEASES.index("2.7.0") :]
 
 
 @dataclass(frozen=True)
 class Finished:
+    address: Address
     engine: DurableEngine
     recorded: World
     world: World
@@ -88,7 +90,7 @@ def finish(store: str, address: Address) -> Iterator[Finished]:
         work_at(61, 70, 140, 24 * 60)
         read_streams()
         shown = {name: [item.value for item in items] for name, items in seen.items()}
-        yield Finished(engine, World.load(store), world, findings, early_states, shown)
+        yield Finished(address, engine, World.load(store), world, findings, early_states, shown)
 
 
 @pytest.fixture(scope="module")
@@ -273,3 +275,31 @@ def test_a_requeue_takes_a_key_back_only_when_its_new_task_has_ended(
         engine.cancel_task(new)
         revived = engine.requeue_task(old).task_id
         assert task.handle(key=name).task_id == revived != new
+
+
+@pytest.mark.parametrize("release", SINCE_2_7)
+def test_the_work_that_a_release_has_left_is_reported(path, server, release):
+    restore(store_of(release, server), path)
+    world = World.load(store_of(release, server))
+    with closing(DurableEngine(path, clock=world.now)) as engine:
+        assert application(engine, world, {}).info(world.ids["failed_with_work_left"]).failed_too_late
+    world.seconds = 48 * HOUR
+    with Monitor(path, clock=world.now) as monitor:
+        found = monitor.snapshot(with_verdict(Want(complete=True))).discrepancies
+    names = {each.name for each in found if each.kind == "work_left"}
+    assert names == {name for name in world.ids if name.endswith("_with_work_left")}
+
+
+@pytest.mark.parametrize("release", SINCE_2_7)
+def test_a_refund_is_reported_only_if_the_release_has_lost_a_reply(of, release):
+    finished = of(release)
+    for name, is_reported in (("declined", False), ("repeated", True), ("may_have_happened", True)):
+        for case in (f"shipment_{name}", f"async_shipment_{name}"):
+            kinds = discrepancies(finished.address, finished.world, case)
+            assert ("may_have_happened" in kinds) is is_reported, case
+
+
+def discrepancies(address: Address, world: World, case: str) -> set[str]:
+    with Monitor(address, clock=world.now) as monitor:
+        task = monitor.snapshot(Want(task_id=world.ids[case], complete=True)).task
+    return {each.kind for each in task.discrepancies}

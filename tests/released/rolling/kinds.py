@@ -10,7 +10,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from dura import AsyncContext, Expect, GiveUp, Limit, StepFailed
+from dura import AsyncContext, Expect, GiveUp, Limit, RetryAfter, StepFailed
 from released.rolling import ledger
 
 
@@ -228,3 +228,17 @@ async def packing_first(c):
 async def losing_a_reply(c):
     await charge(c)
     await c.do("ship", failures=1, attempts=1, irreversible=True)
+
+
+@kind("declined", "charge ship | !wake ship")
+async def shipping_later(c):
+    await charge(c)
+    await c.ship(RetryAfter(3600))
+
+
+@kind("repeated", "charge ship !wake ship release | !wake release refund", state="failed")
+async def giving_up_after_a_lost_reply(c):
+    """The checkout marks the step as repeated, and records the discrepancy `may_have_happened`."""
+    await charge(c)
+    await c.undo("release", failures=1)
+    await c.ship(OSError("planned outage"), GiveUp("refused"))

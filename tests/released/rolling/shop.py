@@ -43,6 +43,18 @@ class Calls:
         step = Step(name, attempts=attempts, retry=UNTIL_WOKEN, **new_options)
         assert await self.step(step, effect, self.key, name, failures) == [self.key, name]
 
+    async def ship(self, *errors):
+        """An irreversible step whose first calls raise these errors in turn."""
+
+        def call():
+            earlier = [each.effect for each in ledger.read(Path())[self.key]].count("ship")
+            effect(self.key, "ship")
+            if earlier < len(errors):
+                raise errors[earlier]
+
+        new_options = {"irreversible": True} if self.is_checkout else {}
+        await self.step(Step("ship", attempts=2, retry=UNTIL_WOKEN, **new_options), call)
+
     async def undo(self, name, failures=0):
         await self.on_failure(Step(name, attempts=2, retry=UNTIL_WOKEN), effect, self.key, name, failures)
 
