@@ -12,7 +12,7 @@ from health.judge import HARMFUL, HARMLESS, UNDECIDED, judge, judge_advice, reco
 from health.simulation import Simulation, World
 from health.workloads import HOUR, MINUTE, Arrival, Job, first_day, generate
 
-pytestmark = [pytest.mark.core, pytest.mark.search]
+pytestmark = pytest.mark.search
 
 
 def world_of_200_tasks():

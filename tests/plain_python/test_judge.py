@@ -17,7 +17,7 @@ from plain_python.generator import generate, source_of
 from plain_python.judge import judge, report
 from plain_python.rules import Rule
 
-pytestmark = [pytest.mark.core, pytest.mark.search]
+pytestmark = pytest.mark.search
 
 
 def function(body: str, prefix: str = "") -> str:

@@ -33,6 +33,8 @@ from support.kinds import both_kinds, task_of
 from support.pools import hurry
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.core
+
 SHIP = Step("ship", irreversible=True, attempts=2)
 
 

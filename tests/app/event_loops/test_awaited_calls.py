@@ -25,6 +25,8 @@ from dura import (
 from dura.app import application, together
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.core
+
 tenant = ContextVar("tenant", default="nobody")
 
 FORKS = """

@@ -28,6 +28,8 @@ from support import forked
 from support.stores import own_connection, rows
 from support.waiting import wait_until
 
+pytestmark = pytest.mark.core
+
 KEY = 'sync:"ü" 7'
 UNFINISHED = "SELECT task_id FROM tasks WHERE terminal_at IS NULL"
 
