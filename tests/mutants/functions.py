@@ -1,4 +1,4 @@
-"""The functions that decide a task's fate, their mutants, and probes that tell which parts of them a test executes.
+"""The functions of a subject, their mutants, and probes that tell which parts of them a test executes.
 
 mutmut makes the mutants. Its own runner knows only which functions a test calls, and nearly every test calls these.
 """
@@ -7,6 +7,7 @@ import __future__
 
 import ast
 import difflib
+import re
 from dataclasses import dataclass
 from functools import reduce
 from hashlib import sha256
@@ -18,10 +19,37 @@ from typing import Any
 import libcst
 from mutmut.mutation.file_mutation import create_mutations
 
-MODULES = [
-    *(f"dura.app.running.{name}" for name in ("ends", "run_end", "undoing", "no_return")),
-    *(f"dura.store.lifecycle.{name}" for name in ("irreversible", "undo_question", "transitions", "limits")),
-]
+from dura.cli.command import Command
+
+# The modules of each subject. Names after a module choose some of its functions, to leave out what only draws.
+SUBJECTS = {
+    "actions": [
+        *(f"dura.actions.{name}" for name in ("perform", "tasks")),
+        *(f"dura.cli.{name}" for name in ("acting", "find")),
+        "dura.cli.commands.task_actions extend requeue set_result acknowledge cancel wake release _matching",
+        "dura.cli.removing remove_matching _check_filter _matching _cutoffs _asks _confirm",
+        "dura.filters.reading",
+        "dura_tui.actions.action why_not why_not_one_of_many why_not_many why_not_selection",
+        "dura_tui.actions.bulk",
+        "dura_tui.dialogs.action request requests show _take _lacks_number action_all _hand_over action_yes"
+        " confirmed begin carry_out ended",
+        "dura_tui.dialogs.plan _follow_choice holds_key confirmed _confirm request begin ended _unchanged",
+        "dura_tui.dialogs.requeue _without choose",
+        "dura_tui.screen.main_screen action_mark action_mark_range action_mark_all action_unmark action_act",
+        "dura_tui.views.filtered set_filter _change_filter filter_by target matching",
+        "dura_tui.views.selections",
+        "dura_tui.views.view matching_except all_filtered _everything marked unmark",
+        "dura_tui.widgets.marks",
+    ],
+    "fate": [
+        *(f"dura.app.running.{name}" for name in ("ends", "run_end", "undoing", "no_return")),
+        *(
+            f"dura.store.lifecycle.{name}"
+            for name in ("irreversible", "undo_question", "transitions", "limits")
+        ),
+    ],
+}
+COMMAND_DECORATOR = re.compile(r"^@command\(.*?(?=^def )", re.MULTILINE | re.DOTALL)
 
 
 def digest(text):
@@ -42,12 +70,19 @@ class Function:
 
     def replace(self, node):
         made, flags = {}, __future__.annotations.compiler_flag
+        live = reduce(getattr, self._path, self.module)
+        live = live.run if isinstance(live, Command) else getattr(live, "__func__", live)
         node.decorator_list = []
+        for name in self._path[:-1]:  # A method can call `super()` only if it is compiled in a class.
+            # Code and its replacement need the same free variables, even if a mutant has removed that call.
+            node.body += ast.parse("if False: __class__").body * bool(live.__closure__)
+            method, node = node, ast.parse(f"class {name}: pass").body[0]
+            node.body = [method]
         tree = ast.fix_missing_locations(ast.Module([node], []))
         exec(compile(tree, self.module.__file__, "exec", flags), vars(self.module), made)
-        live = reduce(getattr, self._path, self.module)
+        new = reduce(getattr, self._path[1:], made[node.name])
         for name in ("__code__", "__defaults__", "__kwdefaults__"):
-            setattr(getattr(live, "__func__", live), name, getattr(made[node.name], name))
+            setattr(live, name, getattr(new, name))
 
     def watch(self, reached):
         """From now on, add to this set the probes that are passed. That costs far less than tracing."""
@@ -86,15 +121,21 @@ class Mutant:
         return [libcst.Module([each]).code for each in (before, after)]
 
 
-def all_mutants():
-    """Yield the mutants of `MODULES`. mutmut leaves out annotations, triple-quoted strings and most decorated functions."""
-    for module in map(import_module, MODULES):
+def all_mutants(subject):
+    """Yield the mutants of a subject. mutmut leaves out annotations, triple-quoted strings and most decorated functions."""
+    for name, *chosen in map(str.split, SUBJECTS[subject]):
+        module = import_module(name)
         source = Path(module.__file__).read_text("utf-8")
+        # With blank lines in place of its decorator, a command is mutated too.
+        source = COMMAND_DECORATOR.sub(lambda found: "\n" * found[0].count("\n"), source)
         owners = {
             line: function
             for function in _functions(module, ast.parse(source))
+            if not chosen or function.node.name in chosen
             for line in range(function.node.lineno, function.node.end_lineno + 1)
         }
+        if missing := set(chosen) - {function.node.name for function in owners.values()}:
+            raise LookupError(f"{name} lacks these functions, so correct SUBJECTS: {sorted(missing)}")
         mutations = create_mutations(module.__file__, source)[1]
         for function, group in groupby(
             mutations, lambda each, of=owners: of.get(each.source_span.start_line)

@@ -22,7 +22,7 @@ from pathlib import Path
 
 import pytest
 
-from mutants.functions import all_mutants, digest
+from mutants.functions import SUBJECTS, all_mutants, digest
 from postgres.server import QUICK, LocalServer
 
 CATCHES = Path("../catches.jsonl")
@@ -39,6 +39,7 @@ def pytest_addoption(parser):
     for name in ("mutants", "seed", "skip", "seconds", "processes"):
         parser.addoption(f"--{name}", type=int)
     parser.addoption("--only", type=str.split)
+    parser.addoption("--subject", choices=SUBJECTS, default="fate")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -47,12 +48,12 @@ def pytest_runtestloop(session):
         return None  # pytest reports that.
     options = session.config.option
     items.update((item.nodeid, item) for item in session.items)
-    mutants.update((mutant.name, mutant) for mutant in all_mutants())
+    mutants.update((mutant.name, mutant) for mutant in all_mutants(options.subject))
     shuffled = sorted(mutants, key=lambda name: digest(f"{options.seed} {name}"))
     sample = options.only or shuffled[options.skip :][: options.mutants]
     if unknown := set(sample) - set(mutants):
         raise pytest.UsageError(f"There are no mutants with these names: {' '.join(sorted(unknown))}")
-    for package in ("dura.app", "dura.store", "dura.presentation"):
+    for package in ("dura.app", "dura.store", "dura.presentation", "dura.cli", "dura_tui.dialogs"):
         for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):
             import_module(module.name)  # Otherwise each fork would load them.
     if options.postgres:  # A server of each fork would be slow to start, and be killed with it.
@@ -62,7 +63,7 @@ def pytest_runtestloop(session):
         server = LocalServer(**QUICK, listen_addresses="127.0.0.1", port=port)
         os.environ["DURA_TEST_SERVER"] = server.url = f"postgresql://dura@127.0.0.1:{port}/postgres"
         servers.enter_context(server)
-    _survey(Path("../survey-postgres.jsonl" if options.postgres else "../survey.jsonl"), options.processes)
+    _survey(Path(f"../survey-{options.subject}{'-postgres' * options.postgres}.jsonl"), options.processes)
     survivors, jobs = [], [(name, options.seconds) for name in sample]
     for progress, (name, is_caught, how) in _in_parallel(_judge, jobs, options.processes):
         _say(f"{progress} {name} {how}")
