@@ -153,3 +153,8 @@ def test_a_role_that_may_only_read_is_refused_before_the_target_of_a_copy_is_cre
     assert main(["copy", str(path).replace("dura@", "copier@"), str(target)]) == 3
     assert "may only read" in capsys.readouterr().err
     assert not target.exists()
+
+
+def test_a_lease_is_not_extended_to_this_very_moment(engine):
+    running = replace(spawned(engine), state="running", claim_token=claim(engine).claim_token)
+    assert perform(engine, Extend(target=running, until=engine.now()), "ann").status is Status.REFUSED

@@ -299,3 +299,38 @@ def test_several_tasks_at_once_are_one_entry_of_the_audit(dura: Command, shop: S
     assert "3 tasks named on the command line" in dura("audit", shop.path).out
     listed = dura("tasks", shop.path, "--filter", f"audit:{entry['key']}", "--json").json["tasks"]
     assert {task["task_id"] for task in listed} == {shop.delayed, shop.pending}
+
+
+def test_release_takes_a_task_from_its_worker_and_says_so(dura, shop):
+    done = dura("release", shop.path, shop.running)
+    assert (done.code, state_of(shop, shop.running)) == (0, "pending")
+    assert "another worker can take it over" in done.out
+
+
+@pytest.mark.parametrize("action", ["extend", "release"])
+def test_a_claim_that_began_after_the_command_looked_is_left_alone(dura, engine, path, monkeypatch, action):
+    task_id = engine.spawn_task(name="job", params=None).task_id
+    claim(engine)
+    before = []
+
+    def take_over(_args, _engine, requests, _targets):
+        engine.release_task(task_id)
+        claim(engine)
+        before.append(dump(path))
+        return requests
+
+    monkeypatch.setattr("dura.cli.acting._confirmed", take_over)
+    assert dura(action, path, task_id, *ACTIONS[action]).code == 1
+    assert [dump(path)] == before
+
+
+def test_a_refusal_that_names_only_a_run_is_reported_with_its_task(dura, engine, path):
+    task_id = engine.spawn_task(name="job", params=None).task_id
+    [outcome] = dura("extend", path, task_id, "--by", "60", "--json").json["outcomes"]
+    assert outcome["message"].startswith(f"job {task_id}: cannot extend")
+
+
+def test_a_result_that_is_not_json_is_refused_with_the_name_of_its_option(dura, shop):
+    done = dura("set-result", shop.path, shop.failed, "send", "--value", "{")
+    assert (done.code, state_of(shop, shop.failed)) == (2, "failed")
+    assert "the value in --value is not JSON" in done.err

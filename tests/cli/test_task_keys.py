@@ -56,3 +56,17 @@ def test_a_filter_that_cuts_a_number_warns_and_still_acts(dura, order, path, par
     assert ("also takes 'order:12'" in dura("cancel", path, "--filter", f"key:{part}").err) == warns
     assert [each.status() for each in handles] == ["cancelled"] * 2
     assert ("also takes 'order:12'" in dura("cleanup", path, "--filter", f"key:{part}").err) == warns
+
+
+def test_a_bare_key_that_is_too_short_for_an_id_gets_advice(dura, order, path):
+    order("7")
+    assert "'key=7'" in dura("cancel", path, "7").err
+
+
+def test_a_requeue_by_filter_skips_and_names_a_task_that_has_passed_its_key_on(dura, order, path):
+    (old := order("sync")).cancel()
+    (new := order("sync")).cancel()
+    done = dura("requeue", path, "--filter", "state:cancelled")
+    assert (done.code, old.status(), new.status()) == (0, "cancelled", "pending")
+    assert "skipped 1 task whose key has passed to a later task" in done.err
+    assert old.task_id[-8:] in done.err

@@ -327,3 +327,41 @@ async def test_a_result_for_a_refunded_order_is_warned_about(orders: Shop, clock
         await pilot.press("H")
         await shows(pilot, REFUNDED)
         assert "keeping" not in in_dialog(pilot)
+
+
+async def test_a_parent_that_is_requeued_alone_leaves_its_child_failed(orders, clock):
+    task_id = orders.run("parent")
+    async with running(orders.path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        await pilot.press("R")
+        await says(pilot, "tab children")
+        await pilot.press("tab", "down", "down", "y")
+        await says(pilot, "✓ requeued")
+    states = dict(rows(orders.path, "SELECT task_name, state FROM tasks"))
+    assert states == {"parent": "pending", "refunding": "failed"}
+
+
+async def test_a_task_that_has_changed_before_its_plan_was_read_does_not_hold_up_the_others(
+    orders, clock, gate
+):
+    changed, other = orders.run("plain"), orders.run("plain")
+    async with running(orders.path, clock) as pilot:
+        await go_to(pilot, "4", changed)
+        type_ahead(pilot, "asterisk", "R")
+        await shows(pilot, "Type 2")
+        orders.engine.requeue_task(changed)
+        orders.drain()
+        gate.set()
+        await shows(pilot, "1 task changed or got replaced")
+        await pilot.press("2", "y")
+        await shows(pilot, "Requeued 1 task, skipped 1")
+    assert [orders.engine.get_task(each).state for each in (changed, other)] == ["failed", "pending"]
+
+
+def test_the_report_of_many_keeps_refusals_and_warnings_apart_beyond_its_limit(monkeypatch):
+    monkeypatch.setattr(bulk, "_REASONS_KEPT", 1)
+    target, reasons = Target(task_id="0123456789abcdef", name="order"), {}
+    for text, warns in [("first", False), ("second", False), ("third", True), ("fourth", True)]:
+        bulk._note(reasons, text, target, moved=False, warns=warns)
+    counts = {reason.text: reason.count for reason in reasons.values()}
+    assert counts == {"first": 1, "other reasons": 1, "other warnings": 2}

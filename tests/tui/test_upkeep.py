@@ -178,3 +178,11 @@ def test_a_cleanup_is_stopped_between_two_transactions_and_says_what_is_left(
     gone = carry_out_all(Operator(str(path) + "x"), bulk, progress=print, stopped=lambda: False)
     assert gone.trouble.startswith("clean up failed: ")
     assert [entry["after"] for entry in audit(path)] == ["removed 4, stopped"]
+
+
+async def test_a_cleanup_is_not_about_the_group_of_failures_under_the_cursor(path, engine, clock):
+    fill(engine)
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "7", "ValueError")
+        await pilot.press("C")
+        await says(pilot, "longer ago than", "Nothing to remove")
