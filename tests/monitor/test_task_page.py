@@ -240,4 +240,6 @@ def test_only_a_step_that_hangs_gets_a_sentence_besides_its_line(site, cause):
     step = StepInProgress(step_name="ask", since=site.clock(), stack=stack)
     reason = replace(detail.why[0], cause=cause, step=step, stack=stack)
     detail = replace(detail, in_progress=(step,), why=(reason,))
-    assert bool(why_lines(detail, site.clock(), "db", named=True)) == (cause is Cause.HUNG)
+    lines = [plain(line) for line in why_lines(detail, site.clock(), "db", named=True)]
+    assert "  at shop.py:3, model()" in lines
+    assert any("in step ask" in line for line in lines) == (cause is Cause.HUNG)
