@@ -32,7 +32,7 @@ class Kind:
     new_options: Callable[[], dict[str, Any]] = dict
     """Returns further arguments of `app.task`. Only the checkout calls it, so it can use names that the release lacks."""
     release_refunds: bool = False
-    """Whether the release, which knows no irreversible steps, adds a refund to the script."""
+    """Whether a release that knows no irreversible steps adds a refund to the script."""
 
 
 KINDS: dict[str, Kind] = {}

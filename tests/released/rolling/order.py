@@ -50,12 +50,12 @@ class Order:
         )
         return self._script[self._position] == "|" and self._state() in (*states, None)
 
-    def judge(self, entries: list[Entry]) -> None:
-        """Check a task that has ended."""
+    def judge(self, entries: list[Entry], *, knows_marks: bool) -> None:
+        """Check a task that has ended. `knows_marks` says that the release obeys irreversible steps."""
         effects, state = _effects(self._script), self._state()
         if self.kind.release_refunds:
             if self._stages:
-                effects += ["refund"] * (self._stages[1] != "new")
+                effects += ["refund"] * (self._stages[1] != "new" and not knows_marks)
             elif self.served_by != {"new"} and entries[-1].effect == "refund":
                 effects += ["refund"]
         story = (

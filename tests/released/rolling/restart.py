@@ -40,7 +40,7 @@ def test_each_release_continues_the_work_of_the_other(version: str, path: Addres
         Stage("back", release, path, tmp_path) as back,
     ):
         assert [Path(stage.ask("source")) for stage in (old, new, back)] == [release, checkout, release]
-        restart = Restart(tmp_path, old)
+        restart = Restart(tmp_path, old, knows_marks=version not in ("2.4.0", "2.5.0"))
         restart.replace(old, new)
         restart.work_alone(new)
         restart.replace(new, back)
@@ -51,8 +51,8 @@ def test_each_release_continues_the_work_of_the_other(version: str, path: Addres
 class Restart:
     """Replaces one stage with the next. Whenever it waits, it places further orders and judges those that have ended."""
 
-    def __init__(self, folder: Path, first: Stage) -> None:
-        self.folder, self.stages = folder, [first]
+    def __init__(self, folder: Path, first: Stage, *, knows_marks: bool) -> None:
+        self.folder, self.stages, self.knows_marks = folder, [first], knows_marks
         self.orders: list[Order] = []
         self.load: list[Order] = []
         self.names, self.at_once = cycle(LOAD), AT_ONCE
@@ -97,7 +97,7 @@ class Restart:
         entries = ledger.read(self.folder)
         for order in self.orders:
             order.client = last
-            order.judge(entries.pop(order.key))
+            order.judge(entries.pop(order.key), knows_marks=self.knows_marks)
         for key, ticks in entries.items():
             assert len({each.effect for each in ticks}) == len(ticks), f"{key} has a repetition: {ticks}"
 
@@ -154,7 +154,7 @@ class Restart:
                 order.served_by.update(stage.name for stage in self.stages)
                 order.advance(entries[order.key])
                 if order.has_ended:
-                    order.judge(ledger.read(self.folder)[order.key])
+                    order.judge(ledger.read(self.folder)[order.key], knows_marks=self.knows_marks)
             time.sleep(0.1)
 
     def unfinished(self) -> list[Order]:
