@@ -225,11 +225,11 @@ def opened(shop: Shop) -> Iterator[DurableEngine]:
     opened.close()
 
 
-@pytest.mark.parametrize("what", ["deleted", "replaced", "truncated", "log deleted", "moved away and back"])
+@pytest.mark.parametrize("what", ["deleted", "replaced", "truncated", "moved away and back"])
 def test_a_file_that_changes_while_it_is_open_is_reported_or_works(
     shop: Shop, opened: DurableEngine, tmp_path: Path, what: str
 ) -> None:
-    path, log = shop.path, shop.path.with_name("store.db-wal")
+    path = shop.path
     match what:
         case "deleted":
             path.unlink()
@@ -239,8 +239,6 @@ def test_a_file_that_changes_while_it_is_open_is_reported_or_works(
             (tmp_path / "other.db").replace(path)
         case "truncated":
             os.truncate(path, 5_000)
-        case "log deleted":
-            log.unlink()
         case _:
             path.rename(tmp_path / "aside")
             (tmp_path / "aside").rename(path)

@@ -147,7 +147,7 @@ class Reader:
         # SQLite takes a file of one byte for an empty one, and deletes the log of an empty file, even with `mode=ro`.
         if files.database.size <= 1:
             return "still", self._connect(files.path, "mode=ro&immutable=1")
-        if (files.log and files.has_index) or files.journal:
+        if (files.log and files.index) or files.journal:
             try:
                 return "live", self._connect(files.path, "mode=ro")
             except sqlite3.OperationalError as error:

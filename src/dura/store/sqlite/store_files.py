@@ -42,8 +42,8 @@ class StoreFiles:
     database: FileStamp
     log: FileStamp | None
     """The write-ahead log, `-wal`."""
-    has_index: bool = field(compare=False)
-    """Whether the log has its index, `-shm`. Readers write to that too, so it is not compared."""
+    index: FileStamp | None = field(compare=False)
+    """The log's index, `-shm`. Readers write to that too, so it is not compared."""
     journal: FileStamp | None
     """The rollback journal, which only files without a log have."""
     fresh: bool = field(compare=False)
@@ -59,8 +59,8 @@ class StoreFiles:
         return _identity(self) == _identity(other)
 
 
-def _identity(files: StoreFiles) -> tuple[tuple[int, ...], tuple[int, ...]]:
-    return files.database[:2], files.log[:2] if files.log else ()
+def _identity(files: StoreFiles) -> list[tuple[int, ...] | None]:
+    return [each and each[:2] for each in (files.database, files.log, files.index)]
 
 
 def store_files(path: str) -> StoreFiles:
@@ -83,7 +83,7 @@ def store_files(path: str) -> StoreFiles:
         path=real,
         database=_stamp(database),
         log=log and _stamp(log),
-        has_index=index is not None,
+        index=index and _stamp(index),
         journal=journal and _stamp(journal),
         fresh=time.time_ns() - written < tick or (HAS_LAZY_TIMES and index is not None),
     )
