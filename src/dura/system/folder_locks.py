@@ -7,20 +7,13 @@ no room on the disk and no process ids, and work between containers that share t
 from __future__ import annotations
 
 import os
-import struct
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 from dura.system.forks import at_fork
-
-if sys.platform == "linux":
-    import fcntl
-
-_FLOCK: Final = "hhqqi0q"
-"""`struct flock`: type, whence, start, length, process."""
+from dura.system.kept_locks import lock_within, share
 
 _open_locks: set[int] = set()
 """Descriptors of this process's locks."""
@@ -37,8 +30,7 @@ class FolderLock:
             with suppress(OSError):
                 self._descriptor = _open_folder(folder)
                 _open_locks.add(self._descriptor)
-                wanted = struct.pack(_FLOCK, fcntl.F_RDLCK, os.SEEK_SET, byte, 1, 0)
-                fcntl.fcntl(self._descriptor, fcntl.F_OFD_SETLK, wanted)
+                share(self._descriptor, byte)
                 self.taken = True
 
     def release(self) -> None:
@@ -57,11 +49,7 @@ def locked_bytes(folder: str, starts: Iterable[int], length: int) -> dict[int, i
             descriptor = _open_folder(folder)
             try:
                 for start in starts:
-                    asked = struct.pack(_FLOCK, fcntl.F_WRLCK, os.SEEK_SET, start, length, 0)
-                    kind, _, byte, *_ = struct.unpack(
-                        _FLOCK, fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, asked)
-                    )
-                    found[start] = None if kind == fcntl.F_UNLCK else byte
+                    found[start] = lock_within(descriptor, start, length)
             finally:
                 os.close(descriptor)
     return found
