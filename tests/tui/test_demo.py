@@ -226,3 +226,10 @@ def test_pollers_keep_their_place_in_the_state(monitor: Monitor) -> None:
 
 def test_log_goes_to_a_file_beside_the_store(demo: DemoStore) -> None:
     assert "failed" in Path(demo.path).with_suffix(".log").read_text("utf-8")
+
+
+def test_a_lease_runs_down_and_the_pool_resumes_its_task_at_the_checkpoint(monitor: Monitor) -> None:
+    wait_until(lambda: any(task.state == "completed" for task in tasks(monitor, "export_ledger")), within=180)
+    detail = monitor.snapshot(Want(task_id=tasks(monitor, "export_ledger")[-1].task_id)).task
+    [run], [collect, upload] = detail.attempts, detail.checkpoints
+    assert (run.reclaims, collect.name, upload.name) == (1, "collect", "upload")

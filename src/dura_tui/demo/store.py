@@ -18,7 +18,7 @@ from typing import Final, Self
 
 from dura import DurableEngine, EngineError
 from dura.system.own_files import remove_folder
-from dura_tui.demo import history, second_server, shop, warehouse, week
+from dura_tui.demo import back_office, history, second_server, shop, warehouse, week
 from dura_tui.demo.feeder import Feeder
 from dura_tui.demo.shop import DemoClosedError, app, world
 
@@ -56,6 +56,7 @@ class DemoStore:
         self._stop = threading.Event()
         self._lock = threading.RLock()
         self._second: subprocess.Popen[bytes] | None = None
+        self._back_office: threading.Thread | None = None
 
     def __enter__(self) -> Self:
         self.start()
@@ -114,6 +115,7 @@ class DemoStore:
         # A daemon, because the interpreter waits for any other thread before it calls what was registered for its end.
         feeding = threading.Thread(target=self._feed, args=(feeder,), name="dura-demo-feeder", daemon=True)
         self._undo.callback(self._end_second_server)
+        self._undo.callback(lambda: self._back_office and self._back_office.join(_GRACE_SECONDS))
         feeding.start()
         self._undo.callback(feeding.join, _GRACE_SECONDS)
         self._ready(self.path)
@@ -125,6 +127,7 @@ class DemoStore:
 
     def _feed(self, feeder: Feeder) -> None:
         feeder.every(180, lambda: self._lose_a_server(feeder))
+        feeder.every(110, self._export_slowly)
         feeder.every(60, lambda: app.engine.cleanup(_RETENTION))
         feeder.hurry()
         while not self._stop.wait(_TICK_SECONDS):
@@ -132,6 +135,9 @@ class DemoStore:
                 feeder.tick(self._stop.is_set)
             except (EngineError, OSError):
                 logger.exception("the feeder met an error and goes on")
+
+    def _export_slowly(self) -> None:
+        self._back_office = back_office.start()
 
     def _lose_a_server(self, feeder: Feeder) -> None:
         """Start a second server, which dies with one of these photos."""
