@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from datetime import timedelta
 
 import pytest
@@ -12,9 +13,11 @@ from dura.presentation.cells import plain
 from dura.presentation.lists.queues import QUEUES
 from dura.presentation.table import CellContext
 from dura.records import Want
+from support import forked
 from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import Address
+from support.waiting import wait_until
 from tui.harness import go_to, running, says, table, tick, until
 from tui.stored import found
 
@@ -121,3 +124,18 @@ async def test_queues_say_what_grows_what_stands_and_since_when(
         await says(pilot, "filter queue:grows", "1 to 12 of 12")
         await pilot.press("minus")
         await until(pilot, lambda: table(pilot).key == "grows")
+
+
+@pytest.mark.crash
+def test_a_queue_is_not_busy_once_its_only_worker_was_killed(path: Address) -> None:
+    program = "import os, sys, dura; app = dura.Dura(sys.argv[1]); app.task(name='die')(lambda: os._exit(9)).spawn(); app.run()"
+    assert forked.run([sys.executable, "-c", program, str(path)], timeout=60).returncode == 9
+
+    def says_no_worker() -> bool:
+        with Monitor(path) as monitor:
+            snapshot = monitor.snapshot(Want(queues=True))
+        [row] = snapshot.queues
+        assert row.running == 1
+        return "no worker" in map(plain, QUEUES.cells(row, CellContext(snapshot)))
+
+    wait_until(says_no_worker)
