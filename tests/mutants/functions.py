@@ -38,7 +38,7 @@ SUBJECTS = {
         "dura_tui.screen.main_screen action_mark action_mark_range action_mark_all action_unmark action_act",
         "dura_tui.views.filtered set_filter _change_filter filter_by target matching",
         "dura_tui.views.selections",
-        "dura_tui.views.view matching_except all_filtered _everything marked unmark",
+        "dura_tui.views.view matching_except all_filtered _everything _all_but_excluded marked unmark",
         "dura_tui.widgets.marks",
     ],
     "fate": [

@@ -117,8 +117,10 @@ async def watch_steps(viewer, view, steps):
         if view == TASKS:
             viewer.expect("Tasks counts the steps", f"{CHUNKS.index(done) + 1} done" in row)
             viewer.expect("a running row has its step or its lease", re.search(rf"{slow or done}|\dm", row))
+            viewer.expect("a time after a step is named", not re.search(r"chunk \d \d+[ms] ", row))
             viewer.expect("Tasks shows the timeout", re.search("2h|1h 59m", viewer.row("expense")))
         else:
+            viewer.expect("Leases says which import a row is", "load users.csv" in row)
             viewer.expect("Leases counts down", viewer.lease_left() == stored_lease_left(viewer))
 
     for step, following in pairwise(steps):
@@ -170,6 +172,7 @@ async def watch_the_retry_and_the_wait(viewer):
         await viewer.look(view)
         viewer.expect_in_row_and_pane(f"view {view} counts down to the retry", "retrying", "30s")
         viewer.expect(f"view {view} says why it retries", "OSError: refused" in viewer.pane)
+    viewer.expect("Sleeping has the attempt", re.search(r"2 of \d, OSError", viewer.row("load")))
     viewer.let_pass(30)
     wait_until(lambda: rows(viewer.path, "SELECT 1 FROM waits WHERE task_id = ?", story.load))
     story.wait_for(story.load, "sleeping")

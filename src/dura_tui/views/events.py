@@ -34,6 +34,12 @@ class EventsView(FilteredView[EventLine]):
             self.show_records(event_lines([*self.in_order(awaited), *self.in_order(emitted)]), now)
             self.draw_caption(max(len(awaited), len(emitted)))
 
+    @property
+    def lists_every_wait(self) -> bool:
+        return self.snapshot is not None and not (
+            self.stopped_early or self._is_full(len(self.snapshot.awaited))
+        )
+
     def task_id(self) -> str | None:
         line = self.table.record
         if isinstance(line, AwaitedEvent) and line.waiters:

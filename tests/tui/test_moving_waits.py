@@ -1,0 +1,118 @@
+"""What marks, the cursor and dialogs do while tasks go from one wait or retry to the next."""
+
+import re
+
+import pytest
+
+from dura import RetryStrategy
+from support.claims import claim
+from tui.harness import in_dialog, running, says, table, text, view
+from tui.office import Office, confirm, refresh
+
+pytestmark = pytest.mark.server_screen
+
+
+@pytest.fixture
+def office(engine):
+    return Office(engine)
+
+
+@pytest.mark.parametrize("keys", [["space"] * 3, ["asterisk"]], ids=["space", "all"])
+@pytest.mark.parametrize("number", "8345")
+async def test_marks_do_not_reach_the_next_approval(path, clock, office, number, keys):
+    office.spawn(*["expense"] * 3)
+    async with running(path, clock) as pilot:
+        await pilot.press(number, *keys)
+        office.approve("manager_ok:n101")
+        office.work()
+        await refresh(pilot)
+        await pilot.press("e")
+        await says(pilot, "Emits manager_ok:n10")
+        assert "finance" not in in_dialog(pilot)
+        await confirm(pilot, payload=True)
+        await says(pilot, "Emitted 2 events, skipped 1")
+        assert "cannot emit" not in text(pilot)
+    assert office.written_by_the_monitor() == {"manager_ok:n100", "manager_ok:n102"}
+
+
+@pytest.mark.parametrize("sort", ["", "name"])
+@pytest.mark.parametrize("number", "83")
+async def test_the_same_keys_again_approve_the_next_row(path, clock, office, number, sort):
+    office.spawn(*["expense"] * 3)
+    async with running(path, clock) as pilot:
+        await pilot.press(number)
+        view(pilot).set_sort(sort)
+        for _ in range(3):
+            await pilot.press("e")
+            await confirm(pilot, payload=True)
+            office.work()
+            await refresh(pilot)
+    assert office.written_by_the_monitor() == {f"manager_ok:{number}" for number in office.tasks}
+
+
+@pytest.mark.parametrize("number", "85")
+async def test_a_confirmation_begins_with_the_tasks_that_would_get_several_events(
+    path, clock, office, number
+):
+    office.spawn(*["post"] * 5, "expense")
+    async with running(path, clock) as pilot:
+        await pilot.press(number, "asterisk", "e")
+        await says(pilot, "Emits manager_ok:n105, 5 approved:…, 5 rejected:…")
+        assert in_dialog(pilot).startswith(
+            "! 5 tasks would get several events, such as approved:n100 and rej"
+        )
+
+
+async def test_a_cancellation_takes_each_marked_task_once_even_if_it_has_woken(path, clock, office):
+    office.spawn("expense", "post", "post")
+    async with running(path, clock) as pilot:
+        await pilot.press("8", "space", "space", "space")
+        office.approve("manager_ok:n100")
+        await pilot.press("c")
+        await confirm(pilot)
+        await says(pilot, "Cancelled 2 tasks.")
+    office.work()
+    assert office.cancelled() == {"n100", "n101"}
+
+
+def fail_next(engine):
+    task = claim(engine)
+    engine.fail_run(run_id=task.run_id, reason={"message": "no route"}, claim_token=task.claim_token)
+    return task.task_id
+
+
+async def test_the_cursor_follows_a_retry_and_its_mark_does_not(path, engine, clock):
+    for _ in range(3):
+        engine.spawn_task(name="hook", params=None, retry=RetryStrategy(kind="fixed", base_seconds=60))
+        fail_next(engine)
+    async with running(path, clock) as pilot:
+        await pilot.press("3", "j", "space", "k")
+        watched = table(pilot).record.task_id
+        engine.wake_task(task_id=watched)
+        await refresh(pilot)
+        fail_next(engine)
+        await refresh(pilot)
+        assert (table(pilot).row_count, table(pilot).record.task_id) == (3, watched)
+        assert not re.search(r"(?m)^\*", text(pilot))
+
+
+async def test_a_dialog_whose_task_has_moved_on_says_so_and_offers_no_y(path, engine, clock):
+    engine.spawn_task(name="hook", params=None, max_attempts=1)
+    task_id = fail_next(engine)
+    async with running(path, clock) as pilot:
+        await pilot.press("4", "R", "r", "x", "enter")
+        await says(pilot, "y requeue")
+        engine.requeue_task(task_id=task_id)
+        await pilot.press("y")
+        await says(pilot, "refused")
+        await refresh(pilot)
+        assert not re.search(r"\([0-9a-f]{9}|y requeue|Press y", text(pilot))
+
+
+async def test_a_late_answer_is_told_a_readable_time(path, engine, clock, office):
+    office.spawn("hire")
+    async with running(path, clock, size=(140, 24)) as pilot:
+        await pilot.press("8", "i")
+        engine.answer_question(task_id=office.tasks["n100"], answer=True, actor="colleague")
+        await pilot.press("y", "y")
+        await says(pilot, f"at {clock():%Y-%m-%d %H:%M:%S} UTC")
