@@ -19,7 +19,7 @@ APPROVALS, SLEEPING, TASKS, EVENTS = "8345"
 TASK = re.compile(r"n\d{3}")
 
 
-@pytest.mark.parametrize("seed", usual_or_new([2, 6, 7]))
+@pytest.mark.parametrize("seed", usual_or_new([5, 7, 9]))
 async def test_the_monitor_acts_only_on_what_the_chosen_rows_showed(path, engine, clock, seed):
     dice, office = Random(seed), Office(engine)
     office.spawn("expense", "post", "hire")
