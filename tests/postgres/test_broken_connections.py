@@ -11,7 +11,17 @@ from functools import partial
 
 import pytest
 
-from dura import ClaimedTask, CommitUnknown, Context, Dura, DurableEngine, StoreBusy, StoreError, Transaction
+from dura import (
+    ClaimedTask,
+    CommitUnknown,
+    Context,
+    Dura,
+    DurableEngine,
+    EventTimeout,
+    StoreBusy,
+    StoreError,
+    Transaction,
+)
 from dura.store.postgres.connection import ServerConnection
 from dura.store.postgres.server import Server
 from postgres.pools import HOUR, pool, reaches, spawn
@@ -248,3 +258,20 @@ def test_ctrl_c_while_the_server_works_on_a_claim_leaves_the_run_to_others(
         lambda: rows(path, "SELECT state, claim_token > 0 FROM runs") == [("pending", text == b"take_turns")]
     )
     assert claim(remote).task_id == task_id
+
+
+@pytest.mark.parametrize("timeout", [3, 60])
+def test_the_timeout_of_a_result_does_not_wait_for_the_server(proxy, monkeypatch, timeout):
+    def pass_in_an_outage(*_):
+        proxy.is_down = True
+        proxy.drop_server_ends()
+
+    app = Dura(proxy.address)
+    app.use(DurableEngine(proxy.address, busy_timeout_ms=86_400_000))
+    monkeypatch.setattr("dura.app.handle.is_done", pass_in_an_outage)
+    monkeypatch.setattr("dura.app.endings._IDLE_SECONDS", 0)
+    with closing(app.engine):
+        with pytest.raises(EventTimeout):
+            app.task(name="report")(lambda: None).spawn().result(timeout=timeout)
+        proxy.is_down = False
+        wait_until(lambda: not app.endings._watcher)
