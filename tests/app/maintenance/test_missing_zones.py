@@ -1,0 +1,54 @@
+"""A worker's system lacks a time zone that another machine has stored."""
+
+import os
+import subprocess
+import sys
+from contextlib import closing
+from datetime import datetime
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from dura import Cron, Dura
+from support.waiting import wait_until
+
+WORKER = """
+import datetime, sys, dura
+if sys.argv[2] == "False":
+    sys.modules["tzdata"] = None
+app = dura.Dura(sys.argv[1], name="shop")
+
+@app.task
+def remind(at: datetime.datetime | None = None) -> None:
+    print("reminded", at and at.tzinfo, flush=True)
+
+with app.workers(1):
+    sys.stdin.read()
+"""
+
+
+@pytest.mark.parametrize("has_package", [True, False])
+def test_tzdata_supplies_the_zone_or_is_named_as_the_cure(path, tmp_path, has_package):
+    app, log = Dura(path, name="shop"), tmp_path / "log"
+
+    @app.task(name="remind")
+    def remind(at: datetime | None = None) -> None: ...
+
+    with closing(app.engine):
+        app.add_schedule("digest", Cron("* * * * * *", tz="Asia/Calcutta"), remind)
+        remind.spawn(datetime(2026, 1, 1, tzinfo=ZoneInfo("Asia/Calcutta")))
+    wanted = (
+        ["reminded None", "reminded Asia/Calcutta"]
+        if has_package
+        else ["On this machine", "zone is unknown here"]
+    )
+    command, environment = (
+        [sys.executable, "-c", WORKER, path, str(has_package)],
+        os.environ | {"PYTHONTZPATH": ""},
+    )
+    with (
+        log.open("w") as file,
+        subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=file, stderr=file),
+    ):
+        wait_until(lambda: all(each in log.read_text() for each in wanted))
+    assert "delete" not in log.read_text()
