@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from dura import Context, DurableEngine, Step
+import pytest
+
+from dura import Context, Dura, DurableEngine, GiveUp, Step, process_task
 from support.asking_orders import Orders
 from support.clocks import ManualClock
 from support.stores import Address
-from tui.harness import go_to, running, says
+from tui.harness import go_to, in_dialog, running, says
 
 
 def parcel_of(orders: Orders, *, is_lost: bool) -> str:
@@ -106,3 +108,25 @@ async def test_a_cancelled_task_is_acknowledged_only_if_it_has_left_work(
         await pilot.press("y")
         await says(pilot, "✓ acknowledged")
     assert not engine.acknowledge_task(task_id)
+
+
+@pytest.mark.parametrize("keys", [["7"], ["4", "asterisk"]], ids=["a group", "all"])
+async def test_acknowledging_failures_warns_of_the_work_that_they_have_left(path, engine, clock, keys):
+    app = Dura(path)
+    app.use(engine)
+
+    @app.task(attempts=1)
+    def ticket(ctx: Context) -> None:
+        ctx.on_failure("release", int)
+        ctx.step(Step("charge", irreversible=True), int)
+        raise GiveUp("no mail")
+
+    ids = [ticket.spawn().task_id for _ in range(2)]
+    while task := engine.claim_task(worker_id="w"):
+        process_task(engine, handlers=app.handlers(), task=task)
+    async with running(path, clock) as pilot:
+        await pilot.press(*keys, "K")
+        await says(pilot, "work_left of 2 tasks")
+        assert all(each[-8:] in in_dialog(pilot).split("`")[1] for each in ids)
+        await pilot.press("2", "y")
+        await says(pilot, "Acknowledged 2 failures, 2 with a warning")

@@ -10,6 +10,7 @@ import pytest
 from dura import ActionRefused, AsyncContext, GiveUp, Monitor, RetryAfter, Step
 from dura.app.running.variables import current_attempt
 from dura.cli import main
+from dura.presentation.problems import verdict
 from dura.presentation.problems.discrepancy_problems import discrepancy_problems
 from dura.records import Want
 from support.kinds import both_kinds, task_of
@@ -63,7 +64,7 @@ def wait(ctx):
     return ctx.wait_for_event("go on")
 
 
-def carrier(replies, how="step"):
+def carrier(replies, how="step", step=SHIP):
     """Return a call of `SHIP` that gets these replies, one after the other."""
     left = replies.split()
 
@@ -74,7 +75,7 @@ def carrier(replies, how="step"):
         if reply != "nothing":
             raise {"lost": TimeoutError(), "busy": RetryAfter(1), "refused": GiveUp("409")}[reply]
 
-    return lambda ctx: getattr(ctx, how)(SHIP, send, **({"every": 1} if how == "poll" else {}))
+    return lambda ctx: getattr(ctx, how)(step, send, **({"every": 1} if how == "poll" else {}))
 
 
 def snapshot(app, **wanted):
@@ -168,6 +169,25 @@ def test_a_refusal_after_again_asks_once_more(app, sandbox, order, below, done, 
     assert problems(app, "may_have_happened") == []
 
 
+@both_kinds
+def test_a_renamed_step_asks_once_more_too(app, sandbox, order, done, kind):
+    renamed = Step("dispatch", was="ship", irreversible=True, attempts=1)
+    handle = order(kind, carrier("lost refused", step=renamed)).spawn()
+    sandbox.advance(hours=1)
+    app.answer(handle, "again")
+    sandbox.advance(hours=1)
+    assert (done, len(app.engine.open_questions())) == ([], 1)
+
+
+def test_no_result_is_advised_for_a_cancelled_child(app, sandbox, order, below):
+    handle = order("ordinary", below("ordinary", carrier("lost"), 1)).spawn()
+    sandbox.drain()
+    handle.cancel()
+    sandbox.advance(hours=1)
+    [asked], [child] = app.engine.open_questions(), app.find(name="level1")
+    assert (child.state, "set-result" in asked.question) == ("cancelled", False)
+
+
 # --- work that is left ------------------------------------------------------------------------------------
 
 
@@ -187,6 +207,42 @@ def test_work_left_warns_until_its_advice_is_followed(
     assert (problem.severity, problem.actions) == ("warning", ("requeue", "acknowledge"))
     follow(problem, command, sandbox)
     assert (done, problems(app, "")) == (["ship"] + ["capture"] * (command == "requeue"), [])
+
+
+@pytest.fixture
+def late_orders(app, sandbox, order, ship):
+    """The ids of two orders that miss their deadlines after shipping. A third task misses it before."""
+    shipped = order("ordinary", ship, wait, deadline=60)
+    ids = [shipped.spawn().task_id for _ in range(2)]
+    order("ordinary", wait, name="early", refunds=False, deadline=60).spawn()
+    sandbox.advance(120)
+    app.emit("go on")
+    return ids
+
+
+def test_work_left_comes_before_the_failures_whose_acknowledgement_would_end_it(app, late_orders):
+    found = snapshot(app, open_failures=True, other_arguments=True)
+    kinds = [each.kind for each in verdict.problems(found, app.engine.now())]
+    assert kinds.index("other_arguments") < kinds.index("failed")
+
+
+def test_acknowledging_says_before_and_after_how_to_finish(
+    app, sandbox, late_orders, done, capsys, monkeypatch
+):
+    said = []
+    monkeypatch.setattr("dura.cli.acting.is_terminal", lambda _: True)
+    monkeypatch.setattr("dura.cli.acting.ask", lambda _: said.append(capsys.readouterr().err) or "y")
+    assert main(["acknowledge", str(app.engine.database.address), "--all"]) == 0
+    said.append(capsys.readouterr().err)
+    assert [each.count("work_left of 2 tasks") for each in said] == [1, 1]
+    assert main(split(re.search("`dura (.*)`", said[1])[1])) == 0
+    catch_up(sandbox)
+    assert done.count("capture") == 2
+
+
+def test_the_engine_logs_that_an_acknowledgement_has_ended_the_warning(app, late_orders, caplog):
+    app.engine.acknowledge_task(late_orders[0])
+    assert f"requeue_task({late_orders[0]!r})` would finish it" in caplog.text
 
 
 def test_no_requeue_is_advised_after_a_later_undo_step(app, sandbox, order, ship, done):
