@@ -115,7 +115,7 @@ class DemoStore:
         # A daemon, because the interpreter waits for any other thread before it calls what was registered for its end.
         feeding = threading.Thread(target=self._feed, args=(feeder,), name="dura-demo-feeder", daemon=True)
         self._undo.callback(self._end_second_server)
-        self._undo.callback(lambda: self._back_office and self._back_office.join(_GRACE_SECONDS))
+        self._undo.callback(self._wait_for_back_office)
         feeding.start()
         self._undo.callback(feeding.join, _GRACE_SECONDS)
         self._ready(self.path)
@@ -138,6 +138,10 @@ class DemoStore:
 
     def _export_slowly(self) -> None:
         self._back_office = back_office.start()
+
+    def _wait_for_back_office(self) -> None:
+        if self._back_office is not None:
+            self._back_office.join(_GRACE_SECONDS)
 
     def _lose_a_server(self, feeder: Feeder) -> None:
         """Start a second server, which dies with one of these photos."""
