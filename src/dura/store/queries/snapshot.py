@@ -54,152 +54,19 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, caches: Caches
     Raises:
         InvalidValue: Something in `want` cannot be asked.
     """
-    parts: dict[str, Any] = {}
-
-    def read(
-        name: str, query: Callable[Concatenate[ReadTransaction, P], Any], *values: P.args, **named: P.kwargs
-    ) -> None:
-        with tx.part(name):
-            parts[name] = query(tx, *values, **named)
-
-    read("counts", counts)
-    read("ready", ready, parts["counts"])
-    with tx.part("paused"):
-        parts["paused"], parts["queue_limits"], mark = restrictions(tx)
-        if mark is not None:
-            parts["moved"], parts["copy_stage"] = mark.what, mark.stage
-    read("endangered", caches.leases.endangered)
-    if want.leases:
-        read("leases", leases, want.leases, want.where, caches.params)
-    if want.sleepers:
-        read("sleepers", sleepers, want.sleepers, want.where, caches.params)
-    if want.task_id is not None:
-        from dura.store.queries.task_detail import task_detail
-
-        read("task", task_detail, want.task_id, caches)
-    has_chain = parts.get("task") is not None and parts["task"].task.state in LIVE
-    # The reasons of tasks depend on the pools, the workers and the queues.
-    reasons = want.holdups or has_chain
-    if want.deferred or reasons:
-        read("deferred", deferred_tasks)
-    if want.retrying:
-        read("retrying", retrying_tasks)
-    if want.awaited:
-        read("awaited", awaited_events, want.awaited, want.events_like, caches.params)
-    if want.events:
-        read("events", events, want.events, want.events_like)
-    if want.event is not None:
-        with tx.part("event"):
-            parts["event"] = event(tx, want.event)
-            parts["event_waits"] = awaited_event(tx, want.event, caches.params)
-            parts["event_forms"] = event_forms(tx, want.event)
-    if want.waiting or want.approvals:
-        read("waiting", count_waiting)
-        parts["waiting"], parts["waiting_capped"], parts["waiting_questions"] = parts["waiting"]
-        read("in_use", in_use)
-        read("next_expiry", next_expiry)
-    if want.approvals:
-        read("approvals", approvals, want.approvals, want.events_like, want.where)
-    if want.questions:
-        read("questions", questions, want.questions)
-    if want.template is not None:
-        read("template", payload_template, want.template)
-    if want.failures:
-        read("failures", failures, want.failures, caches.params)
-    if want.failure_groups is not None:
-        read("failure_groups", failure_groups, want.failure_groups, want.where)
-    if want.failed_tasks is not None:
-        read("failed_tasks", failed_tasks, want.failed_tasks)
-    if want.workers or want.queues or reasons:
-        read("workers", workers)
-    if want.workers:
-        read("workers", _named_workers, parts["workers"], caches)
-    if want.pools or want.workers or want.queues or want.symptoms or reasons:
-        read("pools", pools)
-    if want.registered:
-        read("registered", registered_tasks)
-    if want.queues or reasons:
-        read("queues", queues, parts["counts"], parts["pools"], parts["workers"])
-    if "queues" in parts and "queues" not in tx.truncated_parts:
-        parts["oldest_due"] = min(filter(None, (each.oldest_due for each in parts["queues"])), default=None)
-    else:
-        read("oldest_due", oldest_due)
-    if want.holdups:
-        read("holdups", _named_holdups, _surroundings(parts), caches)
-        read("failing_jobs", failing_jobs)
-        read("failing_processes", failing_processes, parts["pools"], parts["workers"])
-        read("mixed_code", caches.code.mixed, parts["pools"])
-        read("unfinished_since", unfinished_since, parts["counts"])
-    if want.symptoms:
-        read("failing", failing_tasks, parts["counts"], SAMPLE)
-        read("symptoms", symptoms, parts["counts"], parts["pools"], parts["failing"])
-        read("expectations", expectations, parts["counts"], parts["pools"])
-        read("recording_lags", recording_lags, parts["pools"])
-    if want.open_failures:
-        read("open_failures", open_failures)
-        read("older_failures", older_failures)
-        read("asking", asking_tasks)
-    if want.other_arguments:
-        read("discrepancies", tasks_with_discrepancies)
-        parts["other_arguments"] = tasks_with_other_arguments(parts.get("discrepancies", ()))
-    if (want.schedules or want.added_schedules) and "schedules" in parts.get("in_use", ("schedules",)):
-        from dura.store.queries.schedules import added_schedules, schedules
-
-        read("added_schedules", added_schedules)
-        read("schedules", schedules, parts["added_schedules"], want.added_schedules, want.schedules_like)
-        parts["schedules"], parts["more_schedules"] = parts["schedules"]
-    if want.schedules and any(pool.schedules for pool in parts.get("pools", ())):
-        from dura.store.queries.schedules import removed_schedules
-
-        read("removed_schedules", removed_schedules, parts["pools"])
-    if want.throughput:
-        read("throughput", throughput, want.period)
-    if want.throughput and want.symptoms:
-        read("usual_throughput", usual_throughput, parts["throughput"])
-    if want.times:
-        read("times", task_times, want.period)
-    if want.history is not None:
-        from dura.store.queries.history import history
-
-        read("history", history, want.history)
-    if want.tasks is not None:
-        from dura.store.queries.task_list import task_page
-
-        read("tasks", task_page, want.tasks, caches)
-    if want.matching:
-        from dura.store.queries.task_list import count_tasks
-
-        read("matching", count_tasks, want.matching)
-        parts["matching"], parts["matching_capped"] = parts["matching"]
-    if has_chain:
-        with tx.part("task"):
-            chain = why(tx, parts["task"].task.task_id, _surroundings(parts))
-            parts["task"] = replace(parts["task"], why=caches.params.named(tx, chain))
-    if want.namespaces:
-        read("namespaces", namespaces)
-    if want.namespace is not None and want.state_key is None:
-        read("state", keys, want.namespace, want.state_keys, want.state_like)
-    elif want.namespace is not None and want.state_key is not None:
-        read("state", one_key, want.namespace, want.state_key)
-        parts["state"] = (parts["state"],) if parts["state"] else ()
-    elif want.state_like is not None:
-        read("state", find_keys, want.state_like, want.state_keys)
-    if want.entry is not None:
-        read("entry", one_key, *want.entry)
-    if want.audit:
-        read("audit", audit, want.audit)
-    if want.audit_query is not None:
-        read("audit_page", audit_page, want.audit_query, caches.params)
-    if want.find is not None:
-        read("found", find_tasks, want.find, want.found, caches, by_key=True)
-    if want.known:
-        read("known", known_words)
-    if want.chosen:
-        read("chosen", chosen_tasks, want.chosen, caches)
-    if want.finished_steps:
-        read("finished_steps", finished_steps, want.finished_steps)
-    if want.removable is not None:
-        read("removable", removable, want.removable)
+    parts = _Parts(tx, caches)
+    # Later subjects use the parts of earlier ones.
+    _read_totals(parts)
+    _read_runs(parts, want)
+    _read_waits(parts, want)
+    _read_failures(parts, want)
+    _read_workers_and_queues(parts, want)
+    _read_problems(parts, want)
+    _read_schedules(parts, want)
+    _read_rates(parts, want)
+    _read_tasks(parts, want)
+    _read_state_and_audit(parts, want)
+    _read_lookups(parts, want)
     file = StoreFile(
         path=tx.path,
         origin=tx.origin,
@@ -218,7 +85,205 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, caches: Caches
     )
 
 
-def _surroundings(parts: dict[str, Any]) -> Surroundings:
+class _Parts(dict[str, Any]):
+    """The fields of a snapshot that have been read so far."""
+
+    def __init__(self, tx: ReadTransaction, caches: Caches) -> None:
+        super().__init__()
+        self.tx, self.caches = tx, caches
+
+    def read(
+        self,
+        name: str,
+        query: Callable[Concatenate[ReadTransaction, P], Any],
+        *values: P.args,
+        **named: P.kwargs,
+    ) -> None:
+        with self.tx.part(name):
+            self[name] = query(self.tx, *values, **named)
+
+
+def _read_totals(parts: _Parts) -> None:
+    parts.read("counts", counts)
+    parts.read("ready", ready, parts["counts"])
+    with parts.tx.part("paused"):
+        parts["paused"], parts["queue_limits"], mark = restrictions(parts.tx)
+        if mark is not None:
+            parts["moved"], parts["copy_stage"] = mark.what, mark.stage
+    parts.read("endangered", parts.caches.leases.endangered)
+
+
+def _read_runs(parts: _Parts, want: Want) -> None:
+    if want.leases:
+        parts.read("leases", leases, want.leases, want.where, parts.caches.params)
+    if want.sleepers:
+        parts.read("sleepers", sleepers, want.sleepers, want.where, parts.caches.params)
+    if want.task_id is not None:
+        from dura.store.queries.task_detail import task_detail
+
+        parts.read("task", task_detail, want.task_id, parts.caches)
+    if want.deferred or _needs_reasons(parts, want):
+        parts.read("deferred", deferred_tasks)
+    if want.retrying:
+        parts.read("retrying", retrying_tasks)
+
+
+def _read_waits(parts: _Parts, want: Want) -> None:
+    if want.awaited:
+        parts.read("awaited", awaited_events, want.awaited, want.events_like, parts.caches.params)
+    if want.events:
+        parts.read("events", events, want.events, want.events_like)
+    if want.event is not None:
+        with parts.tx.part("event"):
+            parts["event"] = event(parts.tx, want.event)
+            parts["event_waits"] = awaited_event(parts.tx, want.event, parts.caches.params)
+            parts["event_forms"] = event_forms(parts.tx, want.event)
+    if want.waiting or want.approvals:
+        parts.read("waiting", count_waiting)
+        parts["waiting"], parts["waiting_capped"], parts["waiting_questions"] = parts["waiting"]
+        parts.read("in_use", in_use)
+        parts.read("next_expiry", next_expiry)
+    if want.approvals:
+        parts.read("approvals", approvals, want.approvals, want.events_like, want.where)
+    if want.questions:
+        parts.read("questions", questions, want.questions)
+    if want.template is not None:
+        parts.read("template", payload_template, want.template)
+
+
+def _read_failures(parts: _Parts, want: Want) -> None:
+    if want.failures:
+        parts.read("failures", failures, want.failures, parts.caches.params)
+    if want.failure_groups is not None:
+        parts.read("failure_groups", failure_groups, want.failure_groups, want.where)
+    if want.failed_tasks is not None:
+        parts.read("failed_tasks", failed_tasks, want.failed_tasks)
+
+
+def _read_workers_and_queues(parts: _Parts, want: Want) -> None:
+    reasons = _needs_reasons(parts, want)
+    if want.workers or want.queues or reasons:
+        parts.read("workers", workers)
+    if want.workers:
+        parts.read("workers", _named_workers, parts["workers"], parts.caches)
+    if want.pools or want.workers or want.queues or want.symptoms or reasons:
+        parts.read("pools", pools)
+    if want.registered:
+        parts.read("registered", registered_tasks)
+    if want.queues or reasons:
+        parts.read("queues", queues, parts["counts"], parts["pools"], parts["workers"])
+    if "queues" in parts and "queues" not in parts.tx.truncated_parts:
+        parts["oldest_due"] = min(filter(None, (each.oldest_due for each in parts["queues"])), default=None)
+    else:
+        parts.read("oldest_due", oldest_due)
+
+
+def _read_problems(parts: _Parts, want: Want) -> None:
+    if want.holdups:
+        parts.read("holdups", _named_holdups, _surroundings(parts), parts.caches)
+        parts.read("failing_jobs", failing_jobs)
+        parts.read("failing_processes", failing_processes, parts["pools"], parts["workers"])
+        parts.read("mixed_code", parts.caches.code.mixed, parts["pools"])
+        parts.read("unfinished_since", unfinished_since, parts["counts"])
+    if want.symptoms:
+        parts.read("failing", failing_tasks, parts["counts"], SAMPLE)
+        parts.read("symptoms", symptoms, parts["counts"], parts["pools"], parts["failing"])
+        parts.read("expectations", expectations, parts["counts"], parts["pools"])
+        parts.read("recording_lags", recording_lags, parts["pools"])
+    if want.open_failures:
+        parts.read("open_failures", open_failures)
+        parts.read("older_failures", older_failures)
+        parts.read("asking", asking_tasks)
+    if want.other_arguments:
+        parts.read("discrepancies", tasks_with_discrepancies)
+        parts["other_arguments"] = tasks_with_other_arguments(parts.get("discrepancies", ()))
+
+
+def _read_schedules(parts: _Parts, want: Want) -> None:
+    if (want.schedules or want.added_schedules) and "schedules" in parts.get("in_use", ("schedules",)):
+        from dura.store.queries.schedules import added_schedules, schedules
+
+        parts.read("added_schedules", added_schedules)
+        parts.read(
+            "schedules", schedules, parts["added_schedules"], want.added_schedules, want.schedules_like
+        )
+        parts["schedules"], parts["more_schedules"] = parts["schedules"]
+    if want.schedules and any(pool.schedules for pool in parts.get("pools", ())):
+        from dura.store.queries.schedules import removed_schedules
+
+        parts.read("removed_schedules", removed_schedules, parts["pools"])
+
+
+def _read_rates(parts: _Parts, want: Want) -> None:
+    if want.throughput:
+        parts.read("throughput", throughput, want.period)
+    if want.throughput and want.symptoms:
+        parts.read("usual_throughput", usual_throughput, parts["throughput"])
+    if want.times:
+        parts.read("times", task_times, want.period)
+    if want.history is not None:
+        from dura.store.queries.history import history
+
+        parts.read("history", history, want.history)
+
+
+def _read_tasks(parts: _Parts, want: Want) -> None:
+    if want.tasks is not None:
+        from dura.store.queries.task_list import task_page
+
+        parts.read("tasks", task_page, want.tasks, parts.caches)
+    if want.matching:
+        from dura.store.queries.task_list import count_tasks
+
+        parts.read("matching", count_tasks, want.matching)
+        parts["matching"], parts["matching_capped"] = parts["matching"]
+    if _has_chain(parts):
+        with parts.tx.part("task"):
+            chain = why(parts.tx, parts["task"].task.task_id, _surroundings(parts))
+            parts["task"] = replace(parts["task"], why=parts.caches.params.named(parts.tx, chain))
+
+
+def _read_state_and_audit(parts: _Parts, want: Want) -> None:
+    if want.namespaces:
+        parts.read("namespaces", namespaces)
+    if want.namespace is not None and want.state_key is None:
+        parts.read("state", keys, want.namespace, want.state_keys, want.state_like)
+    elif want.namespace is not None and want.state_key is not None:
+        parts.read("state", one_key, want.namespace, want.state_key)
+        parts["state"] = (parts["state"],) if parts["state"] else ()
+    elif want.state_like is not None:
+        parts.read("state", find_keys, want.state_like, want.state_keys)
+    if want.entry is not None:
+        parts.read("entry", one_key, *want.entry)
+    if want.audit:
+        parts.read("audit", audit, want.audit)
+    if want.audit_query is not None:
+        parts.read("audit_page", audit_page, want.audit_query, parts.caches.params)
+
+
+def _read_lookups(parts: _Parts, want: Want) -> None:
+    if want.find is not None:
+        parts.read("found", find_tasks, want.find, want.found, parts.caches, by_key=True)
+    if want.known:
+        parts.read("known", known_words)
+    if want.chosen:
+        parts.read("chosen", chosen_tasks, want.chosen, parts.caches)
+    if want.finished_steps:
+        parts.read("finished_steps", finished_steps, want.finished_steps)
+    if want.removable is not None:
+        parts.read("removable", removable, want.removable)
+
+
+def _has_chain(parts: _Parts) -> bool:
+    return parts.get("task") is not None and parts["task"].task.state in LIVE
+
+
+def _needs_reasons(parts: _Parts, want: Want) -> bool:
+    """Whether it is asked why tasks are not finished. That depends on the pools, the workers and the queues."""
+    return want.holdups or _has_chain(parts)
+
+
+def _surroundings(parts: _Parts) -> Surroundings:
     return Surroundings(*(parts[name] for name in Surroundings._fields))
 
 
