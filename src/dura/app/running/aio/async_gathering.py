@@ -14,7 +14,7 @@ from types import CodeType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple, TypeVar
 
 from dura.reserved import WaitKind
-from dura.store.operations.waits.events import Wait
+from dura.store.operations.waits.wait import Wait
 
 F = TypeVar("F", bound=Callable[..., Any])
 

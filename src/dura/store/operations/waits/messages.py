@@ -14,7 +14,7 @@ from dura.store.lifecycle import mailbox
 from dura.store.lifecycle.outcomes import forget
 from dura.store.lifecycle.transitions import require_held
 from dura.store.lifecycle.waking import wake_waiting
-from dura.store.operations.waits.events import Wait
+from dura.store.operations.waits.wait import Wait
 from dura.stored_json.codec import encode
 
 LONGEST_MESSAGE: Final = 1_000_000

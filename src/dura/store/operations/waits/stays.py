@@ -7,7 +7,7 @@ from dura.reserved import WaitKind, wait_target
 from dura.store.core.connection import Connection
 from dura.store.lifecycle import lookup, mailbox
 from dura.store.lifecycle.limits import IS_SLOT_WANTED
-from dura.store.operations.waits.events import Wait
+from dura.store.operations.waits.wait import Wait
 
 
 def has_happened(connection: Connection, wait: Wait) -> bool:
