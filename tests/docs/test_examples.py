@@ -7,12 +7,15 @@ import os
 import re
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from docs.pages import DOCS, blocks
 from dura import DurableEngine
-from support.stores import Address
+from support.stores import Address, plain, rows
+from support.waiting import wait_until
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 GAVE_UP = r"order: task \w+ failed for good: nobody approved it\ndura.errors.GiveUp: nobody approved it\n"
@@ -130,6 +133,33 @@ def test_sleep_and_schedule_lets_turns_pass_while_the_only_worker_is_free(path: 
         "remind ada: second mail",
     ]
     assert lines.index("report: orders") < lines.index("remind ada: second mail")
+
+
+@pytest.mark.parametrize("published", ["may", None], ids=["approved", "timed out"])
+def test_engine_report_resumes_after_a_kill_and_keeps_its_state(path: Address, published: str | None) -> None:
+    DurableEngine(path).close()
+    command = [sys.executable, "-u", str(EXAMPLES / "engine_report.py"), str(path)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as first:
+        try:
+            wait_until(lambda: rows(path, "SELECT 1 FROM waits"))
+        finally:
+            first.kill()
+        lines = first.communicate()[0].splitlines()
+    assert lines[1:] == ["loading may", "uploading, attempt 1", "uploading, attempt 2"]
+    if published:
+        with closing(DurableEngine(path)) as engine:
+            engine.emit_event(event_name="ok:may", payload=True)
+    else:
+        with plain(path) as connection:
+            connection.execute("UPDATE waits SET timeout_at = asked_at")
+            connection.execute("UPDATE runs SET available_at = started_at WHERE state = 'sleeping'")
+    assert story("engine_report", path)[1:] == [f"published: {published}"]
+    assert rows(path, "SELECT 1 FROM tasks") == []
+
+
+def test_the_guide_to_the_engine_begins_with_its_example() -> None:
+    first, *_ = blocks(DOCS / "howto" / "engine.md")
+    assert (EXAMPLES / "engine_report.py").read_text().endswith(f'"""\n\n{first.text}')
 
 
 def test_state_cursor_reads_every_entry_once(path: Address) -> None:
