@@ -66,6 +66,12 @@ def without_value(words: Sequence[str]) -> str | None:
     return next((word for word in options if word.startswith("--") and word.partition("=")[2] == "--"), None)
 
 
+def app_option_advice(words: Sequence[str]) -> str:
+    """What to write in place of Celery's `-A`; empty if the words lack that option."""
+    has_option = any(re.match(r"-A|--app(=|$)", word) for word in words)
+    return "name the application without an option, as in `dura worker jobs:app`" * has_option
+
+
 def advised(message: str, words: Sequence[str]) -> str:
     """Return argparse's message; if it took the value of an option for another option, with advice how to write it."""
     if re.match(r"unrecognized arguments: -[^-]", message):

@@ -138,3 +138,32 @@ def test_help_begins_with_commands_that_work(dura, code, served, ready_store):
     assert served == ["shop"]
     assert monitor == ["dura-tui", "shop.db"]
     assert first_group.startswith("run tasks:\n  worker ")
+
+
+@pytest.mark.parametrize(
+    ("line", "exit_code", "advice"),
+    [
+        ("worker shop:app --concurrency 1", 0, "write --workers 1"),
+        ("worker shop:app --queue mail,reports", 0, "--queue mail --queue reports"),
+        ("-A shop worker", 2, "`dura worker jobs:app`"),
+        ("worker -A shop", 2, "`dura worker jobs:app`"),
+        ("worker --app=shop", 2, "`dura worker jobs:app`"),
+    ],
+)
+def test_flags_of_celery_get_what_to_write(dura, code, served, line, exit_code, advice):
+    done = dura(*line.split())
+    assert (done.code, advice in done.err) == (exit_code, True)
+
+
+def test_a_module_that_exits_does_not_pass_the_gate(dura, code):
+    Path("shop.py").write_text("import sys; sys.exit()")
+    done = dura("replay", "shop:app")
+    assert (done.code, "exits while it is imported" in done.err) == (2, True)
+
+
+def test_an_unknown_task_leads_to_its_import(dura, code, caplog):
+    app = code["app"]
+    task_id = app.engine.spawn_task(name="mail", params={}).task_id
+    with app.workers(1):
+        wait_until(lambda: "import the module" in caplog.text)
+        wait_until(lambda: "import" in dura("why", app.engine.database.address, task_id).out.split())

@@ -61,6 +61,12 @@ def test_number_of_retries_leads_to_attempts(app):
         Step("pay", retry=3)
 
 
+@pytest.mark.parametrize(("option", "advice"), [("bind", "current_context"), ("autoretry_for", "give_up_on")])
+def test_options_of_celery_get_advice(app, option, advice):
+    with pytest.raises(TypeError, match=advice):
+        app.task(**{option: True})
+
+
 def test_advice_leaves_subclasses_their_attributes_and_errors(sandbox):
     class Mixin:
         def __getattr__(self, name):
