@@ -41,6 +41,19 @@ SUBJECTS = {
         "dura_tui.views.view matching_except all_filtered _everything _all_but_excluded marked unmark",
         "dura_tui.widgets.marks",
     ],
+    "inputs": [
+        *(f"dura.actions.{name}" for name in ("events", "spawning", "state")),
+        "dura.cli.commands.events emit",
+        "dura.cli.commands.questions answer _answer_matching _answer_to",
+        "dura.cli.commands.send send _message _topic",
+        "dura.cli.commands.spawn spawn rerun _has_params _options",
+        "dura.cli.commands.state set_state delete_state _key",
+        "dura_tui.dialogs.answer take_task fault request action_no check_action",
+        "dura_tui.dialogs.emit unfit fill_in fault request action_force _emits _kind",
+        "dura_tui.dialogs.send take_task _message fault request",
+        "dura_tui.dialogs.spawn options _read fault request",
+        "dura_tui.dialogs.state fill_in fault request ended",
+    ],
     "fate": [
         *(f"dura.app.running.{name}" for name in ("ends", "run_end", "undoing", "no_return")),
         *(
