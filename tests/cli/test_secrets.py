@@ -13,8 +13,6 @@ from dura.cli.contents import Group
 from support.claims import started
 from support.stores import Address, dump
 
-pytestmark = pytest.mark.core
-
 SECRET = "hunter2-qX7"
 
 

@@ -25,8 +25,6 @@ from support.kinds import both_kinds, task_of
 from support.sandboxes import sandbox_on
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.core
-
 SECRET = "hunter2"
 
 

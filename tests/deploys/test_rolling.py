@@ -23,8 +23,6 @@ from support.pools import hurry
 from support.stores import Address, rows
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.core
-
 
 class Shop:
     """Pools of several releases on one store, and one order."""

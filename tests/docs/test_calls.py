@@ -14,8 +14,6 @@ from docs.pages import PAGES, Block, blocks
 from dura.monitor import Monitor
 from dura.testing import Sandbox
 
-pytestmark = pytest.mark.core
-
 BLOCKS = [block for page in PAGES for block in blocks(page, "python") if not block.text.startswith(" ")]
 
 OBJECTS = {

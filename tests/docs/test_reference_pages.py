@@ -18,8 +18,6 @@ from docs.pages import DOCS, PUBLIC_API, ROOT
 from dura.store.sqlite.compat_1_3_0 import upgrade
 from dura.store.sqlite.versions import newest_schema
 
-pytestmark = pytest.mark.core
-
 SOURCE = ROOT / "src" / "dura"
 MOVING = DOCS / "moving-from-1.3.0.md"
 NAMES: list[str] = PUBLIC_API["public_names"]()

@@ -16,7 +16,7 @@ from fuzz.values import JSON, TEXTS, WILD
 from support import conversations, stalled
 from support.stores import Address, dump
 
-pytestmark = [pytest.mark.core, pytest.mark.search]
+pytestmark = pytest.mark.search
 
 NAMES = st.sampled_from(["default", "a/b", "%"])
 

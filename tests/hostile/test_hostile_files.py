@@ -32,7 +32,7 @@ from support.sidecars import remove_kept_logs
 from support.stores import plain
 from support.waiting import with_own_disks
 
-pytestmark = [pytest.mark.core, pytest.mark.search]
+pytestmark = pytest.mark.search
 
 LOOKS: tuple[EntryPoint, ...] = (snapshot, feed, once, once_as_json, *map(reading_command, range(10)))
 ACTS: tuple[EntryPoint, ...] = (engine, *map(writing_command, range(9)))

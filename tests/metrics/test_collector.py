@@ -21,8 +21,6 @@ from support.clocks import ManualClock
 from support.stores import Address
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.core
-
 
 def test_an_empty_store_has_a_zero_for_every_problem(engine: DurableEngine, path: Address) -> None:
     found = scrape(StoreCollector(path))

@@ -16,7 +16,7 @@ from support.searching import SOAK
 from support.stores import Address
 from support.waiting import wait_until
 
-pytestmark = [pytest.mark.core, pytest.mark.search, pytest.mark.crash]
+pytestmark = [pytest.mark.search, pytest.mark.crash]
 
 KILLS, MAILS_BETWEEN_KILLS = (11, 250) if SOAK else (2, 50)
 MAILS: Final = (KILLS + 1) * MAILS_BETWEEN_KILLS

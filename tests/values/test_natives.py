@@ -18,8 +18,6 @@ from dura.values import as_json, codec_of, returns
 from dura.values.builder import forget_annotations
 from dura.values.registry import registered
 
-pytestmark = pytest.mark.core
-
 np = pytest.importorskip("numpy")
 pd = pytest.importorskip("pandas")
 

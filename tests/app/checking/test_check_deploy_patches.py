@@ -6,8 +6,6 @@ from dura import AsyncContext, Context, GiveUp
 from dura.testing import UnsafeDeploy, check_deploy
 from support.kinds import both_kinds, task_of
 
-pytestmark = pytest.mark.core
-
 BEFORE, PATCHED, REMOVED = range(3)
 
 REFUSED = [("unsafe", "removed_patch", "pay later", 1)]

@@ -25,8 +25,6 @@ from dura import (
 from dura.app import application, together
 from support.waiting import wait_until
 
-pytestmark = pytest.mark.core
-
 tenant = ContextVar("tenant", default="nobody")
 
 FORKS = """

@@ -22,8 +22,6 @@ from dura import (
 from dura.store.operations.steps import streams
 from support.kinds import both_kinds, task_of
 
-pytestmark = pytest.mark.core
-
 
 @dataclass
 class Token:

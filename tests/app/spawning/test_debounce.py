@@ -7,8 +7,6 @@ import pytest
 
 from dura import Context, Debounce, InvalidValue, Limit, Rate, RetryAfter, TaskFailed
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def build(app, done):

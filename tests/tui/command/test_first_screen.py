@@ -24,8 +24,6 @@ from support.waiting import wait_until
 from tui.far_end import Terminal
 from tui.harness import fill, monitor, running
 
-pytestmark = pytest.mark.core
-
 PROGRAM = """
 import json, sys
 from collections import Counter
