@@ -269,6 +269,9 @@ _SCRIPT_2_7 = f"""
     {_SCRIPT_2_6.strip()}
 """
 
+_SAME_STORE = {"2.8.0": "2.7.0"}
+"""A release that stores no new kind of row uses the recorded store of an earlier one."""
+
 _EARLIER_SCRIPTS = {
     "2.6.0": _SCRIPT_2_6,
     "2.5.0": _SCRIPT_2_5,
@@ -293,8 +296,9 @@ def flags() -> dict[str, list[str]]:
 
 def outputs(folder: Path, release: str) -> dict[str, list[str]]:
     """The exit code of each line of a release's script, and the fields that it prints with their types."""
-    store, world, found = folder / "store.db", World.load(f"store-{release}"), {}
-    restore(f"store-{release}", store)
+    fixture = f"store-{_SAME_STORE.get(release, release)}"
+    store, world, found = folder / "store.db", World.load(fixture), {}
+    restore(fixture, store)
     world.seconds += 1
     DurableEngine(store, clock=world.now).close()
     meanings = {f"@{case}": task_id for case, task_id in world.ids.items()}

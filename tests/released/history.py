@@ -18,7 +18,7 @@ COMMITS = {
     "2.4.0": "7d50e732",
     "2.5.0": "f61d58da",
     "2.6.0": "520b82ed",
-    "2.7.0": "efd5e3dc",
+    "2.7.0": "05aa62c4",
 }
 """The commit of each release. A `-dev` release came out between two versions, and still carries the earlier number."""
 
