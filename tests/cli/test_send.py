@@ -110,3 +110,14 @@ def test_a_task_that_pauses_in_its_answer_gets_no_ordinary_message_on_its_other_
     assert dura("send", path, handle.task_id, "second", "--json").json["topic"] == "default"
     watched = dura("send", path, handle.task_id, "third", "--watch", "--timeout", "0.01s")
     assert "is still sleeping" in watched.err
+
+
+def test_the_audit_says_who_has_sent_or_deleted_and_why(dura, engine, path) -> None:
+    task_id = engine.spawn_task(name="chat", params=None).task_id
+    engine.set_state(namespace="n", key="k", value=1)
+    for command, *words in (("send", task_id, "hello"), ("delete-state", "n", "k")):
+        assert (
+            dura(command, path, *words, "--actor", f"who {command}", "--reason", f"why {command}").code == 0
+        )
+        audit = dura("audit", path, "--json").out
+        assert (f"who {command}" in audit, f"why {command}" in audit) == (True, True)

@@ -198,3 +198,11 @@ def test_the_command_says_why_no_stack_came(dura: Command, engine: DurableEngine
     claim(engine)
     done = dura("stack", path, task_id, "--wait", "0")
     assert (done.code, "no registered pool" in done.err) == (1, True)
+
+
+def test_a_rerun_takes_its_options_and_keeps_a_hidden_value(dura: Command, app: Dura, path: Address) -> None:
+    old = app.engine.spawn_task(name="send_invoice", params={"order": "a", "password": "s3cret"}).task_id
+    changes = f'{{"order": "b", "password": "{MARK}"}}'
+    assert dura("rerun", path, old, "--changes", changes, "--queue", "urgent", "--priority", "9").code == 0
+    [new] = [each for each in app.find() if each.task_id != old]
+    assert (new.queue, new.priority, new.params) == ("urgent", 9, {"order": "b", "password": "s3cret"})
