@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from dura.address import is_server
 from dura.store.core.backend import Backend
 from dura.store.core.connection import Connection
 from dura.store.core.tables import IN_FILES
@@ -18,8 +19,8 @@ _IS_OURS: Final = f"tbl IN {tuple(sorted(IN_FILES))}"
 
 
 def forget_statistics(database: Backend) -> None:
-    """Delete the statistics of dura's tables in a file. If there are none, it only reads."""
-    if database.read(_tables_with_ours):
+    """Delete the statistics of dura's tables in a file. If there are none, it only reads. A server keeps its own."""
+    if not is_server(database.path) and database.read(_tables_with_ours):
         database.write(_delete)
 
 
