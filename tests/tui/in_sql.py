@@ -306,10 +306,12 @@ def sleeping(store: Store) -> Lines:
     )
     lines = []
     for due, cause, name, task_id, queue, attempt, event, step, question, limit in found:
-        run, of = (f"{attempt}/{limit}", f" of {limit}") if limit else (attempt, "")
+        run, which = (
+            (f"{attempt}/{limit}", f"{attempt} of {limit}") if limit else (attempt, f"attempt {attempt}")
+        )
         what = (
             {
-                "backoff": f"↻ retrying {name} {task_id[-8:]} {queue} {run} {_latest_error(store, task_id)}; attempt {attempt}{of}",
+                "backoff": f"↻ retrying {name} {task_id[-8:]} {queue} {run} {which}, {_latest_error(store, task_id)}",
                 "delay": f"◷ delay {name} {task_id[-8:]} {queue} {run} its start time",
             }.get(cause)
             or f"◆ {'answer' if question else 'event'} {name} {task_id[-8:]} {queue} {run} {f'an answer: {question}' if question else event} step {step}"
