@@ -62,6 +62,8 @@ EDITS = {
     ),
     # `pytest_configure` has a branch for borrowed loops, which is never taken here.
     "from support.borrowed_loops import BorrowedLoops": "raise NotImplementedError",
+    # It also names helper modules, which have private names.
+    ', "tui.stored", "workers.forking_runs", "workers.takeover_cases"': "",
     # Every test of tests/app takes the detector of blocked loops, which patches the store.
     'watching_loops(on_server=pytestconfig.getoption("--postgres"))': (
         '__import__("contextlib").nullcontext(set())'
