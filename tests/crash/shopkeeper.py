@@ -58,7 +58,7 @@ def outlive_parent():
         os.read(reading, 1)
         close()
         os._exit(0)
-    app.engine.database.check_log()
+    app.engine.database._next_log_check = 0.0  # A real first request comes later than this.
     app.engine.set_state(namespace="server", key="is_up", value=True)
     os.write(writing, b".")
 
