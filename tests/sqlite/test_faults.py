@@ -225,3 +225,8 @@ def test_values_beyond_what_sqlite_keeps_are_refused_and_nothing_is_written(
 def _connection(given: Any) -> sqlite3.Connection:
     found: sqlite3.Connection = getattr(given, "connection", given)
     return found
+
+
+def test_a_name_that_this_python_lacks_is_not_called_damage(engine):
+    with pytest.raises(AttributeError, match="left_out_of_this_build"):
+        engine.database.write(lambda _: os.left_out_of_this_build)
