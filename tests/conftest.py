@@ -30,6 +30,7 @@ from support.cpu_time import CpuTime
 from support.distribution import Scheduler
 from support.hanging import Hanging
 from support.searching import SOAK, SOAK_SEED
+from support.sqlite_limits import use_default_limits
 from support.stores import Address, NewStore, rows
 from support.suites import SERVER_CI, SUITES, belongs, one_in
 
@@ -86,6 +87,7 @@ def pytest_configure(config: pytest.Config) -> None:
     os.environ["TZ"] = "UTC"
     if sys.platform != "win32":
         time.tzset()
+    use_default_limits()
     # However busy the machine is, no look at a store is cut short; tests about that have watches of their own.
     ReadTransaction.__init__.__defaults__ = (60.0,)
     # Nor does a lock that a test holds become a problem.

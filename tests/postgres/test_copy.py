@@ -495,3 +495,10 @@ def test_a_caller_that_waits_for_a_result_is_told_that_the_store_has_moved(pair:
         assert copy_until(pair, 0)
         with pytest.raises(StoreMoved, match="has moved to"):
             waiting.result()
+
+
+def test_many_tasks_reach_a_file_within_sqlites_default_limit_of_variables(path, tmp_path, dura):
+    with closing(DurableEngine(path)) as engine:
+        engine.spawn_many({"name": "mail", "params": number} for number in range(1100))
+    assert dura("copy", path, tmp_path / "new.db").code == 0
+    assert rows(tmp_path / "new.db", "SELECT count(*) FROM tasks") == [(1100,)]

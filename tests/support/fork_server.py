@@ -32,6 +32,7 @@ def preload():
         for file in sorted(package.glob(f"{folder}/**/[!_]*.py")):
             import_module(".".join(file.relative_to(package.parent).with_suffix("").parts))
     import_module("pytest")  # Many programs import helpers of the tests.
+    runpy.run_path(str(Path(__file__).with_name("sqlite_limits.py")))["use_default_limits"]()
     gc.freeze()  # Or each collection would make the program copy the server's memory.
 
 
