@@ -1,4 +1,4 @@
-"""Programs that gevent patches after they have imported dura."""
+"""Programs that gevent patches, most of them after they have imported dura."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ PATCH = "gevent.monkey.patch_all()\n"
 
 @pytest.fixture
 def run(tmp_path, ready_file):
-    def run(program, arguments="shop.py"):
-        (tmp_path / "shop.py").write_text(SHOP + program)
+    def run(program, arguments="shop.py", first=""):
+        (tmp_path / "shop.py").write_text(first + SHOP + program)
         done = subprocess.run(
             [sys.executable, *arguments.split()],
             cwd=tmp_path,
@@ -58,6 +58,14 @@ reads = gevent.joinall([gevent.spawn(each.value.status) for each in spawns], rai
 print(len({each.value.task_id for each in spawns}), *{each.value for each in reads})
 """
     assert run(before + PATCH + program).stdout == "40 pending\n"
+
+
+def test_greenlets_spawn_after_others_have_ended_in_a_process_that_was_patched_first(run):
+    program = """
+spawns = gevent.joinall([gevent.spawn(job.spawn) for _ in range(40)], raise_error=True)
+print(len({each.value.task_id for each in spawns}))
+"""
+    assert run(program, first="import gevent.monkey\n" + PATCH).stdout == "40\n"
 
 
 def test_waits_that_would_freeze_raise_an_error(run):
