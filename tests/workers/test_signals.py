@@ -7,7 +7,7 @@ import os
 import signal
 import threading
 from pathlib import Path
-from types import FrameType
+from types import FrameType, SimpleNamespace
 
 import pytest
 
@@ -156,3 +156,31 @@ def test_each_stop_signal_lets_the_running_task_finish(store: DurableEngine, num
         store.spawn_task(name="work", params=None)
     run_workers(store, handlers={"work": work}, worker_count=1, stop_event=stop, shutdown_grace_secs=HANG)
     assert store.task_counts_by_state() == {"completed": 1, "pending": 1}
+
+
+@pytest.mark.parametrize(
+    ("events", "counted"),
+    [
+        ("SIGTERM SIGTERM", 1),
+        ("SIGTERM 0.15 SIGTERM", 1),
+        ("SIGTERM 0.15 SIGTERM 0.15 SIGTERM", 2),
+        ("SIGTERM drain SIGTERM", 2),
+        ("SIGINT SIGINT", 2),
+        ("SIGINT SIGTERM", 2),
+        ("SIGTERM SIGINT", 2),
+    ],
+)
+def test_only_the_echo_of_a_sigterm_is_not_a_second_signal(events, counted, monkeypatch):
+    seconds = [1.0]
+    clock = SimpleNamespace(monotonic=lambda: sum(seconds), sleep=seconds.append)
+    monkeypatch.setattr("dura.workers.signals.time", clock)
+    signals = SignalCounter()
+    with signals.catching():
+        for event in events.split():
+            if event == "drain":
+                assert signals.look() == 1
+            elif event.startswith("SIG"):
+                signal.raise_signal(signal.Signals[event])
+            else:
+                clock.sleep(float(event))
+    assert signals.look() == counted
