@@ -19,7 +19,7 @@ COMMITS = {
     "2.5.0": "f61d58da",
     "2.6.0": "520b82ed",
     "2.7.0": "05aa62c4",
-    "2.8.0": "7a933bc0",
+    "2.8.0": "3cde8f9c",
 }
 """The commit of each release. A `-dev` release came out between two versions, and still carries the earlier number."""
 
