@@ -134,7 +134,7 @@ class Terminal:
         self.process.send_signal(signal.SIGWINCH)
 
     def press(self, keys: str) -> None:
-        os.write(self.far, keys.encode())
+        os.write(self.far, keys.encode(errors="surrogateescape"))
 
     def cooked(self) -> bool:
         """Whether it edits lines and shows what is typed, as it does for a shell."""

@@ -471,7 +471,7 @@ def approvals(store: Store) -> Lines:
         lines.append(f"no deadline {what} {name} {task_id[-8:]} {step} {queue} {store.ago(since)}{params}")
     asked = sum(question is not None for question, *_ in found)
     return {
-        "caption": [f"{asked} open questions {len(found) - asked:,} runs waiting for an event"],
+        "caption": [f"{asked} open questions {len(found) - asked:,} waits for an event"],
         "LiveTable": lines,
         "status": [
             f"{found[0][2]} {found[0][3][-8:]} step ask, asked {store.ago(found[0][6])} ago, never expires"

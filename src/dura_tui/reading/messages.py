@@ -42,6 +42,8 @@ class SnapshotArrived(_Latest):
     snapshot: Snapshot
     want: Want
     """What was asked for: a view ignores what was read for another one."""
+    requests: int = 0
+    """`Feed.requests` when the read began."""
 
 
 @dataclass(eq=False)

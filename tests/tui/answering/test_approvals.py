@@ -56,7 +56,7 @@ async def test_waits_say_what_their_deadline_means(
     async with running(path, clock) as pilot:
         await pilot.press("8")
         await until(pilot, lambda: set(runs_shown(pilot)) == {soon, late, open_end})
-        await says(pilot, "50s", "no deadline", "no open question   3 runs waiting for an event")
+        await says(pilot, "50s", "no deadline", "no open question   3 waits for an event")
         assert "the step times out and the task goes on" in monitor(pilot).main.view.describe()
         await tick(pilot, clock, 54)
         await says(pilot, "too late")
@@ -90,7 +90,7 @@ async def test_a_wait_is_answered_with_a_payload_like_the_last_one(
         await pilot.press("ctrl+s", "y")
         await says(pilot, "✓ emitted approved:ord_2: woke 1 run")
         await until(pilot, lambda: run not in runs_shown(pilot))
-        assert "waiting for an event" not in text(pilot)
+        assert "waits for an event" not in text(pilot)
     [(payload,)] = rows(path, "SELECT payload FROM events WHERE event_name = 'approved:ord_2'")
     assert json.loads(payload) == {"approved": True, "by": "ann"}
 
