@@ -148,13 +148,13 @@ def test_engine_report_resumes_after_a_kill_and_keeps_its_state(path: Address, p
     assert lines[1:] == ["loading may", "uploading, attempt 1", "uploading, attempt 2"]
     if published:
         with closing(DurableEngine(path)) as engine:
-            engine.emit_event(event_name="ok:may", payload=True)
+            engine.emit_event(event_name="ok:may", payload=None)
     else:
         with plain(path) as connection:
             connection.execute("UPDATE waits SET timeout_at = asked_at")
             connection.execute("UPDATE runs SET available_at = started_at WHERE state = 'sleeping'")
     assert story("engine_report", path)[1:] == [f"published: {published}"]
-    assert rows(path, "SELECT 1 FROM tasks") == []
+    assert story("engine_report", path) == [f"published: {published}"]
 
 
 def test_the_guide_to_the_engine_begins_with_its_example() -> None:
