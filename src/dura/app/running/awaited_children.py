@@ -19,6 +19,7 @@ from dura.store.operations.repairs.awaited_children import (
     cancelled_too_late,
     note_not_undone,
     open_children,
+    still_in_doubt,
 )
 
 logger = logger_of("dura.app")
@@ -34,7 +35,14 @@ _SHARED: Final = (
 _NOT_AWAITED: Final = (
     "goes on, since the task has not waited for it. Stop it with `dura cancel` if its work is not wanted."
 )
+_ORPHAN: Final = (
+    "goes on, although its own parent has failed. Stop it with `dura cancel` if its work is not wanted."
+)
 _COMPLETED: Final = "has already completed. Take back its work by hand if it is not wanted."
+_IN_DOUBT: Final = (
+    "had not ended at the answer `fail`, so its irreversible step may have happened since, or may still happen. "
+    "Check that again once the child has ended."
+)
 _TOO_LATE: Final = (
     "was cancelled after its work had begun. A step that is executing may still finish, "
     "so take back by hand what the child's own undo steps leave."
@@ -58,9 +66,9 @@ def stop_children(run: TaskRun, ending: Ending, undos: Sequence[Undo]) -> None:
     unwanted: list[str] = []
     left: defaultdict[str, list[str]] = defaultdict(list)
     for child in _children(run):
-        if ending.is_cancelled and not child.is_completed:
+        if ending.is_cancelled and not (child.is_completed or child.is_orphan):
             continue  # The cancellation has decided about it.
-        if cancels and child.may_be_cancelled:
+        if cancels and child.may_be_cancelled and not ending.is_cancelled:
             unwanted.append(child.task_id)
         elif cancels or child.is_awaited:
             left[_fate(child)].append(child.task_id)
@@ -70,6 +78,8 @@ def stop_children(run: TaskRun, ending: Ending, undos: Sequence[Undo]) -> None:
         and (late := store.read(partial(cancelled_too_late, task_id=run.task_id)))
     ):
         left[_TOO_LATE] = late
+    if doubted := store.read(partial(still_in_doubt, task_id=run.task_id, ending=ending)):
+        left[_IN_DOUBT] = doubted
     if left:
         first = next(iter(left.values()))[0]
         if not store.write(partial(note_not_undone, holder=store.holder, child_id=first)):
@@ -105,6 +115,8 @@ def _children(run: TaskRun) -> list[Child]:
 def _fate(child: Child) -> str:
     if child.is_completed:
         return _COMPLETED
+    if child.is_orphan:
+        return _ORPHAN
     if not child.is_awaited:
         return _NOT_AWAITED
     return _SHARED if child.is_shared else _GOES_ON
