@@ -164,12 +164,14 @@ class _Court:
             for cause in task.error.value
         )
 
-    def stop_children(self, task: _Task) -> None:
+    def stop_children(self, task: _Task, *, is_certain: bool) -> None:
         """Note what `undo_cancels_children` does. After a cancellation, its plan decides instead."""
         for child in task.awaited:
             if child.state == "live":
                 self.cancel(child)
-                child.must_stop = not task.is_cancelled
+                child.must_stop = is_certain
+            elif child.state == "failed" and not child.has_undone:
+                self.stop_children(child, is_certain=is_certain and child.error.name == "EventTimeout")
 
     def on_option(self, _: None, entry: Entry) -> None:
         self.cancels_children = entry.value
@@ -241,7 +243,7 @@ class _Court:
             self.check(may_undo, "unasked", task, f"calls {step} after an accident")
             task.has_undone = True
             if self.cancels_children:
-                self.stop_children(task)
+                self.stop_children(task, is_certain=not task.is_cancelled)
         elif step.startswith("step"):
             self.check(not task.must_stop, "child", task, f"calls {step} after its parent's undo step")
             self.check(not task.has_undone, "undone", task, f"calls {step} after an undo step")

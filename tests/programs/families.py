@@ -75,6 +75,8 @@ class _Writer:
         if self.loops and self.chance(self.loops):
             return [f"run.loop({self.name('loop')!r})"]
         choices = [self.step, self.step, self.sleep, self.handled_step]
+        if self.chance(0.06):
+            return self.caught_timeout()
         if self.undoes:
             choices += [self.on_failure, self.on_exit] * 2
         if self.is_async:
@@ -98,7 +100,9 @@ class _Writer:
         name, once = name or self.name("step"), self.chance(0.3)
         step = f"Step({name!r}, once=True)" if once else repr(name)
         if self.irreversible and self.chance(self.irreversible):
-            step = f"Step({name!r}, once={once}, irreversible=True)"
+            retries = ", attempts=4, retry=run.retry" if not once and self.chance(0.5) else ""
+            failing = 0.7 if retries else failing
+            step = f"Step({name!r}, once={once}, irreversible=True{retries})"
         work = self.work(name, failing, once=once, **options)
         return self.seen(name, f"ctx.step({step}, {work})")
 
@@ -114,6 +118,15 @@ class _Writer:
     def handled_step(self) -> Lines:
         name = self.name("step")
         return self.handled(name, self.step(0.7, name), "StepFailed")
+
+    def caught_timeout(self) -> Lines:
+        """The event comes just after its timeout."""
+        name = self.name("wait")
+        wait = f"{self.wait}ctx.wait_for_event(run.event({name!r}), timeout=300)"
+        return [
+            *_under("try:", [wait, f"run.gets({name!r})"]),
+            *_under("except EventTimeout:", [f"run.times_out({name!r})", *self.step(0.6)]),
+        ]
 
     def handled(self, name: str, body: Lines, error: str) -> Lines:
         handler = []
@@ -179,7 +192,10 @@ class _Writer:
         name = self.function(self.name("child"))
         spawn = f"{name} = {self.wait}ctx.spawn(*run.child({name!r}, delay={self.delay()}))"
         join = self.seen(name, f"{name}.{'a' * self.is_async}result(timeout=run.patience)")
-        return [*self.on_failure(), spawn, *join]
+        if self.chance(0.2):
+            join = [*_under("try:", join), *_under("except EventTimeout:", self.step(0.5))]
+        # Without an undo step, a task that fails leaves its child to its own parent.
+        return [*(() if self.depth and self.chance(0.4) else self.on_failure()), spawn, *join]
 
     def map(self) -> Lines:
         name, step = self.function(self.name("child")), self.name("map")

@@ -18,7 +18,19 @@ from itertools import takewhile
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
-from dura import AsyncContext, Context, Dura, GiveUp, Handle, Step, StepFailed, TaskFailed, raise_if_cancelled
+from dura import (
+    AsyncContext,
+    Context,
+    Dura,
+    EventTimeout,
+    GiveUp,
+    Handle,
+    RetryStrategy,
+    Step,
+    StepFailed,
+    TaskFailed,
+    raise_if_cancelled,
+)
 from dura.actions.perform import perform
 from dura.actions.request import Target
 from dura.actions.tasks import Cancel, PlannedRequest, Requeue, SetResult
@@ -64,7 +76,10 @@ class World:
         self.actions_left, self.is_repaired = _ACTIONS, False
         self.app = Dura("families.db", **options)
         functions: dict[str, Any] = {}
-        known = {each.__name__: each for each in (asyncio, GiveUp, Step, StepFailed, TaskFailed, raise_first)}
+        known = {
+            each.__name__: each
+            for each in (asyncio, EventTimeout, GiveUp, Step, StepFailed, TaskFailed, raise_first)
+        }
         exec(source, known, functions)
         self.tasks = {name: self._task(name, function) for name, function in functions.items()}
         delay = random.choice((0, 0, 0, 3000))
@@ -115,8 +130,14 @@ class World:
         if self.sandbox._run_one([self.app]):
             self.look()
             return True
-        for asked in sorted(engine.open_questions(), key=lambda each: (each.task_id, each.step))[:1]:
-            self.answer(asked)
+        if asked := sorted(engine.open_questions(), key=lambda each: (each.task_id, each.step)):
+            due = engine.seconds_until_due()
+            is_late = due is not None and due < _NEVER and self.random.random() < 0.4
+            if is_late:
+                self.sandbox.now += timedelta(seconds=max(due, 0))
+            # The run that has become due comes before the answer, or between it and its effect.
+            if not is_late or self.random.random() < 0.5:
+                self.answer(self.random.choice(asked))
             return True
         self.write("idle")
         if (due := engine.seconds_until_due()) is None or due > _NEVER:
@@ -264,6 +285,8 @@ def raise_first(results: list[BaseException | None]) -> None:
 class Run:
     """What a generated function is given to write the ledger, and to make the functions of its steps."""
 
+    retry = RetryStrategy(kind="fixed", base_seconds=200, jitter_factor=0)
+
     def __init__(self, world: World, task_id: str, *, is_async: bool) -> None:
         self._world, self._task_id, self._is_async = world, task_id, is_async
         self._failures: dict[BaseException, str] = {}
@@ -318,6 +341,17 @@ class Run:
             self._write("item", name)
             self._world.interrupt()
             raise_if_cancelled()
+
+    def event(self, name: str) -> str:
+        self._write("asks", name)
+        return f"{name}:{self._task_id}"
+
+    def gets(self, name: str) -> None:
+        self._write("gets", name)
+
+    def times_out(self, name: str) -> None:
+        self._write("times out", name)
+        Variables().run(self._world.app.engine.emit_event, event_name=f"{name}:{self._task_id}", payload=None)
 
     def owes(self, name: str) -> None:
         self._write("owes", name)

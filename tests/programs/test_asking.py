@@ -6,9 +6,8 @@
 from __future__ import annotations
 
 import logging
-import os
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
@@ -18,7 +17,7 @@ from dura import Dura
 from programs.asking import judge, operate, source_of
 from programs.ledger import Entry
 from support.counts import Count
-from support.searching import usual_or_new
+from support.searching import batches
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer
@@ -36,18 +35,12 @@ def quiet(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.CRITICAL, "dura")  # Or the logs of all failing steps would bury the report.
 
 
-def seeds(server: LocalServer | None) -> Sequence[int]:
-    if given := os.environ.get("DURA_TEST_PROGRAMS"):
-        low, _, high = given.partition("-")
-        return range(int(low), int(high or low) + 1)
-    return usual_or_new(range(SEEDS if server is None else SERVER_SEEDS))
-
-
+@pytest.mark.parametrize("seeds", batches(range(SEEDS)))
 def test_no_accident_is_undone_unasked_and_no_undo_step_is_lost(
-    server: LocalServer | None, count: Count
+    seeds, server: LocalServer | None, count: Count
 ) -> None:
     kinds: Counter[str] = Counter()
-    for seed in seeds(server):
+    for seed in seeds if server is None else seeds[:SERVER_SEEDS]:
         ledger = operate(seed, server)
         if faults := judge(ledger):
             again = f"DURA_TEST_PROGRAMS={seed} pytest tests/programs/test_asking.py{' --postgres' * bool(server)}"

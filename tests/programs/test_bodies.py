@@ -6,14 +6,13 @@
 from __future__ import annotations
 
 import logging
-import os
 from collections import Counter
 from typing import Final
 
 import pytest
 
 from programs.bodies import judge, operate, source_of
-from support.searching import usual_or_new
+from support.searching import batches
 
 pytestmark = pytest.mark.search
 
@@ -21,20 +20,16 @@ SEEDS: Final = range(40)
 RIGHT: Final = {"stopped", "spared", "replayed"}
 
 
-def seeds(server):
-    if given := os.environ.get("DURA_TEST_PROGRAMS"):
-        low, _, high = given.partition("-")
-        return range(int(low), int(high or low) + 1)
-    return usual_or_new(SEEDS if server is None else SEEDS[:10])
-
-
-def test_a_cancelled_function_runs_again_only_to_look_for_undo_steps(server, count, caplog, monkeypatch):
+@pytest.mark.parametrize("seeds", batches(SEEDS))
+def test_a_cancelled_function_runs_again_only_to_look_for_undo_steps(
+    seeds, server, count, caplog, monkeypatch
+):
     caplog.set_level(logging.CRITICAL, "dura")
     # Each check reads the store, so that a ledger does not depend on the machine's speed.
     monkeypatch.setattr("dura.app.running.cancellation._READ_SECONDS", 0)
     monkeypatch.setattr("dura.app.running.cancellation.monotonic", lambda: 0.0)
     seen = Counter()
-    for seed in seeds(server):
+    for seed in seeds if server is None else seeds[:10]:
         source, ledger = source_of(seed), operate(seed, server)
         seen.update(judge(source, ledger))
         if faults := seen.keys() - RIGHT:
@@ -42,5 +37,5 @@ def test_a_cancelled_function_runs_again_only_to_look_for_undo_steps(server, cou
             lines = [again + " --postgres" * bool(server), *faults, "", source, "", *map(str, ledger)]
             pytest.fail("\n".join(lines), pytrace=False)
     count("cancelled functions whose runs were counted", seen.total())
-    if seeds(server) == SEEDS:
+    if seeds == SEEDS and server is None:
         assert seen.keys() == RIGHT

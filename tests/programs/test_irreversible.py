@@ -6,14 +6,13 @@
 from __future__ import annotations
 
 import logging
-import os
 from collections import Counter
 from typing import Final
 
 import pytest
 
 from programs.irreversible import judge, operate, source_of
-from support.searching import usual_or_new
+from support.searching import batches
 
 pytestmark = pytest.mark.search
 
@@ -25,23 +24,17 @@ def quiet(caplog):
     caplog.set_level(logging.CRITICAL, "dura")
 
 
-def seeds(server):
-    if given := os.environ.get("DURA_TEST_PROGRAMS"):
-        low, _, high = given.partition("-")
-        return range(int(low), int(high or low) + 1)
-    return usual_or_new(SEEDS if server is None else SEEDS[:15])
-
-
-def test_only_the_undo_steps_before_an_irreversible_effect_are_left_out(server, count):
+@pytest.mark.parametrize("seeds", batches(SEEDS))
+def test_only_the_undo_steps_before_an_irreversible_effect_are_left_out(seeds, server, count):
     seen = Counter()
-    for seed in seeds(server):
+    for seed in seeds if server is None else seeds[:15]:
         ledger = operate(source := source_of(seed), seed, server)
         seen.update(judge(source, ledger))
         if faults := seen.keys() - {"undone", "kept"}:
             again = f"DURA_TEST_PROGRAMS={seed} pytest tests/programs/test_irreversible.py{' --postgres' * bool(server)}"
             pytest.fail("\n".join([again, *faults, "", source, "", *map(str, ledger)]), pytrace=False)
     count("undo steps left out for irreversible steps", seen["kept"])
-    if seeds(server) == SEEDS:
+    if seeds == SEEDS and server is None:
         assert seen.keys() == {"undone", "kept"}
 
 

@@ -6,9 +6,8 @@
 from __future__ import annotations
 
 import logging
-import os
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from functools import cache
 from typing import TYPE_CHECKING, Final
@@ -21,7 +20,7 @@ from programs.ledger import Entry
 from programs.operating import operate
 from programs.plan_judge import judge
 from support.counts import Count
-from support.searching import usual_or_new
+from support.searching import batches
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer
@@ -40,17 +39,10 @@ def quiet(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.CRITICAL, "dura")  # Or the logs of all failing steps would bury the report.
 
 
-def seeds(server: LocalServer | None) -> Sequence[int]:
-    if given := os.environ.get("DURA_TEST_PROGRAMS"):
-        low, _, high = given.partition("-")
-        return range(int(low), int(high or low) + 1)
-    return usual_or_new(range(SEEDS if server is None else SERVER_SEEDS))
-
-
-@pytest.mark.parametrize("part", range(PARTS))
-def test_actions_do_what_their_plans_say(part: int, server: LocalServer | None, count: Count) -> None:
+@pytest.mark.parametrize("seeds", batches(*(range(part, SEEDS, PARTS) for part in range(PARTS))))
+def test_actions_do_what_their_plans_say(seeds, server: LocalServer | None, count: Count) -> None:
     kinds: Counter[str] = Counter()
-    for seed in seeds(server)[part::PARTS]:
+    for seed in seeds if server is None else seeds[: SERVER_SEEDS // PARTS]:
         ledger = operate(seed, server)
         if faults := judge(ledger):
             again = f"DURA_TEST_PROGRAMS={seed} pytest tests/programs/test_operator.py{' --postgres' * bool(server)}"
@@ -99,6 +91,7 @@ def test_the_judge_finds_wrong_plans_and_wrong_effects() -> None:
         "a repeated step is not named": ("repeats", in_plans(lambda plan: replace(plan, repeated=()))),
         "a retried step is not named": ("retries", in_plans(lambda plan: replace(plan, retried=()))),
         "a handler is not named": ("handlers", in_plans(lambda plan: replace(plan, handlers=()))),
+        "a wait is not named": ("reopens", in_plans(lambda plan: replace(plan, reopened=()))),
         "a kept step is named": ("asks", in_plans(lambda plan: replace(plan, repeated=plan.kept))),
         "a failure stays without advice": ("advice", in_plans(lambda plan: replace(plan, remedy=None))),
         "a delay is not named": ("early", in_plans(lambda plan: replace(plan, due_at=None))),

@@ -6,6 +6,8 @@ import os
 from collections.abc import Sequence
 from typing import Final
 
+import pytest
+
 SEED_VARIABLE: Final = "DURA_TEST_SOAK"
 
 SOAK_SEED: Final = int(os.environ.get(SEED_VARIABLE) or 0)
@@ -18,3 +20,15 @@ SOAK: Final = bool(SOAK_SEED)
 def usual_or_new(seeds: Sequence[int]) -> Sequence[int]:
     """These seeds, or as many new ones in a soak."""
     return range(SOAK_SEED, SOAK_SEED + len(seeds)) if SOAK else seeds
+
+
+def batches(*usual: range) -> Sequence[object]:
+    """The cases of a generator's test, each with a range of seeds.
+
+    In a soak, or with `DURA_TEST_PROGRAMS=17` or `0-999`, each seed is a case, so a failure hides no other.
+    """
+    low, _, high = os.environ.get("DURA_TEST_PROGRAMS", "").partition("-")
+    if low or SOAK:
+        seeds = range(int(low), int(high or low) + 1) if low else range(SOAK_SEED, SOAK_SEED + 1000)
+        usual = tuple(range(seed, seed + 1) for seed in seeds)
+    return [pytest.param(each, id=str(each.start)) for each in usual]

@@ -8,22 +8,62 @@ import shlex
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from pathlib import Path
 from random import SystemRandom
-from typing import Final
+from tempfile import TemporaryDirectory
+from typing import Final, NamedTuple
+from xml.etree import ElementTree
 
 from support.searching import SEED_VARIABLE
 
-PARTS: Final = (
-    (40, "-n {processes} --suite=searches --ignore=tests/soak"),
-    # tests/soak runs alone: it kills programs for a fixed time, and would get less done beside other tests.
-    (10, "tests/soak"),
-    (20, "-n {processes} --postgres --suite=searches --ignore=tests/soak"),
-    (10, "--postgres tests/soak"),
-    (5, "-n {processes} --hosted tests/app"),
-    (15, "-n {processes} --postgres --ignore=tests/soak"),
+_GENERATORS: Final = {
+    "operator": "test_actions_do_what_their_plans_say",
+    "asking": "test_no_accident_is_undone_unasked_and_no_undo_step_is_lost",
+    "irreversible": "test_only_the_undo_steps_before_an_irreversible_effect_are_left_out",
+    "bodies": "test_a_cancelled_function_runs_again_only_to_look_for_undo_steps",
+}
+_OTHERS: Final = "--suite=searches --ignore=tests/soak " + " ".join(
+    f"--ignore=tests/programs/test_{name}.py" for name in _GENERATORS
 )
-"""The percentage of the time that each part gets, and its arguments for pytest."""
+_RACES: Final = " ".join(
+    f"tests/postgres/test_{name}.py" for name in ("races", "pacing_races", "restarts", "failover")
+)
+
+
+class Part(NamedTuple):
+    name: str
+    percent: float
+    """Its share of the time."""
+    arguments: str
+    """For pytest."""
+    unit: str = "tests"
+
+
+PARTS: Final = (
+    *(
+        Part(name + where, percent, f"-n {{processes}} {flag} tests/programs/test_{name}.py::{test}", "seeds")
+        for where, percent, flag in (("", 9.5, ""), (" on PostgreSQL", 3, "--postgres"))
+        for name, test in _GENERATORS.items()
+    ),
+    Part("other searches", 20, f"-n {{processes}} {_OTHERS}"),
+    Part("other searches on PostgreSQL", 10, f"-n {{processes}} --postgres {_OTHERS}"),
+    # tests/soak runs alone: it kills programs for a fixed time, and would get less done beside other tests.
+    Part("kills", 7, "tests/soak"),
+    Part("kills on PostgreSQL", 7, "--postgres tests/soak"),
+    Part("races and restarts on PostgreSQL", 4, f"-n {{processes}} --postgres {_RACES}"),
+    Part(
+        "races behind a pooler",
+        2,
+        "--hosted tests/app/event_loops/test_races.py tests/app/pools/test_hosted.py",
+    ),
+)
+
+
+class Round(NamedTuple):
+    tried: int
+    failed: list[str]
+    """The names of the tests."""
 
 
 def main() -> int:
@@ -33,50 +73,58 @@ def main() -> int:
     options = parser.parse_args()
     if not options.minutes > 0:
         parser.error("the minutes must be a positive number, as in `make soak MINUTES=60`")
-    failed = soak(options.minutes, options.processes, run_round)
-    for command in failed:
-        _say(f"A round has failed. To repeat it: {command}")
-    return int(bool(failed))
+    return int(not soak(options.minutes, options.processes, run_round))
 
 
 def soak(
     minutes: float,
     processes: str,
-    run: Callable[[int, list[str], float], bool],
+    run: Callable[[int, list[str], float], Round],
     clock: Callable[[], float] = time.time,  # noqa: TID251
-) -> list[str]:
-    """Run each part until its time is over or a round fails. Returns the commands of the rounds that have failed."""
-    failed, end = [], clock()
-    for percent, words in PARTS:
-        end += minutes * 60 * percent / 100
-        part = words.format(processes=processes)
-        for seed in seeds_until(end, part, clock):
-            arguments = [*part.split(), f"--hypothesis-seed={seed}"]
-            if not run(seed, arguments, end):
-                failed.append(
-                    f"{SEED_VARIABLE}={seed} {shlex.join([sys.executable, '-m', 'pytest', *arguments])}"
+) -> bool:
+    """Run each part for its own time, and report. Returns whether each has tried something, and nothing has failed."""
+    totals, faults = [], []
+    for part in PARTS:
+        end, tried, failed = clock() + minutes * 60 * part.percent / 100, 0, 0
+        while clock() < end:
+            seed = SystemRandom().randrange(10**6, 10**9)
+            _say(f"Seed {seed} for {part.name}")
+            arguments = [*part.arguments.format(processes=processes).split(), f"--hypothesis-seed={seed}"]
+            done = run(seed, arguments, end)
+            tried, failed = tried + done.tried, failed + len(done.failed)
+            if done.failed:
+                command = shlex.join([sys.executable, "-m", "pytest", *arguments])
+                faults.append(
+                    f"Failed: {', '.join(done.failed)}. To repeat the round: {SEED_VARIABLE}={seed} {command}"
                 )
+            if not done.tried:
                 break
-    return failed
+        totals.append(f"{part.name}: {tried} {part.unit}, {failed} failed")
+        if not tried:
+            faults.append(
+                f"The part '{part.name}' got no {part.unit}. Unless it has failed, give the soak more MINUTES."
+            )
+    _say("\n".join(["", *totals, *faults]))
+    return not faults
 
 
-def seeds_until(end: float, part: str, clock: Callable[[], float]) -> Iterator[int]:
-    """Hand out new seeds until the time is over, and print each."""
-    if clock() >= end:
-        _say(f"No time is left for pytest {part}")
-    while clock() < end:
-        seed = SystemRandom().randrange(10**6, 10**9)
-        _say(f"Seed {seed} for pytest {part}")
-        yield seed
-
-
-def run_round(seed: int, arguments: list[str], end: float) -> bool:
-    """Whether the tests have passed. Those that have not begun by `end` are skipped."""
-    # xdist would start the largest files first in every round.
-    options = ["-q", "-rfE", "--no-loadscope-reorder", f"--until={end}"]
-    environment = os.environ | {SEED_VARIABLE: str(seed)}
-    command = [sys.executable, "-m", "pytest", *options, *arguments]
-    return subprocess.run(command, env=environment, check=False).returncode == 0
+def run_round(seed: int, arguments: list[str], end: float) -> Round:
+    """Run pytest. The tests that have not begun by `end` are skipped."""
+    with TemporaryDirectory() as folder:
+        report = Path(folder, "report.xml")
+        # xdist would start the largest files first in every round.
+        options = ["-q", "-rfE", "--no-loadscope-reorder", f"--until={end}"]
+        options += [
+            f"--junitxml={report}",
+            "-o",
+            "junit_family=xunit1",
+        ]  # This form allows the fixture `count`.
+        environment = os.environ | {SEED_VARIABLE: str(seed)}
+        code = subprocess.call([sys.executable, "-m", "pytest", *options, *arguments], env=environment)
+        cases = ElementTree.parse(report).iter("testcase") if report.exists() else ()
+        tried = [case for case in cases if case.find("skipped") is None]
+    failed = [case.get("name", "") for case in tried if {"failure", "error"} & {each.tag for each in case}]
+    return Round(len(tried), failed or ([f"pytest, with the code {code}"] if code else []))
 
 
 def _say(line: str) -> None:
