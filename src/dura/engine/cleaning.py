@@ -96,7 +96,7 @@ def clean_up(
             sleep(retention.PAUSE)
         unneeded = database.read(partial(retention.events_unneeded_before, cutoff=cutoffs.usual))
         remove_events = partial(retention.remove_events, before=min([unneeded, *passed]))
-        _finish(database, is_halted, remove_events, retention.remove_rate_slots)
+        _finish(database, remove_events, retention.remove_rate_slots, is_halted=is_halted)
         if by.actor is not None:
             database.write(lambda tx: note(tx, f"removed {removed}{', stopped' if halted else ''}"))
     return removed
@@ -145,7 +145,7 @@ def erase(
             # A task may have been needed by one that went after it.
             left = [each for each in rest if each.task_id not in removed]
             rest = left if len(left) < len(rest) else []
-        _finish(database, bool, retention.remove_rate_slots)
+        _finish(database, retention.remove_rate_slots, is_halted=lambda: False)
         database.write(erasure.forget_messages)
         left = erasure.remaining(database, (each for each in members if each.task_id not in removed))
         if members:
@@ -197,7 +197,7 @@ def _record_series(database: Backend, cutoff: str) -> None:
         record(database, before_removal=cutoff)
 
 
-def _finish(database: Backend, is_halted: Callable[[], bool], *others: Callable[..., int]) -> None:
+def _finish(database: Backend, *others: Callable[..., int], is_halted: Callable[[], bool]) -> None:
     """Remove what removed tasks have left, also in earlier cleanups, do the other work, and return the free pages."""
     for work in (
         erasure.remove_descendants,
