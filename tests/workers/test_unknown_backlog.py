@@ -6,6 +6,7 @@ import pytest
 
 from dura import Dura, Limit
 from dura.store.operations.claims.claim import ClaimRequest, defer_best
+from dura.workers import worker
 from support.claims import claim
 from support.stores import rows
 
@@ -57,6 +58,8 @@ def test_a_batch_ends_at_a_known_or_limited_task_and_spares_a_paused_queue(app, 
 def test_a_pool_uses_batches_unless_another_pool_has_the_code(app, engine, monkeypatch, is_known_elsewhere):
     singles, defer_run = [], engine.defer_run
     monkeypatch.setattr(engine, "defer_run", lambda **run: singles.append(run) or defer_run(**run))
+    looks, look = [], worker.names_of_living_pools
+    monkeypatch.setattr(worker, "names_of_living_pools", lambda store: looks.append(store) or look(store))
     other = Dura(engine.db_path)
     other.use(engine)
     other.task(name="new" if is_known_elsewhere else "third", queue="idle")(lambda: None)
@@ -66,3 +69,4 @@ def test_a_pool_uses_batches_unless_another_pool_has_the_code(app, engine, monke
         assert order.result(60) == 7
     assert engine.task_counts_by_state() == {"sleeping": 100, "completed": 1}
     assert len(singles) == 100 if is_known_elsewhere else len(singles) < 10
+    assert len(looks) < 10
