@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from support.searching import usual_or_new
+from support.searching import SOAK, usual_or_new
 from support.stores import rows
 from tui.harness import in_dialog, running, table, text, type_over
 from tui.office import WAIT, Office, confirm, has_dialog, refresh
@@ -27,6 +27,7 @@ async def test_the_monitor_acts_only_on_what_the_chosen_rows_showed(path, engine
         for view in (APPROVALS, APPROVALS, *dice.choices([APPROVALS, SLEEPING, TASKS, EVENTS], k=2)):
             office.spawn(*dice.choices(["expense", "expense", "post", "hire"], k=2))
             await Round(pilot, office, dice).play(view)
+    assert SOAK or office.written_by_the_monitor()  # A new seed may choose only rows that others end.
 
 
 class Round:
