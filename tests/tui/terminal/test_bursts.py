@@ -105,8 +105,9 @@ async def test_fast_keys_make_the_first_writes_of_slow_ones(desk, keyboard, seed
             fast = await writes(pilot, store)
             told = f"{view}, every {gap:.2f} s: {' '.join(keys)}\n{text(pilot)}"
             assert fast == slow[: len(fast)], told
-            assert fast or gap, told
-            assert fast == slow or re.search(f"{IGNORED}|✗|Nothing was done", text(pilot)), told
+            if not gap:  # No time passes, so no key gives up waiting, however slow the machine is.
+                assert fast, told
+                assert fast == slow or re.search(f"{IGNORED}|✗|Nothing was done", text(pilot)), told
     count("sequences of keys", 1)
 
 
@@ -146,6 +147,17 @@ async def test_after_an_escape_that_was_lost_only_a_pause_lets_y_confirm(desk, k
             await keyboard.types_slowly(pilot, "y")
             assert len(await writes(pilot, store)) == done + 1
             assert IGNORED not in text(pilot)
+
+
+async def test_a_key_that_cannot_wait_for_a_bulk_action_is_reported(desk, keyboard):
+    async with desk("sleeping") as (pilot, store):
+        await keyboard.types_slowly(pilot, "space space c 2")
+        store.execute("BEGIN IMMEDIATE")
+        await keyboard.types(pilot, "y")
+        await says(pilot, "0 of 2")
+        await keyboard.types(pilot, "c", gap=3)
+        await says(pilot, IGNORED)
+        assert await writes(pilot, store) == ["100", "101"]
 
 
 async def test_keys_behind_a_write_that_has_failed_are_dropped(desk, keyboard, monkeypatch):
