@@ -187,6 +187,23 @@ def test_the_answer_fail_beside_a_retrying_child_is_warned_of_and_reported(
     assert (done, reports(shop, handle)) == (["refund"], [] if follows_advice else ["child_not_undone"])
 
 
+@pytest.mark.parametrize(("attempts", "expected"), [(3, ["child_not_undone"]), (2, [])])
+def test_a_childs_last_attempt_is_reported_only_if_it_follows_the_question(
+    shop, sandbox, done, attempts, expected
+):
+    @shop.task
+    def shipment(ctx: Context):
+        ctx.step(Step("ship", irreversible=True, attempts=attempts, retry=EVERY_10_MINUTES), unreachable)
+
+    handle = place_order(shop, shipment, done, deadline="15m", priority=-1)
+    sandbox.advance("16m")
+    shop.answer(handle.task_id, "fail")
+    sandbox.now += timedelta(minutes=10)
+    sandbox.drain()
+    assert shop.engine.task_counts_by_state() == {"failed": 2}
+    assert (done, reports(shop, handle)) == (["refund"], expected)
+
+
 def test_a_child_that_asks_again_after_the_refund_says_so_and_is_reported(shop, sandbox, done):
     @shop.task
     def shipment(ctx: Context):

@@ -40,7 +40,7 @@ _ORPHAN: Final = (
 )
 _COMPLETED: Final = "has already completed. Take back its work by hand if it is not wanted."
 _IN_DOUBT: Final = (
-    "had not ended at the answer `fail`, so its irreversible step may have happened since, or may still happen. "
+    "went on after the question, so its irreversible step may have happened since, or may still happen. "
     "Check that again once the child has ended."
 )
 _TOO_LATE: Final = (
