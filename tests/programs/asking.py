@@ -132,6 +132,8 @@ class _Task:
     """The children that it has waited for."""
     waits_for: set[str] = field(default_factory=set)
     """The calls of its present run that have not returned."""
+    is_forgotten: bool = False
+    """Whether a plan has said that its parent spawns it again. The parent then waits only for the new child."""
     must_stop: bool = False
     """Whether its parent has waited for it, and has then begun to undo its own steps."""
 
@@ -166,7 +168,7 @@ class _Court:
 
     def stop_children(self, task: _Task, *, is_certain: bool) -> None:
         """Note what `undo_cancels_children` does. After a cancellation, its plan decides instead."""
-        for child in task.awaited:
+        for child in (each for each in task.awaited if not each.is_forgotten):
             if child.state == "live":
                 self.cancel(child)
                 child.must_stop = is_certain
@@ -197,6 +199,8 @@ class _Court:
         for each in (plan.task, *plan.family):
             task = self.tasks[each.task_id]
             task.finished.difference_update(each.repeated)
+            for child in self.children_of(task):
+                child.is_forgotten |= any(child.name in step.split() for step in each.repeated)
             if isinstance(request, Cancel) and each.fate not in (Fate.GOES_ON, Fate.STAYS_ENDED):
                 task.is_cancelled = True
                 if each.fate is Fate.CANCELLED:
