@@ -134,6 +134,8 @@ class _Task:
     """The calls of its present run that have not returned."""
     is_forgotten: bool = False
     """Whether a plan has said that its parent spawns it again. The parent then waits only for the new child."""
+    is_successor: bool = False
+    """Whether it replaces an undone task. A parent that waits with `result()` still gets the old one's failure."""
     must_stop: bool = False
     """Whether its parent has waited for it, and has then begun to undo its own steps."""
 
@@ -171,7 +173,7 @@ class _Court:
         for child in (each for each in task.awaited if not each.is_forgotten):
             if child.state == "live":
                 self.cancel(child)
-                child.must_stop = is_certain
+                child.must_stop = is_certain and not child.is_successor
             elif child.state == "failed" and not child.has_undone:
                 self.stop_children(child, is_certain=is_certain and child.error.name == "EventTimeout")
 
@@ -189,6 +191,9 @@ class _Court:
             task.is_cancelled, task.skips_undoing = parent.is_cancelled, parent.skips_undoing
             if task.name in parent.waits_for:
                 parent.awaited.add(task)
+
+    def on_replaced(self, task: _Task, entry: Entry) -> None:
+        self.tasks[entry.name].is_successor = True
 
     def on_drops(self, _: _Task, entry: Entry) -> None:
         if (child := self.tasks.get(entry.name)) is not None:

@@ -26,7 +26,7 @@ pytestmark = pytest.mark.search
 
 SEEDS: Final = 60
 SERVER_SEEDS: Final = 10
-SAMPLES: Final = range(20, 45)
+SAMPLES: Final = range(36)
 """The seeds whose ledgers are falsified to test the judge."""
 
 
