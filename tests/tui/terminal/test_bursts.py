@@ -181,3 +181,11 @@ async def test_a_dialog_can_be_left_while_the_store_is_locked(desk, keyboard, ke
         assert pilot.app.burst.is_broken
         store.rollback()
         await until(pilot, lambda: store.execute("SELECT * FROM writes").fetchall())
+
+
+async def test_keys_do_not_wait_for_a_page_that_is_already_beside_the_list(desk, keyboard):
+    async with desk("sleeping") as (pilot, store):
+        await pilot.resize_terminal(200, 50)
+        await keyboard.types_slowly(pilot, "F p")
+        await keyboard.types(pilot, "tab c y")
+        assert await writes(pilot, store) == ["100"]

@@ -7,6 +7,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from dura import DurableEngine
 from support import forked
 from support.stores import Address, rows
 from support.waiting import wait_until
+from tui.harness import PAUSES
 from tui.tmux import FOUND, Tmux
 
 pytestmark = [
@@ -127,6 +129,7 @@ def test_what_happens_while_workers_are_killed_is_seen_and_acted_upon_and_the_mo
     terminal.says("Emit an event", "Wakes 1 run")
     terminal.press("C-t", "C-s")
     terminal.says("Press y to emit")
+    time.sleep(PAUSES["_PAUSE_SECONDS"])  # On a slow machine, earlier keys may have given up waiting.
     terminal.press("y")
     terminal.says("✓ emitted approved:ord_1: woke 1 run")
     wait_until(lambda: live.get_task(order).state == "completed")
@@ -141,6 +144,7 @@ def test_what_happens_while_workers_are_killed_is_seen_and_acted_upon_and_the_mo
     terminal.says("Requeue fragile?", "from scratch")
     terminal.press("Enter")
     terminal.says("Press y to requeue")
+    time.sleep(PAUSES["_PAUSE_SECONDS"])  # On a slow machine, earlier keys may have given up waiting.
     terminal.press("y")
     terminal.says("✓ requeued fragile")
     wait_until(lambda: live.get_task(broken).state == "completed")
