@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from support.searching import SOAK, usual_or_new
+from support.searching import usual_or_new
 from support.stores import rows
 from tui.harness import in_dialog, running, table, text, type_over
 from tui.office import WAIT, Office, confirm, has_dialog, refresh
@@ -27,7 +27,6 @@ async def test_the_monitor_acts_only_on_what_the_chosen_rows_showed(path, engine
         for view in (APPROVALS, APPROVALS, *dice.choices([APPROVALS, SLEEPING, TASKS, EVENTS], k=2)):
             office.spawn(*dice.choices(["expense", "expense", "post", "hire"], k=2))
             await Round(pilot, office, dice).play(view)
-    assert SOAK or office.written_by_the_monitor()  # A new seed may choose only rows that others end.
 
 
 class Round:
@@ -53,7 +52,7 @@ class Round:
             if dice.random() < 0.4:
                 self.others_act()
                 await refresh(pilot)
-        await self.act()
+        await self.act(view)
         await pilot.press("u", *["escape"] * is_filtered)
 
     async def press(self, key):
@@ -67,19 +66,21 @@ class Round:
             self.chosen |= self.marked() - before
         await refresh(self.pilot)
 
-    async def act(self):
+    async def act(self, view):
         pilot, office = self.pilot, self.office
         if "u unmark" not in text(pilot) and not self.marked():
             self.chosen = self.under_cursor()
         asks = len(self.chosen) == 1 and re.search("team_ok|board_ok", *self.chosen)
         key = self.dice.choice("iiic" if asks else "eeec")
         # A cancellation means the task, and `*` marks the rows that come later too.
-        tasks = set(TASK.findall(" ".join(self.chosen | self.marked())))
+        tasks = _tasks_of(self.chosen | self.marked())
         written, cancelled, frame = office.written_by_the_monitor(), office.cancelled(), text(pilot)
         await pilot.press(key)
         asked = in_dialog(pilot) if has_dialog(pilot) else ""
-        if self.dice.random() < 0.3:
+        if is_disturbed := self.dice.random() < 0.3:
             self.others_act()
+        still_open = self.chosen & {*self.questions(), *self.events()}
+        can_end = still_open & set(self.questions() if key == "i" else self.events())
         if asked and key == "i":
             await pilot.press("y", "enter", "y")
         elif asked and "Give the event a name" not in asked:
@@ -90,11 +91,25 @@ class Round:
         written = office.written_by_the_monitor() - written
         assert written <= self.chosen, f"{frame}\n{asked}"
         assert office.cancelled() - cancelled <= (tasks if key == "c" else set()), f"{frame}\n{asked}"
+        # What the dialog has named is really done, unless a colleague was quicker.
+        if key == "c" and view != EVENTS:  # That view does not offer to cancel.
+            named = _tasks_of([asked]) & _tasks_of(still_open)
+            assert not named or office.cancelled() - cancelled or is_disturbed, f"{frame}\n{asked}"
+        elif key != "c" and asked:
+            named = {each for each in can_end if key == "i" or each in asked}
+            assert _tasks_of(named) <= _tasks_of(written), f"{frame}\n{asked}"
+
+    def questions(self):
+        return {each.question: each.task_id for each in self.office.engine.open_questions()}
+
+    def events(self):
+        query = "SELECT event_name FROM waits JOIN runs USING (run_id) WHERE question IS NULL AND state = 'sleeping'"
+        return [event for (event,) in rows(self.office.engine.db_path, query)]
 
     def others_act(self):
         """A colleague ends a wait, preferably a chosen one. The workers may not have got to it yet."""
         engine = self.office.engine
-        questions = {each.question: each.task_id for each in engine.open_questions()}
+        questions = self.questions()
         events = rows(engine.db_path, "SELECT event_name FROM waits WHERE question IS NULL")
         waits = sorted([*questions, *(event for (event,) in events)])
         if waits := [each for each in waits if each in self.chosen] or waits:
@@ -121,6 +136,10 @@ class Round:
         looks = cursor.bgcolor, cursor.reverse
         styles = ((line, next(iter(line)).style) for line in self.lines())
         return {_subject(line) for line, style in styles if (style.bgcolor, style.reverse) == looks}
+
+
+def _tasks_of(texts):
+    return set(TASK.findall(" ".join(texts)))
 
 
 def _subject(line):
