@@ -146,6 +146,9 @@ def judge(line: list[str], ended: Ended, *, codes: dict[int, str], path: Path, n
 
 def _values(line: list[str]) -> list[str]:
     """The words that are no options, and the values of those like `--backup=FILE`."""
+    if "--" in line:
+        end = line.index("--")
+        return _values(line[:end] + line[end + 1 :]) + line[end + 1 :]
     return [
         word.partition("=")[2] if word.startswith("--") else word
         for word in line
