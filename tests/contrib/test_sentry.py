@@ -26,6 +26,12 @@ from support.sandboxes import sandbox_on
 from support.waiting import wait_until
 
 SECRET = "hunter2"
+IS_VERSION_2 = sentry_sdk.VERSION.startswith("2.")  # Under `make test-oldest-sentry`.
+NO_VARIABLES = (
+    {"include_local_variables": False}
+    if IS_VERSION_2
+    else {"data_collection": {"stack_frame_variables": False}}
+)
 
 
 class Outbox(sentry_sdk.Transport):
@@ -63,8 +69,8 @@ def events(request: pytest.FixtureRequest) -> Iterator[list[Any]]:
         transport=(outbox := Outbox()),
         default_integrations=False,
         integrations=[DedupeIntegration(), ThreadingIntegration(), LoggingIntegration(None, logging.ERROR)],
-        data_collection=getattr(request, "param", {}),
         release="test",
+        **getattr(request, "param", {} if IS_VERSION_2 else {"data_collection": {}}),
     )
     sentry_sdk.get_global_scope().set_client(client)
     with sentry_sdk.isolation_scope():
@@ -122,6 +128,26 @@ def test_final_failure_is_one_event_with_the_real_exception(
         "tenant": "acme",
     }
     assert event["tags"] == tags | ({"dura.step.name": "charge"} if in_step else {})
+
+
+@pytest.mark.parametrize(
+    "events",
+    [{"ignore_errors": [each]} for each in (DeclinedError, "DeclinedError", f"{__name__}.DeclinedError")],
+    indirect=True,
+)
+@pytest.mark.parametrize("in_step", [False, True])
+@pytest.mark.parametrize(("amount", "expected"), [("1", []), ("no number", ["ValueError"])])
+def test_an_ignored_error_is_no_event_after_undo_steps_but_their_failure_is(
+    app, sandbox, events, in_step, amount, expected
+):
+    @app.task(attempts=1)
+    def order(ctx: Context):
+        ctx.on_failure(Step("refund", attempts=1), int, amount)
+        ctx.step(Step("charge", attempts=1), charge) if in_step else charge()
+
+    handle = order.spawn()
+    sandbox.advance(hours=1)
+    assert (handle.status(), [summary(event)[0] for event in events]) == ("failed", expected)
 
 
 @both_kinds
@@ -220,7 +246,7 @@ def test_worker_that_replaces_a_hanging_one_has_none_of_its_tags(app: Dura, even
 
 
 @pytest.mark.parametrize(
-    ("events", "has_arguments"), [({}, True), ({"stack_frame_variables": False}, False)], indirect=["events"]
+    ("events", "has_arguments"), [({}, True), (NO_VARIABLES, False)], indirect=["events"]
 )
 def test_secrets_are_not_sent_and_arguments_only_as_local_variables(
     app: Dura, sandbox: Sandbox, events: list[Any], has_arguments: bool
@@ -364,6 +390,7 @@ def test_a_subclass_hears_of_a_question_unless_it_overrides_ended(sandbox, event
     assert (len(events), ends) == (1, ["failed"] if overrides else [])
 
 
+@pytest.mark.skipif(IS_VERSION_2, reason="version 2 has no such function")
 def test_a_task_begins_its_trace_through_the_public_function(app, sandbox, monkeypatch):
     begun = []
     monkeypatch.setattr(sentry_sdk, "new_trace", lambda: begun.append(sentry_sdk.get_isolation_scope()))
