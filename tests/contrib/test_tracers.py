@@ -29,6 +29,8 @@ ENQUEUING = """
 import django
 django.setup()
 from django.db import connection, transaction
+from unittest import TestCase
+from dura import TransactionError
 from dura.contrib.django import get_app
 from dura.contrib.django.framework import base
 
@@ -42,6 +44,8 @@ for rolls_back in (False, True):
         transaction.set_rollback(rolls_back)
     assert sum(get_app().engine.task_counts_by_state().values()) == 2
 assert connection.connection.__wrapped__
+with transaction.atomic(), TestCase().assertRaises(TransactionError):  # It would wait for its own lock.
+    get_app().engine.set_state(namespace="counts", key="visits", value=1)
 """
 
 

@@ -57,8 +57,9 @@ def _own_connections() -> Iterator[Any]:
     for value in local:
         yield from _of_sqlalchemy(value)
     for value in reachable:
-        if _in_transaction(value) and _is_bound_to_this_thread(value):
-            yield value
+        if issubclass(type(value), sqlite3.Connection):  # `isinstance` would evaluate a lazy object.
+            if _in_transaction(value) and _is_bound_to_this_thread(value):
+                yield value
         elif is_a(value, "sqlalchemy.orm", "scoped_session"):
             with suppress(RuntimeError):  # Flask's has no scope outside of a request.
                 if value.registry.has():
@@ -95,7 +96,7 @@ def _of_sqlalchemy(value: Any) -> Iterator[Any]:
 
 def _in_transaction(value: Any) -> bool:
     try:
-        return issubclass(type(value), sqlite3.Connection) and value.in_transaction
+        return isinstance(value, sqlite3.Connection) and value.in_transaction  # Also a tracer's proxy.
     except sqlite3.ProgrammingError:  # It is closed.
         return False
 
