@@ -44,6 +44,7 @@ for rolls_back in (False, True):
         transaction.set_rollback(rolls_back)
     assert sum(get_app().engine.task_counts_by_state().values()) == 2
 assert connection.connection.__wrapped__
+connection.cursor().execute("CREATE TABLE orders (id)")
 with transaction.atomic(), TestCase().assertRaises(TransactionError):  # It would wait for its own lock.
     get_app().engine.set_state(namespace="counts", key="visits", value=1)
 """
