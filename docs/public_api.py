@@ -33,7 +33,7 @@ INTERNAL = {
     "dura.TaskNotFound": {"of"},
     "dura.metrics.StoreCollector": {"measure"},
     "dura.records.OpenFailures": {"outdated"},
-    "dura.records.SeenTask": {"is_outdated", "has_left_work", "can_finish"},
+    "dura.records.SeenTask": {"is_outdated", "has_left_work", "can_finish", "left_undo"},
     "dura.records.Sleeper": {"activity"},
     "dura.records.TaskRow": {"activity"},
     "dura.contrib.pydantic_ai.Approvals": {"handle_deferred_tool_calls"},

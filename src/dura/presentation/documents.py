@@ -72,7 +72,7 @@ _STORED: Final[dict[type, frozenset[str]]] = {
 _LEFT_OUT: Final[dict[type, tuple[str, ...]]] = {
     FailureInfo: ("reason_text",),
     OpenFailures: ("outdated",),
-    SeenTask: ("is_outdated", "has_left_work", "can_finish"),
+    SeenTask: ("is_outdated", "has_left_work", "can_finish", "left_undo"),
     Sleeper: ("activity",),
     TaskRow: ("activity",),
 }

@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from dura.text.display import plural, printable, short_id
+from dura.text.display import number, plural, printable, short_id
 from dura.text.shell import quoted_path
 
 _FEW: Final = 20
 """So many tasks are named by their short ids. Each of those costs a search, so more get their whole ids."""
+
+_FEW_STEPS: Final = 5
+"""So many undo steps are named in a dialog."""
 
 _IN_ONE_COMMAND: Final = 200
 """So many whole ids fit into a command line of Windows."""
@@ -33,10 +36,7 @@ def acknowledging(path: str, can_finish: Mapping[str, bool], *, is_brief: bool =
     if not can_finish:
         return ""
     resumable = [task_id for task_id, can in can_finish.items() if can]
-    text = (
-        f"Acknowledging ends the warning work_left of {plural(len(can_finish), 'task')}, "
-        "whose work after an irreversible step stays undone."
-    )
+    text = f"{_ends('work_left', len(can_finish))}, whose work after an irreversible step stays undone."
     if is_brief and len(resumable) > _FEW:
         text += f" {requeue_commands(path, resumable[:_FEW])} would finish it for the first {_FEW}."
     elif resumable:
@@ -44,3 +44,20 @@ def acknowledging(path: str, can_finish: Mapping[str, bool], *, is_brief: bool =
     if others := len(can_finish) - len(resumable):
         text += f" {plural(others, 'task')} cannot resume after undo steps, so do that work by hand."
     return text
+
+
+def acknowledging_undo(steps: Mapping[str, Sequence[str]], *, is_brief: bool = False) -> str:
+    """The same for `undo_left`. `steps` has the undo steps that are left, by the id of their task."""
+    if not steps:
+        return ""
+    named = [f"{step!r} of {short_id(task_id)}" for task_id, left in steps.items() for step in sorted(left)]
+    if is_brief and len(named) > _FEW_STEPS:
+        named[_FEW_STEPS:] = [f"and {number(len(named) - _FEW_STEPS)} more"]
+    return printable(
+        f"{_ends('undo_left', len(steps))}. dura will not run {', '.join(named)}, "
+        "so do that work by hand if it is still needed."
+    )
+
+
+def _ends(kind: str, tasks: int) -> str:
+    return f"Acknowledging ends the warning {kind} of {plural(tasks, 'task')}"

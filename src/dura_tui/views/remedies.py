@@ -88,7 +88,7 @@ def known_leases(snapshot: Snapshot) -> list[Lease]:
 def _target(problem: Problem, snapshot: Snapshot) -> Target | None:
     """What the problem is about, if the snapshot has all that an action compares with the store."""
     if problem.task_id is not None and problem.kind is Kind.OTHER_ARGUMENTS and problem.actions:
-        # The warning `work_left` lasts, so the snapshot seldom has a row for its task.
+        # The warnings `work_left` and `undo_left` last, so the snapshot seldom has a row for the task.
         return Target(many=one_task(problem.task_id, "left unfinished"))
     if problem.task_id is not None:
         return target_of_task(problem.task_id, snapshot)

@@ -399,3 +399,31 @@ def test_a_child_of_an_undo_step_is_still_to_be_resumed(shop):
 
     shop.order(rest)
     assert "again`" in shop.advice("asks before undo")[0]
+
+
+@pytest.mark.parametrize("follows_advice", [True, False])
+def test_a_compensating_task_survives_if_an_undo_step_spawns_it(app, sandbox, done, follows_advice):
+    @app.task
+    def release(ctx: Context) -> None:
+        ctx.sleep("queue", "1h")
+        ctx.step("release", done.append, "release")
+
+    @app.task(attempts=1, undo_cancels_children=True)
+    def reserve(ctx: Context) -> None:
+        if follows_advice:
+            ctx.on_failure("release", lambda: release.spawn().task_id)
+        else:
+            release.spawn().result(timeout=60)
+        raise GiveUp("sold out")
+
+    @app.task(undo_cancels_children=True)
+    def order(ctx: Context) -> None:
+        ctx.on_failure("refund", done.append, "refund")
+        reserve.spawn().result()
+
+    order.spawn()
+    sandbox.advance(hours=2)
+    assert done == (["refund", "release"] if follows_advice else ["refund"])
+    assert [each.state for each in app.find(name="release")] == [
+        "completed" if follows_advice else "cancelled"
+    ]

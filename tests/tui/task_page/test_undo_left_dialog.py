@@ -1,0 +1,27 @@
+"""Acknowledging the warning `undo_left` in the monitor."""
+
+from __future__ import annotations
+
+import pytest
+
+from dura import Dura
+from support.left_undo import order_with_undo_left
+from tui.harness import go_to, running, says
+
+
+@pytest.mark.parametrize("place", ["problem", "task", "failures"])
+async def test_the_dialog_names_the_undo_steps_and_acknowledges(path, engine, clock, place):
+    app = Dura(path)
+    app.use(engine)
+    task_id = order_with_undo_left(app, "failed" if place == "failures" else "cancelled")
+    async with running(path, clock) as pilot:
+        await says(pilot, "not undone completely", "K acknowledge")
+        if place == "task":
+            await go_to(pilot, "4", task_id)
+        elif place == "failures":
+            await pilot.press("7")
+        await pilot.press("K")
+        await says(pilot, "undo_left of 1 task", "'refund'", "'release'")
+        await pilot.press("y")
+        await says(pilot, "acknowledged the" if place == "task" else "Acknowledged 1 ")
+    assert not engine.acknowledge_task(task_id)
