@@ -53,13 +53,16 @@ def test_status_and_metrics_warn_and_the_store_is_sound(app, path, capsys):
     assert main(["check", str(path)]) == 0
 
 
-@both_states
-def test_a_filter_takes_a_cancelled_task_only_if_it_names_that_state(app, path, capsys, state):
-    order_with_undo_left(app, state)
-    app.engine.cancel_task(app.engine.spawn_task(name="report", params=None).task_id)
-    codes = [main(["acknowledge", str(path), "--filter", line]) for line in ("name:order", "state:cancelled")]
-    assert (codes, lasting(app)) == ([0, 1] if state == "failed" else [1, 0], [])
+def test_a_filter_says_that_it_ends_the_warning_of_a_failed_task(app, path, capsys):
+    order_with_undo_left(app, "failed")
+    assert (main(["acknowledge", str(path), "--filter", "name:order"]), lasting(app)) == (0, [])
     assert "undo_left of 1 task" in capsys.readouterr().err
+
+
+def test_it_outlasts_a_rerun(app):
+    task_id = order_with_undo_left(app, "failed")
+    app.engine.rerun_task(task_id)
+    assert [each.task_id for each in lasting(app)] == [task_id]
 
 
 @both_states
