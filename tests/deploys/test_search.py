@@ -48,6 +48,7 @@ QUICK_SEEDS: Final = (
     734817,
     735021,
     868818,
+    421825900,
     494517061,
 )
 """The last ones have rare histories."""
