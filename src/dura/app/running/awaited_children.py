@@ -70,7 +70,7 @@ def stop_children(run: TaskRun, ending: Ending, undos: Sequence[Undo]) -> None:
             continue  # The cancellation has decided about it.
         if cancels and child.may_be_cancelled and not ending.is_cancelled:
             unwanted.append(child.task_id)
-        elif cancels or child.is_awaited:
+        elif cancels or child.is_awaited or child.is_successor:
             left[_fate(child)].append(child.task_id)
     if (
         cancels

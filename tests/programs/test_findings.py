@@ -1,0 +1,100 @@
+"""What the generated families have found after repairs, each as a small program."""
+
+from contextlib import suppress
+
+import pytest
+
+from dura import Context, Dura, GiveUp, StepFailed, TaskFailed
+from dura.records import Want
+from support.pools import seen
+from support.sandboxes import sandbox_on
+
+
+@pytest.fixture
+def sandbox(server):
+    with sandbox_on(server) as sandbox:
+        yield sandbox
+
+
+def refuse() -> None:
+    raise GiveUp("refused")
+
+
+def reports(app, handle):
+    found = seen(app.engine, Want(task_id=handle.task_id)).task.discrepancies
+    return [(each.kind, each.child_id or each.step_name) for each in found]
+
+
+@pytest.mark.parametrize("cancels", [False, True])
+@pytest.mark.parametrize("packing", ["1m", "2d"], ids=["has completed", "goes on"])
+def test_an_undone_order_reports_the_successor_of_its_shipment(sandbox, cancels, packing):
+    app, done, shipments = Dura("shop.db", undo_cancels_children=cancels), [], []
+
+    @app.task
+    def shipment(ctx: Context):
+        shipments.append(ctx.task_id)
+        ctx.on_failure("unpack", done.append, "unpack")
+        ctx.step("pack", list if done else refuse)
+        ctx.sleep("packing", packing)
+        ctx.step("ship", done.append, "ship")
+
+    @app.task
+    def order(ctx: Context):
+        ctx.on_failure("refund", done.append, "refund")
+        with suppress(TaskFailed):
+            shipment.spawn().result()
+        ctx.sleep("support", "1d")
+        refuse()
+
+    handle = order.spawn()
+    sandbox.advance("1h")
+    app.engine.requeue_task(shipments[0])
+    sandbox.advance("3d")
+    assert sorted(done) == ["refund", "ship", "unpack"]
+    assert reports(app, handle) == [("child_not_undone", app.info(shipments[0]).replaced_by)]
+
+
+@pytest.mark.xfail(
+    strict=True, raises=AssertionError, reason="A run without a claim cannot store what it owes."
+)
+def test_an_order_that_was_held_during_its_charge_does_not_lose_its_refund_in_silence(sandbox):
+    app, done = Dura("shop.db"), []
+
+    def charge():
+        done.append("charge")
+        app.engine.cancel_task(handle.task_id, undo=False)
+
+    @app.task
+    def order(ctx: Context):
+        with suppress(StepFailed):
+            ctx.step("sms", refuse)
+        ctx.on_failure("refund", done.append, "refund")
+        ctx.step("charge", charge)
+
+    handle = order.spawn()
+    sandbox.advance("1h")
+    app.engine.requeue_task(handle.task_id)
+    handle.cancel()
+    sandbox.advance("1h")
+    assert "refund" in done or reports(app, handle) == [("undo_left", "refund")]
+
+
+@pytest.mark.xfail(
+    strict=True, raises=AssertionError, reason="A requeue that goes back forgets what is owed."
+)
+def test_a_held_order_that_starts_from_scratch_does_not_lose_its_refund_in_silence(sandbox):
+    app, done = Dura("shop.db"), []
+
+    @app.task
+    def order(ctx: Context):
+        ctx.step("charge", done.append, "charge")
+        ctx.on_failure("refund", done.append, "refund")
+        ctx.sleep("packing", "1d")
+
+    handle = order.spawn()
+    sandbox.advance("1h")
+    app.engine.cancel_task(handle.task_id, undo=False)
+    app.engine.requeue_task(handle.task_id, keep_checkpoints=False)
+    handle.cancel()
+    sandbox.advance("1h")
+    assert "refund" in done or reports(app, handle) == [("undo_left", "refund")]
