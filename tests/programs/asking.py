@@ -28,6 +28,7 @@ from dura.reserved import UNDO_QUESTION
 from programs.families import generate
 from programs.ledger import Entry
 from programs.operating import World
+from programs.owing import named_in, silent_losses
 from support.sandboxes import sandbox_on
 
 if TYPE_CHECKING:
@@ -40,7 +41,7 @@ _MOST_AGAIN: Final = 6
 
 
 def source_of(seed: int) -> str:
-    return generate(seed, undoing=0.85, has_timeouts=_cancels_children(seed))
+    return generate(seed, undoing=0.85, has_timeouts=_cancels_children(seed), early=0.4)
 
 
 def operate(seed: int, server: LocalServer | None = None) -> list[Entry]:
@@ -91,21 +92,25 @@ class _AskingWorld(World):
             answer = choice.split()[0]
             self.write("decision", answer, job=asked.task_id)
             self.app.answer(asked.task_id, answer, question=asked, by="ann")
+        if choice == "again and cancel" and self.random.random() < 0.6:
+            self.sandbox._run_one([self.app])
+            self.look()
         if "cancel" in choice:
             self.cancel([asked.task_id])
 
 
 def judge(ledger: Sequence[Entry]) -> list[str]:
     """Return the faults, each as `rule: what has happened`."""
-    court = _Court()
+    court = _Court(ledger)
     for entry in ledger:
         if (read := getattr(court, f"on_{entry.kind}", None)) is not None:
             read(court.tasks.get(entry.job), entry)
-    return court.faults
+    return [*court.faults, *silent_losses(ledger)]
 
 
 @dataclass(eq=False)
 class _Task:
+    id: str
     name: str
     parent: _Task | None
     state: str = "live"
@@ -114,6 +119,8 @@ class _Task:
     skips_undoing: bool = False
     """Whether a cancellation has told it to undo nothing."""
     is_told_to_fail: bool = False
+    is_repaired: bool = False
+    """Whether it has been resumed. Until then, no report excuses a missing undo step."""
     must_resume: bool = False
     """Whether its function has to run because of the answer `again`."""
     error: Entry | None = None
@@ -141,7 +148,8 @@ class _Task:
 
 
 class _Court:
-    def __init__(self) -> None:
+    def __init__(self, ledger: Sequence[Entry]) -> None:
+        self.ledger = ledger
         self.faults: list[str] = []
         self.tasks: dict[str, _Task] = {}
         self.cancels_children = False
@@ -168,14 +176,22 @@ class _Court:
             for cause in task.error.value
         )
 
-    def stop_children(self, task: _Task, *, is_certain: bool) -> None:
-        """Note what `undo_cancels_children` does. After a cancellation, its plan decides instead."""
-        for child in (each for each in task.awaited if not each.is_forgotten):
+    def stop_children(self, task: _Task, reported: set[str], *, is_certain: bool) -> None:
+        """Note what an undo step means for a task's children. After a cancellation, its plan decides instead.
+
+        A successor or a forgotten child may go on only if it is among the `reported` tasks.
+        """
+        for child in task.awaited:
             if child.state == "live":
-                self.cancel(child)
-                child.must_stop = is_certain and not child.is_successor
-            elif child.state == "failed" and not child.has_undone:
-                self.stop_children(child, is_certain=is_certain and child.error.name == "EventTimeout")
+                if self.cancels_children and not child.is_forgotten:
+                    self.cancel(child)
+                is_excused = (child.is_successor or child.is_forgotten) and child.id in reported
+                if self.cancels_children or child.is_successor:
+                    child.must_stop = is_certain and not is_excused
+            elif child.state == "failed" and not (child.has_undone or child.is_forgotten):
+                self.stop_children(
+                    child, reported, is_certain=is_certain and child.error.name == "EventTimeout"
+                )
 
     def on_option(self, _: None, entry: Entry) -> None:
         self.cancels_children = entry.value
@@ -186,7 +202,7 @@ class _Court:
 
     def on_born(self, _: None, entry: Entry) -> None:
         parent = self.tasks.get(entry.value.parent)
-        self.tasks[entry.job] = task = _Task(entry.name, parent)
+        self.tasks[entry.job] = task = _Task(entry.job, entry.name, parent)
         if parent is not None:
             task.is_cancelled, task.skips_undoing = parent.is_cancelled, parent.skips_undoing
             if task.name in parent.waits_for:
@@ -194,6 +210,8 @@ class _Court:
 
     def on_replaced(self, task: _Task, entry: Entry) -> None:
         self.tasks[entry.name].is_successor = True
+        if task.parent is not None and task in task.parent.awaited:
+            task.parent.awaited.add(self.tasks[entry.name])
 
     def on_drops(self, _: _Task, entry: Entry) -> None:
         if (child := self.tasks.get(entry.name)) is not None:
@@ -213,6 +231,7 @@ class _Court:
                     task.finished -= task.unseen
 
     def on_state(self, task: _Task, entry: Entry) -> None:
+        task.is_repaired |= task.state != "live"
         task.state = entry.name
         if task.state == "live":
             return
@@ -225,6 +244,8 @@ class _Court:
             self.check(not (task.is_told_to_fail or task.has_undone), "fail", task, "has completed")
         if not task.skips_undoing and not any(each.startswith(("undo", "exit")) for each in task.refusals):
             owed = {each for each in task.owed if task.state != "completed" or each.startswith("exit")}
+            if task.is_repaired:
+                owed -= named_in(self.ledger, task.id, "undo_left", "UndoFailed")
             self.check(owed <= task.effects, "missing", task, f"has ended without {owed - task.effects}")
         task.owed.clear()
         task.is_told_to_fail = task.must_stop = False
@@ -251,8 +272,8 @@ class _Court:
             may_undo = task.has_undone or task.is_told_to_fail or self.may_be_on_purpose(task)
             self.check(may_undo, "unasked", task, f"calls {step} after an accident")
             task.has_undone = True
-            if self.cancels_children:
-                self.stop_children(task, is_certain=not task.is_cancelled)
+            reported = named_in(self.ledger, task.id, "child_not_undone")
+            self.stop_children(task, reported, is_certain=not task.is_cancelled)
         elif step.startswith("step"):
             self.check(not task.must_stop, "child", task, f"calls {step} after its parent's undo step")
             self.check(not task.has_undone, "undone", task, f"calls {step} after an undo step")
@@ -280,6 +301,7 @@ class _Court:
 
     def on_decision(self, task: _Task, entry: Entry) -> None:
         task.must_resume, task.is_told_to_fail = entry.name == "again", entry.name == "fail"
+        task.is_repaired |= task.must_resume
 
     def on_end(self, task: _Task, entry: Entry) -> None:
         for each in self.tasks.values():

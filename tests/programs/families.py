@@ -18,10 +18,16 @@ _MOST_FUNCTIONS: Final = 5
 
 
 def generate(
-    seed: int, undoing: float = 0.35, *, has_timeouts: bool = False, irreversible: float = 0, loops: float = 0
+    seed: int,
+    undoing: float = 0.35,
+    *,
+    has_timeouts: bool = False,
+    irreversible: float = 0,
+    loops: float = 0,
+    early: float = 0,
 ) -> str:
     """Return the source of a family, in which this share of the functions may have undo steps."""
-    writer = _Writer(Random(seed), undoing, has_timeouts, irreversible, loops)
+    writer = _Writer(Random(seed), undoing, has_timeouts, irreversible, loops, early)
     writer.function("main")
     return "\n\n".join(reversed(writer.functions.values()))
 
@@ -40,6 +46,8 @@ class _Writer:
     """The share of the steps that are irreversible."""
     loops: float
     """The share of the statements that work outside of steps."""
+    early: float
+    """The share of the undo steps that are registered before their steps, and of the handlers that register one."""
     is_async: bool = False
     undoes: bool = False
     """A task that has undone steps never resumes, so most functions have no undo steps."""
@@ -84,6 +92,7 @@ class _Writer:
         if self.may_spawn():
             choices += [self.child, self.child, self.map, self.spawning_step]
             choices += [self.late_child] * 3 * (self.has_timeouts and self.undoes)
+            choices += [self.optional_child] * 2 * bool(self.irreversible)
         return self.random.choice(choices)()
 
     def may_spawn(self) -> bool:
@@ -129,7 +138,7 @@ class _Writer:
         ]
 
     def handled(self, name: str, body: Lines, error: str) -> Lines:
-        handler = []
+        handler = self.on_failure(handles=name) if self.undoes and self.is_early() else []
         for _ in range(self.random.choice((0, 1, 1, 2))):
             handler += self.step(0.15, handles=name)
         ends = (["pass"], ["pass"], ["raise"], ["raise"], ['raise GiveUp("wrapped") from error'])
@@ -137,6 +146,15 @@ class _Writer:
             *_under("try:", body),
             *_under(f"except {error} as error:", handler + self.random.choice(ends)),
         ]
+
+    def optional_step(self) -> Lines:
+        """It has retries, so that a cancellation can come before the task is past it again."""
+        name = self.name("step")
+        call = f"ctx.step(Step({name!r}, attempts=2, retry=run.retry), run.work({name!r}, fails=9))"
+        return self.optional(self.seen(name, call), "StepFailed")
+
+    def optional(self, body: Lines, error: str) -> Lines:
+        return [*_under("try:", body), *_under(f"except {error}:", ["pass"])]
 
     def parallel(self) -> Lines:
         lines, calls = [], []
@@ -162,11 +180,18 @@ class _Writer:
 
     # --- undo steps ---------------------------------------------------------------------------------------------------
 
-    def on_failure(self) -> Lines:
+    def is_early(self) -> bool:
+        return bool(self.early) and self.chance(self.early)
+
+    def on_failure(self, handles: str = "") -> Lines:
         name = self.name("undo")
         spawns = self.function(self.name("child")) if self.may_spawn() and self.chance(0.2) else ""
         work = self.work(name, 0.15, spawns=spawns)
-        return [*self.step(0.1), f"ctx.on_failure({name!r}, {work})", f"run.owes({name!r})"]
+        register = [f"ctx.on_failure({name!r}, {work})", f"run.owes({name!r})"]
+        if self.is_early():
+            before = self.optional_step() if self.chance(0.4) else []
+            return before + register + self.step(0.5, handles=handles)
+        return self.step(0.1, handles=handles) + register
 
     def on_exit(self) -> Lines:
         name = self.name("exit")
@@ -196,6 +221,18 @@ class _Writer:
             join = [*_under("try:", join), *_under("except EventTimeout:", self.step(0.5))]
         # Without an undo step, a task that fails leaves its child to its own parent.
         return [*(() if self.depth and self.chance(0.4) else self.on_failure()), spawn, *join]
+
+    def optional_child(self) -> Lines:
+        """It is likely to be undone before its irreversible step. Its parent leaves time for a requeue."""
+        name, inner = (
+            self.name("child"),
+            replace(self, is_async=False, irreversible=0, early=0, depth=_DEEPEST),
+        )
+        body = inner.on_failure() + inner.step(0.9) + replace(inner, irreversible=1).step()
+        self.functions[name] = "\n".join(_under(f"def {name}(ctx, run):", body))
+        spawn = f"{name} = {self.wait}ctx.spawn(*run.child({name!r}))"
+        join = self.seen(name, f"{name}.{'a' * self.is_async}result()")
+        return [spawn, *self.optional(join, "TaskFailed"), *self.sleep(), *self.step(0.5)]
 
     def map(self) -> Lines:
         name, step = self.function(self.name("child")), self.name("map")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -46,6 +47,8 @@ from support.sandboxes import sandbox_on
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer
+
+_UNDO: Final = re.compile(r"undo\d+")
 
 _ACTIONS: Final = 10
 _MOST_ENTRIES: Final = 20_000
@@ -119,7 +122,23 @@ class World:
             state = state if state in TERMINAL else "live"
             if self.states.get(task_id) != state:
                 self.states[task_id] = state
+                if state in ("failed", "cancelled") and self.steps_of(task_id, "owes"):
+                    self._note_reports(task_id)
                 self.write("state", state, job=task_id)
+
+    def _note_reports(self, task_id: str) -> None:
+        def select(sql: str) -> list[Any]:
+            return self.app.engine.database.read(lambda each: each.execute(sql, (task_id,)).fetchall())
+
+        for kind, step, child, unused in select(
+            "SELECT kind, step_name, child_id, unused FROM dura_discrepancies WHERE task_id = ? ORDER BY 1, 2"
+        ):
+            self.write("report", kind, [child] if child else _UNDO.findall(f"{step} {unused}"), task_id)
+        [(text,)] = select(
+            "SELECT failure_reason FROM tasks t JOIN runs ON run_id = last_attempt_run WHERE t.task_id = ?"
+        )
+        if (reason := json.loads(text or "{}")).get("type") == "UndoFailed":
+            self.write("report", "UndoFailed", _UNDO.findall(reason["message"]), task_id)
 
     # --- workers and time ---------------------------------------------------------------------------------------------
 

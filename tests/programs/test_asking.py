@@ -26,6 +26,8 @@ pytestmark = pytest.mark.search
 
 SEEDS: Final = 60
 SERVER_SEEDS: Final = 10
+LOST_UNDO_STEP: Final = range(3636, 3637)
+"""After `again`, a task is cancelled during the retries of a step above its undo step."""
 SAMPLES: Final = range(36)
 """The seeds whose ledgers are falsified to test the judge."""
 
@@ -35,7 +37,7 @@ def quiet(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.CRITICAL, "dura")  # Or the logs of all failing steps would bury the report.
 
 
-@pytest.mark.parametrize("seeds", batches(range(SEEDS)))
+@pytest.mark.parametrize("seeds", batches(range(SEEDS), LOST_UNDO_STEP))
 def test_no_accident_is_undone_unasked_and_no_undo_step_is_lost(
     seeds, server: LocalServer | None, count: Count
 ) -> None:

@@ -17,6 +17,8 @@ from support.searching import batches
 pytestmark = pytest.mark.search
 
 SEEDS: Final = range(60)
+SUCCESSOR_SHIPS: Final = range(148, 149)
+"""The successor of a child finishes an irreversible step, and then the parent is cancelled."""
 
 
 @pytest.fixture(autouse=True)
@@ -24,18 +26,18 @@ def quiet(caplog):
     caplog.set_level(logging.CRITICAL, "dura")
 
 
-@pytest.mark.parametrize("seeds", batches(SEEDS))
+@pytest.mark.parametrize("seeds", batches(SEEDS, SUCCESSOR_SHIPS))
 def test_only_the_undo_steps_before_an_irreversible_effect_are_left_out(seeds, server, count):
     seen = Counter()
     for seed in seeds if server is None else seeds[:15]:
         ledger = operate(source := source_of(seed), seed, server)
         seen.update(judge(source, ledger))
-        if faults := seen.keys() - {"undone", "kept"}:
+        if faults := seen.keys() - {"undone", "kept", "reported"}:
             again = f"DURA_TEST_PROGRAMS={seed} pytest tests/programs/test_irreversible.py{' --postgres' * bool(server)}"
             pytest.fail("\n".join([again, *faults, "", source, "", *map(str, ledger)]), pytrace=False)
     count("undo steps left out for irreversible steps", seen["kept"])
     if seeds == SEEDS and server is None:
-        assert seen.keys() == {"undone", "kept"}
+        assert seen.keys() >= {"undone", "kept"}
 
 
 @pytest.mark.parametrize(
