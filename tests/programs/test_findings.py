@@ -6,6 +6,7 @@ import pytest
 
 from dura import Context, Dura, GiveUp, StepFailed, TaskFailed
 from dura.records import Want
+from programs import asking
 from support.pools import seen
 from support.sandboxes import sandbox_on
 
@@ -39,8 +40,13 @@ def test_an_undone_order_reports_the_successor_of_its_shipment(sandbox, cancels,
         ctx.step("ship", done.append, "ship")
 
     @app.task
+    def newsletter():
+        pass
+
+    @app.task
     def order(ctx: Context):
         ctx.on_failure("refund", done.append, "refund")
+        newsletter.spawn()
         with suppress(TaskFailed):
             shipment.spawn().result()
         ctx.sleep("support", "1d")
@@ -98,3 +104,28 @@ def test_a_held_order_that_starts_from_scratch_does_not_lose_its_refund_in_silen
     handle.cancel()
     sandbox.advance("1h")
     assert "refund" in done or reports(app, handle) == [("undo_left", "refund")]
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="The report names only the first child.")
+def test_an_undone_order_names_each_child_that_goes_on(sandbox):
+    app = Dura("shop.db", undo_cancels_children=True)
+
+    @app.task
+    def shipment(ctx: Context, parcel: int):
+        ctx.sleep("packing", "1d")
+
+    @app.task
+    def order(ctx: Context):
+        ctx.on_failure("refund", list)
+        shipment.spawn(1)
+        shipment.spawn(2)
+        refuse()
+
+    handle = order.spawn()
+    sandbox.advance("1h")
+    assert len(reports(app, handle)) == 2
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="Each requeue ends in `UndoFailed` again.")
+def test_a_family_can_be_repaired_after_a_child_was_cancelled_above_its_handler():
+    assert asking.judge(asking.operate(7000013)) == []

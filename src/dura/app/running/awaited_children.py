@@ -65,7 +65,8 @@ def stop_children(run: TaskRun, ending: Ending, undos: Sequence[Undo]) -> None:
     store, cancels = run.store, run.definition.undo_cancels_children
     unwanted: list[str] = []
     left: defaultdict[str, list[str]] = defaultdict(list)
-    for child in _children(run):
+    # The report names only one child. A successor does work that the task had waited for, so it comes first.
+    for child in sorted(_children(run), key=lambda each: not each.is_successor):
         if ending.is_cancelled and not (child.is_completed or child.is_orphan):
             continue  # The cancellation has decided about it.
         if cancels and child.may_be_cancelled and not ending.is_cancelled:
