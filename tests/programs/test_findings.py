@@ -6,7 +6,7 @@ import pytest
 
 from dura import Context, Dura, GiveUp, StepFailed, TaskFailed
 from dura.records import Want
-from programs import asking
+from programs import asking, irreversible
 from support.pools import seen
 from support.sandboxes import sandbox_on
 
@@ -129,3 +129,9 @@ def test_an_undone_order_names_each_child_that_goes_on(sandbox):
 @pytest.mark.xfail(strict=True, raises=AssertionError, reason="Each requeue ends in `UndoFailed` again.")
 def test_a_family_can_be_repaired_after_a_child_was_cancelled_above_its_handler():
     assert asking.judge(asking.operate(7000013)) == []
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="The child is taken to be cancelled.")
+def test_a_child_that_is_requeued_before_its_cancelled_parent_is_undone_is_reported():
+    source = irreversible.source_of(seed := 7100492)
+    assert set(irreversible.judge(source, irreversible.operate(source, seed))) <= {"undone", "kept"}
