@@ -60,9 +60,6 @@ def test_an_undone_order_reports_the_successor_of_its_shipment(sandbox, cancels,
     assert reports(app, handle) == [("child_not_undone", app.info(shipments[0]).replaced_by)]
 
 
-@pytest.mark.xfail(
-    strict=True, raises=AssertionError, reason="A run without a claim cannot store what it owes."
-)
 def test_an_order_that_was_held_during_its_charge_does_not_lose_its_refund_in_silence(sandbox):
     app, done = Dura("shop.db"), []
 
@@ -131,7 +128,6 @@ def test_a_family_can_be_repaired_after_a_child_was_cancelled_above_its_handler(
     assert asking.judge(asking.operate(7000013)) == []
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="The child is taken to be cancelled.")
 def test_a_child_that_is_requeued_before_its_cancelled_parent_is_undone_is_reported():
     source = irreversible.source_of(seed := 7100492)
     assert set(irreversible.judge(source, irreversible.operate(source, seed))) <= {"undone", "kept"}
