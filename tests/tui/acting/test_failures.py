@@ -28,6 +28,7 @@ from support.stores import Address, rows
 from tui.harness import (
     Screen,
     fail_in_step,
+    fill,
     go_to,
     header,
     monitor,
@@ -36,6 +37,7 @@ from tui.harness import (
     says,
     table,
     text,
+    type_over,
     unbroken,
     until,
     view,
@@ -471,3 +473,17 @@ async def test_a_stop_key_ends_a_long_order(
             await until(pilot, lambda: bar_cells(pilot) == min(width - 30, 40))  # noqa: B023
         await pilot.press("escape")
     assert states(path) == {"pending": 3, "failed": 37}
+
+
+async def test_a_search_for_words_of_an_error_names_the_filter_that_finds_them(path, engine, clock):
+    fill(engine)
+    async with running(path, clock) as pilot:
+        await pilot.press("7")
+        for line, shown in (
+            ("no price", 'error:"no price" searches the errors'),
+            ('error:"no price"', "ValueError"),
+        ):
+            await pilot.press("slash")
+            await type_over(pilot, line)
+            await pilot.press("enter")
+            await says(pilot, shown)
