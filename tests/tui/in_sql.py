@@ -561,7 +561,7 @@ def queues(store: Store) -> Lines:
                 if come > go
                 else "busy"
                 if go or counts[ORDER.index("running")]
-                else "stands"
+                else "not moving"
             )
         lines.append(
             f"{queue} {compact(ready)} {store.ago(oldest)} {rate(come)} {rate(go)} {drains} {' '.join(map(compact, counts))}"

@@ -44,7 +44,9 @@ class AuditView(PagedView[AuditRow, AuditQuery]):
         self.show_records(self.in_order(page.entries), now)
         text = new_caption()
         shown = len(page.entries)
-        span = f"{self.span(shown)}{' and older ones' if page.next_page else ''}"
+        span = self.span(shown)
+        if page.next_page:
+            span += " and older ones" if shown else " so far"
         text.append(span if self.has_pages else f"{shown:,} {'entry' if shown == 1 else 'entries'}", "bold")
         self.append_filter(text, len(page.entries))
         if self.sort_now and self.has_pages:

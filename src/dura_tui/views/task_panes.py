@@ -125,7 +125,8 @@ class TaskPanes(Container):
             preview = [(self._preview, room // 2)] if has_preview else []
             heights |= share(room, [*preview, *log], (self._log, self._preview))
         else:
-            heights = share(room, needs, (self._conversation, self._log, self._preview, front))
+            rest = (self._conversation, self._log, self._preview, self._times, front)
+            heights = share(room, needs, rest)
         self.set_class(two_columns, "-two-columns")
         for column in (self._tables, self._texts):
             column.display = any(pane in heights for pane in column.children)

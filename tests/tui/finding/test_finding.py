@@ -258,7 +258,7 @@ async def test_a_search_that_is_cut_short_says_so_and_goes_on_with_the_next_page
             for batch in ("_FIRST_BATCH", "_LARGEST_BATCH"):
                 monkeypatch.setattr(f"dura.store.postgres.reading.{batch}", 1)
         await type_filter(pilot, "name:needle age<1d")
-        await says(pilot, "search stopped early: n looks on", "Nothing found")
+        await says(pilot, "search stopped early: n continues it", "none so far", "Nothing found")
         assert "next page" in text(pilot)
         for _ in range(40):
             await pilot.press("n")

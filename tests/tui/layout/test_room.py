@@ -22,7 +22,7 @@ pytestmark = pytest.mark.sqlite
 def below(pilot: Screen) -> str:
     """What the screen shows between the line below the list's last row and the status line."""
     lines = text(pilot).splitlines()[table(pilot).region.y + 1 + table(pilot).row_count : -2]
-    return "\n".join(lines[1:]) if lines and set(lines[0]) == {"─"} else ""
+    return "\n".join(lines[1:]) if lines and lines[0].startswith("─ Task ──") else ""
 
 
 async def test_a_short_list_has_the_page_of_its_task_below_it_and_keeps_the_keys(
@@ -138,3 +138,55 @@ async def test_names_that_are_cut_keep_the_part_that_differs(
             await pilot.press(key)
             rows = "\n".join(text(pilot).splitlines()[table(pilot).region.y + 1 :][:3])
             assert all(end in rows for end in ends), rows
+
+
+@pytest.mark.parametrize("key", ["2", "3"], ids=["leases", "sleeping"])
+async def test_a_bar_drains_in_the_last_two_minutes_and_moves_no_column(path, engine, clock, key) -> None:
+    engine.spawn_task(name="load", params=None)
+    claim(engine, timeout_secs=121)
+    engine.spawn_task(name="load", params=None, available_after=timedelta(seconds=121))
+    async with running(path, clock, size=(150, 24)) as pilot:
+        await pilot.press(key)
+        header = text(pilot).splitlines()[table(pilot).region.y]
+        for seconds, shown in (
+            (0, "2m 01s"),
+            (1, "2m 00s ━━━━━━━━━━"),
+            (66, "54s    ━━━━╸·····"),
+            (53, "1s     ╸·········"),
+            (3, "overdue 2s"),
+        ):
+            await tick(pilot, clock, seconds)
+            await says(pilot, f"\n {shown:<19}")
+            assert text(pilot).splitlines()[table(pilot).region.y] == header
+
+
+async def test_a_bar_takes_no_room_from_what_a_run_waits_for(path, engine, clock) -> None:
+    engine.spawn_task(name="long_" * 12, params=None, available_after=timedelta(seconds=30))
+    async with running(path, clock) as pilot:
+        await pilot.press("3")
+        await says(pilot, "\n 30s      ◷ delay")
+
+
+async def test_the_worker_gives_way_to_a_step_that_hangs(path, engine, clock) -> None:
+    name = "print_the_labels_of_all_parcels"
+    engine.spawn_task(name=name, params=None)
+    engine.complete_run(run_id=claim(engine).run_id, result=None)
+    engine.spawn_task(name=name, params=None, max_reclaims=0)
+    claim(engine, timeout_secs=86_400, worker_id="warehouse-north:4711:1")
+    async with running(path, clock) as pilot:
+        await pilot.press("2")
+        await says(pilot, "WORKER")
+        await tick(pilot, clock, 3 * 3600)
+        await pilot.press("r")
+        await gone(pilot, "WORKER")
+        assert table(pilot).width_of(3) >= len("hangs in print_label 59s")
+        await pilot.resize_terminal(120, 24)
+        await says(pilot, "WORKER")
+
+
+async def test_the_timeline_below_a_list_follows_the_steps_directly(path, engine, clock) -> None:
+    fill(engine)
+    async with running(path, clock, size=(200, 50)) as pilot:
+        await pilot.press("2")
+        await says(pilot, f"─ Task {'─' * 192}\n", "TIMELINE")
+        assert "\n\n\n" not in below(pilot).partition("TIMELINE")[0]

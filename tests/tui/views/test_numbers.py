@@ -41,7 +41,8 @@ _MORE: Final = re.compile(r"↓ \d+ more")
 
 def shown(pilot: Screen) -> Lines:
     """The lines with digits of each widget, without bars and the gaps between columns."""
-    lines, found = text(pilot).splitlines(), {}
+    without_draining = re.sub(r"(?<=\ds) +[━╸]+", lambda bar: " " * len(bar[0]), text(pilot))
+    lines, found = without_draining.splitlines(), {}
     for widget in pilot.app.screen.query("Line, Chart, LiveTable"):
         is_of_task = any(each.id == "detail" for each in widget.ancestors)
         if widget.region and widget.id not in ("title", "keys") and not is_of_task:

@@ -18,7 +18,7 @@ from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import Address
 from support.waiting import wait_until
-from tui.harness import go_to, running, says, table, tick, until
+from tui.harness import go_to, running, says, table, tick, until, view
 from tui.stored import found
 
 
@@ -116,7 +116,9 @@ async def test_queues_say_what_grows_what_stands_and_since_when(
         engine.spawn_task(name="b", params=None, queue="grows")
     async with running(path, clock) as pilot:
         await go_to(pilot, "0", "stuck")
-        await says(pilot, "stands", "6m", "grows", "READY", "DRAINS IN")
+        await says(pilot, "not moving", "6m", "grows", "READY", "DRAINS IN")
+        printed = CellContext(view(pilot).snapshot, is_printed=True)
+        assert "stands" in map(plain, QUEUES.cells(table(pilot).record, printed))
         assert table(pilot).keys == ("grows", "stuck")
         await tick(pilot, clock, 60)
         await says(pilot, "7m")
