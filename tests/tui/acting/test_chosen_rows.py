@@ -52,7 +52,7 @@ class Round:
             if dice.random() < 0.4:
                 self.others_act()
                 await refresh(pilot)
-        await self.act(view)
+        await self.act()
         await pilot.press("u", *["escape"] * is_filtered)
 
     async def press(self, key):
@@ -66,7 +66,7 @@ class Round:
             self.chosen |= self.marked() - before
         await refresh(self.pilot)
 
-    async def act(self, view):
+    async def act(self):
         pilot, office = self.pilot, self.office
         if "u unmark" not in text(pilot) and not self.marked():
             self.chosen = self.under_cursor()
@@ -92,10 +92,10 @@ class Round:
         assert written <= self.chosen, f"{frame}\n{asked}"
         assert office.cancelled() - cancelled <= (tasks if key == "c" else set()), f"{frame}\n{asked}"
         # What the dialog has named is really done, unless a colleague was quicker.
-        if key == "c" and view != EVENTS:  # That view does not offer to cancel.
+        if key == "c":
             named = _tasks_of([asked]) & _tasks_of(still_open)
             assert not named or office.cancelled() - cancelled or is_disturbed, f"{frame}\n{asked}"
-        elif key != "c" and asked:
+        elif asked:
             named = {each for each in can_end if key == "i" or each in asked}
             assert _tasks_of(named) <= _tasks_of(written), f"{frame}\n{asked}"
 
