@@ -11,6 +11,8 @@ import pytest
 from dura import Context, Dura, DurableEngine, GiveUp, process_task
 from dura_tui.actions import operators
 from dura_tui.settings.bookmark import Bookmark
+from dura_tui.settings.config import Settings
+from dura_tui.settings.keys import Keymap
 from support.claims import claim
 from support.searching import usual_or_new
 from tui.harness import caught_up, running, says, text, until
@@ -20,7 +22,7 @@ from tui.office import has_dialog
 pytestmark = pytest.mark.search
 
 IGNORED = "Keys were ignored"
-MOVES = ["", "j", "j j", "down", "down", "down down", "j down", "down down k"]
+MOVES = ["", "", "", "j", "j j", "down", "down", "down down", "j down", "down down k"]
 CANCELS = ["c y", "c esc", "c n", "space space c 2 y"]
 PHRASES = {
     "approvals": ["enter y y", "enter n n", "i y y", "enter esc", *CANCELS],
@@ -51,7 +53,7 @@ def desk(tmp_path, clock):
     numbers = count()
 
     @asynccontextmanager
-    async def opened(view):
+    async def opened(view, **options):
         app = Dura(path := tmp_path / f"{next(numbers)}.db")
 
         @app.task(name="job")
@@ -70,7 +72,7 @@ def desk(tmp_path, clock):
                 clock.advance(1)
         with closing(sqlite3.connect(path, isolation_level=None)) as store:
             store.executescript(WITNESS)
-            async with running(path, clock, start=Bookmark(view=view)) as pilot:
+            async with running(path, clock, start=Bookmark(view=view), **options) as pilot:
                 await caught_up(pilot)
                 yield pilot, store
 
@@ -89,11 +91,19 @@ async def writes(pilot, store):
 async def test_fast_keys_make_the_first_writes_of_slow_ones(desk, keyboard, seed, count):
     dice, view = Random(seed), list(PHRASES)[seed % 3]
     writing = [each for each in PHRASES[view] if each.endswith(("y", "n n"))]
-    # An arrow ends a text, so nothing excuses the loss of the first write.
-    parts = [writing, ["down"], PHRASES[view], MOVES, PHRASES[view], MOVES, writing]
-    keys = " ".join(map(dice.choice, parts)).split()
+    keys = dice.choice(writing).split()
+    for phrases in (PHRASES[view], PHRASES[view], writing):
+        move, phrase = dice.choice(MOVES), dice.choice(phrases)
+        # A space after a letter, or an action after the `n` that leaves a dialog, counts as text.
+        # In Tasks, the cursor stays on the task that was requeued.
+        if phrase.startswith("space") or keys[-2:] == ["c", "n"] or view == "tasks":
+            move = move or "j"
+        keys += f"{move} {phrase}".split()
     async with desk(view) as (pilot, store):
-        await keyboard.types_slowly(pilot, " ".join(keys))
+        is_refused = False
+        for key in keys:
+            await keyboard.types_slowly(pilot, key)
+            is_refused = is_refused or pilot.app.burst.is_broken
         slow = await writes(pilot, store)
     for gap in (0, dice.uniform(0.05, 0.15), dice.uniform(0.3, 0.5)):
         async with desk(view) as (pilot, store):
@@ -107,6 +117,7 @@ async def test_fast_keys_make_the_first_writes_of_slow_ones(desk, keyboard, seed
             assert fast == slow[: len(fast)], told
             if not gap:  # No time passes, so no key gives up waiting, however slow the machine is.
                 assert fast, told
+                assert fast == slow or is_refused, told
                 assert fast == slow or re.search(f"{IGNORED}|✗|Nothing was done", text(pilot)), told
     count("sequences of keys", 1)
 
@@ -134,6 +145,44 @@ async def test_keys_wait_for_a_slow_write(desk, keyboard, view, keys, gap, expec
         await until(pilot, lambda: not pilot.app.burst.waiting or pilot.app.burst.waiting[0].key != "y")
         assert ", ".join(await writes(pilot, store)) == expected
         assert IGNORED not in text(pilot)
+
+
+@pytest.mark.parametrize(
+    ("view", "keymap", "keys", "expected"),
+    [
+        ("sleeping", {}, "e 1 enter y e t r u e enter y c y", "1, 100, true, 101, 102"),
+        ("approvals", {}, "i y y j i n n G c y", "1, 100, 0, 102, 111"),
+        ("sleeping", {"down": ["comma"], "cancel": ["d"]}, "d y d y , d y", "100, 101, 103"),
+    ],
+)
+async def test_commands_count_directly_after_a_confirmation(desk, keyboard, view, keymap, keys, expected):
+    async with desk(view, settings=Settings(keymap=Keymap(keymap))) as (pilot, store):
+        await keyboard.types(pilot, keys)
+        assert ", ".join(await writes(pilot, store)) == expected, text(pilot)
+        assert IGNORED not in text(pilot)
+
+
+@pytest.mark.parametrize("key", ["q", "Q"])
+async def test_the_key_that_quits_counts_directly_after_y(desk, keyboard, key):
+    async with desk("tasks", settings=Settings(keymap=Keymap({"quit": [key]}))) as (pilot, store):
+        await keyboard.types(pilot, f"R y {key}")
+        await until(pilot, lambda: pilot.app.return_code == 0)
+        assert len(store.execute("SELECT * FROM writes").fetchall()) == 1
+
+
+async def test_a_word_opens_no_second_dialog_but_a_single_e_does(desk, keyboard):
+    async with desk("sleeping") as (pilot, store):
+        for word, gap in [("y e s", 0), ("y e s", 0.15), ("n o", 0.15), ("n c y", 0)]:
+            await keyboard.types_slowly(pilot, "c")
+            await keyboard.types(pilot, word, gap)
+            await writes(pilot, store)
+            assert not has_dialog(pilot), word
+        assert await writes(pilot, store) == ["100", "101"]
+        await keyboard.types_slowly(pilot, "c")
+        await keyboard.types(pilot, "y e")
+        await until(pilot, lambda: not has_dialog(pilot) and not pilot.app.holds_keys_for)
+        keyboard.now += 0.5
+        await until(pilot, lambda: has_dialog(pilot))
 
 
 async def test_after_an_escape_that_was_lost_only_a_pause_lets_y_confirm(desk, keyboard):
