@@ -14,6 +14,7 @@ import os
 import re
 import sys
 import traceback
+from collections.abc import Hashable
 from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, Final
@@ -31,6 +32,8 @@ _LONGEST_TRACEBACK: Final = 100_000
 
 _MARGIN: Final = 4_000
 """How far beyond a cut secrets are looked for. Some are only recognised by what follows them, such as the password in a URL."""
+
+_MOST_SUBJECTS: Final = 10_000
 
 _CANARY: Final = logging.getLogger("dura._canary")
 """Is disabled once `dictConfig` or `fileConfig` has disabled all existing loggers, as they do by default.
@@ -54,6 +57,23 @@ class Log(logging.LoggerAdapter[logging.Logger]):
                     # The error that was to be logged is often its context.
                     trace, _ = _redacted_trace(_present_rules(), traceback.format_exception(error))
                     sys.stderr.writelines(f"{line}\n" for line in printable_lines(trace))
+
+
+class Once:
+    """Remembers the subjects of warnings, so that each is logged once."""
+
+    def __init__(self) -> None:
+        self._first: dict[Hashable, object] = {}
+
+    def __contains__(self, subject: Hashable) -> bool:
+        return subject in self._first
+
+    def is_first(self, subject: Hashable) -> bool:
+        """Return True to the first caller that names this subject, on whichever thread."""
+        if len(self._first) > _MOST_SUBJECTS:  # A program may generate the names of its tasks.
+            self._first.clear()
+        caller = object()
+        return self._first.setdefault(subject, caller) is caller
 
 
 class Stack(str):

@@ -26,7 +26,7 @@ Letter = create_model("Letter", bill=(Bill, ...))
 
 @pytest.fixture
 def session(monkeypatch):
-    monkeypatch.setattr(differences, "_warned", set())
+    monkeypatch.setattr(differences, "_warned", differences.Once())
     database = create_engine("sqlite://")
     SQLModel.metadata.create_all(database)
     with Session(database) as opened:

@@ -15,9 +15,9 @@ pytestmark = pytest.mark.core
 
 
 @pytest.fixture
-def warnings(caplog):
-    steps._warned.clear()
-    tasks._warn_of_no_pauses.cache_clear()
+def warnings(caplog, monkeypatch):
+    for module in steps, tasks:
+        monkeypatch.setattr(module, "_warned", module.Once())
     return lambda: [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING]
 
 

@@ -12,7 +12,7 @@ from weakref import WeakKeyDictionary
 
 from dura.clock import seconds_between
 from dura.errors import EngineError
-from dura.log import logger_of
+from dura.log import Once, logger_of
 from dura.store.core.backend import Backend
 from dura.store.operations.registry.registered_deadlines import registered_deadlines
 from dura.text.durations import duration
@@ -26,12 +26,12 @@ class LateStarts:
     """Logs one warning for each task name and setting, however many tasks are spawned."""
 
     def __init__(self) -> None:
-        self._warned: set[tuple[str, str]] = set()
+        self._warned = Once()
 
     def check(self, name: str, setting: str, seconds: float, deadline: float | None) -> None:
         """Log the warning of `late_start`, if there is one and it is new."""
-        if (name, setting) not in self._warned and (warning := late_start(name, setting, seconds, deadline)):
-            self._warned.add((name, setting))
+        warning = late_start(name, setting, seconds, deadline)
+        if warning and self._warned.is_first((name, setting)):
             logger.warning("%s", warning)
 
 
