@@ -44,8 +44,7 @@ def is_in_async_session() -> bool:
 def _reported(commit: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(commit)
     def call(*args: Any, **kwargs: Any) -> Any:
-        with postponing():
-            result = commit(*args, **kwargs)
+        result = postponing(commit, *args, **kwargs)
         note_write()
         return result
 
