@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -32,7 +33,11 @@ COLLISIONS = {
 """By command line or name, the beginnings of facts that the next release changed. The later type stands."""
 
 
-@pytest.fixture(params=sorted(FIXTURES.glob("surface-*.json")), ids=lambda file: file.stem)
+def _numbers(file: Path) -> tuple[list[int], str]:
+    return [int(each) for each in re.findall(r"\d+", file.stem)], file.name
+
+
+@pytest.fixture(params=sorted(FIXTURES.glob("surface-*.json"), key=_numbers), ids=lambda file: file.stem)
 def released(request: pytest.FixtureRequest) -> Any:
     version = request.param.stem.removeprefix("surface-")
     surface = json.loads(request.param.read_text("utf-8")) | {"version": version}
