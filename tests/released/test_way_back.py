@@ -16,6 +16,7 @@ from released.dumps import dump_file, restore
 
 def follow(text, folder):
     [script] = [block.text for block in blocks(DOCS / "howto" / "upgrade.md") if text in block.text]
+    script = script.replace("&& sync", "&& sync shop.db")  # Do not wait for all disks of a busy machine.
     environment = {**os.environ, "PATH": f"{BIN}:{os.environ['PATH']}"}
     return subprocess.check_output(["sh", "-ec", script], cwd=folder, env=environment, text=True, timeout=120)
 

@@ -23,7 +23,8 @@ _GENERATORS: Final = {
     "irreversible": "test_only_the_undo_steps_before_an_irreversible_effect_are_left_out",
     "bodies": "test_a_cancelled_function_runs_again_only_to_look_for_undo_steps",
 }
-_OTHERS: Final = "--suite=searches --ignore=tests/soak " + " ".join(
+_POWER_CUTS: Final = "tests/crash/test_power_cuts.py"
+_OTHERS: Final = f"--suite=searches --ignore={_POWER_CUTS} --ignore=tests/soak " + " ".join(
     f"--ignore=tests/programs/test_{name}.py" for name in _GENERATORS
 )
 _RACES: Final = " ".join(
@@ -46,7 +47,8 @@ PARTS: Final = (
         for where, percent, flag in (("", 9.5, ""), (" on PostgreSQL", 3, "--postgres"))
         for name, test in _GENERATORS.items()
     ),
-    Part("other searches", 20, f"-n {{processes}} {_OTHERS}"),
+    Part("power cuts", 4, _POWER_CUTS),
+    Part("other searches", 16, f"-n {{processes}} {_OTHERS}"),
     Part("other searches on PostgreSQL", 10, f"-n {{processes}} --postgres {_OTHERS}"),
     # tests/soak runs alone: it kills programs for a fixed time, and would get less done beside other tests.
     Part("kills", 7, "tests/soak"),
