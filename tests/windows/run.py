@@ -9,9 +9,19 @@ from pathlib import Path
 from windows.server import postgres_server
 from windows.wine import ROOT, Wine
 
+QUICK = "@tests/windows/quick.txt"
+BEYOND_THE_CORE = ["sqlalchemy", "watchfiles", "prometheus-client"]
+
 
 def main(arguments):
-    with Wine(Path(sys.prefix) / "windows") as wine, postgres_server() as url:
+    if QUICK in arguments:
+        # `make.py test` runs this list on Windows with the group `core`, and skips the tests that need more.
+        wine = Wine(Path(sys.prefix) / "windows")
+        variables = {"DURA_TEST_GROUPS": "optional"}
+    else:
+        wine = Wine(Path(sys.prefix) / "windows-all", BEYOND_THE_CORE)
+        variables = {}
+    with wine, postgres_server() as url:
         wine.install_wheel()
         # Every test has its files in a folder with a drive letter and a space.
         command = [
@@ -23,7 +33,7 @@ def main(arguments):
             "no:cacheprovider",
             *arguments,
         ]
-        return wine.show(command, ROOT, {"DURA_TEST_SERVER": url})
+        return wine.show(command, ROOT, variables | {"DURA_TEST_SERVER": url})
 
 
 if __name__ == "__main__":
