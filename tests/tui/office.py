@@ -82,4 +82,4 @@ async def confirm(pilot, *, payload=False):
         pilot.app.screen.query_one("#payload").text = "1"
         await pilot.press("ctrl+s")
     await pilot.press("y")
-    await until(pilot, lambda: not has_dialog(pilot) or re.search("esc close|✗", text(pilot)))
+    await until(pilot, lambda: not has_dialog(pilot) or re.search("esc close|✗", in_dialog(pilot)))

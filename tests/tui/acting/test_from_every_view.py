@@ -6,7 +6,7 @@ from dura_tui.actions.registry import OFFERED
 from support.claims import claim
 from support.stores import plain, rows
 from tui.harness import EVENT, fill, go_to, gone, open_task, running, says, text, until
-from tui.office import confirm, has_dialog
+from tui.office import confirm
 from tui.stored import run_of
 
 PLACES = {
@@ -33,11 +33,6 @@ async def choose(pilot, path, place, task_id):
     await go_to(pilot, NUMBERS[view], row or run_of(path, task_id)["run_id"])
     if how == "all":
         await pilot.press("asterisk")
-
-
-async def carry_out(pilot):
-    await confirm(pilot)  # It takes the mark of a failed task behind the dialog for a report.
-    await until(pilot, lambda: not has_dialog(pilot) or "esc close" in text(pilot))
 
 
 def test_the_table_has_every_view_that_offers_these_keys():
@@ -67,7 +62,7 @@ async def test_an_extension_adds_to_each_chosen_lease(path, shop, engine, clock,
     async with running(path, clock) as pilot:
         await choose(pilot, path, place, shop.running)
         await pilot.press("x")
-        await carry_out(pilot)
+        await confirm(pilot)
     ends = [run_of(path, task_id)["claim_expires_at"][14:19] for task_id in (shop.running, other)]
     assert ends == ["03:00", "03:30" if place.endswith("/all") else "01:30"]
 
@@ -95,7 +90,7 @@ async def test_a_requeue_begins_again_from_the_chosen_step(path, shop, clock, pl
         assert ("1 cancelled task" in text(pilot)) == (place == "tasks/all")
         await pilot.press("down", "down")
         await says(pilot, "▸ again from step parse")
-        await carry_out(pilot)
+        await confirm(pilot)
     kept = rows(path, "SELECT checkpoint_name FROM checkpoints WHERE task_id = ?", shop.failed)
     assert (run_of(path, shop.failed)["state"], [name for (name,) in kept]) == ("pending", ["load"])
 
