@@ -373,7 +373,17 @@ class Run:
         Variables().run(self._world.app.engine.emit_event, event_name=f"{name}:{self._task_id}", payload=None)
 
     def owes(self, name: str) -> None:
-        self._write("owes", name)
+        if not self._has_skipped() or name in self._world.steps_of(self._task_id, "owes"):
+            self._write("owes", name)
+
+    def _has_skipped(self) -> bool:
+        """Whether a step that has never succeeded has returned. Such a replay takes a path that the task never took."""
+        own = [each for each in self._world.ledger if each.job == self._task_id]
+        this_run = takewhile(lambda each: each.kind != "run", reversed(own))
+        returned = {each.name for each in this_run if each.kind == "sees" and each.name.startswith("step")}
+        done = {each.name for each in own if each.kind == "effect" or each.value == "done"}
+        requests = (each.value.request for each in own if each.kind == "action")
+        return bool(returned - done - {each.step for each in requests if isinstance(each, SetResult)})
 
     def drops(self, child: Handle[None]) -> None:
         Variables().run(self._world.look)

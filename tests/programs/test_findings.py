@@ -123,11 +123,17 @@ def test_an_undone_order_names_each_child_that_goes_on(sandbox):
     assert len(reports(app, handle)) == 2
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="Each requeue ends in `UndoFailed` again.")
-def test_a_family_can_be_repaired_after_a_child_was_cancelled_above_its_handler():
-    assert asking.judge(asking.operate(7000013)) == []
+@pytest.mark.parametrize("seed", [7000013, 7000439, 7000496, 7000562])
+def test_a_family_can_be_repaired_after_a_task_was_cancelled_above_its_handler(seed):
+    assert asking.judge(asking.operate(seed)) == []
 
 
-def test_a_child_that_is_requeued_before_its_cancelled_parent_is_undone_is_reported():
-    source = irreversible.source_of(seed := 7100492)
+UNREPORTED = pytest.mark.xfail(strict=True, raises=AssertionError, reason="Only children are looked at.")
+
+
+@pytest.mark.parametrize(
+    "seed", [7100492, pytest.param(7100707, marks=UNREPORTED)], ids=["child", "grandchild"]
+)
+def test_a_task_that_is_requeued_before_its_cancelled_ancestor_is_undone_is_reported(seed):
+    source = irreversible.source_of(seed)
     assert set(irreversible.judge(source, irreversible.operate(source, seed))) <= {"undone", "kept"}
