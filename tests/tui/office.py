@@ -82,4 +82,8 @@ async def confirm(pilot, *, payload=False):
         pilot.app.screen.query_one("#payload").text = "1"
         await pilot.press("ctrl+s")
     await pilot.press("y")
-    await until(pilot, lambda: not has_dialog(pilot) or re.search("esc close|✗", in_dialog(pilot)))
+    await until(pilot, lambda: not has_dialog(pilot) or _has_report(pilot))
+
+
+def _has_report(pilot):
+    return pilot.app.screen.query(".box") and re.search("esc close|✗", in_dialog(pilot))
