@@ -269,7 +269,7 @@ _SCRIPT_2_7 = f"""
     {_SCRIPT_2_6.strip()}
 """
 
-_SAME_STORE = {"2.8.0": "2.7.0", "2.9.0": "2.7.0"}
+_SAME_STORE = {"2.8.0": "2.7.0", "2.9.0": "2.7.0", "2.10.0": "2.7.0"}
 """A release that stores no new kind of row uses the recorded store of an earlier one."""
 
 _EARLIER_SCRIPTS = {

@@ -32,7 +32,7 @@ from dura.workers.worker import WorkerOptions
 
 logger = logger_of("dura.workers")
 
-DURA_VERSION: Final = "2.9.0"
+DURA_VERSION: Final = "2.10.0"
 """A test compares it with the package's metadata, which take as long to read as a pool to start."""
 
 STOP_SECONDS: Final = 1.0
