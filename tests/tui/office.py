@@ -86,4 +86,4 @@ async def confirm(pilot, *, payload=False):
 
 
 def _has_report(pilot):
-    return pilot.app.screen.query(".box") and re.search("esc close|✗", in_dialog(pilot))
+    return "esc close" in text(pilot) or (pilot.app.screen.query(".box") and "✗" in in_dialog(pilot))
