@@ -29,6 +29,7 @@ from support.counts import Count, Counts, counter
 from support.cpu_time import CpuTime
 from support.distribution import Scheduler
 from support.hanging import Hanging
+from support.open_files import OpenFiles
 from support.searching import SOAK, SOAK_SEED
 from support.sqlite_limits import use_default_limits
 from support.stores import Address, NewStore, rows
@@ -112,6 +113,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
         config.pluginmanager.register(BorrowedLoops(library))
     config.pluginmanager.register(Hanging(config))
+    config.pluginmanager.register(OpenFiles())
 
 
 def pytest_report_header(config: pytest.Config) -> str | None:
