@@ -132,7 +132,9 @@ UNREPORTED = pytest.mark.xfail(strict=True, raises=AssertionError, reason="Only 
 
 
 @pytest.mark.parametrize(
-    "seed", [7100492, pytest.param(7100707, marks=UNREPORTED)], ids=["child", "grandchild"]
+    "seed",
+    [7100492, 306241621, pytest.param(7100707, marks=UNREPORTED)],
+    ids=["child", "successor", "grandchild"],
 )
 def test_a_task_that_is_requeued_before_its_cancelled_ancestor_is_undone_is_reported(seed):
     source = irreversible.source_of(seed)

@@ -68,8 +68,9 @@ def stop_children(run: TaskRun, ending: Ending, undos: Sequence[Undo]) -> None:
     left: defaultdict[str, list[str]] = defaultdict(list)
     # The report names only one child. A successor does work that the task had waited for, so it comes first.
     for child in sorted(_children(run), key=lambda each: not each.is_successor):
+        has_escaped = child.is_completed or child.is_orphan or child.is_successor
         if ending.is_cancelled and not (
-            child.is_completed or child.is_orphan or store.read(partial(was_revived, task_id=child.task_id))
+            has_escaped or store.read(partial(was_revived, task_id=child.task_id))
         ):
             continue  # The cancellation has decided about it.
         if cancels and child.may_be_cancelled and not ending.is_cancelled:
