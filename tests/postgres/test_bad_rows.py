@@ -12,7 +12,7 @@ from random import Random
 import psycopg
 import pytest
 
-from dura import Context, Dura, DurableEngine, EngineError, Every, Limit, Notice
+from dura import Context, Dura, DurableEngine, EngineError, Every, Limit, Notice, process_task
 from dura.app.maintenance.cleaner import Cleaner
 from dura.app.maintenance.scheduler import Scheduler
 from dura.reserved import LIMIT_EVENT
@@ -138,12 +138,13 @@ def with_offers(app: Dura, clock: ManualClock) -> list:
         ctx.receive("number", int)
 
     handles = [job.spawn() for _ in range(3)]
-    offered = "SELECT 1 FROM dura_messages WHERE task_id = ? AND wake_at IS NOT NULL"
-    with app.workers(1):
-        for each in handles:
-            each.send("text")
-            wait_until(lambda each=each: sql(app, offered, each.task_id) and each.status() == "sleeping")
-            clock.advance(0.1)
+    for each in handles:
+        each.send("text")
+        # A pool has an `Offering` of its own, whose first turn may come late and wake these tasks.
+        while task := app.engine.claim_task(worker_id="w1"):
+            process_task(app.engine, handlers=app.handlers(), task=task)
+        clock.advance(0.1)
+    assert [each.status() for each in handles] == ["sleeping"] * 3
     clock.advance(60)
     return handles
 
