@@ -29,6 +29,7 @@ SCENARIOS = [
     "killed_beside_others",
     "killed_alone",
     "backup",
+    "backup_task",
     "restore",
     "way_back",
 ]

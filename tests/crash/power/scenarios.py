@@ -5,6 +5,7 @@ As a program, this calls the function that its first argument names, with the ot
 
 import os
 import re
+import runpy
 import signal
 import sqlite3
 import subprocess
@@ -99,6 +100,17 @@ def backup():
     note("backup", "copy.db")
     note("begin")
     buy("plain-b-0")
+
+
+def backup_task():
+    """The guide's task may lose its rename, which leaves a `.part` file. A copy with its final name is sound."""
+    open_shop()
+    buy("plain-a-0")
+    Path("backups.py").write_text(blocks(DOCS / "howto" / "backups.md", "python")[0].text, "utf-8")
+    guide = runpy.run_path("backups.py")
+    note("begin")
+    with guide["app"].workers(queues=["backups"]):
+        guide["back_up"].options(queue="backups").spawn().result(timeout=PATIENCE)
 
 
 def restore(omitted=""):
