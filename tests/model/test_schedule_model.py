@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -24,11 +26,13 @@ def test_schedule_and_model_agree(missed: Missed, path: Address, new_store: NewS
     @settings(max_examples=rounds(path, 25), database=None)
     @given(st.sampled_from(timings), st.lists(_MOVES, min_size=8, max_size=30))
     def compare(when: Cron | Every, moves: list[tuple[int, str]]) -> None:
-        with new_store():
-            play(when, moves)
+        clock = ManualClock()
+        with new_store(), closing(DurableEngine(path, clock=clock, synchronous="NORMAL")) as engine:
+            play(engine, clock, when, moves)
 
-    def play(when: Cron | Every, moves: list[tuple[int, str]]) -> None:
-        engine = DurableEngine(path, clock=(clock := ManualClock()), synchronous="NORMAL")
+    def play(
+        engine: DurableEngine, clock: ManualClock, when: Cron | Every, moves: list[tuple[int, str]]
+    ) -> None:
         scheduler = scheduled(engine, when)
         now, served, paused, expected = 0, 0, False, []
         for minutes, move in moves:
@@ -51,7 +55,6 @@ def test_schedule_and_model_agree(missed: Missed, path: Address, new_store: NewS
                 ]
                 served = now
         assert engine.check() == ()
-        engine.close()
         assert rows(path, "SELECT idempotency_key FROM tasks ORDER BY rowid") == [
             (f"schedule:nightly@2026-01-01T{minute // 60:02}:{minute % 60:02}:00+00:00",)
             for minute in expected
