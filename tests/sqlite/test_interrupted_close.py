@@ -7,16 +7,19 @@ import pytest
 
 from dura import DurableEngine
 from dura.store.sqlite import in_use
+from support.open_files import open_files
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these locks")
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these locks")
-@pytest.mark.parametrize("has_unlocked", [False, True])
-def test_the_next_write_is_not_refused(tmp_path, monkeypatch, has_unlocked):
+@pytest.fixture(params=["before the unlock", "after the unlock"])
+def engine(request, tmp_path, monkeypatch):
+    """An engine with one task, whose `close` was interrupted."""
     unlock = in_use.unlock
 
     def interrupted(descriptor):
         monkeypatch.setattr(in_use, "unlock", unlock)
-        if has_unlocked:
+        if request.param == "after the unlock":
             unlock(descriptor)
         raise KeyboardInterrupt
 
@@ -26,6 +29,16 @@ def test_the_next_write_is_not_refused(tmp_path, monkeypatch, has_unlocked):
         monkeypatch.setattr(in_use, "unlock", interrupted)
         with pytest.raises(KeyboardInterrupt):
             engine.close()
-        engine.spawn_task(name="job", params=None)
-        assert engine.task_counts_by_state() == {"pending": 2}
+        yield engine
+
+
+def test_the_next_write_is_not_refused(engine, tmp_path):
+    engine.spawn_task(name="job", params=None)
+    assert engine.task_counts_by_state() == {"pending": 2}
+    engine.close()
     assert [each.name for each in tmp_path.iterdir()] == ["store.db"]
+
+
+def test_the_next_close_of_any_store_frees_the_descriptors(engine, tmp_path):
+    DurableEngine(tmp_path / "other.db").close()
+    assert list(open_files(tmp_path)) == []
