@@ -25,6 +25,8 @@ def silent_losses(ledger: Sequence[Entry]) -> Iterator[str]:
             called[task].add(entry.name)
         elif entry.kind == "report":
             named[task].update(entry.value)
+            if entry.name == "irreversible":  # They stay waived, unless the function registers them again.
+                owed[task].difference_update(entry.value)
         elif entry.kind == "action" and isinstance(request := entry.value.request, Cancel):
             plans = () if request.undo else (entry.value.plan.task, *entry.value.plan.family)
             held.update(each.task_id for each in plans if each.fate is Fate.CANCELLED)
