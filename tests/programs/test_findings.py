@@ -82,6 +82,42 @@ def test_an_order_that_was_held_during_its_charge_does_not_lose_its_refund_in_si
     assert "refund" in done or reports(app, handle) == [("undo_left", "refund")]
 
 
+@pytest.mark.parametrize("is_requeued", [False, True])
+@pytest.mark.parametrize("cancels", [False, True])
+def test_an_undone_order_reports_a_parcel_that_was_requeued_without_its_shipment(
+    sandbox, cancels, is_requeued
+):
+    app, done = Dura("shop.db", undo_cancels_children=cancels), []
+
+    @app.task(name="parcel")
+    def parcel(ctx: Context):
+        ctx.sleep("packing", "2d")
+        ctx.step("ship", done.append, "ship")
+
+    @app.task(name="shipment")
+    def shipment(ctx: Context):
+        parcel.spawn().result()
+
+    @app.task
+    def order(ctx: Context):
+        ctx.on_failure("refund", done.append, "refund")
+        with suppress(TaskFailed):
+            shipment.spawn().result()
+        ctx.sleep("support", "1d")
+        refuse()
+
+    handle = order.spawn()
+    sandbox.advance("1h")
+    app.engine.cancel_task(app.find(name="shipment")[0].task_id, children=True)
+    sandbox.advance("1h")
+    parcel_id = app.find(name="parcel")[0].task_id
+    if is_requeued:
+        app.engine.requeue_task(parcel_id)
+    sandbox.advance("3d")
+    expected = (["refund", "ship"], [("child_not_undone", parcel_id)]) if is_requeued else (["refund"], [])
+    assert (done, reports(app, handle)) == expected
+
+
 @pytest.mark.xfail(strict=True, raises=AssertionError, reason="The report names only the first child.")
 def test_an_undone_order_names_each_child_that_goes_on(sandbox):
     app = Dura("shop.db", undo_cancels_children=True)
@@ -107,13 +143,10 @@ def test_a_family_can_be_repaired_after_a_task_was_cancelled_above_its_handler(s
     assert asking.judge(asking.operate(seed)) == []
 
 
-UNREPORTED = pytest.mark.xfail(strict=True, raises=AssertionError, reason="Only children are looked at.")
-
-
 @pytest.mark.parametrize(
     "seed",
-    [7100492, 306241621, pytest.param(7100707, marks=UNREPORTED)],
-    ids=["child", "successor", "grandchild"],
+    [7100492, 306241621, 7100707, 9100018],
+    ids=["child", "successor", "grandchild", "item of a cancelled map"],
 )
 def test_a_task_that_is_requeued_before_its_cancelled_ancestor_is_undone_is_reported(seed):
     source = irreversible.source_of(seed)

@@ -19,6 +19,7 @@ from dura.store.operations.repairs.awaited_children import (
     cancelled_too_late,
     note_not_undone,
     open_children,
+    revived_descendants,
     still_in_doubt,
     was_revived,
 )
@@ -38,6 +39,9 @@ _NOT_AWAITED: Final = (
 )
 _ORPHAN: Final = (
     "goes on, although its own parent has failed. Stop it with `dura cancel` if its work is not wanted."
+)
+_REVIVED: Final = (
+    "was requeued without its own cancelled parent. Stop it with `dura cancel` if its work is not wanted."
 )
 _COMPLETED: Final = "has already completed. Take back its work by hand if it is not wanted."
 _IN_DOUBT: Final = (
@@ -83,6 +87,8 @@ def stop_children(run: TaskRun, ending: Ending, undos: Sequence[Undo]) -> None:
         and (late := store.read(partial(cancelled_too_late, task_id=run.task_id)))
     ):
         left[_TOO_LATE] = late
+    if revived := store.read(partial(revived_descendants, task_id=run.task_id)):
+        left[_REVIVED] = revived
     if doubted := store.read(partial(still_in_doubt, task_id=run.task_id, ending=ending)):
         left[_IN_DOUBT] = doubted
     if left:
