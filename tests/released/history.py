@@ -21,7 +21,7 @@ COMMITS = {
     "2.7.0": "05aa62c4",
     "2.8.0": "3cde8f9c",
     "2.9.0": "8e113205",
-    "2.10.0": "8701e45f",
+    "2.10.0": "63b049b1",
 }
 """The commit of each release. A `-dev` release came out between two versions, and still carries the earlier number."""
 
