@@ -39,6 +39,7 @@ ENDINGS: Final = {
     "cancellation": ("await ctx.step('s', cancel, data); await ctx.sleep('z', '1h')", "cancelled"),
     "undo": ("ctx.on_failure('u', good, data); await ctx.step(ONCE, bad, data)", "failed"),
     "undo fails": ("ctx.on_failure(ONCE, bad, data); raise dura.GiveUp('no')", "failed"),
+    "map fails": ("await ctx.map('m', child, [1])", "failed"),
     "step timeout": ("await ctx.step(SLOW, hang, data)", "failed"),
     "task timeout": ("await pause(data)", "failed"),
 }
@@ -46,6 +47,7 @@ ENDINGS: Final = {
 
 OPTIONS: Final[dict[str, dict[str, Any]]] = {
     "task fails": {"attempts": 1},
+    "map fails": {"attempts": 1},
     "task timeout": {"attempts": 1, "timeout": 0.1},
 }
 
@@ -91,6 +93,7 @@ class Program:
         self.made: list[ref[Data]] = []
         self.ids: dict[str, str] = {}
         self.released = threading.Event()
+        self.child: Any = None
 
     def function(self, ending: str) -> Any:
         arguments, body = "" if ending == "task timeout" else "ctx: dura.AsyncContext", ENDINGS[ending][0]
@@ -99,6 +102,7 @@ class Program:
             body = f"step = dict(task_id=task.task_id, step_name='s')\n    {HANDLERS[ending]}"
         source = f"async def work({arguments}):\n    data = Data({ending!r}, made)\n    {body}"
         names = dict(globals(), made=self.made, hang=self.hang, cancel=self.cancel, pause=ahang)
+        names.update(child=self.child)
         if self.kind == "async":
             names.update(good=awaited(good), bad=awaited(bad), hang=ahang, cancel=self.acancel)
         elif self.kind != "threaded":
@@ -108,6 +112,7 @@ class Program:
         return names["work"]
 
     def spawn(self, app: Dura, ending: str) -> None:
+        self.child = self.child or app.task(attempts=1)(failing_child)
         task = app.task(name=ending, **OPTIONS.get(ending, {}))(self.function(ending))
         self.ids[ending] = task.spawn().task_id
 
@@ -144,6 +149,10 @@ def good(data: Data) -> None:
 
 
 def bad(data: Data) -> None:
+    raise ConnectionError("down")
+
+
+def failing_child(item: int) -> None:
     raise ConnectionError("down")
 
 
