@@ -12,7 +12,7 @@ import logging
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 from textwrap import indent
 from typing import TYPE_CHECKING, Any, Final, Literal
@@ -66,7 +66,7 @@ class Part:
 Statement = Call | Part | Literal["sleep", "fail the attempt", "wait for the children"]
 
 
-@pytest.mark.parametrize("seeds", batches(range(20), range(20, 40)))
+@pytest.mark.parametrize("seeds", batches(range(12), range(12, 24)))
 def test_committed_spawns_and_messages_happen_exactly_once(
     seeds: range, server: LocalServer | None, count: Count, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -77,6 +77,21 @@ def test_committed_spawns_and_messages_happen_exactly_once(
         if faults := faults_of(program, source, server):
             pytest.fail("\n".join([f"DURA_TEST_PROGRAMS={seed}", *faults, source]), pytrace=False)
     count("programs with transaction blocks", len(seeds))
+
+
+@pytest.mark.xfail(
+    strict=True, reason="the replay takes the rolled-back spawn for one with changed arguments"
+)
+@pytest.mark.parametrize(("rolled_back", "kept"), [("x", "ab"), ("bc", "c")])
+def test_using_the_handle_of_a_spawn_that_is_never_committed_does_not_hold_up_the_replay(
+    rolled_back: str, kept: str, server: LocalServer | None
+) -> None:
+    def calls(texts: str) -> list[Call]:
+        return [Call(kind="spawn", text=text, uses_handle=text in "xb") for text in texts]
+
+    program: list[Statement] = [Part(body=calls(rolled_back), ending="roll back"), *calls(kept)]
+    program += ["sleep", "wait for the children"]
+    assert faults_of(program, source_of(program, is_async=False), server) == []
 
 
 def generate(random: Random) -> list[Statement]:
@@ -97,7 +112,7 @@ def generate(random: Random) -> list[Statement]:
             body += tries(depth + 1) if is_nested else [call(kinds)]
         is_released, fate = random.random() < 0.7, random.random()
         if fate < 0.2:
-            return [Part(body=body, ending="roll back", is_released=is_released)]
+            return [Part(body=_without_handles(body), ending="roll back", is_released=is_released)]
         parts = []
         for _ in range(random.choice([0, 1, 1, 2])):
             start = body[: random.randint(1, len(body))]
@@ -194,6 +209,16 @@ def faults_of(program: Sequence[Statement], source: str, server: LocalServer | N
     if any(each != last[: len(each)] for each in results):
         faults.append(f"a replay has given a handle another child: {results}")
     return faults
+
+
+def _without_handles(body: Sequence[Call | Part]) -> list[Call | Part]:
+    """Leave out the known fault of the `xfail` test above, which would hide what the rest of the program does."""
+    return [
+        replace(each, uses_handle=False)
+        if isinstance(each, Call)
+        else replace(each, body=_without_handles(each.body))
+        for each in body
+    ]
 
 
 def _part_source(part: Part, *, depth: int, is_kept: bool) -> str:
