@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import threading
+from weakref import ref
 
 import pytest
 
@@ -11,6 +13,7 @@ from dura import Dura, StoreError
 from dura.app.endings import Endings
 from support.interrupting import Interrupted
 from support.stores import Address
+from support.waiting import wait_until
 
 
 # Python only reports an interrupt in what it calls when a thread is freed.
@@ -24,6 +27,7 @@ def test_a_wait_that_is_interrupted_anywhere_prevents_no_later_one(path: Address
         made = Interrupted(lambda endings=endings: endings.future("interrupted"), point)  # type: ignore[misc]
         # A task that does not exist counts as ended.
         assert endings.future("next").result(60) is None, made.where
+        endings.end_with(set())  # The set is collected at once, so no idle thread keeps descriptors open.
         point += 1
     assert point > 10
 
@@ -65,3 +69,35 @@ def test_an_outage_is_logged_and_waited_out_only_while_somebody_waits(engine, mo
     watcher.join(60)
     assert (watcher.is_alive(), ended.done()) == (False, True)
     assert ("cannot see whether tasks have ended" in caplog.text) is not gives_up
+
+
+def test_a_collected_application_frees_its_engine_without_an_idle_time(ready_store, monkeypatch):
+    monkeypatch.setattr("dura.app.endings._IDLE_SECONDS", 3600.0)
+    app = Dura(ready_store)
+    app.endings.future("gone").result(60)
+    engine = ref(app.engine)
+    del app
+    wait_until(lambda: gc.collect() >= 0 and engine() is None)
+
+
+def test_a_wait_outlives_its_application(ready_store):
+    app = Dura(ready_store)
+    engine, collected = app.engine, ref(app)
+    task_id = engine.spawn_task(name="job", params=None).task_id
+    ended, watcher = app.endings.future(task_id), app.endings._watcher
+    del app
+    gc.collect()
+    assert collected() is None
+    engine.cancel_task(task_id)
+    assert ended.result(60) is None
+    watcher.join(60)
+    assert not watcher.is_alive()
+
+
+def test_an_application_does_not_keep_an_engine_that_was_replaced(ready_store, monkeypatch):
+    monkeypatch.setattr("dura.app.endings._IDLE_SECONDS", 0.0)
+    app = Dura(ready_store)
+    app.endings.future("gone").result(60)
+    engine = ref(app.engine)
+    app.use(None)
+    wait_until(lambda: gc.collect() >= 0 and engine() is None)
