@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import runpy
 import subprocess
 import sys
 from contextlib import closing
@@ -14,6 +15,7 @@ import pytest
 
 from docs.pages import DOCS, blocks
 from dura import DurableEngine
+from support.sandboxes import sandbox_on
 from support.stores import Address, plain, rows
 from support.waiting import wait_until
 
@@ -211,8 +213,22 @@ def test_webhook_builds_once_for_a_burst_and_again_for_a_later_webhook(path: Add
     ]
 
 
-def test_batches_are_mailed_when_they_are_full_or_no_more_items_come(path: Address) -> None:
-    assert story("batches", path) == ["mailing a, b, c", "mailing d, e"]
+def test_each_request_of_a_batch_gets_its_own_result(path: Address) -> None:
+    *batches, results = story("batches", path)
+    assert results == "results: A B C D E"
+    words = [batch.removeprefix("translating ").split(", ") for batch in batches]
+    assert sorted(word for batch in words for word in batch) == list("abcde")
+    assert max(map(len, words)) <= 3
+
+
+def test_cancelling_the_first_request_spares_the_collector(server) -> None:
+    with sandbox_on(server) as sandbox:
+        translate = runpy.run_path(str(EXAMPLES / "batches.py"))["translate"]
+        first, second = translate.spawn("a"), translate.spawn("b")
+        sandbox.advance(seconds=0.1)
+        first.cancel()
+        sandbox.advance(seconds=1)
+        assert (first.status(), second.result()) == ("cancelled", "B")
 
 
 def test_newest_wins_cancels_the_build_that_has_begun(path: Address) -> None:
