@@ -1,6 +1,7 @@
 """Runs under pytest-django."""
 
 from datetime import timedelta
+from uuid import UUID
 
 import pytest
 from django.db import transaction
@@ -64,6 +65,12 @@ def test_a_result_has_the_arguments_as_they_were_passed(dura_sandbox, args, kwar
     result = task.enqueue(*args, **kwargs)
     assert (result.task, result.args, result.kwargs) == (task, args, kwargs)
     assert result == task.get_result(result.id)
+
+
+def test_a_result_is_found_by_the_id_from_a_uuid_field(dura_sandbox):
+    result = tasks.count.enqueue()
+    for given in (UUID(result.id), str(UUID(result.id))):
+        assert tasks.count.get_result(given).id == result.id
 
 
 def test_values_make_a_round_trip_through_json(dura_sandbox):
