@@ -66,6 +66,13 @@ def test_results_have_the_inferred_types(sandbox: Sandbox) -> None:
     assert (first.result(), second.result()) == (1.0, [4, 7])
 
 
+def test_handles_of_different_tasks_fit_a_wider_result_type(sandbox: Sandbox) -> None:
+    number, sizes = configured.spawn("a"), awaited.spawn("http")
+    handles: list[Handle[object]] = [number, sizes]
+    sandbox.advance(seconds=10)
+    assert [each.result() for each in handles] == [1.0, [4, 7]]
+
+
 def errors() -> Any:
     """Each line has the error that its comment names. mypy reports a comment that is not needed."""
     plain.spawn(3)  # type: ignore[arg-type]
