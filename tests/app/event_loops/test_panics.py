@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 import pytest
 
 from dura import AsyncContext, Step, TaskFailed
@@ -49,3 +51,22 @@ def test_pytest_fail_in_an_async_task_reaches_the_test_of_a_sandbox(app, sandbox
     report.spawn()
     with pytest.raises(pytest.fail.Exception, match="must not be called"):
         sandbox.drain()
+
+
+@dataclass
+class Document:
+    text: str
+
+    def __post_init__(self) -> None:
+        if self.text == "damaged":
+            raise Panic("no entry found for key")
+
+
+def test_panic_while_the_arguments_are_read_fails_the_task(real):
+    @real.task(attempts=1)
+    async def index(document: Document) -> None: ...
+
+    document = {"text": "damaged"}
+    task_id = real.engine.spawn_task(name="index", params={"document": document}, max_attempts=1).task_id
+    with real.workers(1), pytest.raises(TaskFailed, match="Panic"):
+        index.handle(task_id).result(60)
