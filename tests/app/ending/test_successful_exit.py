@@ -1,0 +1,41 @@
+"""`sys.exit(0)`, with which each command of click or Typer ends, fails the attempt and gets advice."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+from dura import AsyncContext, Step, TaskFailed
+from support.kinds import both_kinds, task_of
+
+ADVICE = "standalone_mode=False"
+
+
+@both_kinds
+@pytest.mark.parametrize("in_step", [False, True])
+@pytest.mark.parametrize(("code", "is_advised"), [(0, True), (None, True), (2, False), ("", False)])
+def test_successful_exit_is_retried_with_advice(app, sandbox, caplog, done, kind, in_step, code, is_advised):
+    def main() -> None:
+        done.append("called")
+        sys.exit(code)
+
+    @task_of(app, kind, attempts=2)
+    async def newsletter(ctx: AsyncContext) -> None:
+        if in_step:
+            await ctx.step(Step("send", attempts=2), main)
+        else:
+            main()
+
+    handle = newsletter.spawn()
+    sandbox.advance(60)
+    with pytest.raises(TaskFailed) as failure:
+        handle.result()
+    assert done == ["called"] * 2
+    assert failure.value.kind == "SystemExit"
+    assert ADVICE not in failure.value.message
+    (first,) = [line for line in caplog.messages if "attempt 1 of 2" in line]
+    (last,) = [
+        line for line in caplog.messages if line.startswith(f"newsletter: task {handle.task_id} failed for")
+    ]
+    assert [ADVICE in text for text in (first, last, str(handle.info().failure_reason))] == [is_advised] * 3
