@@ -1,0 +1,76 @@
+"""Limits and undo steps that are accepted, but cannot do what they were written for."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from functools import partial, wraps
+
+import pytest
+
+from dura import AsyncContext, Context, Limit, TaskFailed
+
+
+@dataclass
+class Order:
+    shop: str
+
+    def tenant(self) -> str:
+        return self.shop
+
+    @property
+    def label(self) -> str:
+        return f"<bound method {self.shop}>"
+
+
+async def refund() -> None: ...
+
+
+@wraps(refund)
+def refund_and_wait() -> None:
+    asyncio.run(refund())
+
+
+@pytest.mark.parametrize(
+    ("field", "warnings"),
+    [("order.tenant", 1), ("order.shop.lower", 1), ("order.label", 0), ("order.shop", 0)],
+)
+def test_key_that_names_a_method_is_warned_of_once(app, caplog, tmp_path, field, warnings):
+    @app.task(name=f"ship {tmp_path.name}", limit=Limit(f"shop:{{{field}}}", 1))
+    def ship(order: Order) -> str:
+        return order.shop
+
+    assert [ship.spawn(Order(shop)).result() for shop in ("north", "south")] == ["north", "south"]
+    assert caplog.text.count(f"names the method {{{field}}}") == warnings
+    assert "north" not in caplog.text
+
+
+@pytest.mark.parametrize(("undo", "warnings"), [(refund, 1), (partial(refund), 1), (refund_and_wait, 0)])
+def test_async_undo_function_of_an_ordinary_task_is_warned_of_once(app, caplog, undo, warnings):
+    @app.task
+    def order(ctx: Context) -> str:
+        ctx.on_failure("refund", undo)
+        return "shipped"
+
+    assert [order.spawn().result() for _ in range(2)] == ["shipped"] * 2
+    assert caplog.text.count("the function of step 'refund' is async") == warnings
+
+
+def test_async_exit_function_of_an_ordinary_task_is_warned_of_before_the_block(app, caplog, done):
+    @app.task(attempts=1)
+    def order(ctx: Context) -> None:
+        with ctx.on_exit("refund", refund):
+            done.append("the function of step 'refund' is async" in caplog.text)
+
+    with pytest.raises(TaskFailed, match="async"):
+        order.spawn().result()
+    assert done[0] is True
+
+
+def test_async_task_may_have_an_async_undo_function(app, caplog):
+    @app.task
+    async def order(ctx: AsyncContext) -> None:
+        ctx.on_failure("refund", refund)
+
+    order.spawn().result()
+    assert "is async" not in caplog.text
