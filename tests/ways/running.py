@@ -116,12 +116,14 @@ def _run_cases(shop, way: Way, deadline: float, pause=time.sleep) -> dict[str, s
         tx.execute("CREATE TABLE book (entry TEXT)")
     together = {name: case for name, case in shop.CASES.items() if case.needs.isdisjoint(way.lacks.split())}
     handles = {}
-    for cases in [together, *({name: shop.DISRUPTIONS[name]} for name in way.survives.split())]:
+    for cases in [together, shop.FORKING, *({name: shop.DISRUPTIONS[name]} for name in way.survives.split())]:
         for name, case in cases.items():
             handles[name] = case.task.options(meta={"case": name}).spawn(*case.args)
         if not _wait_for(list(handles.values()), deadline, pause):
             break
-    return differences(together | shop.DISRUPTIONS, {name: handle.info() for name, handle in handles.items()})
+    return differences(
+        together | shop.FORKING | shop.DISRUPTIONS, {name: handle.info() for name, handle in handles.items()}
+    )
 
 
 def _wait_for(waiting: list, deadline: float, pause) -> bool:
