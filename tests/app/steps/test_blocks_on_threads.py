@@ -30,7 +30,7 @@ def test_a_spawn_in_a_block_and_one_beside_it_both_happen(real, is_awaited):
     def book(loop):
         with real.transaction():
             opened.set()
-            wait_until(lambda: greeted.is_set() or is_any_thread_in("acquire_lock"))
+            wait_until(lambda: greeted.is_set() or is_any_thread_in("acquire_lock_of"))
             loop.call_soon_threadsafe((loop_runs := threading.Event()).set, context=Variables())
             wait_until(loop_runs.is_set)
             mail.spawn("booked")
