@@ -6,7 +6,6 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Concatenate, Final, ParamSpec
 
-from dura.checks import check_task_id
 from dura.records import Holdup, Snapshot, StoreFile, Want, WorkerRow
 from dura.states import LIVE
 from dura.store.queries.conditions import known_words
@@ -122,7 +121,7 @@ def _read_runs(parts: _Parts, want: Want) -> None:
     if want.task_id is not None:
         from dura.store.queries.task_detail import task_detail
 
-        parts.read("task", task_detail, check_task_id(want.task_id), parts.caches)
+        parts.read("task", task_detail, want.task_id, parts.caches)
     if want.deferred or _needs_reasons(parts, want):
         parts.read("deferred", deferred_tasks)
     if want.retrying:
@@ -268,9 +267,9 @@ def _read_lookups(parts: _Parts, want: Want) -> None:
     if want.known:
         parts.read("known", known_words)
     if want.chosen:
-        parts.read("chosen", chosen_tasks, list(map(check_task_id, want.chosen)), parts.caches)
+        parts.read("chosen", chosen_tasks, want.chosen, parts.caches)
     if want.finished_steps:
-        parts.read("finished_steps", finished_steps, list(map(check_task_id, want.finished_steps)))
+        parts.read("finished_steps", finished_steps, want.finished_steps)
     if want.removable is not None:
         parts.read("removable", removable, want.removable)
 
