@@ -94,3 +94,9 @@ def test_unknown_id_is_not_found_and_other_types_are_refused(app, spell):
         app.info(str(unknown))
     with pytest.raises(InvalidValue, match="task_id must be a str"):
         app.info(unknown.int)
+
+
+def test_steps_of_the_engine_find_the_task(engine, spell):
+    given = spell(engine.spawn_task(name="job", params={}).task_id)
+    assert engine.checkpoint(task_id=given, step_name="first", fn=lambda: 1) == 1
+    assert engine.get_checkpoint(task_id=given, step_name="first") == 1
