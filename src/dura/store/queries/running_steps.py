@@ -68,7 +68,7 @@ def latest_steps(tx: ReadTransaction, tasks: Sequence[Row]) -> dict[str, str]:
             SELECT CASE WHEN COUNT(*) < {_MOST_OWN} THEN MAX(l.seq) END
             FROM (SELECT rowid AS seq FROM checkpoints WHERE task_id = ? AND {IS_STEP} LIMIT {_MOST_OWN}) l)
         """,  # noqa: S608 - constants
-        [(task["task_id"],) for task in tasks],
+        [(task["task_id"],) for task in tasks if task["steps_done"] < _MOST_OWN],
     )
     if missing := {task["task_id"] for task in tasks if task["steps_done"]} - {row[0] for row in rows}:
         recent = tx.rows(
