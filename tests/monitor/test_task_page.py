@@ -155,9 +155,8 @@ def test_an_error_that_names_no_step_is_placed_neither_in_a_step_nor_before_one(
     engine = site.engine
 
     def handler(_, task):
-        engine.checkpoint(
-            task_id=task.task_id, step_name="fetch", fn=lambda: steps or throw(OSError("inside"))
-        )
+        if steps:
+            engine.checkpoint(task_id=task.task_id, step_name="fetch", fn=str)
         raise OSError("between")
 
     task = engine.spawn_task(name="import", params=None, steps=steps, max_attempts=1)
@@ -230,7 +229,7 @@ def test_a_task_that_waits_for_its_retry_has_the_limit_of_its_definition(site):
     task = site.app.task(name="ping", attempts=2)(lambda: throw(OSError("away"))).spawn()
     with site.app.workers():
         wait_until(lambda: read(site, task).task.activity.attempt)
-    assert plain(summary(read(site, task), site.clock())[1]).startswith("attempt 2 of 2 ")
+    assert "attempt 2 of 2 " in plain(summary(read(site, task), site.clock())[1])
 
 
 @pytest.mark.parametrize("cause", [Cause.RUNNING, Cause.HUNG])

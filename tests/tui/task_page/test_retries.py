@@ -83,7 +83,7 @@ async def test_a_small_screen_shows_the_error_under_the_cursor_at_its_top(
     task_id = retried(engine, clock)
     async with running(path, clock) as pilot:
         await open_task(pilot, task_id)
-        await says(pilot, "✗ OSError: no seats", "in step flight   attempt 3 ", "attempt 4 of 5 in 20s")
+        await says(pilot, "✗ OSError: no seats", "in step flight   attempt 3 failed", "attempt 4 of 5 in 20s")
         await put_cursor(pilot, "no rooms")
         await says(
             pilot, "✗ LookupError: no rooms", "travel.py:41 in book_hotel", "in step hotel   attempt 1"

@@ -45,7 +45,9 @@ def why(args: Namespace) -> Exit:
         f"{printable(task.name)} {short_id(task.task_id)} ended {ago(task.ended_at, now)} ago: {task.state}"
     )
     text = words.sentence(chain, now) or ((ended, ""),)
-    if task.error and (
+    if retry := words.retry_sentence(found, now):
+        text = retry
+    elif task.error and (
         task.state == State.FAILED
         or found.undo_question
         or (chain and chain[0].cause is Cause.RETRY and not chain[0].note)

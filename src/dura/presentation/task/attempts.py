@@ -10,10 +10,13 @@ from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.task.fact import Fact, section
 from dura.presentation.task.steps import named_step
+from dura.presentation.task.waiting import Awaited, awaited_by
 from dura.presentation.text import at, attempt_of, failure, who_lost, worker_process
 from dura.records import AttemptRow, TaskDetail
 from dura.records.rows import is_out_of_reclaims
 from dura.states import TERMINAL, State
+from dura.store.lifecycle.failure_reasons import of_pause
+from dura.stored_json import jsontext
 from dura.text.display import plural, printable
 from dura.text.durations import duration
 
@@ -41,20 +44,58 @@ def position(detail: TaskDetail) -> Cell:
 
     While a step is tried again, these are the attempts of that step. Afterwards it is `run 3`, since runs count the retries of all steps.
     """
-    number, limit, in_round = detail.task.attempts, detail.task.max_attempts, EMPTY
-    if has_rounds(detail):
-        number, limit = detail.attempts[-1].attempt_in_round, limit_in_round(detail)
-        in_round = (("round ", FAINT), (f"{detail.attempts[-1].round:,}", ""))
-        if number == 1:
+    run, in_round = detail.task.attempts, round_cell(detail)
+    if in_round:
+        run = detail.attempts[-1].attempt_in_round
+        if run == 1:
             return in_round
         in_round += cell("   ")
+    attempt = _current_attempt(detail)
+    return (*in_round, *(attempt_cell(*attempt) if attempt else (("run ", FAINT), (str(run), ""))))
+
+
+def round_cell(detail: TaskDetail) -> Cell:
+    """For example `round 7`. The cell is empty unless the task has restarted itself."""
+    return (("round ", FAINT), (f"{detail.attempts[-1].round:,}", "")) if has_rounds(detail) else EMPTY
+
+
+def attempt_cell(number: int, limit: int | None) -> Cell:
+    """For example `attempt 2 of 5`. The last of several attempts is yellow."""
+    return cell(attempt_of(number, limit), "yellow" if limit and 1 < limit <= number else "")
+
+
+def awaited_attempt(detail: TaskDetail) -> tuple[int, int | None] | None:
+    """Return the number and the limit of the attempt that a task waits for because the one before it failed.
+
+    The result is None if the task waits for something else. That includes the end of a `RetryAfter`, which
+    is not a failure.
+    """
+    kind, retry = awaited_by(detail.task), detail.task.next_retry or detail.task.failed_step
+    if kind not in (Awaited.RETRY, Awaited.STEP_RETRY):
+        return None
+    if retry is not None:
+        is_known = retry.failures and retry.attempts and not retry.pauses
+        return (retry.failures + 1, retry.attempts) if is_known else None
+    if len(detail.attempts) < 2 or detail.attempts[-1].started_at:
+        return None
+    reason, [pause] = detail.attempts[-2].failure_reason, of_pause(0)
+    if reason is None or any(part.name == pause for part in jsontext.parts(reason)):
+        return None
+    attempt = _current_attempt(detail)
+    return attempt if attempt and attempt[0] > 1 else None
+
+
+def _current_attempt(detail: TaskDetail) -> tuple[int, int | None] | None:
+    """The number and the limit of the attempt that runs or is next. It is None if only runs can be counted."""
     if retry := next((each for each in detail.retries if each.failures and each.attempts), None):
-        number, limit = retry.failures + 1, retry.attempts
-    elif detail.task.activity.attempt:
-        number, limit = detail.task.activity.attempt
-    elif detail.failed_calls:
-        return (*in_round, ("run ", FAINT), (str(number), ""))
-    return (*in_round, (attempt_of(number, limit), "yellow" if limit and 1 < limit <= number else ""))
+        return retry.failures + 1, retry.attempts
+    if detail.task.activity.attempt:
+        return detail.task.activity.attempt
+    if detail.failed_calls:
+        return None
+    if has_rounds(detail):
+        return detail.attempts[-1].attempt_in_round, limit_in_round(detail)
+    return detail.task.attempts, detail.task.max_attempts
 
 
 def limit_in_round(detail: TaskDetail) -> int | None:

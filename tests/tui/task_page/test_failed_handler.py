@@ -1,0 +1,32 @@
+"""The page of a handler that has failed in a checkpoint."""
+
+from __future__ import annotations
+
+from dura import ClaimedTask, DurableEngine, process_task
+from dura.presentation.task.error import short_path
+from support.claims import claim
+from support.clocks import ManualClock
+from support.stores import Address
+from tui.harness import open_task, running, says, text
+
+
+def send() -> None:
+    raise TimeoutError("no answer")
+
+
+def mail(engine: DurableEngine, task: ClaimedTask) -> None:
+    engine.checkpoint(task_id=task.task_id, step_name="render", fn=str)
+    engine.checkpoint(task_id=task.task_id, step_name="send", fn=send)
+
+
+async def test_the_page_names_the_checkpoint_and_enter_shows_the_whole_path(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    task_id = engine.spawn_task(name="mail", params=None, max_attempts=1).task_id
+    process_task(engine, handlers={"mail": mail}, task=claim(engine))
+    async with running(path, clock, size=(140, 45)) as pilot:
+        await open_task(pilot, task_id)
+        await says(pilot, "in step send", "STEPS", "TIMELINE", f'File "{short_path(__file__)}"')
+        assert text(pilot).count("✗ send") == 2  # The list and the timeline each have a line for it.
+        await pilot.press("enter")
+        await says(pilot, f'File "{__file__[:60]}')
