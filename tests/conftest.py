@@ -84,6 +84,7 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     # The tests make all their stores themselves, also those on servers whose addresses look real.
     logging.getLogger("dura.pytest").setLevel(logging.ERROR)
+    os.environ.pop("COLORFGBG", None)  # It would choose the monitor's theme.
     # Screens show local time, here and in the programs that tests start.
     os.environ["TZ"] = "UTC"
     if sys.platform != "win32":

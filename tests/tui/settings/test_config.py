@@ -28,6 +28,22 @@ def faults(settings: str) -> list[str]:
 # --- the file --------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize(
+    ("colours", "theme"),
+    [
+        *((each, "dura-light") for each in ("0;15", "0;7", "0;default;15", "12;11")),
+        *((each, "dura-dark") for each in ("15;0", "7;8", "15;default", "", "15", "0;255", "0;²")),
+    ],
+)
+def test_a_light_terminal_gets_the_light_theme_unless_a_theme_is_set(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, colours: str, theme: str
+) -> None:
+    monkeypatch.setenv("COLORFGBG", colours)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    assert load(None).theme == parse("utc = true", "c.toml").theme == theme
+    assert parse('theme = "dura-dark"', "c.toml").theme == "dura-dark"
+
+
 def test_the_printed_settings_are_the_defaults() -> None:
     printed = parse(default_text(), "printed")
     assert (printed.seconds, printed.theme, printed.alerts) == (1.0, "dura-dark", ())
