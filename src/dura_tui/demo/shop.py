@@ -11,6 +11,7 @@ from random import Random
 from typing import Final, Literal, get_args
 
 from dura import Context, Cron, Debounce, Dura, Limit, Rate, Step, WorkflowSuspended
+from dura_tui.demo import figures
 
 app: Final = Dura("shop.db")
 """`DemoStore` lets it use the demo's store."""
@@ -99,7 +100,7 @@ def charge_order(ctx: Context, order: Order) -> str:
         ctx.step("pay back", do, 0.5, f"{order.amount} EUR")
         return "refused"
     ctx.step(Step("ship", irreversible=True), do, 0.6, f"PP{world.dice.randrange(10**8):08d}")
-    ctx.step("receipt", do, 0.3, f"to {order.customer}")
+    ctx.step("receipt", send_receipt, order)
     return "shipped"
 
 
@@ -109,6 +110,13 @@ def charge(order: Order) -> str:
     if world.dice.random() < 0.03:
         raise TimeoutError(f"the card network did not answer for {order.number} within 3 s")
     return f"ch_{world.dice.randrange(10**8):08x}"
+
+
+def send_receipt(order: Order) -> str:
+    """Send the receipt, and count the sale."""
+    work(0.3)
+    figures.count_sale(app.engine, order.amount, order.items, "transfer" if order.by_transfer else "card")
+    return f"to {order.customer}"
 
 
 @app.task(queue="invoices")
@@ -195,6 +203,7 @@ def import_catalog(ctx: Context, supplier: str) -> int:
         if world.dice.random() < 0.2:
             logger.warning("row %d has no price, and is skipped", row)
         logger.info("%d of %d rows", row + 50, total)
+        figures.record_import(app.engine, supplier, row + 50, total)
 
     for chunk in range(CHUNKS):
         ctx.step(f"chunk {chunk + 1}", read, chunk)
@@ -223,8 +232,11 @@ def take_stock(ctx: Context, aisles: str) -> int:
 
 @app.task(queue="catalog")
 def count_aisle(ctx: Context, aisle: str) -> int:
-    """Waits for all shelves."""
-    return sum(ctx.map("shelves", count_shelf, [f"{aisle}{number}" for number in (1, 2, 3)]))
+    """Waits for all shelves, and keeps their counts in the state."""
+    shelves = [f"{aisle}{number}" for number in (1, 2, 3)]
+    counts = dict(zip(shelves, ctx.map("shelves", count_shelf, shelves), strict=True))
+    ctx.step("record", lambda: figures.record_stock(app.engine, aisle, counts))
+    return sum(counts.values())
 
 
 @app.task(queue="catalog")

@@ -18,7 +18,7 @@ from typing import Final, Self
 
 from dura import DurableEngine, EngineError
 from dura.system.own_files import remove_folder
-from dura_tui.demo import back_office, history, second_server, shop, warehouse, week
+from dura_tui.demo import back_office, figures, history, second_server, shop, warehouse, week
 from dura_tui.demo.feeder import Feeder
 from dura_tui.demo.shop import DemoClosedError, app, world
 
@@ -101,6 +101,7 @@ class DemoStore:
         self._undo.callback(engine.close)
         past_began = engine.now()
         week.add_deploys(engine, past_began, Random(_SEED))
+        figures.store_settings(engine)
         world.dice = Random(_SEED)
         feeder = Feeder(Random(_SEED))
         history.play(
@@ -129,6 +130,8 @@ class DemoStore:
         feeder.every(180, lambda: self._lose_a_server(feeder))
         feeder.every(110, self._export_slowly)
         feeder.every(60, lambda: app.engine.cleanup(_RETENTION))
+        dice = Random(_SEED)
+        feeder.every(3, lambda: figures.count_visitors(app.engine, dice))
         feeder.hurry()
         while not self._stop.wait(_TICK_SECONDS):
             try:

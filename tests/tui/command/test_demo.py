@@ -215,6 +215,20 @@ def test_the_newsletter_is_sent_once_its_queue_is_resumed(monitor: Monitor, oper
     wait_until(lambda: {task.state for task in tasks(monitor, "send_newsletter")} == {"completed"})
 
 
+def test_the_state_has_several_namespaces_with_nested_values_that_change(monitor: Monitor) -> None:
+    names = {row.namespace for row in monitor.snapshot(Want(namespaces=True)).namespaces}
+    assert names >= {"analytics", "catalog.imports", "feeds", "settings"}
+    seen: set[str] = set()
+
+    def has_changed() -> bool:
+        rows = monitor.snapshot(Want(namespace="analytics")).state
+        seen.update(row.value for row in rows if row.key == "live_visitors")
+        return len(seen) > 1
+
+    wait_until(has_changed)
+    assert all(json.loads(value)["pages"]["home"] for value in seen)
+
+
 def test_pollers_keep_their_place_in_the_state(monitor: Monitor) -> None:
     def places() -> dict[str, int]:
         return {row.key: json.loads(row.value) for row in monitor.snapshot(Want(namespace="feeds")).state}
