@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from datetime import timedelta
 
@@ -10,7 +11,7 @@ import pytest
 from dura import Dura, DurableEngine
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
-from dura.presentation.lists.queues import QUEUES
+from dura.presentation.lists.queues import QUEUES, NameTotal, state_bar
 from dura.presentation.table import CellContext
 from dura.records import Want
 from support import forked
@@ -18,7 +19,7 @@ from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import Address
 from support.waiting import wait_until
-from tui.harness import go_to, running, says, table, tick, until, view
+from tui.harness import go_to, gone, running, says, table, text, tick, until, view
 from tui.stored import found
 
 
@@ -126,6 +127,74 @@ async def test_queues_say_what_grows_what_stands_and_since_when(
         await says(pilot, "filter queue:grows", "1 to 12 of 12")
         await pilot.press("minus")
         await until(pilot, lambda: table(pilot).key == "grows")
+
+
+def test_a_bar_shows_every_state_in_its_own_glyph_and_never_exceeds_its_width() -> None:
+    counts = {"failed": 1, "completed": 5_000, "sleeping": 1, "running": 1, "pending": 997}
+    assert plain(state_bar(NameTotal("mail", "send", counts), 1_000, 24)) == "■" * 20 + "●□✗"
+    assert plain(state_bar(NameTotal("mail", "send", {"pending": 500}), 1_000, 24)) == "■" * 10
+
+
+@pytest.mark.parametrize("size", [(80, 24), (120, 35)])
+async def test_the_queue_that_is_backed_up_has_the_first_and_longest_bar(
+    path: Address, engine: DurableEngine, clock: ManualClock, size: tuple[int, int]
+) -> None:
+    engine.spawn_task(name="finished", params=None, queue="idle")
+    work(engine, "idle", 1)
+    engine.spawn_task(name="later", params=None, queue="idle", available_after=timedelta(hours=1))
+    for _ in range(12):
+        engine.spawn_task(name="send", params=None, queue="mail")
+    claim(engine, queue="mail")
+    async with running(path, clock, size=size) as pilot:
+        await pilot.press("0")
+        await says(pilot, "Live and failed tasks", "■■■■■■■■●")
+        above, below = text(pilot).split("Live and failed tasks")
+        assert re.search(r"mail +send .* 12 +■{22}●●[ │]*\n.*idle +later .* 1 +□□\s", below)
+        assert bool(re.search("send +11 +1 +· +· ", below)) == (size == (120, 35))
+        assert "■ pending ● running □ sleeping ✗ failed" in below
+        assert "finished" not in below
+        assert re.search("PENDING +RUNNING +SLEEPING +COMPLETED +FAILED|IN +RUNNING +SLEEPING +FAILED", above)
+        assert re.search(r"idle +· ", above)
+        assert len(re.findall("[╭┏][─━] ", above)) == (2 if size == (120, 35) else 0)
+        printed = map(plain, QUEUES.cells(table(pilot).records["idle"], CellContext(view(pilot).snapshot)))
+        assert list(printed)[-6:] == ["0", "1", "0", "0", "1", "0"]
+
+
+async def test_the_task_names_take_the_focus_scroll_and_lead_to_their_tasks_and_their_queue(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    for number in range(30):
+        engine.spawn_task(name=f"job_{number:02}", params=None, queue=f"queue_{number:02}")
+    async with running(path, clock, size=(120, 35)) as pilot:
+        await pilot.press("0")
+        await says(pilot, "job_00", "tab task names")
+        assert "job_29" not in text(pilot)
+        await pilot.press("tab", "end")
+        await says(pilot, "job_29", "queue queue_29: 1 live", "tab queues")
+        target = view(pilot).target()
+        assert target is not None
+        assert target.queue == "queue_29"
+        await pilot.press("enter")
+        await says(pilot, "name:job_29", "queue:queue_29")
+        await pilot.press("0", "tab")
+        assert table(pilot).id == "queue-names"
+        await pilot.resize_terminal(80, 24)
+        await gone(pilot, "Live and failed tasks")
+        assert table(pilot).key == "queue_00"
+
+
+async def test_a_filter_narrows_the_bars_and_stands_in_the_frame_of_the_queues(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    engine.spawn_task(name="send", params=None, queue="[b]mail")
+    engine.spawn_task(name="resize", params=None, queue="photos")
+    async with running(path, clock, size=(120, 35)) as pilot:
+        await pilot.press("0")
+        await says(pilot, "resize")
+        await pilot.press("slash", *"[b]", "enter")
+        await says(pilot, "send", "1 match")
+        assert re.search(r"[╭┏][─━] Queues.*1 match.*filter \[b]", text(pilot))
+        assert "resize" not in text(pilot)
 
 
 @pytest.mark.crash
