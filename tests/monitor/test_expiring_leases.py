@@ -10,8 +10,8 @@ from datetime import timedelta
 import pytest
 
 from cli.shop import run_command
-from dura import Dura, DurableEngine
-from dura.clock import system_clock
+from dura import ClaimedTask, Dura, DurableEngine, keep_alive
+from dura.clock import system_clock, to_text
 from dura.metrics.gauges import WANT, measure
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
@@ -19,7 +19,7 @@ from dura.presentation.problems.problem import Kind, Severity
 from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import Want
 from dura.workers import run_worker
-from support.claims import started
+from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address, rows
 from support.waiting import wait_until
@@ -144,3 +144,76 @@ def test_only_the_pool_of_an_application_renews_its_leases(
     finally:
         over.set()
         worker.join()
+
+
+def resumed(engine: DurableEngine, clock: ManualClock, *, delay: float, lease: float = 120) -> ClaimedTask:
+    """Let a task wait for an event, and claim it `delay` seconds after the event."""
+    task = started(engine)
+    engine.await_event(run_id=task.run_id, task_id=task.task_id, step_name="approval", event_name="ok")
+    clock.advance(300.3)
+    engine.emit_event(event_name="ok", payload=True)
+    clock.advance(delay)
+    return claim(engine, timeout_secs=lease)
+
+
+@pytest.mark.parametrize(("passed", "expected"), [(89, []), (112, ["job loses its lease in 8s"])])
+def test_a_new_monitor_warns_of_a_lease_that_began_after_a_wait(
+    engine: DurableEngine, monitor: Monitor, clock: ManualClock, passed: int, expected: list[str]
+) -> None:
+    resumed(engine, clock, delay=0.4)
+    clock.advance(passed)
+    assert said(monitor) == expected
+
+
+@pytest.mark.parametrize(("lease", "left", "is_told"), [(120, 8, True), (20, 6, False), (600, 140, True)])
+def test_a_new_monitor_knows_the_length_of_a_lease_that_began_with_a_takeover(
+    engine: DurableEngine, monitor: Monitor, clock: ManualClock, lease: int, left: int, is_told: bool
+) -> None:
+    started(engine, lease=120)
+    clock.advance(120.4)
+    claim(engine, timeout_secs=lease)
+    clock.advance(lease - left)
+    assert bool(monitor.snapshot().endangered) == is_told
+
+
+@pytest.mark.parametrize("beginning", ["extension", "late claim"])
+def test_a_new_monitor_warns_of_a_lease_of_unknown_length_once_it_sees_no_renewal(
+    engine: DurableEngine, monitor: Monitor, clock: ManualClock, beginning: str
+) -> None:
+    if beginning == "extension":
+        task = started(engine, lease=120)
+        clock.advance(50.3)
+        engine.extend_claim(run_id=task.run_id, by_secs=120, claim_token=task.claim_token)
+    else:
+        resumed(engine, clock, delay=40.4)
+    clock.advance(104)
+    monitor.snapshot()
+    clock.advance(8)
+    assert said(monitor) == ["job loses its lease in 8s"]
+
+
+@pytest.mark.parametrize("lease", [3, 10, 40])
+@pytest.mark.parametrize("has_waited", [False, True])
+def test_a_short_lease_that_is_renewed_as_by_keep_alive_never_warns(
+    path: Address, engine: DurableEngine, monitor: Monitor, clock: ManualClock, lease: int, has_waited: bool
+) -> None:
+    task = resumed(engine, clock, delay=0.4, lease=60) if has_waited else started(engine, lease=60)
+    clock.advance(60 - lease / 2 + 0.001)
+    for _ in range(3):
+        engine.extend_claim(run_id=task.run_id, by_secs=lease, claim_token=task.claim_token)
+        assert said(monitor) == []
+        clock.advance(lease / 3 + 0.01)
+        with Monitor(path, clock=clock) as newly_opened:
+            assert said(newly_opened) == said(monitor) == []
+
+
+def test_a_new_monitor_does_not_warn_of_a_short_lease_inside_keep_alive(
+    path: Address, engine: DurableEngine, monitor: Monitor, clock: ManualClock
+) -> None:
+    task = started(engine, lease=120)
+    clock.advance(119.5)
+    with keep_alive(engine, task, at_most_secs=3600, lease_secs=10):
+        end = to_text(clock() + timedelta(seconds=10))
+        wait_until(lambda: rows(path, "SELECT claim_expires_at FROM runs") == [(end,)])
+        clock.advance(2)
+        assert said(monitor) == []
