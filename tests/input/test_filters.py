@@ -161,13 +161,14 @@ CONDITIONS = st.one_of(
             [
                 name
                 for name in TASK_FIELDS
-                if name not in ("state", "age", "ended", "acknowledged", "attempts", "meta")
+                if name not in ("state", "age", "ended", "acknowledged", "attempts", "meta", "param")
             ]
         ),
         st.lists(VALUES, min_size=1, max_size=3),
         st.booleans(),
     ),
     st.builds(lambda key, value: Condition(field="meta", values=(f"{key}={value}",)), VALUES, VALUES),
+    st.builds(lambda key, value: Condition(field="param", values=(f"{key}={value}",)), VALUES, VALUES),
     st.builds(
         lambda relation, amount, negated: Condition(
             field="age", relation=relation, amount=amount, negated=negated

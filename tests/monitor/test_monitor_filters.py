@@ -222,7 +222,10 @@ def test_every_field_of_the_language_is_answered_by_the_store(shop: DurableEngin
         condition = (
             Condition(field=name, relation=">", amount=0)
             if FIELDS[name].is_number
-            else Condition(field=name, values=({"acknowledged": "no", "meta": "a=b"}.get(name, "failed"),))
+            else Condition(
+                field=name,
+                values=({"acknowledged": "no", "meta": "a=b", "param": "a=b"}.get(name, "failed"),),
+            )
         )
         snapshot = monitor.snapshot(
             Want(tasks=TaskQuery(where=(condition,)), where=(condition,), leases=1, sleepers=1, approvals=1)

@@ -21,6 +21,7 @@ from typing import Any, Final, NoReturn, TypeVar, get_type_hints
 from dura.clock import moment_or_never, to_text
 from dura.errors import StoreError
 from dura.records import Lease, StoreServer
+from dura.redaction import Redaction
 from dura.store.core.connection import Row, Values
 from dura.stored_json.bounds import with_deep_stack
 
@@ -77,6 +78,9 @@ class ReadTransaction(ABC):
     """Whether it has the series of task names."""
     outcome_kind = "kind"
     """The kind of a row of `checkpoints`, as SQL."""
+
+    redaction: Redaction | None = None
+    """The rules by which the reader hides secrets. A filter on a parameter cannot test what they hide."""
 
     def __init__(self, path: str, moment: datetime, part_seconds: float = PART_SECONDS) -> None:
         self.path = path

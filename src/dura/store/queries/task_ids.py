@@ -6,13 +6,17 @@ from collections.abc import Sequence
 from typing import Any
 
 from dura.records import Condition
+from dura.redaction import Redaction
 from dura.store.core.statement import Statement, with_fragments
 from dura.store.queries.conditions import matches
 from dura.store.queries.read_transaction import ReadTransaction
 
 
-def ids_to_replay(tx: ReadTransaction, conditions: Sequence[Condition]) -> tuple[Statement, dict[str, Any]]:
+def ids_to_replay(
+    tx: ReadTransaction, conditions: Sequence[Condition], redaction: Redaction | None = None
+) -> tuple[Statement, dict[str, Any]]:
     """A query for the ids of the tasks that match, and its values. Tasks that have ended count only if a condition asks for states."""
+    tx.redaction = redaction
     matching, values = matches(tx, conditions)
     if any(condition.names_states and not condition.negated for condition in conditions):
         among = with_fragments("TRUE ORDER BY rowid")
