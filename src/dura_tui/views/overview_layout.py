@@ -23,7 +23,9 @@ _FOCUSED_LINES: Final = 8
 """How many lines the focused table gets first, if it would otherwise have hardly any."""
 
 
-def lay_out(lines: int, needs: Mapping[str, int], *, wide: bool, focused: str = "") -> dict[str, int]:
+def lay_out(
+    lines: int, needs: Mapping[str, int], *, wide: bool, framed: bool = False, focused: str = ""
+) -> dict[str, int]:
     """Return the lines of each part.
 
     Args:
@@ -31,28 +33,47 @@ def lay_out(lines: int, needs: Mapping[str, int], *, wide: bool, focused: str = 
         needs: The lines with which each part shows all that it has. `remedy` stands for further lines of the problems,
             with which the longest remedy hides none of them.
         wide: Whether `due` and `changes` are beside `names`, and not above and below it.
+        framed: Whether each part that is shown takes one more line, for the lower edge of its frame.
         focused: The table that has the keys. If it has hardly any room, the others give way.
     """
-    given = _share(lines, needs, _STAGES, wide=wide)
+    given = _share(lines, needs, _STAGES, wide=wide, framed=framed)
     if needs.get(focused) and given[focused] < min(needs[focused], _LEAST[focused] + 1):
-        return _share(lines, needs, ((focused, _FOCUSED_LINES), *_STAGES), wide=wide)
+        return _share(lines, needs, ((focused, _FOCUSED_LINES), *_STAGES), wide=wide, framed=framed)
     return given
 
 
-def lines_used(given: Mapping[str, int], *, wide: bool) -> int:
+def lines_used(given: Mapping[str, int], *, wide: bool, framed: bool = False) -> int:
     """The height of all parts together."""
-    beside = given["due"] + given["changes"]
-    tables = max(given["names"], beside) if wide else given["names"] + beside
-    return given["problems"] + given["remedy"] + given["chart"] + tables
+    heights = heights_of(given, framed=framed)
+    beside = heights["due"] + heights["changes"]
+    tables = max(heights["names"], beside) if wide else heights["names"] + beside
+    return heights["problems"] + heights["chart"] + tables
+
+
+def heights_of(given: Mapping[str, int], *, framed: bool) -> dict[str, int]:
+    """Return the height of each part's widget. That of the problems includes the lines for the remedy."""
+    heights = {**given, "problems": given["problems"] + given["remedy"]}
+    del heights["remedy"]
+    return {part: height + 1 if framed and height else height for part, height in heights.items()}
+
+
+def stretched(heights: Mapping[str, int], lines: int, *, wide: bool) -> dict[str, int]:
+    """Give the spare lines to the lowest table of each column, so that the frames end in the last line."""
+    result = dict(heights)
+    room = lines - heights["problems"] - heights["chart"]
+    for column in (("names",), ("due", "changes")) if wide else (("due", "names", "changes"),):
+        if shown := [part for part in column if heights[part]]:
+            result[shown[-1]] += room - sum(heights[part] for part in shown)
+    return result
 
 
 def _share(
-    lines: int, needs: Mapping[str, int], stages: tuple[tuple[str, int], ...], *, wide: bool
+    lines: int, needs: Mapping[str, int], stages: tuple[tuple[str, int], ...], *, wide: bool, framed: bool
 ) -> dict[str, int]:
     given = dict.fromkeys(needs, 0)
     for part, most in stages:
         wanted = min(most, needs[part])
-        fitting = wanted - max(lines_used(given | {part: wanted}, wide=wide) - lines, 0)
+        fitting = wanted - max(lines_used(given | {part: wanted}, wide=wide, framed=framed) - lines, 0)
         if fitting >= min(_LEAST[part], needs[part]):
             given[part] = max(given[part], fitting)
     return given

@@ -43,7 +43,7 @@ class SchedulesView(FilteredView[ScheduleRow]):
     def draw(self, now: datetime) -> None:
         super().draw(now)
         # Limit the table's height, so that the details follow its last row after one empty line.
-        self.table.styles.max_height = max(self.table.steady_count, 1) + 2
+        self.table.styles.max_height = self.table.steady_count + 2 if self.table.row_count else None
         if self.snapshot is not None:
             self.cursor_moved(self.table)
 

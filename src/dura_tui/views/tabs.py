@@ -22,8 +22,14 @@ _COUNTED: Final = {"leases": "bold yellow", "failures": "bold red", "approvals":
 _COUNT_CELLS: Final = len(" (99)")
 """The width reserved for a count. A count of three characters also takes one cell of the gap after it."""
 
-_ROWS: Final = ((1, 140, 0), (2, 0, 16), (3, 0, 24))
-"""The layouts of the tabs, each as (number of rows, minimum terminal width, minimum terminal height)."""
+_LAYOUTS: Final = ((1, 3), (2, 3), (2, 2), (3, 2), (1, 2), (1, 1), (2, 1), (3, 1))
+"""The layouts of the tabs as (number of rows, cells between two tabs). The first one that fits is used.
+
+Another row is better than a narrow gap, so the later layouts are only for a terminal that is too low for that.
+"""
+
+_MIN_SCREEN_LINES: Final = {1: 0, 2: 16, 3: 24}
+"""The minimum height of the terminal for each number of rows."""
 
 _HIGH: Final = 20
 """From this height, a single row of tabs has a blank row below it."""
@@ -115,15 +121,15 @@ def _count(count: int, *, more: bool = False) -> str:
 
 def _in_rows(width: int, height: int, offered: tuple[Tab, ...], active: str) -> list[Text]:
     """Return the rows of tabs in aligned columns, or nothing if the terminal is too small for all labels."""
-    for rows, least_width, least_height in _ROWS:
+    for rows, gap in _LAYOUTS:
         across = -(-len(offered) // rows)
         # With a gap of only one cell, a long count cannot extend into the gap, so it gets one more cell.
-        for gap, reserved in ((2, _COUNT_CELLS), (1, _COUNT_CELLS + 1)):
-            needs = [cell_len(tab.title) + reserved * (tab.name in _COUNTED) + gap for tab in offered]
-            *starts, end = accumulate((max(needs[column::across]) for column in range(across)), initial=1)
-            if width >= max(end - gap + 1, least_width) and height >= least_height:
-                firsts = range(0, len(offered), across)
-                return [_row(offered[first : first + across], starts, active) for first in firsts]
+        reserved = _COUNT_CELLS + (gap == 1)
+        needs = [cell_len(tab.title) + reserved * (tab.name in _COUNTED) + gap for tab in offered]
+        *starts, end = accumulate((max(needs[column::across]) for column in range(across)), initial=1)
+        if width >= end - gap + 1 and height >= _MIN_SCREEN_LINES[rows]:
+            firsts = range(0, len(offered), across)
+            return [_row(offered[first : first + across], starts, active) for first in firsts]
     return []
 
 

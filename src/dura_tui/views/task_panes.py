@@ -39,6 +39,7 @@ _FRONT_SHARE: Final = 0.6
 _LEAST_TEXT: Final = 4
 _LEAST_TRACEBACK: Final = 6
 _LEAST_TABLE: Final = 8
+_MIN_FRAMED_TABLE_LINES: Final = 5
 _WHOLE_PREVIEW: Final = 14
 
 
@@ -112,6 +113,7 @@ class TaskPanes(Container):
         front, room = self._front, self.size.height or self.screen.size.height
         least = max(_TWO_COLUMNS, self._facts.whole_width / _TABLES_SHARE + 2)
         two_columns = self.size.width >= least and front in (self._facts, self._times)
+        self._drop_margins_if_short(room)
         needs = self._needs(room)
         # Below a list, the page has no cursor, so the preview is empty unless it is in front.
         has_preview = front is self._preview or not (self.parent and self.parent.has_class("-below"))
@@ -136,6 +138,19 @@ class TaskPanes(Container):
                 pane.display = pane in heights
                 if pane in heights:
                     pane.styles.height = max(heights[pane] - pane.styles.margin.top, 1)
+
+    @property
+    def _is_framed(self) -> bool:
+        return self.parent is not None and bool(self.parent.styles.border_top[0])
+
+    def _drop_margins_if_short(self, room: int) -> None:
+        """Give up the empty lines above the tables of a framed page, if its contents need those lines."""
+        tables, contents = (self._facts, self._times), self._contents
+        texts = contents.log_lines + max(contents.traceback_lines + 1, _LEAST_TEXT)
+        # Each table has a header and a margin.
+        is_short = self._is_framed and room < sum(table.row_count + 2 for table in tables) + texts
+        for table in tables:
+            table.styles.margin = 0 if is_short else None
 
     def _needs(self, room: int) -> list[tuple[Widget, int]]:
         front, contents, first = self._front, self._contents, int(room * _FRONT_SHARE)
@@ -168,6 +183,8 @@ class TaskPanes(Container):
             (self._conversation, _LEAST_TABLE, talks),
             (self._preview, _LEAST_TEXT, traceback),
             (self._preview, traceback, traceback),
+            # Frames must not push out the timeline, so with them it is also shown if its end has no room.
+            (other, min(_height_of(other) - 1, _MIN_FRAMED_TABLE_LINES), self._is_framed and not talks),
             (other, min(_height_of(other), _LEAST_TABLE), not talks),
             (self._preview, _LEAST_TEXT, True),
             (other, _height_of(other), not talks),

@@ -319,7 +319,8 @@ async def test_a_click_on_a_header_sorts_by_it(path: Address, shop: Shop, clock:
         await until(pilot, lambda: len(names(pilot)) == 3)
         own = names(pilot)
         await pilot.pause()
-        at = text(pilot).splitlines()[3].index("TASK")
+        left, top = table(pilot).region.offset
+        at = text(pilot).splitlines()[top].index("TASK") - left
         await pilot.click("#sleeping LiveTable", offset=(at, 0))
         await says(pilot, "sort name", "TASK▴")
         assert names(pilot) == sorted(own)

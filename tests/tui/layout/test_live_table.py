@@ -209,7 +209,7 @@ async def test_an_empty_list_says_what_it_would_hold() -> None:
         table.show_rows([], NOW)
         await settled(pilot.app)
         lines = [strip.text for strip in pilot.app.screen._compositor.render_strips()]
-        assert "Nothing here." in lines[1], lines
+        assert lines[len(lines) // 2].strip() == "Nothing here.", lines
         assert table.key is None
         table.show_rows(rows(["a"]), NOW)
         assert table.key == "a"

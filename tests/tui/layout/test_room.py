@@ -21,8 +21,14 @@ pytestmark = pytest.mark.sqlite
 
 def below(pilot: Screen) -> str:
     """What the screen shows between the line below the list's last row and the status line."""
-    lines = text(pilot).splitlines()[table(pilot).region.y + 1 + table(pilot).row_count : -2]
+    lines = text(pilot).splitlines()[view(pilot).region.bottom : -2]
+    if lines and lines[0].startswith("╭─ Task ──"):
+        return "\n".join(line[1:-1].rstrip() for line in lines[1:-1])
     return "\n".join(lines[1:]) if lines and lines[0].startswith("─ Task ──") else ""
+
+
+def step_column(pilot: Screen) -> int:
+    return [column.label for column in table(pilot).all_columns].index("STEP")
 
 
 async def test_a_short_list_has_the_page_of_its_task_below_it_and_keeps_the_keys(
@@ -93,7 +99,7 @@ async def test_leases_say_what_follows_only_if_a_run_would_fail_and_mark_only_wh
         await pilot.press("2")
         await says(pilot, "EXPIRES IN")
         assert "THEN" not in text(pilot)
-        hangs = [("hangs", "bold red") in row.cells[3] for row in table(pilot).rows.values()]
+        hangs = [("hangs", "bold red") in row.cells[step_column(pilot)] for row in table(pilot).rows.values()]
         assert hangs == [True, True, False]
         engine.spawn_task(name="fragile", params=None, max_reclaims=0)
         claim(engine)
@@ -141,7 +147,7 @@ async def test_names_that_are_cut_keep_the_part_that_differs(
 
 
 @pytest.mark.parametrize("key", ["2", "3"], ids=["leases", "sleeping"])
-async def test_a_bar_drains_in_the_last_two_minutes_and_moves_no_column(path, engine, clock, key) -> None:
+async def test_a_bar_drains_until_the_deadline_and_moves_no_column(path, engine, clock, key) -> None:
     engine.spawn_task(name="load", params=None)
     claim(engine, timeout_secs=121)
     engine.spawn_task(name="load", params=None, available_after=timedelta(seconds=121))
@@ -149,10 +155,9 @@ async def test_a_bar_drains_in_the_last_two_minutes_and_moves_no_column(path, en
         await pilot.press(key)
         header = text(pilot).splitlines()[table(pilot).region.y]
         for seconds, shown in (
-            (0, "2m 01s"),
-            (1, "2m 00s ━━━━━━━━━━"),
-            (66, "54s    ━━━━╸·····"),
-            (53, "1s     ╸·········"),
+            (0, "2m 01s  ━━━━━━━━━━"),
+            (67, "54s     ━━━━╸·····"),
+            (53, "1s      ╸·········"),
             (3, "overdue 2s"),
         ):
             await tick(pilot, clock, seconds)
@@ -160,26 +165,26 @@ async def test_a_bar_drains_in_the_last_two_minutes_and_moves_no_column(path, en
             assert text(pilot).splitlines()[table(pilot).region.y] == header
 
 
-async def test_a_bar_takes_no_room_from_what_a_run_waits_for(path, engine, clock) -> None:
+async def test_a_sleeping_run_has_a_short_bar_at_80_columns(path, engine, clock) -> None:
     engine.spawn_task(name="long_" * 12, params=None, available_after=timedelta(seconds=30))
     async with running(path, clock) as pilot:
         await pilot.press("3")
-        await says(pilot, "\n 30s      ◷ delay")
+        await says(pilot, "\n 30s     ━━━━  ◷ delay", "its start time")
 
 
 async def test_the_worker_gives_way_to_a_step_that_hangs(path, engine, clock) -> None:
-    name = "print_the_labels_of_all_parcels"
+    name = "print_the_labels_of_all_parcels_of_today"
     engine.spawn_task(name=name, params=None)
     engine.complete_run(run_id=claim(engine).run_id, result=None)
     engine.spawn_task(name=name, params=None, max_reclaims=0)
     claim(engine, timeout_secs=86_400, worker_id="warehouse-north:4711:1")
-    async with running(path, clock) as pilot:
+    async with running(path, clock, size=(97, 24)) as pilot:
         await pilot.press("2")
         await says(pilot, "WORKER")
         await tick(pilot, clock, 3 * 3600)
         await pilot.press("r")
         await gone(pilot, "WORKER")
-        assert table(pilot).width_of(3) >= len("hangs in print_label 59s")
+        assert table(pilot).width_of(step_column(pilot)) >= len("hangs in print_label 59s")
         await pilot.resize_terminal(120, 24)
         await says(pilot, "WORKER")
 
@@ -188,5 +193,5 @@ async def test_the_timeline_below_a_list_follows_the_steps_directly(path, engine
     fill(engine)
     async with running(path, clock, size=(200, 50)) as pilot:
         await pilot.press("2")
-        await says(pilot, f"─ Task {'─' * 192}\n", "TIMELINE")
+        await says(pilot, f"╭─ Task {'─' * 191}╮\n", "TIMELINE")
         assert "\n\n\n" not in below(pilot).partition("TIMELINE")[0]

@@ -153,7 +153,7 @@ async def test_a_task_can_fill_the_screen_until_the_key_is_pressed_again_or_it_i
             await says(pilot, "F fill screen")
             await pilot.press("F")
             await says(pilot, "F show list", short_id(shop.failed))
-            assert (view(pilot).id, view(pilot).size.width) == ("detail", 200)
+            assert (view(pilot).id, view(pilot).outer_size.width) == ("detail", 200)
             await pilot.press(key)
             await says(pilot, "STATE", "STEPS")
             assert table(pilot).key == shop.failed

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 
 import pytest
@@ -32,7 +33,7 @@ def places(shown: str) -> list[tuple[int, int]]:
     return [next((y, line.index(title)) for y, line in enumerate(lines) if title in line) for title in titles]
 
 
-@pytest.mark.parametrize(("width", "rows"), [(64, 3), (78, 2), (80, 2), (139, 2), (140, 1), (200, 1)])
+@pytest.mark.parametrize(("width", "rows"), [(64, 3), (78, 3), (80, 2), (155, 2), (156, 1), (200, 1)])
 def test_no_tab_moves_with_the_view_or_a_count(width: int, rows: int) -> None:
     first = places(strip((width, 24), "overview"))
     assert len({row for row, _ in first}) == rows
@@ -41,6 +42,20 @@ def test_no_tab_moves_with_the_view_or_a_count(width: int, rows: int) -> None:
             shown = strip((width, 24), active, count)
             assert places(shown) == first
             assert all(cell_len(line.rstrip()) < width for line in shown.split("\n"))
+
+
+@pytest.mark.parametrize(
+    ("width", "rows", "gap"), [(80, 2, 2), (120, 2, 3), (140, 2, 3), (160, 1, 3), (200, 1, 3)]
+)
+def test_tabs_take_another_row_to_keep_a_clear_gap(width: int, rows: int, gap: int) -> None:
+    lines = strip((width, 24), "overview", "21").rstrip().split("\n")
+    assert len(lines) == rows
+    assert sum(len(re.split(f" {{{gap},}}", line.strip())) for line in lines) == len(VIEW_SPECS)
+
+
+@pytest.mark.parametrize(("size", "rows"), [((140, 12), 1), ((78, 20), 2)])
+def test_a_low_terminal_keeps_the_labels_with_a_narrow_gap(size: tuple[int, int], rows: int) -> None:
+    assert len({row for row, _ in places(strip(size, "overview"))}) == rows
 
 
 @pytest.mark.parametrize("size", [(40, 10), (50, 24), (80, 12)])

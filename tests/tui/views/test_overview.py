@@ -279,7 +279,8 @@ async def test_the_large_chart_needs_45_rows_and_something_to_show_and_every_lin
         for width, height in ((80, 24), (40, 12), (120, 44), (200, 45)):
             await pilot.resize_terminal(width, height)
             await until(pilot, lambda height=height: ("10 minutes ago" in text(pilot)) == (height == 45))
-            await until(pilot, lambda width=width: max(map(len, text(pilot).splitlines()[3:-2])) == width - 1)
+            last = width if width >= 110 else width - 1  # A frame takes the place of the margin.
+            await until(pilot, lambda last=last: max(map(len, text(pilot).splitlines()[3:-2])) == last)
         clock.advance(700)
         await pilot.press("r")
         await gone(pilot, "10 minutes ago")
@@ -291,7 +292,7 @@ async def test_an_empty_store_says_how_to_begin(
 ) -> None:
     async with running(path, clock, size=(120, 50)) as pilot:
         await says(pilot, "There are no tasks yet.", "No worker is running.", "Press o to start a task.")
-        assert "─" not in text(pilot)
+        assert text(pilot).count("╭") == 1
         await pilot.press("enter", "tab", "j", "4", "1")
         living_pool(engine)
         await says(pilot, "A worker is running.")
