@@ -210,4 +210,4 @@ async def test_a_tall_screen_shows_facts_and_timeline_together(
         await pilot.press("enter")
         await says(pilot, "params", "whole task", "◆ approval", "────", "9m 00s")
         assert all(len(line) <= 120 for line in text(pilot).splitlines())
-        assert view(pilot).query_one("#times").size.width == 119
+        assert view(pilot).query_one("#times").size.width == 117  # The frame takes two columns.
