@@ -16,11 +16,6 @@ from dura.text.display import plural, size
 from dura.text.durations import duration
 from support.stores import Address, plain
 
-ORDER: Final = (
-    State.RUNNING, State.SLEEPING, State.FAILED, State.PENDING, State.COMPLETED, State.CANCELLED,
-)  # fmt: skip
-"""The columns of the queues."""
-
 Lines = dict[str, list[str]]
 
 
@@ -286,10 +281,12 @@ def leases(store: Store) -> Lines:
     more, running = "", store.tasks("state = 'running'")
     if running > 500:
         more = f"first 500 of {running:,} "
+    # RUN and CRASHES are hidden, since they would be the same in every row.
+    assert {(attempt, lost) for *_, attempt, lost, _ in found} == {(1, 0)}
     return {
         "LiveTable": [
-            f"{store.left(expires)} {name} {task_id[-8:]} {queue} {store.ago(started)} {attempt} {lost} {worker}"
-            for expires, name, task_id, queue, started, attempt, lost, worker in found
+            f"{store.left(expires)} {name} {task_id[-8:]} {queue} {store.ago(started)} {worker}"
+            for expires, name, task_id, queue, started, _, _, worker in found
         ],
         "status": [f"{more}{found[0][1]} {found[0][2][-8:]} worker {found[0][7]}"],
     }
@@ -304,14 +301,16 @@ def sleeping(store: Store) -> Lines:
         WHERE r.state = 'sleeping' ORDER BY r.available_at, r.rowid LIMIT 500
         """
     )
-    lines = []
+    lines, retries = [], []
     for due, cause, name, task_id, queue, attempt, event, step, question, limit in found:
         run, which = (
-            (f"{attempt}/{limit}", f"{attempt} of {limit}") if limit else (attempt, f"attempt {attempt}")
+            (f"{attempt}/{limit}", f"attempt {attempt} of {limit}") if limit else (attempt, f"attempt {attempt}")
         )
+        error = _in_attempt(_latest_error(store, task_id) or "", attempt - 1)
+        retries.append(f"{which} " if cause == "backoff" else "")
         what = (
             {
-                "backoff": f"↻ retrying {name} {task_id[-8:]} {queue} {run} {which}, {_latest_error(store, task_id)}",
+                "backoff": f"↻ retrying {name} {task_id[-8:]} {queue} {run} {error}; {which} is next",
                 "delay": f"◷ delay {name} {task_id[-8:]} {queue} {run} its start time",
             }.get(cause)
             or f"◆ {'answer' if question else 'event'} {name} {task_id[-8:]} {queue} {run} {f'an answer: {question}' if question else event} step {step}"
@@ -322,8 +321,12 @@ def sleeping(store: Store) -> Lines:
     more = f"first 500 of {asleep:,} " if asleep > 500 else ""
     return {
         "LiveTable": lines,
-        "status": [f"{more}{found[0][2]} {found[0][3][-8:]} due {due:%Y-%m-%d %H:%M:%S} UTC"],
+        "status": [f"{more}{found[0][2]} {found[0][3][-8:]} {retries[0]}due {due:%Y-%m-%d %H:%M:%S} UTC"],
     }
+
+
+def _in_attempt(error: str, attempt: int) -> str:
+    return error.replace(":", f" in attempt {attempt}:", 1)
 
 
 def _latest_error(store: Store, task_id: str) -> str | None:
@@ -374,8 +377,10 @@ def tasks(store: Store) -> Lines:
                 "SELECT COALESCE('asks ' || (question ->> 'question'), 'awaits ' || event_name) FROM waits WHERE task_id = ?",
                 task_id,
             )
+        elif state == "sleeping" and queue != "images" and cause == "backoff":
+            then, error = f"{_in_attempt(error, attempts - 1)}; next in {store.left(due)}", None
         elif state == "sleeping" and queue != "images":
-            then = f"{f'{error};' if cause == 'backoff' else 'starts'} in {store.left(due)}"
+            then = f"starts in {store.left(due)}"
         if error and error not in then:
             then += f" earlier: {error}"
         of = f"/{limit}" if limit else ""
@@ -385,8 +390,10 @@ def tasks(store: Store) -> Lines:
             f"{word} {name} {task_id[-8:]} {queue}{rank} {attempts}{of} {NOTHING} {then} {store.ago(spawned)}"
         )
         lines.append(line.strip())
+    counts = {each: store.tasks(f"state = '{each}'") for each in ("pending", "running", "sleeping", "failed")}
+    totals = " ".join(f"{GLYPHS[each]} {compact(count)} {each}" for each, count in counts.items())
     return {
-        "caption": [f"1 to 200 of {store.tasks():,} newest first"],
+        "caption": [f"1 to 200 of {store.tasks():,} newest first {totals}"],
         "LiveTable": lines,
         "status": [f"{found[0][1]} {found[0][2][-8:]}"],
     }
@@ -543,15 +550,15 @@ def queues(store: Store) -> Lines:
     )
     found = store.all(
         f"""
-        SELECT t.queue, min(CASE WHEN t.state = 'pending' THEN r.available_at END), {", ".join(f"sum(t.state = '{state}')" for state in ORDER)}
+        SELECT t.queue, min(CASE WHEN t.state = 'pending' THEN r.available_at END), {", ".join(f"sum(t.state = '{state}')" for state in State)}
         FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run GROUP BY 1 ORDER BY 1
         """
     )
     lines = []
     for queue, oldest, *counts in found:
-        come, go, ready = spawned[queue], ended[queue], counts[3]
+        come, go, ready = spawned[queue], ended[queue], counts[0]
         drains = (
-            "‖ paused" if queue == "images" else "busy" if counts[0] else "none due" if counts[1] else "empty"
+            "‖ paused" if queue == "images" else "busy" if counts[1] else "none due" if counts[2] else "empty"
         )
         if ready and queue != "images":
             drains = (
@@ -560,14 +567,19 @@ def queues(store: Store) -> Lines:
                 else "grows"
                 if come > go
                 else "busy"
-                if go or counts[ORDER.index("running")]
+                if go or counts[1]
                 else "not moving"
             )
-        lines.append(
-            f"{queue} {compact(ready)} {store.ago(oldest)} {rate(come)} {rate(go)} {drains} {' '.join(map(compact, counts))}"
-        )
+        words = [queue, compact(ready), store.ago(oldest), rate(come), rate(go), drains]
+        lines.append(" ".join(word for word in (*words, *map(compact, counts)) if word != "0"))
+    in_bar = ", ".join(f"sum(state = '{state}')" for state in ("pending", "running", "sleeping", "failed"))
+    names = [
+        " ".join([queue, name, *(compact(count) for count in (*counts, sum(counts)) if count)])
+        for queue, name, *counts in store.all(f"SELECT queue, task_name, {in_bar} FROM tasks GROUP BY 1, 2")
+    ]
     waiting = store.tasks("queue = 'images'")
-    return {"LiveTable": lines, "status": [f"queue images: {waiting:,} live, 0 ended, 0 of them failed"]}
+    status = [f"queue images: {waiting:,} live, 0 ended, 0 of them failed"]
+    return {"LiveTable": lines, "queue-names": names, "status": status}
 
 
 def audit(store: Store) -> Lines:

@@ -112,7 +112,10 @@ def test_a_slow_step_is_shown_then_its_stack_and_then_no_more(
     with live.workers(1):
         try:
             wait_until(
-                lambda: "step charge, attempt 2 of 12, OSError: no route" in lines(live.engine, SLEEPING)
+                lambda: (
+                    "OSError in attempt 1: no route; step charge; attempt 2 of 12 is next"
+                    in lines(live.engine, SLEEPING)
+                )
             )
             live.engine.wake_task(task_id)
             wait_until(lambda: gate.arrived)

@@ -157,4 +157,4 @@ async def test_the_traceback_below_a_group_of_failures_does_not_end_at_a_file_li
     async with running(path, clock, size=(120, 35)) as pilot:
         await pilot.press("7")
         await says(pilot, ", in throw")
-        assert text(pilot).split(", in throw")[1].splitlines()[1].strip() == "raise error"
+        assert text(pilot).split(", in throw")[1].splitlines()[1].strip("│┃ ") == "raise error"

@@ -127,10 +127,10 @@ async def test_the_nearest_end_comes_first_and_each_has_its_progress(
     async with running(path, clock, size=(100, 30)) as pilot:
         await says(pilot, "Due next")
         assert due_lines(pilot) == [
-            "1m 00s ● resize_image resize_image ░░░░░░ 0/2 lease ends",
+            "1m 00s ● resize_image resize_image ────── 0/2 lease ends",
             f"1m 30s ↻ sync_crm sync_crm {NOTHING} retry",
             f"5m 00s ◷ remind {NOTHING} starts",
-            "10m ◆ charge_order ord_1 ██░░░░ 1/3 wait times out",
+            "10m ◆ charge_order ord_1 ━━──── 1/3 wait times out",
         ]
         await tick(pilot, clock, 100)
         await pilot.press("r")

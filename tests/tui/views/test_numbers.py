@@ -41,16 +41,20 @@ _MORE: Final = re.compile(r"↓ \d+ more")
 
 def shown(pilot: Screen) -> Lines:
     """The lines with digits of each widget, without bars and the gaps between columns."""
-    without_draining = re.sub(r"(?<=\ds) +[━╸]+", lambda bar: " " * len(bar[0]), text(pilot))
+    without_draining = re.sub(r"(?<=\d[smh]) +[━╸]+", lambda bar: " " * len(bar[0]), text(pilot))
     lines, found = without_draining.splitlines(), {}
     for widget in pilot.app.screen.query("Line, Chart, LiveTable"):
         is_of_task = any(each.id == "detail" for each in widget.ancestors)
         if widget.region and widget.id not in ("title", "keys") and not is_of_task:
             left, top, right, bottom = widget.region.corners
             part = [
-                " ".join(re.sub("■ (?:done|failed|some failed) |[▁-█│┤└─·■▲]", " ", line[left:right]).split())
+                " ".join(
+                    re.sub("■ (?:done|failed|some failed) |[▁-█│┃┤└─·■▲]", " ", line[left:right]).split()
+                )
                 for line in lines[top:bottom]
             ]
+            if widget.id == "queue-names":
+                part = [line.rstrip("●□✗ ") for line in part]
             if part := [line for line in part if re.search(r"\d", line) and not _MORE.search(line)]:
                 found[widget.id or type(widget).__name__] = part
     return found
@@ -78,8 +82,10 @@ def as_file(address: Address, folder: Path) -> Path:
 @pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("size", SIZES)
 async def test_every_number_is_what_sql_finds(
-    path: Address, engine: DurableEngine, clock: ManualClock, size: int, tmp_path: Path
+    path: Address, engine: DurableEngine, clock: ManualClock, size: int, tmp_path: Path, monkeypatch
 ) -> None:
+    # Without frames, each widget has its captions and totals on lines of their own.
+    monkeypatch.setattr("dura_tui.views.panes._MIN_FRAMED_LINES", SCREEN[1] + 1)
     make_storm(engine, clock, size)
     on_server = is_server(engine.db_path)
     store, wrong = Store(as_file(path, tmp_path) if on_server else path, clock()), []
