@@ -89,6 +89,10 @@ async def test_with_few_colours_the_focused_frame_is_heavy(path, engine, clock, 
             await pilot.press(key)
             await until(pilot, lambda title=title: titles(pilot, "┏") == [title])
         assert titles(pilot, "╭") == ["Task"]
+        await resize(pilot, 160, 35)
+        for key, title in (("F", "Leases"), ("tab", "Task"), ("escape", "Leases")):  # Side by side.
+            await pilot.press(key)
+            await until(pilot, lambda title=title: titles(pilot, "┏") == [title] and len(titles(pilot)) == 2)
 
 
 async def test_frames_push_out_neither_the_page_below_a_list_nor_its_timeline(path, engine, clock) -> None:
