@@ -142,7 +142,7 @@ def stored_lease_left(viewer):
 
 async def read_queues_and_state(viewer):
     await viewer.look(QUEUES)
-    for column, count in (("READY", "0"), ("RUNNING", "1"), ("SLEEPING", "1"), ("FAILED", "0")):
+    for column, count in (("READY", "·"), ("RUNNING", "1"), ("SLEEPING", "1"), ("FAILED", "·")):
         cell = viewer.row("office")[viewer.heading.index(column) :][: len(column)]
         viewer.expect(f"Queues has {count} under {column}", cell.strip() == count)
     await viewer.look(STATE)
@@ -172,7 +172,8 @@ async def watch_the_retry_and_the_wait(viewer):
         await viewer.look(view)
         viewer.expect_in_row_and_pane(f"view {view} counts down to the retry", "retrying", "30s")
         viewer.expect(f"view {view} says why it retries", "OSError: refused" in viewer.pane)
-    viewer.expect("Sleeping has the attempt", re.search(r"2 of \d, OSError", viewer.row("load")))
+    viewer.expect("Sleeping has the attempt that failed", "OSError in attempt 1" in viewer.row("load"))
+    viewer.expect("the pane has the next attempt", re.search(r"attempt 2 of \d starts in 30s", viewer.pane))
     viewer.let_pass(30)
     wait_until(lambda: rows(viewer.path, "SELECT 1 FROM waits WHERE task_id = ?", story.load))
     story.wait_for(story.load, "sleeping")

@@ -56,7 +56,7 @@ async def test_waits_say_what_their_deadline_means(
     async with running(path, clock) as pilot:
         await pilot.press("8")
         await until(pilot, lambda: set(runs_shown(pilot)) == {soon, late, open_end})
-        await says(pilot, "50s", "no deadline", "no open question   3 waits for an event")
+        await says(pilot, "50s", "no deadline", "3 waits for an event")
         assert "the step times out and the task goes on" in monitor(pilot).main.view.describe()
         await tick(pilot, clock, 54)
         await says(pilot, "too late")

@@ -58,7 +58,7 @@ async def test_an_order_keeps_its_name_and_its_attempt_from_the_overview_to_the_
         await pilot.press("3")
         await says(pilot, "↻ retrying", "order order-4711", "in step charge", "attempt 2 of 7")
         await pilot.press("enter")
-        await says(pilot, f"order order-4711 {short}", "attempt 2 of 7   retry in")
+        await says(pilot, f"order order-4711 {short}", "attempt 2 of 7 starts in")
         await pilot.press("w")
         await says(pilot, "Wake order order-4711?")
         await pilot.press("y")
