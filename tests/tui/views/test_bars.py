@@ -161,3 +161,9 @@ def test_an_upper_bound_of_a_lease_rounds_up(path, engine, clock) -> None:
     clock.advance(172)
     assert plain(held_for(lease, clock())) == "2m"
     assert plain(held_for(replace(lease, held_exact=False), clock())) == "≤3m"
+
+
+def test_a_full_bar_is_never_wider_than_its_cells(clock):
+    now = clock()
+    deadlines = (now + timedelta(seconds=200, milliseconds=each) for each in range(1000))
+    assert {plain(draining_bar(deadline, now, 7, "")) for deadline in deadlines} == {"━" * 7}
