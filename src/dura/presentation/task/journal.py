@@ -45,17 +45,17 @@ def percent(progress: Progress) -> str:
     return compact(int(progress.done)) if part is None else f"{int(part * 100)}%"
 
 
-def in_list(task: TaskRow) -> Cell:
+def in_list(task: TaskRow, width: int = 6, *, thin: bool = False) -> Cell:
     """What a running task has reported; how many children have ended that it waits for; else its finished steps."""
     if task.remaining is not None and task.remaining.total:
         ended, total = task.remaining.total - task.remaining.count, task.remaining.total
-        return (*_bar(ended / total, 6), (f" {100 * ended // total:>3}%", ""))
+        return (*_bar(ended / total, width, thin=thin), (f" {100 * ended // total:>3}%", ""))
     if task.progress is None:
-        return cells.progress(task)
+        return cells.progress(task, width, thin=thin)
     part = share(task.progress)
     if part is None:
         return cell(f"{percent(task.progress)} done")
-    return (*_bar(part, 6), (f" {percent(task.progress):>4}", ""))
+    return (*_bar(part, width, thin=thin), (f" {percent(task.progress):>4}", ""))
 
 
 def _bar(part: float, width: int, *, thin: bool = False) -> Cell:
