@@ -30,7 +30,8 @@ def warn_of_lost_hooks(handlers: Mapping[str, TaskHandler], theirs: HookNames) -
     """Compare the hooks of the supervisor's handlers with those that a process has reported."""
     for name in hook_names(handlers).counts - theirs.counts:
         logger.warning(
-            "the hook %s is not called for the tasks of this pool, because its supervised processes do not have it. Call app.hook at "
-            'the top level of the module that makes the application, not in a function or below `if __name__ == "__main__":`.',
+            "the hook %s will not be called, because it is not registered in the worker processes. Call "
+            "`app.hook` at the top level of the module that creates the application, not in a function or "
+            'under `if __name__ == "__main__":`.',
             name,
         )

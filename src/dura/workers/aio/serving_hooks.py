@@ -56,13 +56,11 @@ class ServingHooks:
             if hook is None or hook.task.done():
                 hook = self._hooks[method] = _Hook(method)
             if (error := await asyncio.shield(hook.opened)) is not None:
-                message = (
-                    f"the hook {hook.name} has failed to open: {type(error).__name__}: {message_of(error)}"
-                )
+                message = f"the hook {hook.name} failed to start: {type(error).__name__}: {message_of(error)}"
                 self._note_failure(methods, message, error)
                 raise PoolFailed(message) from error
         if self.outage is not None and self.outage.error is not None:
-            logger.info("the serving hooks have opened, so this pool takes all its tasks again")
+            logger.info("the `serving` hooks started successfully; this pool accepts all its tasks again")
             self.outage.end()
 
     async def close(self) -> None:
@@ -82,7 +80,8 @@ class ServingHooks:
             return
         if outage.error != message:
             logger.error(
-                "%s. This pool leaves the tasks that need it to other workers, and tries again.",
+                "%s. This pool will retry the hook. Until the hook starts, only other workers can run the "
+                "tasks that need it.",
                 message,
                 exc_info=error,
             )
@@ -121,7 +120,9 @@ class _Hook:
         await asyncio.wait({self.task}, timeout=max(seconds, 0))
         if self.task.cancel():
             logger.warning(
-                "the hook %s has not closed within %g s, and is cancelled", self.name, CLOSE_SECONDS
+                "the hook %s did not shut down within %g s, so it is being cancelled",
+                self.name,
+                CLOSE_SECONDS,
             )
 
     async def _serve(self, method: Callable[..., Any]) -> None:
@@ -129,7 +130,8 @@ class _Hook:
             manager = asynccontextmanager(method)() if isasyncgenfunction(method) else method()
             if not isinstance(manager, AbstractAsyncContextManager):
                 raise InvalidValue(
-                    f"it must be an `async def` that yields once, or return an async context manager, not {type(manager).__name__}"
+                    "a `serving` hook must be an `async def` that yields once, or return an async context "
+                    f"manager, not {type(manager).__name__}"
                 )
             async with manager:
                 if not self.opened.done():
@@ -141,9 +143,11 @@ class _Hook:
             if not self.opened.done():
                 self.opened.set_result(error)
             elif not isinstance(error, asyncio.CancelledError):
-                logger.exception("the hook %s has failed after it had opened", self.name)
+                logger.exception("the hook %s failed after it had started", self.name)
 
     def _give_up(self) -> None:
         if not self.opened.done():
-            self.opened.set_result(TimeoutError(f"it has not reached its `yield` within {OPEN_SECONDS:g} s"))
+            self.opened.set_result(
+                TimeoutError(f"the hook did not reach its `yield` within {OPEN_SECONDS:g} s")
+            )
             self.task.cancel()

@@ -50,7 +50,10 @@ class HookThreads:
             self._threads.append(thread)
         elif not self._has_warned:
             self._has_warned = True
-            logger.warning("the hook ended is slow or hangs, and %d late tasks wait for it", len(self._calls))
+            logger.warning(
+                "the `ended` hook is slow or hung; %d tasks that missed their deadline are waiting for it",
+                len(self._calls),
+            )
 
     def _work(self) -> None:
         try:
@@ -62,7 +65,7 @@ class HookThreads:
                 try:
                     copy_context().run(call)
                 except BaseException:
-                    logger.exception("a hook has failed after the end of a late task")
+                    logger.exception("a hook raised an exception for a task that missed its deadline")
         finally:
             django_connections.close()
             self._engine.close()
@@ -76,4 +79,8 @@ class HookThreads:
             thread.join(max(until - monotonic(), 0))
         if busy := sum(thread.is_alive() for thread in threads):
             left = busy + len(self._calls)
-            logger.warning("the pool ends, but the hook ended has not finished for %d late tasks", left)
+            logger.warning(
+                "the pool is stopping, but the `ended` hook has not finished for %d tasks that missed "
+                "their deadline",
+                left,
+            )

@@ -125,7 +125,11 @@ class Registration:
         except EngineError as error:
             # The workers report a store that is locked or away.
             if not (self._failures or isinstance(error, StoreBusy) or self._database.was_unavailable(error)):
-                logger.warning("this pool works, but cannot register for the monitor: %s", error)
+                logger.warning(
+                    "this pool is running, but could not register itself in the store, so the monitor may "
+                    "not show it: %s",
+                    error,
+                )
             self._pause = min(2**self._failures - 1, int(HEARTBEAT_SECONDS))
             self._failures += 1
         else:
