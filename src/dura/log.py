@@ -99,9 +99,9 @@ def log_failure(
     log = Log(logger_of("dura.app").logger, {FAILURE_MARK: True})
     write = partial(log.log, exc_info=exc_info, stacklevel=3)
     if step is not None:
-        write(logging.WARNING, "%s: step %r of task %s failed for good: %s", name, step, task_id, why)
+        write(logging.WARNING, "%s: step %r of task %s failed permanently: %s", name, step, task_id, why)
     else:
-        what = "has failed, and asks before it undoes its steps" if asks else "failed for good"
+        what = "failed, and waits for your decision to resume or undo" if asks else "failed permanently"
         write(logging.ERROR, "%s: task %s %s: %s", name, task_id, what, why)
 
 

@@ -159,7 +159,7 @@ class Abandoned:
                 store.insisting(step, write)
         except EngineError as error:
             logger.warning(
-                "%s: cannot record whether step %r of task %s still executes: %s",
+                "%s: cannot record whether step %r of task %s is still running: %s",
                 *(store.claim.task.name, step, store.task_id, error),
             )
             return False

@@ -29,28 +29,34 @@ logger = logger_of("dura.app")
 _BATCH: Final = 200
 """How many children one transaction cancels."""
 
-_GOES_ON: Final = "goes on. Stop it with `dura cancel`; undo_cancels_children=True does that for later tasks."
+_GOES_ON: Final = (
+    "continues. Stop it with `dura cancel`. To cancel such children automatically in future, set "
+    "`undo_cancels_children=True`."
+)
 _SHARED: Final = (
-    "goes on, since other tasks may share its key. Stop it with `dura cancel` if none needs it; "
-    "undo_cancels_children=True does that only if the key contains ctx.task_id."
+    "continues, because other tasks may share it through its key. If no task needs it, stop it with "
+    "`dura cancel`. `undo_cancels_children=True` cancels such a child only if its key contains "
+    "`ctx.task_id`."
 )
 _NOT_AWAITED: Final = (
-    "goes on, since the task has not waited for it. Stop it with `dura cancel` if its work is not wanted."
+    "continues, because the parent did not wait for it. If its work is not wanted, stop it with "
+    "`dura cancel`."
 )
 _ORPHAN: Final = (
-    "goes on, although its own parent has failed. Stop it with `dura cancel` if its work is not wanted."
+    "continues, although its own parent has failed. If its work is not wanted, stop it with `dura cancel`."
 )
 _REVIVED: Final = (
-    "was requeued without its own cancelled parent. Stop it with `dura cancel` if its work is not wanted."
+    "was requeued, but its own parent is still cancelled. If its work is not wanted, stop it with "
+    "`dura cancel`."
 )
-_COMPLETED: Final = "has already completed. Take back its work by hand if it is not wanted."
+_COMPLETED: Final = "has already completed. If its work is not wanted, reverse that work manually."
 _IN_DOUBT: Final = (
-    "went on after the question, so its irreversible step may have happened since, or may still happen. "
-    "Check that again once the child has ended."
+    "continued after dura asked whether its irreversible step had happened, so that step may have happened "
+    "since, or may still happen. Check again once the child has ended."
 )
 _TOO_LATE: Final = (
-    "was cancelled after its work had begun. A step that is executing may still finish, "
-    "so take back by hand what the child's own undo steps leave."
+    "was cancelled after it had started. A running step may still finish, so manually reverse any work "
+    "that the child's own undo steps do not cover."
 )
 
 
@@ -104,7 +110,7 @@ def stop_children(run: TaskRun, ending: Ending, undos: Sequence[Undo]) -> None:
             pass
     if left:
         logger.warning(
-            "%s: task %s undoes its steps, but not the work of its children. %s",
+            "%s: task %s is running its undo steps, but they do not undo the work of its child tasks. %s",
             *(run.claim.task.name, run.task_id, " ".join(_sentence(*each) for each in left.items())),
         )
 

@@ -70,7 +70,10 @@ class Outbox:
         if self.waiting:
             self._writer.write(self._database, self)
         if self.is_lost:
-            raise LeaseLost(f"the claim on run {self.holder.run_id} has ended before its items were stored")
+            raise LeaseLost(
+                f"the worker lost its claim on run {self.holder.run_id} before the published stream items "
+                "were stored"
+            )
 
     def flush(self) -> None:
         """Write the waiting items, insisting."""

@@ -1,0 +1,91 @@
+"""Messages name the type of an exception, and the parameter that the caller wrote."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from dura import Context, Dura, DurableEngine, InvalidValue, Step, run_workers
+from dura.testing import Sandbox
+
+
+@pytest.fixture
+def served() -> Dura:
+    """An application with one task, outside a sandbox."""
+    app = Dura("app.db")
+
+    @app.task
+    def idle() -> None:
+        pass
+
+    return app
+
+
+def test_the_final_failure_of_a_task_is_logged_with_the_type_of_its_exception(
+    app: Dura, sandbox: Sandbox, caplog: pytest.LogCaptureFixture
+) -> None:
+    @app.task(attempts=1)
+    def plain() -> None:
+        raise KeyError("x")
+
+    handle = plain.spawn()
+    sandbox.drain()
+    assert caplog.messages == [f"plain: task {handle.task_id} failed permanently: KeyError: 'x'"]
+
+
+def test_the_final_failure_of_a_step_names_the_type_once_in_each_line(
+    app: Dura, sandbox: Sandbox, caplog: pytest.LogCaptureFixture
+) -> None:
+    def find() -> None:
+        raise KeyError("x")
+
+    @app.task
+    def stepped(ctx: Context) -> None:
+        ctx.step(Step("find", attempts=1), find)
+
+    handle = stepped.spawn()
+    sandbox.drain()
+    of_step, of_task = caplog.messages
+    assert of_step == f"stepped: step 'find' of task {handle.task_id} failed permanently: KeyError: 'x'"
+    assert of_task.count("KeyError: 'x'") == 1
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ({"workers": 0}, "workers must be 1 or more"),
+        ({"concurrency": 0}, "concurrency must be 1 or more"),
+        ({"processes": 0}, "processes must be 1 or more"),
+        ({"workers": 1, "processes": 2}, "processes=2 is more than workers=1"),
+        ({"lease": 0}, "lease must be"),
+        ({"grace": -1}, "grace must be"),
+    ],
+)
+def test_run_names_its_own_parameters(served: Dura, arguments: dict[str, Any], message: str) -> None:
+    with pytest.raises(InvalidValue, match=f"^{message}"):
+        served.run(**arguments)
+
+
+def test_background_workers_name_their_count(served: Dura) -> None:
+    async def serve() -> None:
+        async with served.aworkers(0):
+            pass
+
+    with pytest.raises(InvalidValue, match=r"^count must be 1 or more"), served.workers(0):
+        pass
+    with pytest.raises(InvalidValue, match=r"^count must be 1 or more"):
+        asyncio.run(serve())
+
+
+def test_run_workers_names_its_worker_count(served: Dura) -> None:
+    with pytest.raises(InvalidValue, match=r"^worker_count must be 1 or more"):
+        run_workers(served.engine, handlers={}, worker_count=0)
+
+
+def test_an_application_and_an_engine_each_name_their_own_path_parameter() -> None:
+    with pytest.raises(InvalidValue, match=r"^path must be a path"):
+        _ = Dura("a\0.db").engine
+    with pytest.raises(InvalidValue, match=r"^db_path must be a path"):
+        DurableEngine("a\0.db")
