@@ -38,8 +38,8 @@ def dump_mock(codec: Codec, result: Any, where: str, refusal: NotStorable) -> An
     with suppress(NotStorable):
         return codec.dump(None)
     raise NotStorable(
-        f"{where and where + ': '}result must be {codec.wanted}, not a mock. Give the mock that has "
-        "returned it a return_value."
+        f"{where and where + ': '}result must be {codec.wanted}, not a mock. Set a return_value on the "
+        "mock that returned it."
     ) from None
 
 
