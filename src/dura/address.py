@@ -32,8 +32,9 @@ _LINE_END: Final = "\r\n"
 """Follows an address that was read from a file."""
 
 _INVALID: Final = (
-    "is not a valid address (it is not shown, since it may have a password). Write the path of a file, or "
-    "postgresql://USER@HOST/DATABASE as a string. For a file of this name, put ./ before it."
+    "is not a valid path or URL (it is not shown, since it may contain a password). Write the path of a "
+    "file, or postgresql://USER@HOST/DATABASE as a string. If a file really has this name, put ./ before "
+    "it."
 )
 
 _WELL_FORMED: Final = r"""(?x)
@@ -70,8 +71,8 @@ def read_address(text: str, warn: Callable[[str], None]) -> str:
     """
     if not is_server(text) and _usual_or_none(text) != text and os.path.isfile(text):
         warn(
-            f"the file {without_password(text)!r} is used as the store, although its name looks like an address. "
-            "To keep it, put ./ before the name. Otherwise move the file away."
+            f"the file {without_password(text)!r} is used as the store, although its name looks like a "
+            "URL. To keep using this file, put ./ before its name. Otherwise move the file away."
         )
         return f"./{text}"
     return _usual(text)
@@ -85,7 +86,7 @@ def without_password(address: str) -> str:
     if not is_server(address):
         usual = _usual_or_none(address)
         if usual is None:
-            return "(an invalid address)"
+            return "(an invalid URL)"
         return without_password(usual) if is_server(usual) else address
     spans = [option.span() for option in re.finditer(_SECRET_OPTION, address)]
     if url := re.fullmatch(_WELL_FORMED, address):
@@ -138,7 +139,7 @@ def _file(path: str, options: str | None) -> str:
         if option != "mode=rwc":  # That is how a store is opened.
             name = option if option.startswith("mode=") else option.partition("=")[0]
             raise ValueError(
-                f"has the option {name!r:.40}, which a store does not take. Write only the file's path."
+                f"has the option {name!r:.40}, which dura does not support. Write only the file's path."
             )
     path = with_home(path.rstrip(_LINE_END))
     return path if path == ":memory:" or _usual_or_none(path) == path else f"./{path}"

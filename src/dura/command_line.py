@@ -69,13 +69,13 @@ def without_value(words: Sequence[str]) -> str | None:
 def app_option_advice(words: Sequence[str]) -> str:
     """What to write in place of Celery's `-A`; empty if the words lack that option."""
     has_option = any(re.match(r"-A|--app(=|$)", word) for word in words)
-    return "name the application without an option, as in `dura worker jobs:app`" * has_option
+    return "pass the application as a positional argument, as in `dura worker jobs:app`" * has_option
 
 
 def advised(message: str, words: Sequence[str]) -> str:
     """Return argparse's message; if it took the value of an option for another option, with advice how to write it."""
     if re.match(r"unrecognized arguments: -[^-]", message):
-        return f"{message}; if that is a name or a value, write -- before it, and all options before that"
+        return f"{message}; if that is a name or a value and not an option, put it last, after `--`"
     found = _NO_VALUE.fullmatch(message)
     option = found[1] if found else ""
     for word, value in pairwise(words):

@@ -20,9 +20,10 @@ from typing import TYPE_CHECKING, Final
 __all__ = ["LATE_PATCH", "Lock", "RLock", "is_patched_late", "let_greenlets_run"]
 
 LATE_PATCH: Final = (
-    "gevent has patched it after dura was imported. Put `from gevent import monkey; monkey.patch_all()` before all other imports "
-    "of the program, or with gunicorn at the top of gunicorn.conf.py. Start `dura worker` as "
-    "`python -m gevent.monkey --module dura worker`, in a single process without a supervisor."
+    "gevent monkey-patched the process after dura was imported. Put `from gevent import monkey; "
+    "monkey.patch_all()` before all other imports of the program, or with gunicorn at the top of "
+    "gunicorn.conf.py. Start `dura worker` as `python -m gevent.monkey --module dura worker`, in a single "
+    "process without a supervisor."
 )
 """The reason and the advice, for a message that says what would freeze the process."""
 

@@ -38,8 +38,8 @@ def slip_in(name: str, fn: Any, kwargs: Mapping[str, Any]) -> str | None:
     if not options or code.co_flags & CO_VARKEYWORDS:
         return None
     return (
-        f"the function of step {name!r} does not take {', '.join(options)}. To set options of the step, write "
-        f"Step({name!r}, {', '.join(options)}) in place of its name."
+        f"the function of step {name!r} does not accept {', '.join(options)}. To set options of the step, "
+        f"write Step({name!r}, {', '.join(options)}) in place of the step's name."
     )
 
 

@@ -184,7 +184,7 @@ class Loader:
             return self._new[stored["new"]]
         kind = class_named(stored["class"])
         if kind is None or not (is_scalar(kind) if "value" in stored else _is_data(kind)):
-            raise NotDataError(f"{stored['class']} is not a loaded class of data")
+            raise NotDataError(f"{stored['class']} is not imported, or is not a class that holds only data")
         if "value" in stored:
             return _load_scalar(kind, stored)
         if "items" in stored:

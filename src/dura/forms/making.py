@@ -25,7 +25,8 @@ def form_of(kind: Any = bool) -> dict[str, Any]:
         return codec_of(kind).schema()
     except raised_by_dura(RecursionError):
         raise InvalidValue(
-            f"{shown(kind)} contains itself, so there is no form for it. Ask for its parts."
+            f"{shown(kind)} is a recursive type, so dura cannot make an input form for it. Ask for its "
+            "parts separately."
         ) from None
 
 

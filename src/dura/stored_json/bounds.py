@@ -87,7 +87,8 @@ def check_length(characters: int) -> None:
     """Check the length of JSON text."""
     if characters > LONGEST:
         raise OutOfBoundsError(
-            f"it is too large: as JSON it has more than {LONGEST:,} characters. Store the data elsewhere, and its address here."
+            f"it is too large: as JSON it has more than {LONGEST:,} characters. Keep the data elsewhere, "
+            "and store only its path or URL."
         )
 
 
@@ -134,7 +135,7 @@ def _measure(
             elif kind is int:
                 if not _SMALLEST_INT <= item <= _LARGEST_INT:
                     raise OutOfBoundsError(
-                        f"it has an int of more than {MOST_DIGITS:,} digits. Store that as bytes."
+                        f"it contains an int of more than {MOST_DIGITS:,} digits. Store that number as bytes."
                     )
                 length = item.bit_length() * 3 // 10 or 1
             elif kind is float:
@@ -183,7 +184,9 @@ def _escaped_length(text: str) -> int:
 
 
 def _too_deep() -> OutOfBoundsError:
-    return OutOfBoundsError(f"it has too many levels, more than {DEEPEST:,}. Store its parts in a flat list.")
+    return OutOfBoundsError(
+        f"it is nested more than {DEEPEST:,} levels deep. Store its parts in a flat list."
+    )
 
 
 def with_deep_stack(function: Callable[..., T], /, *args: Any) -> T:
@@ -220,14 +223,16 @@ def as_list(items: Iterable[T], what: str) -> list[T]:
         if len(found) > MOST_ITEMS:
             found.clear()  # The traceback keeps this frame.
             raise InvalidValue(
-                f"{what} has more than {MOST_ITEMS:,} items, and may never end. Split them, or pass a list."
+                f"{what} has more than {MOST_ITEMS:,} items, and may be infinite. Split the items into "
+                "batches, or pass a list."
             )
         size += bytes_of(item)
         if size > room and size > (room := usable_memory() // _ITEMS_SHARE):
             count = len(found)
             found.clear()
             raise InvalidValue(
-                f"{what} may never end: the first {count:,} take more than {room // 2**20:,} MiB, a third of the memory "
-                "that this process may use. Split them, or pass their ids instead of their data."
+                f"{what} is too large, and may be infinite: the first {count:,} items take more than "
+                f"{room // 2**20:,} MiB, a third of the memory that this process may use. Split the items "
+                "into batches, or pass their ids instead of their data."
             )
     return found

@@ -96,8 +96,8 @@ def parse_pause(pause: object) -> float | datetime:
     if isinstance(pause, datetime):
         if pause.tzinfo is None or pause.utcoffset() is None:
             raise ValueError(
-                f"{pause} has no time zone, so it can mean UTC or local time. Give it one: for a datetime, "
-                ".replace(tzinfo=UTC) or .astimezone()"
+                f"{pause} has no time zone, so it can mean UTC or local time. Add a time zone: for a "
+                "datetime, call .replace(tzinfo=UTC) or .astimezone()"
             )
         return pause
     seconds = in_seconds(pause)
@@ -128,7 +128,7 @@ def _near(text: str, now: datetime) -> datetime | None:
         try:
             return now + timedelta(seconds=parse_duration(span[1]) if span[1] else -parse_duration(span[2]))
         except OverflowError:
-            raise ValueError(f"{text!r} is outside the calendar") from None
+            raise ValueError(f"{text!r} is outside the supported range of dates") from None
     if re.match(r"\d\d?:\d\d", text):
         zone = _time(text).tzinfo
         return _combine((now.astimezone(zone) if zone else now).date(), text)
@@ -159,7 +159,7 @@ def _date(found: re.Match[str]) -> date:
         else:
             day = date(*(numbers if found["ymd"] else reversed(numbers)))
     except ValueError:
-        raise ReadingError(f"{text!r} is not a day of the calendar") from None
+        raise ReadingError(f"{text!r} is not a valid date") from None
     if found["weekday"] and found["weekday"].lower() != _WEEKDAYS[day.weekday()]:
         raise ReadingError(f"{text!r} names the wrong day of the week: {day} is a {day:%A}")
     return day
@@ -198,19 +198,19 @@ def _time(text: str) -> time:
 def _combine(day: date, text: str) -> datetime:
     if midnight := re.match(r"24(?=:00(:00(\.0+)?)?(?![\d:.,]))", text):
         if day == date.max:
-            raise ValueError(f"the end of {day} is outside the calendar")
+            raise ValueError(f"the end of {day} is outside the supported range of dates")
         day, text = day + timedelta(days=1), "00" + text[midnight.end() :]
     moment = datetime.combine(day, _time(text))
     if named := re.search(r"(?i)(?:z|[-+][\d:.]+)(\[.*\])$", text):  # RFC 9557: an offset, then a zone.
         try:
             return moment.astimezone(_zone(named[1]))
         except OverflowError:
-            raise ValueError(f"{day} {text} is outside the calendar") from None
+            raise ValueError(f"{day} {text} is outside the supported range of dates") from None
     first, second = moment.utcoffset(), moment.replace(fold=1).utcoffset()
     if first is None or second is None or first == second:
         return moment
     if first < second:
-        raise ReadingError(f"{day} {text} does not exist: the clocks skip it")
+        raise ReadingError(f"{day} {text} does not exist in this time zone, because a clock change skips it")
     readings = " or ".join(moment.replace(fold=fold).isoformat(" ") for fold in (0, 1))
     raise AmbiguousError(f"{day} {text} can mean {readings}: write the one that you mean")
 
@@ -232,6 +232,6 @@ def _zone(text: str) -> tzinfo:
     advice = "write UTC, an offset such as +01:00, or after a date a name such as Europe/Berlin"
     if re.fullmatch(r"[A-Z]{2,3}T", name):
         raise AmbiguousError(
-            f"abbreviations like {name} stand for different zones in different countries: {advice}"
+            f"abbreviations like {name} mean different zones in different countries: {advice}"
         )
     raise ValueError(f"{name!r} is not a time zone: {advice}")

@@ -67,9 +67,9 @@ def as_typed(moment: datetime) -> datetime:
     try:
         first, second = (to_local(moment.replace(fold=fold)) for fold in (0, 1))
     except (OverflowError, ValueError, OSError):
-        raise ValueError(f"{moment} is outside the calendar") from None
+        raise ValueError(f"{moment} is outside the supported range of dates") from None
     if first.replace(tzinfo=None) != moment or second.replace(tzinfo=None) != moment:
-        raise ValueError(f"{moment} does not exist: the clocks skip it")
+        raise ValueError(f"{moment} does not exist in this time zone, because a clock change skips it")
     if first != second:
         raise ValueError(f"{moment} can mean {first} or {second}: write the one that you mean")
     return first

@@ -43,7 +43,7 @@ def decode_windows_1252(content: bytes) -> str:
     """
     text = content.decode("cp1252", "replace")  # One character for each byte.
     if _UTF_8.search(content):
-        why = "only parts of it are"
+        why = "it mixes UTF-8 with another encoding"
     elif found := _UNEXPECTED.search(text) or _OTHER_ALPHABET.search(text):
         line = text.count("\n", 0, found.start()) + 1
         why = (

@@ -31,7 +31,7 @@ def registered_codec(cls: type, conversion: Conversion) -> Codec:
             raise
         except Exception as error:
             raise WrongTypeError(
-                value, f"{name} that its encoder takes (it raised {shown(error)})"
+                value, f"{name} that its registered encoder accepts (the encoder raised {shown(error)})"
             ) from error
         check_bounds(encoded)
         if encoded is None:  # It would be mistaken for the None of `Money | None`.
@@ -52,7 +52,7 @@ def registered_codec(cls: type, conversion: Conversion) -> Codec:
             raise
         except Exception as error:
             raise WrongTypeError(
-                stored, f"{name} that its decoder takes (it raised {shown(error)})"
+                stored, f"{name} that its registered decoder accepts (the decoder raised {shown(error)})"
             ) from error
 
     return Codec(name, JSON - {NoneType}, convert, restore)

@@ -36,7 +36,9 @@ def parts_of(value: Any) -> Collection[Any] | int | None:
 def parts_of_models(value: Any) -> Collection[Any] | int | None:
     """`parts_of` for a value that pydantic may write, which would use up an iterator, or never come to its end."""
     if isinstance(value, Iterator) and type(value) not in registered:
-        raise OutOfBoundsError(f"it has an iterator ({type(value).__name__}). Make a list of its items.")
+        raise OutOfBoundsError(
+            f"it contains an iterator ({type(value).__name__}). Convert the iterator to a list."
+        )
     return parts_of(value)
 
 

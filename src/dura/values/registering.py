@@ -38,7 +38,8 @@ def register_type(cls: type[T], *, encode: Callable[[T], Any], decode: Callable[
         raise InvalidValue(f"register_type takes a class, not {shown(cls)}")
     if is_built_in(cls):
         raise InvalidValue(
-            f"{cls.__name__} cannot be registered, since dura stores it itself. Register a subclass."
+            f"{cls.__name__} cannot be registered, because dura has built-in support for it. Register a "
+            "subclass instead."
         )
     for name, function in (("encode", encode), ("decode", decode)):
         if not callable(function):

@@ -78,8 +78,9 @@ def reread(
         value = skipping(found, load, *args)
         if lacking := [each for each in found if not each.is_complete()]:
             error.args = (
-                f"{error} {lacking[0].cls.__name__}.{lacking[0].method} runs whenever the value is read. Move "
-                "what depends on files, the time or other systems to the code that makes the value.",
+                f"{error} {lacking[0].cls.__name__}.{lacking[0].method} runs whenever the value is read "
+                "from the store. Move checks that depend on files, the time or other systems to the code "
+                "that creates the value.",
             )
             if accept is None:
                 raise

@@ -21,7 +21,7 @@ def check_meta(meta: Mapping[str, str]) -> None:
         raise InvalidValue(f"meta must be a dict of strings, not {type(meta).__name__}")
     advice = "Pass larger data as an argument of the task."
     if len(meta) > _MOST_KEYS:
-        raise InvalidValue(f"meta has {len(meta)} keys, and can have {_MOST_KEYS}. {advice}")
+        raise InvalidValue(f"meta has {len(meta)} keys, but the maximum is {_MOST_KEYS}. {advice}")
     for key, value in meta.items():
         if len(check_name(key, "a key of meta")) > _LONGEST_KEY or key.startswith(RESERVED):
             raise InvalidValue(

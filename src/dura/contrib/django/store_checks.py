@@ -44,7 +44,8 @@ def _check_file(connection: Any, where: str) -> Iterator[Any]:
     given = connection.settings_dict["OPTIONS"]
     if str(given.get("transaction_mode")).upper() not in ("IMMEDIATE", "EXCLUSIVE"):
         yield checks.Warning(
-            "A transaction that reads before it writes fails if a worker has written in between.",
+            "A transaction that reads before it writes fails if a dura worker writes between that read "
+            "and that write.",
             hint=f'Add "transaction_mode": "IMMEDIATE" to {where}.', id="dura.W001",
         )  # fmt: skip
     if connection.Database.sqlite_version_info < (3, 51, 3) and _checkpoints(given.get("init_command", "")):
