@@ -22,17 +22,22 @@ _STYLES: Final = {
 
 def report_lines(report: DeployReport) -> list[str]:
     """The findings, the worst first, and then the verdict. The lines have no control characters."""
-    return list(map(plain, report_cells(report)))
+    return list(map(plain, report_cells(report, check_failed='pass `filter="state:failed"`')))
 
 
-def report_cells(report: DeployReport, width: int | None = None) -> list[Cell]:
-    """The same lines with their styles. Messages and advice are wrapped at `width`, if it is given."""
+def report_cells(
+    report: DeployReport, width: int | None = None, *, check_failed: str = "add `--filter state:failed`"
+) -> list[Cell]:
+    """The same lines with their styles. Messages and advice are wrapped at `width`, if it is given.
+
+    `check_failed` tells the reader how to include failed tasks in the dry run.
+    """
     return [
         *(line for finding in report.findings for line in (*_finding(finding, width), ())),
         *_plan("REQUEUE", "`dura requeue`", report.requeue, width, warns=bool(report.risky_requeues)),
         *_plan("AGAIN", "the answer `again`", report.again_warnings, width, warns=True),
         _verdict(report),
-        *_failed(report),
+        *_failed(report, check_failed),
     ]
 
 
@@ -49,8 +54,12 @@ def _plan(title: str, action: str, told: tuple[str, ...], width: int | None, *, 
     return [*lines, ()]
 
 
-def _failed(report: DeployReport) -> list[Cell]:
-    text = f"Not replayed: {plural(report.failed, 'failed task')}. Before a requeue, use the filter state:failed."
+def _failed(report: DeployReport, how: str) -> list[Cell]:
+    verb, them = ("was", "it") if report.failed == 1 else ("were", "them")
+    text = (
+        f"{plural(report.failed, 'failed task')} {verb} not checked. "
+        f"To check {them} before you requeue {them}, {how}."
+    )
     return [((text, FAINT),)] if report.failed else []
 
 
@@ -94,13 +103,16 @@ def _verdict(report: DeployReport) -> Cell:
     elif report.undecided:
         judgement, text = Judgement.UNDECIDED, f"{number(report.undecided)} of {tasks} could not be judged"
     elif report.risky_requeues:
-        text = f"{tasks} replayed. The code fits, but a requeue of {number(report.risky_requeues)} may repeat or skip an effect"
+        text = (
+            f"{tasks} replayed. The code is compatible, "
+            f"but requeuing {plural(report.risky_requeues, 'task')} may repeat or skip a side effect"
+        )
         return (("Warning:", _STYLES[Judgement.UNDECIDED]), (f" {text}.", ""))
     elif report.again_warnings:
-        text = f"{tasks} replayed. The code fits, but read the warnings before you answer `again`"
+        text = f"{tasks} replayed. The code is compatible, but read the warnings before you answer `again`"
         return (("Warning:", _STYLES[Judgement.UNDECIDED]), (f" {text}.", ""))
     elif any(each.judgement is Judgement.ALLOWED for each in report.findings):
-        judgement, text = Judgement.SAFE, f"{tasks} replayed, with no problems but those that you allowed"
+        judgement, text = Judgement.SAFE, f"{tasks} replayed, with no problems except those that you allowed"
     elif report.replayed:
         judgement, text = Judgement.SAFE, f"{tasks} replayed, and none would repeat an effect or get stuck"
     else:

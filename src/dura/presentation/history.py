@@ -70,7 +70,7 @@ def pool_starts(history: History, pools: Iterable[PoolRow]) -> dict[int, list[Po
 def started(pools: Sequence[PoolRow], now: datetime) -> str:
     """Which pools started in a point; the newest comes first."""
     pool = pools[0]
-    who = "a pool started" if len(pools) == 1 else f"{len(pools)} pools started, the last"
+    who = "a worker started" if len(pools) == 1 else f"{len(pools)} workers started, the last"
     fate = {"stopped": "has stopped", "gone": "has died", "alive": "is alive"}.get(pool.presence)
     words = f"{who} at {at(pool.started_at, now)}: {pool.host}:{pool.pid}, dura {pool.version}"
     return printable(f"{words}; it {fate}" if fate else words)
@@ -89,13 +89,19 @@ def why_empty(history: History, pools: Iterable[PoolRow], now: datetime) -> str:
     if any(counts) or total.backlog or total.running:
         return ""
     if not history.supported:
-        return "This store has an older format, which keeps no history. It gets one when a pool of this version of dura runs on it."
+        return (
+            "This store has an older format, which keeps no history. "
+            "Recording starts when a worker with this version of dura runs on the store."
+        )
     if history.latest_at is not None:
         period = PERIOD_WORDS[history.query.period]
-        return f"Nothing was recorded for this name in the last {period}. Its latest recording was {ago(history.latest_at, now)} ago."
+        return (
+            f"Nothing was recorded for this task name in the last {period}. "
+            f"The latest record is from {ago(history.latest_at, now)} ago."
+        )
     if not living(pools):
-        return "Nothing is recorded for this name. Pools record the history, and none is running."
-    return "Nothing is recorded for this name yet. Pools record once a minute what its tasks have done."
+        return "Nothing is recorded for this task name. Workers record the history, and none is running."
+    return "Nothing is recorded for this task name yet. Workers record the history once a minute."
 
 
 def _rate(points: Sequence[HistoryPoint], read: HistoryPoint) -> Plot:
@@ -129,7 +135,7 @@ def _failing(points: Sequence[HistoryPoint], read: HistoryPoint) -> Plot:
     of_attempts = f"of attempts ({number(read.failed_attempts)} of {number(attempts)})"
     reading = (
         *_value(DOTTED, "yellow", f"{percent}%", of_attempts),
-        *_value(SOLID, "red", plural(read.failed, "task"), "failed for good"),
+        *_value(SOLID, "red", plural(read.failed, "task"), "failed permanently"),
     )
     return Plot(
         title="FAILING",
@@ -175,7 +181,7 @@ def _backlog(points: Sequence[HistoryPoint], read: HistoryPoint) -> Plot:
     if read.backlog is not None:
         is_long = (read.ended_at - read.began_at).total_seconds() > 60
         reading = (
-            *_value(SOLID, "magenta", number(read.backlog), "waiting at most" if is_long else "waiting"),
+            *_value(SOLID, "magenta", number(read.backlog), "waiting at the peak" if is_long else "waiting"),
             *(_value("", "", duration(read.waited_seconds), "longest wait") if read.backlog else ()),
             *_value("", "", number(read.running), "running"),
         )

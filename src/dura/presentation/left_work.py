@@ -36,13 +36,15 @@ def acknowledging(path: str, can_finish: Mapping[str, bool], *, is_brief: bool =
     if not can_finish:
         return ""
     resumable = [task_id for task_id, can in can_finish.items() if can]
-    text = f"{_ends('work_left', len(can_finish))}, whose work after an irreversible step stays undone."
+    text = f"{_ends('work_left', len(can_finish))}. The work after the irreversible step is still not done."
     if is_brief and len(resumable) > _FEW:
-        text += f" {requeue_commands(path, resumable[:_FEW])} would finish it for the first {_FEW}."
+        text += f" {requeue_commands(path, resumable[:_FEW])} would finish it for the first {_FEW} tasks."
     elif resumable:
-        text += f" {requeue_commands(path, resumable)} would finish it."
+        text += f" {requeue_commands(path, resumable)} would finish that work."
     if others := len(can_finish) - len(resumable):
-        text += f" {plural(others, 'task')} cannot resume after undo steps, so do that work by hand."
+        text += (
+            f" {plural(others, 'task')} cannot resume because undo steps have run, so do that work by hand."
+        )
     return text
 
 
@@ -51,13 +53,14 @@ def acknowledging_undo(steps: Mapping[str, Sequence[str]], *, is_brief: bool = F
     if not steps:
         return ""
     named = [f"{step!r} of {short_id(task_id)}" for task_id, left in steps.items() for step in sorted(left)]
+    noun = "step" if len(named) == 1 else "steps"
     if is_brief and len(named) > _FEW_STEPS:
         named[_FEW_STEPS:] = [f"and {number(len(named) - _FEW_STEPS)} more"]
     return printable(
-        f"{_ends('undo_left', len(steps))}. dura will not run {', '.join(named)}, "
+        f"{_ends('undo_left', len(steps))}. dura will not run the undo {noun} {', '.join(named)}, "
         "so do that work by hand if it is still needed."
     )
 
 
 def _ends(kind: str, tasks: int) -> str:
-    return f"Acknowledging ends the warning {kind} of {plural(tasks, 'task')}"
+    return f"Acknowledging clears the `{kind}` warning for {plural(tasks, 'task')}"

@@ -23,8 +23,8 @@ _MOST_PAUSED: Final = 3
 
 _READING: Final = {
     "live": "",
-    "still": "no writer has it open",
-    "copy": "from a private copy",
+    "still": "no process has it open for writing",
+    "copy": "read from a private copy",
 }
 
 _LONG_LAG: Final = 10.0
@@ -43,10 +43,12 @@ def summary(snapshot: Snapshot) -> list[tuple[str, Cell]]:
     if snapshot.paused:
         facts.append(("paused", paused(snapshot, snapshot.taken_at)))
     if snapshot.queue_limits:
-        used = (f"{each.queue} runs {each.running} of {each.concurrency}" for each in snapshot.queue_limits)
+        used = (
+            f"{each.queue} uses {each.running} of {each.concurrency} slots" for each in snapshot.queue_limits
+        )
         facts.append(("limits", cell(printable(", ".join(used)))))
     if snapshot.throughput is not None:
-        facts.append(("settled", settled(snapshot.throughput)))
+        facts.append(("recent", settled(snapshot.throughput)))
     return facts
 
 

@@ -87,7 +87,7 @@ EVENTS: Final[Table[EventLine]] = Table(
     parts=("awaited", "events"),
     records=lambda snapshot: event_lines((*snapshot.awaited, *snapshot.events)),
     key=_event_key,
-    empty="No events: nothing was emitted and nothing waits.",
+    empty="No events: none was emitted, and no task waits for one.",
     columns=(
         Column("", 9, _kind),
         Column("EVENT", 0, _event, middle=True, sort="name", sort_key="event_name"),

@@ -63,7 +63,7 @@ QUESTIONS: Final[Table[Approval]] = Table(
     parts=("questions",),
     records=lambda snapshot: snapshot.questions,
     key=lambda row: row.event_name,
-    empty="No task asks a question.",
+    empty="No task is waiting for an answer.",
     columns=(
         task_id(0),
         Column("QUESTION", 0, _text, sort_key="question.text"),

@@ -34,15 +34,15 @@ def presence_of(worker: WorkerRow, pool: PoolRow | None) -> str:
 
 
 def pool_words(pool: PoolRow, now: datetime) -> str:
-    """For example `4 workers and 100 async slots for 12 tasks of all queues, dura 2.0.0, started 3h ago`."""
+    """For example `4 workers for 12 task names in all queues, dura 2.0.0, started 3h ago`."""
     slots = f" and {plural(pool.concurrency, 'async slot')}" if pool.concurrency else ""
     queues = "all queues" if pool.queues is None else ", ".join(pool.queues)
     when = (
         f"stopped {ago(pool.stopped_at, now)}" if pool.stopped_at else f"started {ago(pool.started_at, now)}"
     )
     return printable(
-        f"{plural(len(pool.worker_ids), 'worker')}{slots} for {plural(len(pool.task_names), 'task')} of {queues}, "
-        f"dura {pool.version}, {when} ago"
+        f"{plural(len(pool.worker_ids), 'worker')}{slots} for {plural(len(pool.task_names), 'task name')} "
+        f"in {queues}, dura {pool.version}, {when} ago"
     )
 
 
@@ -91,7 +91,7 @@ WORKERS: Final[Table[WorkerRow]] = Table(
     parts=("workers",),
     records=lambda snapshot: snapshot.workers,
     key=lambda row: row.worker_id,
-    empty="No pool has registered, and no worker was seen in the last hour.",
+    empty="No worker has registered, and none was seen in the last hour.",
     columns=(
         Column("WORKER", 0, _worker, sort="worker", sort_key="worker_id"),
         Column("PRESENCE", 9, _presence, sort="presence", sort_key="presence"),
@@ -125,7 +125,7 @@ def without_ended(snapshot: Snapshot) -> Table[WorkerRow]:
         shown = [worker for worker in snapshot.workers if worker.worker_id in snapshot.pools[0].worker_ids]
     if not shown or not (ended := len(snapshot.workers) - len(shown)):
         return WORKERS
-    title = f"{WORKERS.title}, without {number(ended)} that {'has' if ended == 1 else 'have'} ended"
+    title = f"{WORKERS.title}, not showing {number(ended)} that {'has' if ended == 1 else 'have'} ended"
     return replace(WORKERS, title=title, records=lambda _: shown)
 
 

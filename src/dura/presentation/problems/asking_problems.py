@@ -28,7 +28,7 @@ def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
         # The `error` filter searches a text that begins with the error's type.
         error = Condition(field="error", values=(f"{group.error_type}: *",))
         first, *others = group.names
-        them = "it" if group.tasks == 1 else "them"
+        them = "the task" if group.tasks == 1 else "the tasks"
         problem = Problem(
             kind=Kind.ASKS_BEFORE_UNDO,
             severity=Severity.WARNING,
@@ -39,8 +39,10 @@ def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
             view="failures",
             filter=field_filter("error", group.error_type),
             tasks=group.tasks,
-            advice=f"correct the cause, then resume {them} with `{resuming_command(snapshot.file.path, [error])}`; "
-            f"the answer `fail` undoes {them}; to read any warnings first, give that command a task's id and no filter or answer",
+            advice=f"fix the cause, then resume {them} "
+            f"with `{resuming_command(snapshot.file.path, [error])}`; "
+            "to run the undo steps instead, answer `fail`; "
+            "to see any warnings before you decide, run `dura answer PATH ID`",
             actions=("requeue",),
             subject=group.error_type,
         )
@@ -76,20 +78,20 @@ def _with_doubt(problem: Problem, group: OpenFailures, path: str) -> Problem:
 
 
 def _sentence(group: OpenFailures) -> str:
-    """For example `asks before undo in 50 tasks: all NameError: name 'total' is not defined, at shop.py:31, ship(total)`."""
+    """For example `asks whether to resume or undo, in 1 task: KeyError: 'total', at shop.py:31, ship()`."""
     error = printable(" ".join(group.latest_error.split()))
     is_mixed = group.errors.different > 1
     if is_mixed:
         error = main_error(group.errors)
     elif group.tasks > 1:
-        error = f"all {error}" if group.alike else f"the latest with {error}"
+        error = f"all failed with {error}" if group.alike else f"the latest failed with {error}"
     if frame := raised_at(group.latest_reason or ""):
         place = StackFrame(
             path=frame.path, line=frame.line, function=frame.function, code=frame.code, own=True
         )
         error += f"{'; the latest failed' if is_mixed else ','} at {plain(where([place]))}"
     many = f"{bound(group.tasks, capped=group.capped)} {'task' if group.tasks == 1 else 'tasks'}"
-    what = (
-        f"whether the irreversible {any_of(group.in_doubt)} has happened" if group.in_doubt else "before undo"
-    )
-    return f"{'asks' if len(group.names) == 1 else 'ask'} {what} in {many}: {error}"
+    what = "to resume or undo"
+    if group.in_doubt:
+        what = f"the irreversible {any_of(group.in_doubt)} took effect"
+    return f"{'asks' if len(group.names) == 1 else 'ask'} whether {what}, in {many}: {error}"

@@ -34,7 +34,7 @@ Otherwise a much earlier death would prolong the warning.
 
 
 def crash_loop(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """For example `worker processes keep dying: 6 lost in 12m, the last web1:90 2m ago`."""
+    """For example `worker processes keep dying: 6 died in 12m, the last web1:90 2m ago`."""
     lost = lost_lately(snapshot.pools, now)
     times = _occasions(lost)
     # The line about a task that kills its workers says more.
@@ -51,10 +51,10 @@ def crash_loop(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         weight=750,
         key="crash loop",
         label="worker processes",
-        sentence=f"keep dying: {many} lost in {ago(times[0], now)}, "
+        sentence=f"keep dying: {many} died in {ago(times[0], now)}, "
         f"the last {ago(last.lost_at, now)} ago ({printable(last.host)}:{last.pid})",
         view="workers",
-        advice="see in their log or the system's what ends them, such as a lack of memory",
+        advice="check the workers' log and the system log for the cause, such as running out of memory",
     )
 
 

@@ -13,7 +13,7 @@ from dura.records import Lease, Snapshot
 from dura.records.reasons import LATE_SECONDS
 from dura.text.display import plural, printable
 
-EXTEND: Final = "extend the lease if the step is still working"
+EXTEND: Final = "if the step is still working, extend the lease with `dura extend`"
 
 
 def expiring_leases(snapshot: Snapshot, now: datetime, severity: Severity) -> Iterator[Problem]:
@@ -32,9 +32,9 @@ def expiring_leases(snapshot: Snapshot, now: datetime, severity: Severity) -> It
         if seconds_since(first.expires_at, now) < 0:
             sentence = f"loses its lease in {countdown(first.expires_at, now)}"
         if first.fails_at_expiry:
-            sentence += ", which fails the task"
+            sentence += ", which makes the task fail"
         if others:
-            sentence += f"; the same goes for {plural(len(others), 'more task')}"
+            sentence += f"; this also applies to {plural(len(others), 'more task')}"
         yield Problem(
             kind=Kind.LEASE_EXPIRING,
             severity=severity,

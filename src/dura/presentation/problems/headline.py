@@ -36,7 +36,7 @@ def headline_parts(snapshot: Snapshot, now: datetime) -> Iterator[Cell]:
     if any(part in snapshot.truncated for part in _JUDGED):
         yield cell("? no alarm, but not all tasks could be read", "yellow")
     elif snapshot.recording_lags:
-        yield cell("? no alarm, but the pools do not record; their log says why", "yellow")
+        yield cell("? no alarm, but the workers record no statistics; their log says why", "yellow")
     else:
         yield (("○ ", FAINT), ("no alarm", ""))
     if has_no_worker(snapshot) and not any(each.end.cause is Cause.NO_POOL for each in snapshot.holdups):

@@ -11,6 +11,7 @@ from dura.presentation.problems.expectations import allowed_wait
 from dura.presentation.problems.expiring_leases import EXTEND
 from dura.presentation.problems.problem import (
     MORE_WORKERS,
+    RAISE_QUEUE_LIMIT,
     Kind,
     Problem,
     Severity,
@@ -95,9 +96,11 @@ def _trouble(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
 
 
 def _holds_up(holdup: Holdup) -> str:
-    """For example `; 14 tasks wait for it`."""
-    them = "them" if holdup.tasks > 1 else "it"
-    return f"; {tasks_wait(holdup.waiting, capped=holdup.capped)} for {them}" if holdup.waiting else ""
+    """For example `; this blocks 14 other tasks`."""
+    if not holdup.waiting:
+        return ""
+    noun = "task" if holdup.waiting == 1 else "tasks"
+    return f"; this blocks {bound(holdup.waiting, capped=holdup.capped)} other {noun}"
 
 
 def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
@@ -106,7 +109,7 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
     by_name = field_filter("name", end.name)
     if end.cause in (Cause.HUNG, Cause.RUNNING):
         step = f"step {printable(end.step.step_name)}" if end.step and end.step.step_name else ""
-        many = f"in {number(tasks)} tasks, the first"
+        many = f"in {number(tasks)} tasks, the oldest"
         if end.usual_seconds is None:
             how = f"{'has run' if tasks == 1 else f'runs {many}'} for {lasted} without progress"
             about = step and f"in {step}"
@@ -130,28 +133,31 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
         sentence = f"is in a deadlock of {plural(end.count or 1, 'task')}{on}: {names}"
         return Severity.CRITICAL, name, sentence, "tasks", field_filter("id", end.task_id)
     if end.cause is Cause.CRASHES:
-        others = f", as {'has' if tasks == 2 else 'have'} {plural(tasks - 1, 'other')}" if tasks > 1 else ""
-        sentence = f"has lost its worker {end.count} times{others}: {'one of them' if others else 'it'} may be what kills them"
+        others = (
+            f", as {'has' if tasks == 2 else 'have'} {plural(tasks - 1, 'other task')}" if tasks > 1 else ""
+        )
+        suspect = "one of these tasks" if others else "this task"
+        sentence = f"has lost its worker {end.count} times{others}: {suspect} may be crashing the workers"
         if end.note:
             sentence = f"has lost its lease {end.count} times{others}, but {end.note}"
         return Severity.CRITICAL, plain(why.who(*why.unnamed([end]))), sentence, "leases", ""
     if end.cause is Cause.LEASE_EXPIRED:
         others = f", as did {plural(tasks - 1, 'other task')}" if tasks > 1 else ""
         sentence = (
-            f"lost its lease {lasted} ago{others}, and no worker takes {'over' if others else 'it over'}"
+            f"lost its lease {lasted} ago{others}, and no worker has taken {'them' if others else 'it'} over"
         )
         return Severity.CRITICAL, name, sentence, "leases", ""
-    runs = "its run" if tasks == 1 else f"its {number(tasks)} runs"
+    runs = "its task" if tasks == 1 else f"its {number(tasks)} tasks"
     others_live = bool(strangers(snapshot.workers, snapshot.pools)) or any(
         pool.serves(end.queue) for pool in living(snapshot.pools)
     )
-    when = f"within {countdown(end.until, now)}" if end.until and end.until > now else "now"
+    when = f"in {countdown(end.until, now)} at the latest" if end.until and end.until > now else "now"
     if end.count:
         when = "as soon as a busy worker is free"
     then = (
         f"{runs} can be taken over {when}"
         if others_live
-        else f"no other worker is known that could take over {runs}"
+        else f"there is no other known worker to take over {runs}"
     )
     severity = Severity.WARNING if others_live else Severity.CRITICAL
     return severity, f"worker {printable(process)}", f"has died: {then}", "workers", text_filter(process)
@@ -176,14 +182,14 @@ def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
     due = min(holdup.tasks, sum(each.ready for each in rows))
     is_capped = any(each.ready_capped for each in rows)
     tasks = bound(due, capped=is_capped)
-    queue, of_queue = printable(end.queue), text_filter(end.queue)
+    queue, of_queue = f"queue {printable(end.queue)}", text_filter(end.queue)
     is_late = seconds_since(end.since, now) >= LATE_SECONDS
-    oldest = f"{tasks} waiting, the oldest {ago(end.since, now)}"
+    oldest = f"{tasks} waiting, the oldest for {ago(end.since, now)}"
     if end.cause is Cause.PAUSED:
         pause = next((each for each in snapshot.paused if each.queue == end.queue), None)
         sentence = f"is paused; {tasks_wait(due, capped=is_capped)}"
         if holdup.waiting:
-            sentence += f", and {bound(holdup.waiting, capped=holdup.capped)} more behind {'it' if due == 1 else 'them'}"
+            sentence += _holds_up(holdup)
         return (
             Severity.WARNING,
             queue,
@@ -192,7 +198,7 @@ def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
             of_queue,
         )
     if end.cause is Cause.NOT_TAKEN:
-        return Severity.CRITICAL, queue, f"stands still: {oldest}, {why.not_taken(end)}", "queues", of_queue
+        return Severity.CRITICAL, queue, f"is not moving: {oldest}, {why.not_taken(end)}", "queues", of_queue
     if end.cause is Cause.CANNOT_RUN:
         sentence = "has no worker that knows this task" + (
             f"; {tasks_wait(holdup.tasks)}" if holdup.tasks > 1 else ""
@@ -203,8 +209,8 @@ def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
         line = field_filter("id", *holdup.task_ids) or field_filter("name", end.name)
         return severity, printable(end.name), sentence, "tasks", line
     last = next((pool for pool in snapshot.pools if pool.pool_id == end.subject), None)
-    what = f"serves {queue}" if end.count else "is running" if snapshot.pools else "takes up tasks"
-    need = oldest if is_late else f"{plural(holdup.tasks, 'task')} will need one"
+    what = f"serves {queue}" if end.count else "is running" if snapshot.pools else "is taking tasks"
+    need = oldest if is_late else f"{plural(holdup.tasks, 'task')} will need a worker"
     if is_late and due < holdup.tasks and not is_capped:
         need += f", and {number(holdup.tasks - due)} not due yet"
     # A pool that was stopped is usually started again before anything is due.
@@ -232,11 +238,11 @@ def paused_by(pause: PausedQueue, now: datetime) -> str:
 
 
 def fate(pool: PoolRow | None, now: datetime) -> str:
-    """For example `; web1:90 has died`."""
+    """For example `; worker web1:90 has died`."""
     if pool is None:
         return ""
     how = f"stopped {ago(pool.stopped_at, now)} ago" if pool.stopped_at else "is stopping"
-    return printable(f"; {pool.host}:{pool.pid} {'has died' if pool.presence == 'gone' else how}")
+    return printable(f"; worker {pool.host}:{pool.pid} {'has died' if pool.presence == 'gone' else how}")
 
 
 def _line(holdup: Holdup, now: datetime) -> Problem:
@@ -249,8 +255,9 @@ def _line(holdup: Holdup, now: datetime) -> Problem:
         weight=560,
         key=f"key {first.subject}",
         label=f"{bound(count, capped=holdup.capped)} {'task' if count == 1 else 'tasks'}",
-        sentence=f"{'waits' if count == 1 else 'wait'} for key {printable(first.subject)}, "
-        f"the oldest {ago(holdup.waiting_since, now)}: {plain(why.named_sentence(holdup.chain[1:] or holdup.chain, now))}",
+        sentence=f"{'waits' if count == 1 else 'wait'} for limit key {printable(first.subject)}, "
+        f"the oldest for {ago(holdup.waiting_since, now)}: "
+        f"{plain(why.named_sentence(holdup.chain[1:] or holdup.chain, now))}",
         view="sleeping",
         filter=field_filter("name", first.name),
         task_id=end.task_id,
@@ -284,7 +291,8 @@ def _not_reading(holdup: Holdup) -> Problem:
     """For example `account has 720 unread messages on command, but waits for one on commands`."""
     end, others = holdup.end, holdup.tasks - 1
     sentence = (
-        f"has {plural(end.count or 0, 'unread message')} on {end.note}, but waits for one on {end.subject}"
+        f"has {plural(end.count or 0, 'unread message')} on topic {end.note}, "
+        f"but waits for a message on topic {end.subject}"
     )
     return Problem(
         kind=Kind.STUCK,
@@ -293,17 +301,18 @@ def _not_reading(holdup: Holdup) -> Problem:
         key=f"unread {end.name}",
         label=printable(end.name),
         sentence=printable(sentence)
-        + f"; hundreds are also unread in {plural(others, 'other task')}" * bool(others),
+        + (f"; hundreds of messages are also unread in {plural(others, 'other task')}" if others else ""),
         view="sleeping",
         filter=field_filter("name", end.name),
         task_id=end.task_id,
         tasks=holdup.tasks,
-        advice="correct the sender's topic if it is wrong; the messages stay unread until the task receives on their topic, or ends",
+        advice="if the sender uses the wrong topic, fix the sender; "
+        "the messages stay unread until the task receives on their topic or ends",
     )
 
 
 def _backlog(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """For example `mail is busy: 251 waiting, the oldest 2m 47s, done in about 3m`."""
+    """For example `queue mail is busy: 251 waiting, the oldest for 2m 47s, done in about 3m`."""
     first = holdup.chain[0]
     queue = next((each for each in snapshot.queues if each.queue == first.queue), None)
     if queue is None or seconds_since(queue.oldest_due, now) < LONG_WAIT_SECONDS:
@@ -311,20 +320,21 @@ def _backlog(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Iterator[Prob
     is_slow = len(holdup.chain) > 1 and seconds_since(holdup.end.since, now) >= LONG_WAIT_SECONDS
     how, more = "is busy", f", done in about {duration(left)}" if (left := queue.drain_seconds) else ""
     if first.cause is Cause.QUEUE_LIMIT:
-        how = f"is at its limit of {queue.concurrency}"
+        how = f"is at its concurrency limit of {queue.concurrency}"
     waiting = (
-        f"{bound(queue.ready, capped=queue.ready_capped)} waiting, the oldest {ago(queue.oldest_due, now)}"
+        f"{bound(queue.ready, capped=queue.ready_capped)} waiting, "
+        f"the oldest for {ago(queue.oldest_due, now)}"
     )
     yield Problem(
         kind=Kind.BACKLOG,
         severity=Severity.NOTICE,
         weight=100,
         key=f"queue {queue.queue}",
-        label=printable(queue.queue),
+        label=f"queue {printable(queue.queue)}",
         sentence=f"{how}: {waiting}{more}"
         + (f"; {plain(why.named_sentence(holdup.chain[1:], now))}" if is_slow else ""),
         view="queues",
         filter=text_filter(queue.queue),
         tasks=queue.ready,
-        advice="raise the limit of the queue" if first.cause is Cause.QUEUE_LIMIT else MORE_WORKERS,
+        advice=RAISE_QUEUE_LIMIT if first.cause is Cause.QUEUE_LIMIT else MORE_WORKERS,
     )

@@ -22,9 +22,11 @@ def mixed_code(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         advice = "stop the workers whose code is out of date, or restart them with the current code"
         if each.apps:
             how, apps = "in different applications", (f"{each.apps[0]} ", f"{each.apps[1]} ")
-            advice = "stop the workers that do not belong to this store, and give their application its own"
+            advice = (
+                "stop the workers of the application that does not belong here, and give it its own store"
+            )
         more = len(each.task_names) - 1
-        also = f", like {plural(more, 'other task')}" if more else ""
+        also = f", as {'does' if more == 1 else 'do'} {plural(more, 'other task')}" if more else ""
         where = f"{apps[0]}{_where(each.earlier, now)}, and {apps[1]}{_where(each.later, now)}"
         is_late = seconds_since(each.later[0].started_at, now) >= _DEPLOY_SECONDS
         yield Problem(

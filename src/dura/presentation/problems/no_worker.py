@@ -25,7 +25,7 @@ _PATIENCE_SECONDS: Final = 120.0
 
 
 def no_worker(snapshot: Snapshot, now: datetime) -> Problem:
-    """For example `no worker is running; web1:90 has died`. The store must have had a pool."""
+    """For example `no worker is running; worker web1:90 has died`. The store must have had a pool."""
     last = last_to_end(snapshot.pools)
     return Problem(
         kind=Kind.NO_POOL,
@@ -105,7 +105,7 @@ def _deaths_behind(cause: Problem, found: Sequence[Problem], snapshot: Snapshot)
 
 
 def _merged(cause: Problem, effects: Sequence[Problem], snapshot: Snapshot) -> Problem:
-    """For example `no worker is running: 5 waiting, the oldest 1m; web1:90 has died; 2 runs are interrupted`."""
+    """For example `no worker is running: 1 task will need a worker; 2 tasks were interrupted`."""
     runs = sum(
         each.tasks
         for each in snapshot.holdups
@@ -114,7 +114,7 @@ def _merged(cause: Problem, effects: Sequence[Problem], snapshot: Snapshot) -> P
             effect.kind.value == each.end.cause and effect.subject == each.end.queue for effect in effects
         )
     )
-    more = f"; {plural(runs, 'run')} {'is' if runs == 1 else 'are'} interrupted" if runs else ""
+    more = f"; {plural(runs, 'task')} {'was' if runs == 1 else 'were'} interrupted" if runs else ""
     if of_schedules := worst(each for each in effects if each.kind is Kind.SCHEDULE_UNSERVED):
         more += (
             "; scheduled work is overdue" if of_schedules is Severity.CRITICAL else "; no schedule will run"

@@ -15,6 +15,7 @@ from dura.text.display import number
 
 MORE_WORKERS: Final = "start more workers"
 """The advice that `stale_runs` replaces while a task outlasts its lease."""
+RAISE_QUEUE_LIMIT: Final = "raise the queue's limit with `app.queue(NAME, concurrency=...)`"
 
 
 class Severity(StrEnum):

@@ -27,7 +27,7 @@ def process_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
             label=f"worker {printable(process)}",
             sentence=f"has failed {number(each.failed)} of {plural(each.failed + each.completed, 'attempt')} "
             f"in {ago(each.since, now)}, while other processes completed {number(each.completed_by_others)} "
-            f"such tasks: {one_line(each.error)}",
+            f"tasks of the same kind: {one_line(each.error)}",
             view="workers",
             filter=text_filter(process),
             advice="stop that process, so that the others take its tasks; then check its machine and settings",
@@ -36,7 +36,7 @@ def process_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     for name in sorted({job.name for job in snapshot.failing_jobs}):
         job, *others = (job for job in snapshot.failing_jobs if job.name == name)
         where = printable(f"{job.host}:{job.pid}") + (
-            f" (and in {plural(len(others), 'other pool')})" if others else ""
+            f" (and in {plural(len(others), 'other worker')})" if others else ""
         )
         what = "shown no progress" if job.error is None else "failed"
         yield Problem(
@@ -44,11 +44,11 @@ def process_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
             severity=Severity.WARNING,
             weight=260,
             key=f"job {name}",
-            label=f"the job {printable(repr(name))}",
+            label=f"background job {printable(repr(name))}",
             sentence=f"has {what} for {ago(job.since, now)} in process {where}"
             + (f": {one_line(job.error)}" if job.error else ""),
             view="workers",
-            advice="correct the cause, which that process has logged; the job is tried again by itself"
+            advice="find the cause in the log of that process and fix it; the job is retried automatically"
             if job.error
-            else "restart that process, unless the job is known to take so long",
+            else "restart that process, unless the job normally takes this long",
         )

@@ -24,7 +24,7 @@ def serving_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
     tasks = sum(
         each.tasks + each.waiting for each in snapshot.holdups if each.end.cause is Cause.SERVING_FAILED
     )
-    who = f"and {plural(others, 'other pool')} have" if others else "has"
+    who = f"and {plural(others, 'other worker')} have" if others else "has"
     waiting = f", {number(tasks)} waiting" if tasks else ""
     yield Problem(
         kind=Kind.SERVING_FAILED,

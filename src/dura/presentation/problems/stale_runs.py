@@ -26,7 +26,7 @@ def with_stale_runs(found: list[Problem], snapshot: Snapshot) -> list[Problem]:
             by_name[worker.stale.name].append((worker.worker_id, worker.stale))
     stale = [_problem(runs, snapshot) for runs in by_name.values()]
     if cause := next((each for each in stale if each.actions), None):
-        instead = f"keep {cause.label} from outlasting its lease"
+        instead = f"make sure that {cause.label} does not run longer than its lease"
         found = [replace(each, advice=each.advice.replace(MORE_WORKERS, instead)) for each in found]
     return found + stale
 
@@ -40,10 +40,11 @@ def _problem(runs: Sequence[tuple[str, StaleRun]], snapshot: Snapshot) -> Proble
     copies = tasks.count(run.task_id) + (run.task_id in held)
     what = f"step {run.step_name}" if run.step_name else "it"
     how = "still " if copies == 1 else ""
-    times = {1: "", 2: " twice"}.get(copies, f" {copies} times")
-    sentence = f"{'was taken from its worker' if run.renews else 'outlasted its lease'}; {what} may {how}be running{times}"
+    times = {1: "", 2: " twice at once"}.get(copies, f" {copies} times at once")
+    happened = "was taken from its worker" if run.renews else "ran longer than its lease"
+    sentence = f"{happened}; {what} may {how}be running{times}"
     if others := len(set(tasks)) - 1:
-        sentence += f"; the same goes for {plural(others, 'more task')}"
+        sentence += f"; this also applies to {plural(others, 'more task')}"
     place = f" at {plain(why.where(run.stack))}" if run.stack else ""
     return Problem(
         kind=Kind.LEASE_EXPIRED,
@@ -52,7 +53,7 @@ def _problem(runs: Sequence[tuple[str, StaleRun]], snapshot: Snapshot) -> Proble
         weight=875,
         key=f"stale {run.name}",
         label=printable(run.name),
-        sentence=printable(f"{sentence} ({worker_name(worker_id)} lost it{place})"),
+        sentence=printable(f"{sentence} ({worker_name(worker_id)} lost the lease{place})"),
         view="workers",
         task_id=run.task_id,
         tasks=1 + others,

@@ -22,8 +22,8 @@ def with_undone_parents(problem: Problem, groups: Sequence[OpenFailures], path: 
         return problem
     if problem.kind is Kind.UNDO_FAILED:
         advice = (
-            f"correct the cause, and requeue {'it' if problem.tasks == 1 else 'them'} to undo the rest; "
-            "a parent was undone too, so do not resume its children"
+            f"fix the cause, then requeue the {'task' if problem.tasks == 1 else 'tasks'} to run "
+            "the remaining undo steps; a parent task was also undone, so do not resume its children"
         )
         return replace(problem, advice=advice)
     line, store = f"id:{','.join(ids[:_MOST_IDS])}", quoted_path(path)
@@ -38,7 +38,9 @@ def with_undone_parents(problem: Problem, groups: Sequence[OpenFailures], path: 
     advice = f"{whose} parent was undone, so resuming may do work that is no longer wanted; {remedy}"
     if len(ids[:_MOST_IDS]) != problem.tasks:
         return replace(
-            problem, advice=printable(f"{advice}, and then see the advice for the others"), actions=()
+            problem,
+            advice=printable(f"{advice}, and then check the status again for advice on the other tasks"),
+            actions=(),
         )
     actions = tuple(each for each in problem.actions if each != "requeue")
     return replace(problem, advice=printable(advice), actions=actions)

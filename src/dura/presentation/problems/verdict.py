@@ -38,10 +38,9 @@ from dura.presentation.problems.stale_runs import with_stale_runs
 from dura.presentation.problems.symptoms import MANY_RETRIES, with_symptoms
 from dura.presentation.problems.takeovers import takeovers
 from dura.presentation.problems.write_problems import write_problems
-from dura.presentation.task.steps import retry_wait
 from dura.presentation.task.why import unnamed
-from dura.presentation.text import ago, worker_process
-from dura.records import Cause, Snapshot, Want
+from dura.presentation.text import ago, attempt_of, worker_process
+from dura.records import Cause, Snapshot, StepRetry, Want
 from dura.records.constants import ERROR_TOTALS
 from dura.records.pools import BLOCKED_SECONDS, living
 from dura.text.display import printable, size
@@ -181,11 +180,11 @@ def _pauses(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
                 severity=Severity.NOTICE,
                 weight=450,
                 key=f"paused {paused.queue}",
-                label=printable(paused.queue),
+                label=f"queue {printable(paused.queue)}",
                 sentence=f"is paused{paused_by(paused, now)}",
                 view="queues",
                 filter=text_filter(paused.queue),
-                advice="resume the queue",
+                advice="resume the queue with `dura resume`",
                 actions=("resume",),
                 subject=paused.queue,
             )
@@ -213,7 +212,7 @@ def _pools(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
                 sentence=blocked_loop(blocked.since, blocked.stack, now),
                 view="workers",
                 filter=text_filter(process),
-                advice="restart its worker",
+                advice="restart that worker",
             )
     is_told = causes & {Cause.NO_POOL, Cause.WORKER_DIED}
     if has_no_worker(snapshot) and not is_told:
@@ -243,14 +242,25 @@ def _retries(snapshot: Snapshot) -> Iterator[Problem]:
                 weight=120,
                 key=f"waiting {each.name} {each.retry.step_name}",
                 label=printable(each.name),
-                sentence=f"has {bound(each.tasks, capped=each.capped)} tasks that wait to retry {plain(retry_wait(each.retry))}",
+                sentence=f"has {bound(each.tasks, capped=each.capped)} tasks that wait to retry "
+                f"{_what_is_retried(each.retry)}",
                 view="sleeping",
                 filter=field_filter("name", each.name),
                 tasks=each.tasks,
-                advice="wake them if they need not wait any longer",
+                advice="to retry them at once, use `dura wake`",
                 actions=("wake",),
                 subject=each.name,
             )
+
+
+def _what_is_retried(retry: StepRetry) -> str:
+    """For example `step fetch, for example after attempt 2 of 5 failed with OSError: no route`."""
+    what = f"step {retry.step_name}" if retry.step_name else "their function"
+    cause = retry.reason
+    # After a `RetryAfter`, the latest exception need not be that of the latest failed attempt.
+    if retry.failures and not retry.pauses:
+        cause = f"{attempt_of(retry.failures, retry.attempts)} failed with {cause or 'an error'}"
+    return printable(f"{what}, for example after {cause}" if cause else what)
 
 
 def _questions(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
@@ -279,7 +289,7 @@ def _questions(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         sentence=f"{verb} for an answer{when}{aside}",
         view="approvals",
         tasks=len(asked),
-        advice="answer it" if len(asked) == 1 else "answer them",
+        advice=f"answer {'it' if len(asked) == 1 else 'them'} with `dura answer`",
         actions=("answer",),
     )
 
@@ -293,9 +303,10 @@ def _store(snapshot: Snapshot) -> Iterator[Problem]:
             weight=250,
             key="log",
             label="the store",
-            sentence=f"has a write-ahead log that has grown to {size(file.wal_size)}: some program reads without an end",
+            sentence=f"has a write-ahead log that has grown to {size(file.wal_size)}: "
+            "a program is keeping a read transaction open",
             view="overview",
-            advice="end the program that keeps a transaction open",
+            advice="stop the program that keeps the transaction open",
         )
     if not snapshot.records_pools:
         yield Problem(
@@ -304,7 +315,7 @@ def _store(snapshot: Snapshot) -> Iterator[Problem]:
             weight=0,
             key="older",
             label="an older dura",
-            sentence="wrote this store: idle pools and steps in progress are not known",
+            sentence="wrote this store, so idle workers and running steps cannot be shown",
             view="workers",
             advice="upgrade the workers, which upgrades the store",
         )

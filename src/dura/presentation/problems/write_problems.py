@@ -12,10 +12,13 @@ from dura.text.durations import duration
 
 _OF_DISK: Final = {
     "full": ("the disk is full", "free some space on the store's disk"),
-    "read_only": ("the file is read-only", "let the worker write to the file and its folder, and restart it"),
+    "read_only": (
+        "the file is read-only",
+        "give the worker permission to write to the file and its folder, then restart the worker",
+    ),
     "disk_error": (
         "the disk reports errors",
-        "check that the store's disk is mounted and has room, and read the system's log",
+        "check that the store's disk is mounted and has free space, and read the system log",
     ),
 }
 
@@ -27,7 +30,7 @@ def write_problems(snapshot: Snapshot) -> Iterator[Problem]:
             continue
         if fault.cause in _OF_DISK:
             what, advice = _OF_DISK[fault.cause]
-            what = f"{what}, says the worker with process id {fault.pid}"
+            what = f"{what}, according to the worker with process id {fault.pid}"
         else:
             what, advice = _of_file(fault) if snapshot.file.server is None else _of_server(fault)
         is_partial = fault.cause == "rows_locked"
@@ -58,16 +61,16 @@ def _of_file(lock: WriteFault) -> tuple[str, str]:
     since = "" if lock.seconds is None else f"; the last write was {duration(lock.seconds)} ago"
     return (
         f"{_holder(lock, 'process')} holds the write lock{since}",
-        "let it commit or roll back its transaction, or end the process",
+        "make that process commit or roll back its transaction, or stop the process",
     )
 
 
 def _of_server(lock: WriteFault) -> tuple[str, str]:
     since = "" if lock.seconds is None else f", in a transaction that began {duration(lock.seconds)} ago"
-    end = f", or end it with SELECT pg_terminate_backend({lock.pid})" if lock.pid else ""
+    end = f", or end the session with SELECT pg_terminate_backend({lock.pid})" if lock.pid else ""
     return (
         f"{_holder(lock, 'session')} holds a lock{since}",
-        f"let it commit or roll back its transaction{end}",
+        f"make that session commit or roll back its transaction{end}",
     )
 
 
