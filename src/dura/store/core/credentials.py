@@ -41,9 +41,9 @@ def register_credentials(address: str | os.PathLike[str], function: Credentials)
         InvalidValue: The address is not that of a server, or the function cannot be called.
     """
     if not is_server(address := check_path(address, "address")):
-        raise InvalidValue("address must be a postgresql:// address, since a file has no credentials")
+        raise InvalidValue("`address` must be a postgresql:// URL, since a SQLite file has no credentials")
     if not callable(function):
-        raise InvalidValue(f"function must be callable, not {type(function).__name__}")
+        raise InvalidValue(f"`function` must be callable, not {type(function).__name__}")
     _functions[without_password(address)] = function
 
 

@@ -58,7 +58,7 @@ def find(
     check_integer(limit, "limit", least=1)
     if before is not None and not (isinstance(before, str) and re.fullmatch("[0-9a-f]{32}", before)):
         raise InvalidValue(
-            "before must be a task's whole id. Pass page[-1].task_id for the next page, or None for the first."
+            "`before` must be a full task id. Pass page[-1].task_id for the next page, or None for the first."
         )
     ids, page = _ids(database, search, before), list[FullTaskInfo]()
     while batch := list(islice(ids, min(limit - len(page), _BATCH))):

@@ -64,9 +64,10 @@ def refusal(connection: ServerConnection, server: Server, tables: Collection[str
         kept = [each for each in options.split("&") if each and not each.startswith("schema=")]
         other = "&".join([*kept, f"schema={server.schema[:50]}_store"])
         return StoreError(
-            f"{server.path}: no store was created, since {shadow.problem}. It would hide {', '.join(hidden)}. "
-            "If this user may not create schemas, an administrator has to create the next one, with AUTHORIZATION for the user. "
-            f"Name another schema, in all your programs and commands: {place}?{other}",
+            f"{server.path}: no store was created, since {shadow.problem}. The store would hide "
+            f"{', '.join(hidden)}. If this user may not create schemas, an administrator must create "
+            "the new schema, with AUTHORIZATION for this user. Use another schema in all your "
+            f"programs and commands: {place}?{other}",
             path=server.path,
         )
     return None
@@ -94,7 +95,7 @@ def _shadows(connection: ServerConnection, schema: str) -> list[_Shadow]:
         # The store's schema stays in the path, since tables of the application may be in it by now.
         better = ",".join([*(others or ["app" if schema == "public" else "public"]), own])
         remedy = (
-            f"Set `search_path={better}` in the options of the address, or in PGOPTIONS"
+            f"Set `search_path={better}` in the options of the URL, or in PGOPTIONS"
             if in_options
             else f"Run `ALTER ROLE {role_in_sql} IN DATABASE {database} SET search_path = {better}`"
         )
@@ -102,8 +103,9 @@ def _shadows(connection: ServerConnection, schema: str) -> list[_Shadow]:
             remedy = f"Run `CREATE SCHEMA IF NOT EXISTS app AUTHORIZATION {role_in_sql}`. {remedy}"
         shadows.append(
             _Shadow(
-                f"the schema {schema!r} is in the search_path of the role {role!r} ({path}), where dura's tables, such as "
-                "`tasks` and `events`, can be taken for the application's, and new tables can end up among them",
+                f"the schema {schema!r} is in the search_path of the role {role!r} ({path}), where "
+                "dura's tables, such as `tasks` and `events`, can be mistaken for the application's, "
+                "and new tables can end up among them",
                 f"{remedy}, and restart that role's programs.",
                 names[names.index(schema) + 1 :],
             )

@@ -92,7 +92,8 @@ class Server:
         self._identities: set[object] = set()
         if not re.fullmatch(r"[a-z_][a-z0-9_]{0,62}", self.schema):
             raise StoreError(
-                f"{self.path}: the name of a schema has up to 63 small letters, digits and underscores.",
+                f"{self.path}: a schema name must consist of at most 63 lowercase letters, digits and "
+                "underscores.",
                 path=self.path,
             )
         given, shown = _options(address), _options(self.path)
@@ -103,8 +104,9 @@ class Server:
             or any(given.get(key) != shown.get(key) for key in ("host", "port", "user", "dbname"))
         ):
             raise StoreError(
-                f"{self.path} cannot be read as an address. Write postgresql://USER@HOST:PORT/DATABASE?schema=NAME, with libpq's options "
-                "only, and escape special characters in a password (%40 for @).",
+                f"{self.path} is not a valid URL. Write "
+                "postgresql://USER@HOST:PORT/DATABASE?schema=NAME, with libpq's options only, and "
+                "escape special characters in a password (%40 for @).",
                 path=self.path,
             )
         if writes:

@@ -91,7 +91,7 @@ class _Silence:
                     self._heard_at = self._working_at = self._asked_at = monotonic()
                 elif monotonic() - self._asked_at >= _ASK_SECONDS and self._hangs():
                     self._error = psycopg.OperationalError(
-                        f"no answer within {monotonic() - self._heard_at:.0f} s"
+                        f"no reply from the server within {monotonic() - self._heard_at:.0f} s"
                     )
                 wanted = steps.send(ready)
         except StopIteration as end:

@@ -114,7 +114,7 @@ class Reader:
                 self._close()
                 raise
         raise StoreBusy(
-            f"{self.path}: the file changed at each of {_TRIES} attempts to read it. Try again.",
+            f"{self.path}: the file changed during each of {_TRIES} attempts to read it. Try again.",
             path=self.path,
         )
 
@@ -165,8 +165,8 @@ class Reader:
         problem = f"{self.path}: its write-ahead log {files.path}-wal cannot be opened in place"
         if files.database.size + files.log_size > _COPY_LIMIT:
             raise StoreError(
-                f"{problem}, and the store exceeds the limit of {_COPY_LIMIT:,} bytes for reading a copy. Run `dura check` on it "
-                "once with an account that may write its folder.",
+                f"{problem}, and the store exceeds the limit of {_COPY_LIMIT:,} bytes for reading a "
+                "copy. Run `dura check` on it once with an account that can write to its folder.",
                 path=self.path,
             )
         folder = mkdtemp(prefix="dura-reading-")
@@ -179,8 +179,9 @@ class Reader:
                 if store_files(self.path) != files:
                     raise _ChangedError from None  # The last writer removes the log as it closes.
                 raise StoreError(
-                    f"{problem}, and the store cannot be copied to {folder} ({error.strerror}). Check this user's permission for "
-                    "both files, and the room in the folder for temporary files (TMPDIR).",
+                    f"{problem}, and the store cannot be copied to {folder} ({error.strerror}). Check "
+                    "this user's permission for both files, and the free disk space in the folder for "
+                    "temporary files (TMPDIR).",
                     path=self.path,
                 ) from error
             if store_files(self.path) != files:

@@ -101,7 +101,9 @@ def require_file(found: os.stat_result, path: str) -> None:
     """
     if not stat.S_ISREG(found.st_mode):
         what = "a folder" if stat.S_ISDIR(found.st_mode) else "not a regular file"
-        raise NotADuraStore(f"{path} is not a dura store: it is {what}. Name the store's file.", path=path)
+        raise NotADuraStore(
+            f"{path} is not a dura store: it is {what}. Pass the path of the store's file.", path=path
+        )
 
 
 def status(file: str, path: str) -> os.stat_result | None:

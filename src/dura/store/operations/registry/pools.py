@@ -178,8 +178,8 @@ def shut_out(database: Backend) -> tuple[str, ...]:
     locks = database.living({row[0] for row in rows if is_pool_number(str(row[0]))})
     silent_since = add_seconds(database.now(), -SILENT_SECONDS)
     return tuple(
-        f"the workers of dura {version} in process {pid} on {host} can no longer write. Restart them with this "
-        "release. The steps that they are running may run again"
+        f"the workers of dura {version} in process {pid} on {host} can no longer write to the store. "
+        "Restart them with this release. The steps that they are running may run again"
         for lock, seen_at, version, pid, host in rows
         if locks.get(lock, str(seen_at) >= silent_since)
     )

@@ -37,8 +37,8 @@ class NewMessage(NamedTuple):
         value = encode(payload, f"the message to task {task_id}")
         if len(value) > LONGEST_MESSAGE:
             raise NotStorable(
-                f"the message to task {task_id} has {len(value):,} characters as JSON, and can have {LONGEST_MESSAGE:,}. "
-                "Store it elsewhere, and send its address."
+                f"the message to task {task_id} has {len(value):,} characters as JSON, but the limit "
+                f"is {LONGEST_MESSAGE:,}. Store the data elsewhere, and send its URL or path."
             )
         key = None if key is None else check_label(key, "key")
         return cls(task_id, check_label(topic, "topic"), value, key, sent_by)
@@ -68,15 +68,16 @@ def send(tx: Transaction, new: NewMessage) -> bool:
     if is_duplicate:
         return False
     if has_ended or is_ending:
-        how = f"has ended as {state}" if has_ended else "is undoing its steps, and then ends"
+        how = f"has ended as {state}" if has_ended else "is ending (after its undo steps, if any)"
         raise ActionRefused(
-            f"task {task_id} {how}, so it reads no messages. Nothing was sent. Spawn a new task for this one.",
+            f"task {task_id} {how}, so it reads no messages. Nothing was sent. Spawn a new task to "
+            "handle this message.",
             present=state,
         )
     if unread >= MOST_UNREAD:
         raise ActionRefused(
-            f"task {task_id} has {unread:,} unread messages, which is the limit. Nothing was sent. `dura why` tells why it "
-            "does not read them.",
+            f"task {task_id} has {unread:,} unread messages, which is the limit. Nothing was sent. "
+            "`dura why` shows why the task does not read them.",
             present=state,
         )
     tx.execute(
