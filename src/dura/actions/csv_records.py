@@ -66,11 +66,12 @@ def records_from(text: str, line: int, separator: str, *, is_padded: bool) -> It
             taken, cells = _parse(first, lines, separator, is_padded=is_padded)
         except csv.Error as error:
             raise InvalidValue(
-                f'line {line}: a quoted cell does not end with its quote ({error}). Close it, and write "" for a quote inside it'
+                f"line {line}: a quoted cell has no closing quote at its end ({error}). Add the quote, "
+                'and write "" for a quote inside a cell'
             ) from None
         except OverflowError:
             raise InvalidValue(
-                f"line {line}: it has more than {_MOST_CELLS:,} cells. Put each row on a line of its own"
+                f"line {line}: the row has more than {_MOST_CELLS:,} cells. Put each row on a line of its own"
             ) from None
         if any(map(str.strip, cells)):
             yield Record(line=line, last_line=line + len(taken) - 1, text="".join(taken), cells=cells)

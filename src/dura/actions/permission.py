@@ -18,7 +18,7 @@ def write_objection(path: str, server: StoreServer | None = None) -> str | None:
     if is_server(path):
         if server is None or server.may_write:
             return None
-        return "this database user may only read (connect as one with permission to write)"
+        return "this database user is read-only (connect as a user with write permission)"
     file = os.path.realpath(path)
     folder = os.path.dirname(file)
     if not os.path.exists(file):
@@ -30,8 +30,8 @@ def write_objection(path: str, server: StoreServer | None = None) -> str | None:
     if not missing:
         return None
     if is_mounted_read_only(file):
-        return f"{path} may not be written: its file system is mounted read-only."
-    return f"{path} may not be written by this user. Give them write permission for {' and '.join(missing)}."
+        return f"{path} is not writable: its file system is mounted read-only."
+    return f"{path} is not writable by this user. Give the user write permission for {' and '.join(missing)}."
 
 
 def _may(path: str, mode: int) -> bool:

@@ -24,7 +24,7 @@ class Pause(Request):
         pause = engine.pause_queue if target.schedule is None else engine.pause_schedule
         if not pause(target.schedule or target.queue or "", actor=person(actor), reason=reason):
             return Outcome(f"{target.title} is already paused", Status.SKIPPED)
-        return Outcome(f"paused {target.title}: its running tasks go on")
+        return Outcome(f"paused {target.title}: tasks that are already running continue")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,7 +38,7 @@ class Resume(Request):
         target = self.target
         resume = engine.resume_queue if target.schedule is None else engine.resume_schedule
         if not resume(target.schedule or target.queue or "", actor=person(actor), reason=reason):
-            return Outcome(f"{target.title} is not paused any more", Status.SKIPPED)
+            return Outcome(f"{target.title} is no longer paused", Status.SKIPPED)
         return Outcome(f"resumed {target.title}")
 
 

@@ -89,7 +89,7 @@ def with_calls(
     if outcome is not None and outcome.failed:
         if len(calls) == 1 and calls[0].number == 1:
             return [step]
-        gave_up = cell(f"failed for good after {plural(calls[-1].number, 'attempt')}", "red")
+        gave_up = cell(f"failed permanently after {plural(calls[-1].number, 'attempt')}", "red")
         step = replace(step, cells=(label, gave_up, EMPTY, EMPTY, EMPTY))
     return [step, *lines]
 

@@ -112,7 +112,7 @@ class Transcript:
         """That items were missed, or that some which were given are withdrawn."""
         known, lines = self._passages, []
         if known and found.items_from > max(each.last for each, _ in known) + 1:
-            lines.append(cell("… items came faster than they are shown", FAINT))
+            lines.append(cell("… items arrived faster than they could be shown", FAINT))
         firsts = {each.first for each in found.passages}
         withdrawn = [
             _name(old)
@@ -121,7 +121,7 @@ class Transcript:
             if not any(_continues(new, old) for new in found.passages)
         ]
         for name in dict.fromkeys(withdrawn):
-            lines.append(cell(f"✗ withdrawn: what {name} had published", "yellow"))
+            lines.append(cell(f"✗ withdrawn: the items that {name} had published", "yellow"))
             self._source = None
         return lines
 

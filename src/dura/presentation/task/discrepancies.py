@@ -28,13 +28,18 @@ def discrepancy_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
         name, key = printable(each.step_name), f"discrepancy\0{each.kind}\0{each.step_name}"
         what = words_of(each.kind).what
         if each.kind == DiscrepancyKind.SPAWN:
-            what = f"got earlier task {printable(short_id(each.child_id or ''))}"
+            what = f"reused existing task {printable(short_id(each.child_id or ''))}"
         subject = (("  ≠ ", "yellow"), (name or "the task", ""))
         shown = (subject, cell(what, "yellow"), EMPTY, EMPTY, cell(at(each.at, now), FAINT))
         yield Fact(key, shown, leads_to="" if each.used is None else each.child_id or "")
         if each.kind == DiscrepancyKind.IRREVERSIBLE and each.unused is not None:
-            left_out = (cell("    undo left out", FAINT), cell(json_line(each.unused)), EMPTY, EMPTY, EMPTY)
-            yield Fact(f"{key}\0left out", left_out, f"undo steps that {name} has ruled out", each.unused)
+            left_out = (cell("    undo skipped", FAINT), cell(json_line(each.unused)), EMPTY, EMPTY, EMPTY)
+            yield Fact(
+                f"{key}\0left out",
+                left_out,
+                f"undo steps skipped because {name} is irreversible",
+                each.unused,
+            )
         for label, params in labelled_arguments(each):
             size = cell(stored_size(params), FAINT)
             cells = (cell(f"    {label}", FAINT), _difference(each, params), size, EMPTY, EMPTY)

@@ -31,7 +31,7 @@ def waits_for_turn(rate: RateWait, now: datetime) -> Cell:
         *step,
         (" for rate limit ", ""),
         *rate_limit(rate),
-        (f"{line}; its turn is {_when(rate.turn_at, now)}", ""),
+        (f"{line}; its reserved time is {_when(rate.turn_at, now)}", ""),
         (late, "yellow"),
     )
 
@@ -46,13 +46,13 @@ def is_debounced(debounce: Debouncing, start: datetime | None, now: datetime) ->
     """For example `is debounced: it stands for 41 spawns of index:home, and starts in 12s, or after further spawns in 4m at the latest`."""
     latest = debounce.latest_start
     if latest is None:
-        then = ", or later after further spawns"
+        then = ", or later if it is spawned again"
     elif start is not None and latest <= start:
-        then = ", even after further spawns"
+        then = ", even if it is spawned again"
     else:
-        then = f", or after further spawns {_when(latest, now)} at the latest"
+        then = f"; further spawns can delay it, but it starts {_when(latest, now)} at the latest"
     return (
-        ("is debounced: it stands for ", ""),
+        ("is debounced: it combines ", ""),
         *spawns(debounce),
         (f", and starts {_when(start, now)}{then}", ""),
     )
