@@ -43,7 +43,7 @@ class Pause(_PauseOrResume):
     request = scheduling.Pause
     hotkey = "z"
     label = "pause"
-    help = "Let no worker start tasks of a queue; pause a schedule"
+    help = "Pause a queue, so that none of its tasks start, or pause a schedule"
     title = "Pause this queue?"
     verb = "pause"
     paused = False
@@ -62,7 +62,7 @@ class Resume(_PauseOrResume):
     paused = True
 
     def effect(self, target: Target) -> str:
-        return "The times that have passed during the pause get no tasks." if target.schedule else ""
+        return "No tasks are spawned for the due times missed during the pause." if target.schedule else ""
 
 
 class RunNow(Action):
@@ -78,7 +78,7 @@ class RunNow(Action):
     thing = "schedule"
     command = "schedule"
     allows_many = False
-    consequence = "It spawns one more task. The next due time stays as it is."
+    consequence = "This spawns one extra task. The next due time does not change."
 
     def why_not(self, target: Target) -> str | None:
         return None if target.schedule else "no schedule under the cursor"

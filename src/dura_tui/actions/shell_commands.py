@@ -86,5 +86,5 @@ def _line(requests: Sequence[Request], path: str, audit: list[str]) -> str:
     else:
         words = [*positional, *options]
     if without_value(words) or not all(map(can_be_passed, (*positional[1:], *options))):
-        raise ValueError("a command line cannot hold one of these words")
+        raise ValueError("one of the values cannot be passed on a command line")
     return " ".join(["dura", action.command_for(seen(request)), *map(quoted, words)])

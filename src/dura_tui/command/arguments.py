@@ -20,19 +20,19 @@ WRONG: Final = 2
 """The exit code of wrong arguments and settings."""
 
 _NOTES: Final = (
-    "--once, --json, --watch and --version open no screen, and ignore the settings.\n\n"
-    "--once prints the whole store, or the view that you name. In printed output, --sort applies only to "
-    "the tasks, and an exceeded --alert is a warning that leaves the exit code at 0.\n\n"
-    "--json prints one document for each store, and the field file.path says which store it is. A "
-    "document has the fields of `dura status --json` and of a snapshot. The parts that the chosen view "
-    "does not read are empty. To print the keys of the state, use `dura state`.\n\n"
+    "--once, --json, --watch and --version do not open the monitor, and ignore the settings file.\n\n"
+    "--once prints the whole store, or only the view chosen with --view. In printed output, --sort works "
+    "only for the tasks view. An exceeded --alert prints a warning, and the exit code is still 0.\n\n"
+    "--json prints one JSON document per store, with the store's path in the field file.path. A document "
+    "has the fields of `dura status --json`, plus the data behind the views. Fields that the chosen view "
+    "does not use are empty. To print state keys, use `dura state`.\n\n"
     "--watch prints a task's history, log, progress, messages and streams. In a pipe, text is printed in "
     'whole lines. If the task withdraws text that was already printed, a line with the word "withdrawn" '
     "follows.\n\n"
     "exit codes:\n"
     "    0  success; with --watch, the task has completed\n"
     "    1  the store cannot be read, or the output cannot be written\n"
-    "    2  the arguments or the settings are wrong, or several tasks match\n"
+    "    2  the arguments or the settings are wrong, or --watch matches several tasks\n"
     "    3  with --watch: the task has failed\n"
     "    4  with --watch: the task was cancelled\n"
     "    5  with --watch: there is no such task\n"
@@ -46,7 +46,7 @@ def make_parser() -> argparse.ArgumentParser:
     """The parser. Wrong arguments end the process with code 2 and a message."""
     parser = _Parser(
         prog="dura-tui",
-        description="Watch a dura store in the terminal, and act on it. Press ? for the keys.",
+        description="Watch a dura store in the terminal, and act on its tasks. Press ? for help.",
         epilog=wrapped(_NOTES),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -55,9 +55,9 @@ def make_parser() -> argparse.ArgumentParser:
         nargs="*",
         metavar="path",
         type=address,
-        help="the store's file or postgresql:// address, or several",
+        help="the store's file or postgresql:// URL; give several to open several stores",
     )
-    parser.add_argument("--read-only", action="store_true", help="refuse every action")
+    parser.add_argument("--read-only", action="store_true", help="disable all actions that change the store")
     parser.add_argument("--reveal", action="store_true", help="show values that may be secret")
     parser.add_argument(
         "--refresh",
@@ -74,17 +74,19 @@ def make_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--filter",
         metavar="LINE",
-        help='filter that view, or the tasks if there is no --view; for example "name:import_* age>5m"',
+        help='filter the view chosen with --view (default: tasks), for example "name:import_* age>5m"',
     )
     parser.add_argument(
         "--sort",
         metavar="COLUMN",
-        help="sort by this column, or by newest or oldest; --sort=-COLUMN reverses the order",
+        help="sort by this column, or by `newest` or `oldest`; --sort=-COLUMN reverses the order",
     )
     parser.add_argument(
-        "--no-mouse", action="store_true", help="leave the mouse to the terminal, so that you can select text"
+        "--no-mouse",
+        action="store_true",
+        help="turn off mouse support, so that you can select text in the terminal",
     )
-    parser.add_argument("--theme", choices=config.THEMES, help="the colours")
+    parser.add_argument("--theme", choices=config.THEMES, help="the colour theme")
     parser.add_argument(
         "--alert",
         type=_argument(parse_alert),
@@ -92,8 +94,9 @@ def make_parser() -> argparse.ArgumentParser:
         default=[],
         metavar="LIMIT",
         help=(
-            'raise an alert when "oldest-due>5m", "failures-per-minute>3" or "wal-size>64MB"; the first '
-            "word of the name is enough, and a limit may be written like 1h 30m, 12.3k or 64MiB; repeatable"
+            'show an alert when a value exceeds a limit, for example "oldest-due>5m", '
+            '"failures-per-minute>3" or "wal-size>64MB"; can be repeated. You can shorten a name to its '
+            "first word, and write limits such as 1h 30m, 12.3k or 64MiB"
         ),
     )
     parser.add_argument(
@@ -102,27 +105,28 @@ def make_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--print-config",
         action="store_true",
-        help="print a commented file of settings with all defaults, and exit",
+        help="print a commented settings file with all defaults, and exit",
     )
     parser.add_argument(
         "--once",
         action="store_true",
-        help="print tables once, and exit; this is the default without a terminal",
+        help="print the tables once, and exit; this is the default when there is no terminal",
     )
     parser.add_argument("--json", action="store_true", help="print JSON once, and exit")
     parser.add_argument(
         "--watch",
         metavar="TASK",
-        help="follow one task, given by at least 4 characters of its id, until it ends; the exit code is its outcome",
+        help="follow one task until it ends, and report its outcome in the exit code; TASK is at least 4 "
+        "characters of its id",
     )
     parser.add_argument(
         "--timeout",
         type=_argument(partial(parse_duration, bare_seconds=True, short=True)),
         metavar="DURATION",
-        help="with --watch: give up after this time, for example 10m",
+        help="with --watch: stop watching after this time, for example 10m",
     )
     parser.add_argument(
-        "--demo", action="store_true", help="watch a live demo store, which is removed at the end"
+        "--demo", action="store_true", help="watch a live demo store, which is removed when you quit"
     )
     parser.add_argument("--version", action="store_true", help="print the version and exit")
     return parser
@@ -142,11 +146,11 @@ class _Parser(Parser):
         words = sys.argv[1:] if args is None else list(args)
         self._words = words
         if (word := without_value(words)) is not None:
-            self.error(f"{word!r} gives no value")
+            self.error(f"{word!r} is missing a value")
         options = super().parse_args(words, namespace)
         options.paths = list(dict.fromkeys(options.paths))
         if options.demo and options.paths:
-            self.error("--demo makes its own file: leave out the path")
+            self.error("--demo creates its own store: leave out the path")
         if options.watch is not None and (options.demo or options.once or options.json):
             self.error("--watch follows one task of one store: leave out --demo, --once and --json")
         if options.watch is not None and (options.view or options.filter or options.sort):
@@ -154,10 +158,11 @@ class _Parser(Parser):
         if options.watch is not None and len(options.paths) > 1:
             self.error("--watch follows one task of one store: give one path")
         if options.timeout is not None and options.watch is None:
-            self.error("--timeout is for --watch")
+            self.error("--timeout requires --watch")
         if not (options.demo or options.print_config or options.version or options.paths):
             self.error(
-                f"which store? Give the path of its file{', or --demo' if options.watch is None else ''}"
+                "no store was given: pass the path of its "
+                f"file{', or --demo' if options.watch is None else ''}"
             )
         return options
 

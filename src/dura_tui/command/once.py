@@ -53,12 +53,15 @@ def want_for(view: str | None, line: str = "", sort: str = "") -> Want:
         raise InvalidBookmark(f"there is no view {view!r}: use one of {', '.join(VIEWS)}")
     sort = AGE_ORDERS.get(sort, sort) if view == "tasks" else sort
     if sort and (view != "tasks" or sort.removeprefix("-") not in TASK_SORTS):
-        raise InvalidBookmark(f"only tasks can be printed in another order: by {', '.join(TASK_SORTS)}")
+        raise InvalidBookmark(
+            f"in printed output, --sort works only for the tasks view, with one of {', '.join(TASK_SORTS)}"
+        )
     filtered = VIEW_FILTERS.get(view)
     if line and (filtered is None or filtered.on_screen):
         others = [name for name, each in VIEW_FILTERS.items() if not each.on_screen]
         raise InvalidBookmark(
-            f"the view {view!r} is printed without a filter: only {', '.join(others)} have one"
+            f"the view {view!r} cannot be filtered in printed output: --filter works only for "
+            f"{', '.join(others)}"
         )
     where = parse(line, filtered.fields) if filtered else ()
     want = want_all(_tables(view), 200, where)

@@ -84,8 +84,8 @@ def find(monitor: Monitor, part: str) -> str:
         raise NoSingleTask(ambiguous_id(part, found), several=True)
     if (key := named_key(part)) is not None:
         raise NoSingleTask(f"no task has the key {printable(key)!r}", several=False)
-    least = f"; {MIN_ID_PART} characters of it are needed" if len(part) < MIN_ID_PART else ""
-    raise NoSingleTask(f"no task's id holds {printable(part)!r}{least}", several=False)
+    least = f"; give at least {MIN_ID_PART} characters of the id" if len(part) < MIN_ID_PART else ""
+    raise NoSingleTask(f"no task id contains {printable(part)!r}{least}", several=False)
 
 
 def watch(monitor: Monitor, task_id: str, console: Console, *, refresh: float, timeout: float | None) -> int:
@@ -127,7 +127,9 @@ def watch(monitor: Monitor, task_id: str, console: Console, *, refresh: float, t
                     live.update(Group(writing, line) if writing else line, refresh=True)
             left = None if ends is None else ends - monotonic()
             if left is not None and left <= 0:
-                console.print(Text("not ended in time; it goes on, unwatched"))
+                console.print(
+                    Text("stopped watching after --timeout; the task has not ended and is not affected")
+                )
                 return TIMED_OUT
             sleep(refresh if left is None else min(refresh, left))
 
@@ -165,7 +167,7 @@ def _tell(
     lines = deque(said if told else said[-_CONVERSATION_BEFORE:])
     new = [happening for happening in happened if happening.key not in told]
     if not told and len(new) > _STEPS_BEFORE:
-        console.print(Text(f"… {plural(len(new) - _STEPS_BEFORE, 'line')} before", style="dim"))
+        console.print(Text(f"… {plural(len(new) - _STEPS_BEFORE, 'earlier line')} not shown", style="dim"))
         told.update(happening.key for happening in new[:-_STEPS_BEFORE])
         new = new[-_STEPS_BEFORE:]
     for happening in new:
@@ -246,7 +248,7 @@ def _attempts(detail: TaskDetail) -> Iterator[Happening]:
                 cell(f"{name} {who}{times}", "yellow"),
             )
         if attempt.state == State.FAILED:
-            why = failure(attempt.failure_reason) if attempt.failure_reason else "no reason kept"
+            why = failure(attempt.failure_reason) if attempt.failure_reason else "no error was recorded"
             yield Happening(
                 ("failed", attempt.run_id),
                 attempt.ended_at,

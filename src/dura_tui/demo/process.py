@@ -57,7 +57,7 @@ class DemoProcess:
                 progress(json.loads(value))
             else:
                 last = line.strip()
-        raise OSError(f"the demo store cannot be made: {last}")
+        raise OSError(f"the demo store cannot be created: {last}")
 
     def close(self) -> None:
         """End the process, and wait until it has removed the store."""

@@ -56,11 +56,13 @@ class ResultDialog(PlanDialog):
     def facts(self) -> list[Cell]:
         target = self.targets[0]
         form = target.result_form
-        wanted = "not known; null if it returns nothing" if form is None else describe(json.loads(form))
+        wanted = (
+            "unknown; enter null if the step returns nothing" if form is None else describe(json.loads(form))
+        )
         if form is not None and target.is_payload:
             wanted = describe_payload(form)
         step = (("step ", FAINT), (fmt.printable(target.step or ""), "bold"))
-        return [step, *super().facts(), (("Its type: ", FAINT), (fmt.printable(wanted), ""))]
+        return [step, *super().facts(), (("Result type: ", FAINT), (fmt.printable(wanted), ""))]
 
     def _value(self) -> Any:
         return read_parameters(self.targets[0].result_form, self._editor.text)

@@ -67,11 +67,11 @@ class SendDialog(TaskDialog):
             return EMPTY
         topics = awaited_topics(self._detail)
         if topics == [self._topic.value]:
-            return cell("It waits for this message.", FAINT)
+            return cell("The task is waiting for a message on this topic.", FAINT)
         if topics:
             style = FAINT if self._topic.value in topics else "yellow"
-            return cell(fmt.printable(f"It waits for topic {', '.join(topics)}."), style)
-        return cell("It does not wait for a message now. This one is kept until it does.", "yellow")
+            return cell(fmt.printable(f"The task is waiting for topic {', '.join(topics)}."), style)
+        return cell("The task is not waiting for a message. Yours is kept until the task reads it.", "yellow")
 
     def _message(self) -> Any:
         return read_json(self._line.value) if self._is_json else self._line.value

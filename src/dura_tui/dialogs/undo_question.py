@@ -48,7 +48,7 @@ class UndoQuestionDialog(PlanDialog):
 
     def unfit(self, target: Target) -> str:
         if target.task_id in self._doubting:
-            return "with an irreversible step in doubt (answer each alone)"
+            return "with an irreversible step in doubt (answer separately)"
         return super().unfit(target)
 
     def fields(self) -> Sequence[Widget]:
@@ -81,8 +81,8 @@ class UndoQuestionDialog(PlanDialog):
             return [*super().facts(), cell(first, "yellow"), *map(cell, rest)]
         if not self.targets:
             return super().facts()
-        which = "The task has" if self.selection is None else "These tasks have"
-        return [*super().facts(), cell(f"{which} failed by accident, and no undo step has run.")]
+        which = "The task" if self.selection is None else "These tasks"
+        return [*super().facts(), cell(f"{which} failed unexpectedly. No undo step has run yet.")]
 
     @property
     def verb(self) -> str:

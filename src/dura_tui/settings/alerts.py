@@ -53,7 +53,7 @@ def _failures(snapshot: Snapshot) -> float:
 def _bytes(text: str) -> float:
     match = re.fullmatch(r"(\d[^a-z]*?)\s*(?:([kmgt])(i)?)?(?:b|bytes?)?", text.lower())
     if match is None:
-        raise ValueError(f"{text!r} is not a size: write bytes, or for example 64MB")
+        raise ValueError(f"{text!r} is not a size: write a number of bytes, or a size such as 64MB")
     if not match[2]:
         return _number(match[1])
     return float(parse_number(match[1]) * (1024 if match[3] else 1000) ** _PREFIXES.index(match[2]))
@@ -136,7 +136,7 @@ def alert(name: str, limit: str) -> Alert:
     """
     measure = measure_named(name)
     if measure is None:
-        raise ValueError(f"there is no alert {name.strip()!r}, only {', '.join(MEASURES)}")
+        raise ValueError(f"there is no alert {name.strip()!r}: use one of {', '.join(MEASURES)}")
     try:
         return Alert(measure, measure.read(limit.strip()))
     except ValueError as error:
@@ -151,7 +151,7 @@ def parse_alert(text: str) -> Alert:
     """
     name, over, limit = text.partition(">")
     if not over:
-        raise ValueError(f'{text!r} is not an alert: write for example "oldest-due>5m"')
+        raise ValueError(f'{text!r} is not an alert: write a name and a limit, such as "oldest-due>5m"')
     return alert(name, limit)
 
 

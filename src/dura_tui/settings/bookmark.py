@@ -41,16 +41,16 @@ def check_bookmark(bookmark: Bookmark, sorts: Mapping[str, Collection[str]]) -> 
         parse(bookmark.filter, filtered.fields)
     elif bookmark.filter or bookmark.sort:
         raise InvalidBookmark(
-            f"the {bookmark.view} is neither filtered nor sorted: only {', '.join(VIEW_FILTERS)} are"
+            f"the {bookmark.view} view cannot be filtered or sorted: use one of {', '.join(VIEW_FILTERS)}"
         )
     if bookmark.sort and not columns:
         raise InvalidBookmark(
-            f"the {bookmark.view} has an order of its own only: leave out {bookmark.sort!r}"
+            f"the {bookmark.view} view has a fixed order: leave out the sort by {bookmark.sort!r}"
         )
     if bookmark.sort and bookmark.sort.removeprefix("-") not in columns:
         raise InvalidBookmark(
-            f"the {bookmark.view} cannot be sorted by {bookmark.sort!r}: use one of {', '.join(columns)}, "
-            "with a - before it for the other way round"
+            f"the {bookmark.view} view cannot be sorted by {bookmark.sort!r}: use one of "
+            f"{', '.join(columns)}; put a - before the column to reverse the order"
         )
 
 

@@ -23,12 +23,15 @@ class AuditView(PagedView[AuditRow, AuditQuery]):
     """What operators did."""
 
     TABLE = AUDIT
-    ORDER = "the latest first"
+    ORDER = "latest first"
     ABOUT = (
-        "What operators did with this monitor, the command line, or an engine call that names an actor. CHANGE "
-        "is the state before and after, or a payload. On a narrow screen, the reason is in the status line.",
-        "enter  the task, or the whole entry of an event",
-        "{next-page} {page-back}  older and newer entries",
+        "This view lists the actions that operators took in this monitor, on the command line, or through "
+        "an engine call with an `actor`. The latest action is at the top.",
+        "AT is the time of the action, TARGET is what it was applied to, and ACTOR is who took it.",
+        "CHANGE shows the state before and after the action, or the payload that was given.",
+        "REASON is the reason that the operator gave. On a narrow screen, the reason is in the status line.",
+        "enter  opens the task. For an event, it shows the whole audit entry.",
+        "{next-page} {page-back}  show older and newer entries.",
     )
 
     def first_query(self) -> AuditQuery:

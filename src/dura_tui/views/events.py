@@ -18,14 +18,17 @@ class EventsView(FilteredView[EventLine]):
     """Awaited events with their waiters, and emitted events."""
 
     TABLE = EVENTS
-    ORDER = "the soonest deadlines and the latest emitted"
+    ORDER = "soonest deadline, then latest emitted"
     LIMIT = 200
     NOUN = "event"
     ALL = "awaited events"
     ABOUT = (
-        "First the events that runs wait for, the next deadline at the top, each with its first runs. Then "
-        "emitted events, the latest first. An event can be emitted once.",
-        "enter  the task of a waiting run, or the payload of an emitted event",
+        "This view first lists the events that runs are waiting for, with the next deadline at the top. "
+        "Emitted events follow, the latest first. Each event can be emitted only once.",
+        "WAITERS / PAYLOAD shows the runs that wait for an event, or the payload of an emitted event. If "
+        "many runs wait, only the first ones are listed.",
+        "TIMEOUT / AGE shows when the next wait times out, or how long ago the event was emitted.",
+        "enter  opens the task of a waiting run, or shows the payload of an emitted event.",
     )
 
     def draw(self, now: datetime) -> None:

@@ -22,14 +22,19 @@ class SchedulesView(FilteredView[ScheduleRow]):
     """The schedules that workers have registered, and those that were added at run time."""
 
     TABLE = SCHEDULES
-    ORDER = "the overdue, stuck and paused, and the others by name"
+    ORDER = "overdue, stuck and paused first, then by name"
     LIMIT = 200
     ABOUT = (
-        "LAST is the latest task of a schedule, and when it was spawned. RECENT shows the last ten, the latest on the right.",
-        "A schedule is overdue if no worker that has it is running.",
-        "SKIPPED counts the due times at which its last task had not ended. It is stuck if that task takes unusually long.",
-        "Below the list is the schedule under the cursor: in words, as it is stored, and its next due times.",
-        "enter  the schedule's tasks",
+        "This view lists the schedules. Overdue, stuck and paused schedules come first.",
+        "WHEN says at which times the schedule spawns a task, and NEXT IN is the time until the next one.",
+        "LAST shows the state of the schedule's latest task, and when that task was spawned.",
+        "On a wide screen, RECENT shows the states of the last ten tasks, with the latest on the right. "
+        "SKIPPED counts the due times that were skipped because the previous task had not ended.",
+        "A schedule is 'overdue' if it is due, but no worker that knows the schedule is running. It is "
+        "'stuck' if it skips due times because its previous task takes unusually long.",
+        "Below the list, the schedule under the cursor is shown in words and in its stored form, with its "
+        "next due times.",
+        "enter  lists the schedule's tasks.",
     )
 
     def __init__(self, *, id: str) -> None:  # noqa: A002
@@ -49,7 +54,7 @@ class SchedulesView(FilteredView[ScheduleRow]):
 
     def append_filter(self, text: Text, shown: int) -> None:
         if not self.where and self.snapshot is not None and self.snapshot.more_schedules:
-            text.append(f"the first {shown:,}; a filter finds the others", "bold")
+            text.append(f"the first {shown}; use a filter to find the others", "bold")
         super().append_filter(text, shown)
 
     def on_resize(self) -> None:

@@ -39,14 +39,22 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
     """Workers, each above the runs that it holds, and those that it has lost."""
 
     TABLE = WORKERS
-    ORDER = "those that are gone and hold something first"
+    ORDER = "dead workers with leases first"
     ABOUT = (
-        "The workers of all pools, also idle ones, and others that settled runs within the last hour, with the runs "
-        "that they hold and those that they lost. Workers that are gone and still hold runs come first.",
-        "A worker is gone if its process has ended without a clean stop, and blocked if an async task keeps its "
-        "pool's event loop from running. Of one that has not registered, that may be unknown. Other pools take over its runs, at the latest when their leases expire.",
-        "The last line has the sizes of the store's file and its write-ahead log.",
-        "enter  the run's task",
+        "This view lists the workers, with the runs that each holds or has lost. It includes every worker "
+        "of a pool, even if idle, and any other worker that finished a run in the last hour. Workers that "
+        "have died and still hold runs come first.",
+        "PRESENCE says whether the worker is alive. 'gone' means that its process ended without a clean "
+        "stop. 'blocked' means that an async task is blocking its pool's event loop. For a worker that "
+        "has not registered, the presence may be unknown.",
+        "Other pools take over the runs of a worker that is gone, at the latest when the leases expire.",
+        "HOLDS counts the worker's leases, and DOING shows what the worker is running now.",
+        "SINCE is the time since the worker last did something, or else since its pool started or stopped.",
+        "On a wide screen, EXPIRES is the time until the worker's first lease expires, and PER MIN is how "
+        "many runs it ends per minute. DONE/H and FAILED/H count its completed and failed runs of the "
+        "last hour.",
+        "The last line shows the sizes of the store's file and its write-ahead log.",
+        "enter  opens the task of the run under the cursor.",
     )
 
     def __init__(self, *, id: str) -> None:  # noqa: A002
@@ -85,9 +93,9 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
                 text.append(f"   {count} {presence}", style)
         leases = plural(sum(worker.leases for worker in workers), "lease")
         text.append(f"   {at_least(leases, any(worker.leases_capped for worker in workers))}", "blue")
-        text.append(f"   {rate(sum(worker.per_minute for worker in workers))} runs end a minute", FAINT)
+        text.append(f"   {rate(sum(worker.per_minute for worker in workers))} runs end per minute", FAINT)
         if any(worker.sampled for worker in workers):
-            text.append("   the newest settled runs only", "yellow")
+            text.append("   counting only the latest runs", "yellow")
         self.append_filter(text, len(workers))
         self.caption.put(text)
 

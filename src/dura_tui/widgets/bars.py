@@ -148,7 +148,7 @@ def trouble_text(width: int, reason: str, freshness: Freshness, now: datetime) -
     lines = textwrap.wrap(reason, max(width - 4, 10), max_lines=_TROUBLE_LINES, placeholder=" …") or [""]
     text = Text()
     text.append("✗ " + "\n  ".join(lines), "bold red")
-    seen = f"What is shown was read {fmt.ago(freshness.taken_at, now)} ago. " if freshness.taken_at else ""
+    seen = f"The data shown is from {fmt.ago(freshness.taken_at, now)} ago. " if freshness.taken_at else ""
     text.append(f"\n  {seen}Trying again.", "red")
     return text
 

@@ -41,7 +41,9 @@ class TailView(TextView):
     def show_title(self, title: str) -> None:
         """Say above the lines what they are."""
         self._title = title
-        told = ", ".join(filter(None, (title, "" if self.follows else "scrolled up: its end follows again")))
+        told = ", ".join(
+            filter(None, (title, "" if self.follows else "scrolled up: go to the end to follow"))
+        )
         if told != self._told:
             self._told, self.border_title = told, Text(told) if told else None
 
