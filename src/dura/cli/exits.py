@@ -18,9 +18,9 @@ class Exit(IntEnum):
 
 MEANINGS: Final = {
     Exit.DONE: "done",
-    Exit.NOT_DONE: "refused, not found, nothing matched, event emitted before, damage found",
+    Exit.NOT_DONE: "refused, not found, no match, event already emitted, or damage found",
     Exit.USAGE: "the command line is wrong; nothing was done",
-    Exit.STORE: "the store (missing, busy, not dura's, old) or the output cannot be used",
+    Exit.STORE: "unusable store (missing, busy, not dura's, too old), or cannot print",
     Exit.INTERRUPTED: "interrupted by Ctrl-C",
 }
 """As `dura --help` explains them."""

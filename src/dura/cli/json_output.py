@@ -46,6 +46,7 @@ def for_terminal(lines: list[str], whole: str = "") -> list[str]:
     shown = "\n".join(lines[:_FIRST_LINES])[:_FIRST_CHARACTERS]
     left_out = size(len(text[len(shown) :].encode(errors="replace")))
     if not is_cut(text):
-        return [*shown.split("\n"), f"… {left_out} more; a pipe or --json gets all of it"]
+        return [*shown.split("\n"), f"… {left_out} more; pipe the output or pass --json to get all of it"]
     rest = f", and {whole}() returns all of it" if whole else ""
-    return [*shown.split("\n"), f"… over {left_out} more; a pipe or --json gets {left_out} of that{rest}"]
+    advice = f"pipe the output or pass --json to get the next {left_out}{rest}"
+    return [*shown.split("\n"), f"… over {left_out} more; {advice}"]

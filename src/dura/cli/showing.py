@@ -41,7 +41,7 @@ def read_task(args: Namespace) -> tuple[TaskDetail, Snapshot]:
         task_id = find_task(monitor, args.id).task.task_id
         snapshot = monitor.snapshot(Want(task_id=task_id))
     if snapshot.task is None:
-        raise CommandFailed(f"task {task_id} was removed from {args.path} while it was looked up")
+        raise CommandFailed(f"task {task_id} was removed from {args.path} while this command was reading it")
     return snapshot.task, snapshot
 
 
@@ -49,9 +49,9 @@ def note_missing(snapshot: Snapshot) -> None:
     """Say what the snapshot leaves out."""
     if snapshot.truncated:
         names = ", ".join(snapshot.truncated)
-        note(f"note: reading reached a limit of time or rows, so there is more than is shown of: {names}")
+        note(f"note: reading reached a time or row limit, so these parts are incomplete: {names}")
     if snapshot.hidden:
-        note(f"note: {MARK} stands for what may be secret; --reveal shows it")
+        note(f"note: {MARK} replaces values that may be secret; --reveal shows them")
 
 
 def show_list(args: Namespace, table: Table[Any]) -> Exit:

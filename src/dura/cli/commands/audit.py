@@ -15,9 +15,9 @@ from dura.presentation.lists.audit import AUDIT
 @command(
     name="audit",
     about=(
-        "Lists what operators have done with this command or the terminal monitor, the latest action first. "
-        "If an action has changed many tasks, `dura tasks PATH --filter audit:KEY` lists them, where KEY is "
-        "the key of the action's entry."
+        "Lists the actions that operators have taken with `dura` commands or in the terminal monitor, the "
+        "latest first. If an action changed many tasks, `dura tasks PATH --filter audit:KEY` lists those "
+        "tasks, where KEY is the key of the action's entry."
     ),
     arguments=partial(arguments.listing, what="entries"),
     examples=("dura audit orders.db", "dura audit orders.db --json | jq '.audit[].value'"),

@@ -29,8 +29,8 @@ _MOST_NAMED: Final = 20
 
 
 def _events_arguments(parser: ArgumentParser) -> None:
-    arguments.add(parser, "--like", "TEXT", "only events with this in their names")
-    arguments.listing(parser, "events of each kind")
+    arguments.add(parser, "--like", "TEXT", "only events whose names contain TEXT")
+    arguments.listing(parser, "awaited events and emitted events")
 
 
 @command(
@@ -50,7 +50,9 @@ def events(args: Namespace) -> Exit:
 
 
 def _emit_arguments(parser: ArgumentParser) -> None:
-    arguments.add(parser, "event", "EVENT", f"its name; those that begin with {RESERVED} are reserved")
+    arguments.add(
+        parser, "event", "EVENT", f"the event's name; names that begin with {RESERVED} are reserved"
+    )
     payload = parser.add_mutually_exclusive_group()
     arguments.add(
         payload,
@@ -66,10 +68,12 @@ def _emit_arguments(parser: ArgumentParser) -> None:
         str,
     )
     arguments.add(
-        parser, "--run", "RUN", "a run that you saw waiting; refused if it no longer waits for the event"
+        parser, "--run", "RUN", "emit the event only if the run with this id is still waiting for it"
     )
     parser.add_argument(
-        "--force", action="store_true", help="emit a payload that fits the type of no waiting task"
+        "--force",
+        action="store_true",
+        help="emit the event even if the payload does not match the type that any waiting task expects",
     )
     arguments.operator(parser)
 
@@ -77,12 +81,12 @@ def _emit_arguments(parser: ArgumentParser) -> None:
 @command(
     name="emit",
     about=(
-        "Emits an event, and wakes the tasks that wait for it. An event can be emitted only once. If it was "
-        "emitted before, nothing changes and the exit code is 1.\n\n"
-        "If tasks wait for the event, all of them have named a type, and the payload fits none of these "
-        "types, nothing is emitted and the exit code is 2. A task records its type each time it runs, so you "
-        "may need --force after a deploy has changed the type. The check does not run validators, and of a "
-        "pydantic model it checks little more than that the required fields are there."
+        "Emits an event, and wakes the tasks that wait for it. An event can be emitted only once. If it "
+        "was already emitted, nothing changes and the exit code is 1.\n\n"
+        "If every waiting task has declared a type for the payload, and the payload matches none of these "
+        "types, nothing is emitted and the exit code is 2. A task records the type each time it runs, so "
+        "you may need --force after a deploy has changed the type. The check does not run validators. For "
+        "a pydantic model, it checks little more than that the required fields are present."
     ),
     takes="EVENT",
     arguments=_emit_arguments,
@@ -96,13 +100,14 @@ def emit(args: Namespace) -> Exit:
     kind = wait_target(args.event).kind
     if kind is WaitKind.ANSWER:
         raise CommandFailed(
-            f"{args.event!r} is the event of an answer. Use `dura answer`, which checks the answer.\n"
-            "`dura questions` lists the tasks that ask.",
+            f"{args.event!r} is reserved for the answer to a question. Use `dura answer`, which checks the "
+            "answer.\n"
+            "`dura questions` lists the open questions.",
             Exit.USAGE,
         )
     if kind is WaitKind.MESSAGE:
         raise CommandFailed(
-            f"{args.event!r} stands for a message, not an event. Use `dura send`.", Exit.USAGE
+            f"{args.event!r} is reserved for messages, and is not an event. Use `dura send`.", Exit.USAGE
         )
     require_permission(args)
     payload = read_value("payload", args.payload, args.payload_file)
@@ -118,8 +123,8 @@ def emit(args: Namespace) -> Exit:
         say_json(document(emitted))
     if not emitted.first:
         complain(
-            f"event {args.event!r} was emitted before{_when(args)}; nothing changed.\n"
-            "A name can be emitted once: use another name for a new event."
+            f"event {args.event!r} was already emitted{_when(args)}; nothing changed.\n"
+            "An event can be emitted only once: use another name for a new event."
         )
         return Exit.NOT_DONE
     if not args.json:

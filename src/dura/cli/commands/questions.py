@@ -41,7 +41,7 @@ _ALL: Final = 1_000_000
 
 @command(
     name="questions",
-    about="Lists the questions that can be answered, the next one to expire first.",
+    about="Lists the questions that wait for an answer. The question that expires next comes first.",
     arguments=partial(arguments.listing, what="questions"),
     examples=("dura questions orders.db",),
 )
@@ -60,10 +60,18 @@ def _answer_arguments(parser: ArgumentParser) -> None:
         "yes, no, one of the question's choices, a plain value, or a JSON object if the question is a form",
         nargs="?",
     )
-    help_text = "in place of TASK: all tasks that match and ask a question, for example 'step:dura.undo error:timeout'"
+    help_text = (
+        "instead of TASK: answer all tasks that match and have an open question, for example "
+        "'step:dura.undo error:timeout'"
+    )
     arguments.add(parser, "--filter", "LINE", help_text, values.conditions, default=None)
-    arguments.add(parser, "--step", "STEP", "the step that asks, if the task asks several questions")
-    help_text = "the event_name of the question that you saw; refused if the task asks something else by now"
+    arguments.add(
+        parser,
+        "--step",
+        "STEP",
+        "the step whose question to answer; needed if the task has several open questions",
+    )
+    help_text = "answer only if the open question is still the one with this event_name, which --json shows"
     arguments.add(parser, "--question", "EVENT", help_text)
     arguments.yes(parser)
     arguments.reveal(parser)
@@ -73,19 +81,18 @@ def _answer_arguments(parser: ArgumentParser) -> None:
 @command(
     name="answer",
     about=(
-        "Answers the question that a task asks. Without ANSWER, the command shows the question, its details "
-        "and what can be answered.\n\n"
-        "An answer that does not fit the question exits with 2. Only the first answer counts, and a second "
-        "answer exits with 1.\n\n"
-        "--filter gives the same answer to many tasks. The filter step:dura.undo selects the tasks that "
-        "ask before undo. The answer `again` resumes them with their finished steps, "
-        "and `fail` undoes their steps.\n\n"
-        "`again` has the warnings of a requeue, for example about a refund in an `except` block. They do not stop "
-        "the answer, so read them first: leave out ANSWER, or use `dura replay` for many tasks.\n\n"
-        "With --filter, a task is skipped and reported if the answer does not fit its question, or if it asks "
-        "several. So is a step in doubt, unless --step names it, because repeating that step may repeat its "
-        "effect. A task that asks whether an irreversible step has happened needs --step dura.undo, because `fail` "
-        "is right only if it has not, and `again` takes a cancellation back. The exit code is 1 if a task was skipped, or if nothing matches."
+        "Answers the question that a task is waiting on. Without ANSWER, the command shows the question, "
+        "its details and the valid answers:\n\n"
+        "  dura answer orders.db 7f3a9c12\n"
+        "  dura answer orders.db 7f3a9c12 yes\n\n"
+        "An answer that is not valid for the question exits with 2. Only the first answer counts, and a "
+        "second answer exits with 1. --filter gives the same answer to many tasks.\n\n"
+        "A task may wait for your decision to resume or undo. Answer `again` to resume the task and keep "
+        "its finished steps, or `fail` to run its undo steps. Before you answer, run the command without "
+        "ANSWER and read any warnings, because they do not stop the answer. If the question says that an "
+        "irreversible step may have happened, answer `fail` only after you have checked that the step did "
+        "not happen.\n\n"
+        "docs/reference/cli.md has the details, including which tasks --filter skips."
     ),
     takes="(TASK [ANSWER] | --filter LINE ANSWER)",
     arguments=_answer_arguments,
@@ -119,12 +126,16 @@ def answer(args: Namespace) -> Exit:
         if len(meant) > 1:
             steps = ", ".join(quoted(each.step) for each in meant)
             raise CommandFailed(
-                f"task {task_id} asks several questions: give --step, one of {steps}", Exit.USAGE
+                f"task {task_id} has several open questions: choose one with --step, which can be {steps}",
+                Exit.USAGE,
             )
         if meant:
             value = read_answer(meant[0].form, value)
         if holds_mark(value):
-            raise CommandFailed(f"{MARK} stands for a value that was not shown: nothing was done", Exit.USAGE)
+            raise CommandFailed(
+                f"the answer contains {MARK}, the placeholder for a secret value: nothing was done",
+                Exit.USAGE,
+            )
         request = Answer(target=Target(task_id=task_id), value=value, step=step, seen_event=seen)
         outcome = perform(engine, request, args.actor, args.reason)
     if not outcome.done:
@@ -142,10 +153,13 @@ def _answer_matching(args: Namespace) -> Exit:
     text = args.task  # Without a task, the answer is the first argument.
     if not args.filter or text is None or args.answer is not None or args.question is not None:
         raise CommandFailed(
-            "--filter takes at least one term and ANSWER, but no TASK and no --question", Exit.USAGE
+            "--filter needs at least one term and an ANSWER, and cannot be used with TASK or --question",
+            Exit.USAGE,
         )
     if holds_mark(text):
-        raise CommandFailed(f"{MARK} stands for a value that was not shown: nothing was done", Exit.USAGE)
+        raise CommandFailed(
+            f"the answer contains {MARK}, the placeholder for a secret value: nothing was done", Exit.USAGE
+        )
     # The questions are read before the tasks. So if a task asks a new question after it has matched the
     # filter, that question gets no answer.
     asked: dict[str, list[Question]] = {}
@@ -168,13 +182,19 @@ def _answer_to(asked: list[Question], text: str, step: str | None, doubts: tuple
     """The fields of the `Answer` for one of many tasks, with an objection if the task is to be skipped."""
     question, value, objection = asked[0], None, None
     if len(asked) > 1:
-        objection = f"it asks several questions: give --step, one of {', '.join(quoted(each.step_name) for each in asked)}"
+        objection = (
+            "the task has several open questions: choose one with --step, which can be "
+            f"{', '.join(quoted(each.step_name) for each in asked)}"
+        )
     elif question.in_doubt and step is None:
-        objection = f"its step is in doubt and may have taken effect: check that, then give --step {quoted(question.step_name)}"
+        objection = (
+            "the step is in doubt and may have taken effect: check whether it did, then pass --step "
+            f"{quoted(question.step_name)}"
+        )
     elif doubts and step is None:
         objection = (
-            f"an irreversible step is in doubt: {doubt_advice(doubts)}; "
-            f"check that, then answer it alone or give --step {quoted(question.step_name)}"
+            f"an irreversible step is in doubt: {doubt_advice(doubts)}; check whether the step happened, "
+            f"then answer this task by its id or pass --step {quoted(question.step_name)}"
         )
     else:
         try:
@@ -194,13 +214,14 @@ def _show(args: Namespace, found: Found, asked: tuple[Question, ...], now: datet
         say_json(document(task_id=found.task.task_id, questions=asked))
     elif not asked:
         raise CommandFailed(
-            f"task {found.task.task_id} asks no question: it is {found.task.state}. `dura task` shows earlier answers."
+            f"task {found.task.task_id} has no open question: it is {found.task.state}. `dura task` shows "
+            "earlier answers."
         )
     else:
         for question in asked:
             _say_question(args, found, question, now, several=len(asked) > 1)
     if hidden:
-        note(f"note: {MARK} stands for what may be secret; --reveal shows it")
+        note(f"note: {MARK} replaces values that may be secret; --reveal shows them")
     return Exit.DONE if asked else Exit.NOT_DONE
 
 
@@ -228,9 +249,9 @@ def _say_plan(args: Namespace, task_id: str, now: datetime) -> None:
         with closing(ReadOnlyDatabase(args.address, lambda: now)) as database:
             plan = plan_again(database, task_id)
     except StoreError as error:
-        note(f"warning: the plan of `again` cannot be read: {error}")
+        note(f"warning: cannot work out what the answer `again` would do: {error}")
         return
     if plan is not None:
-        say("after `again`:")
+        say("if you answer `again`:")
         for each in sentences([plan], database.path, now):
             say(f"  {'warning: ' * each.is_warning}{each.text}")

@@ -22,16 +22,16 @@ from dura.text.display import number, plural, printable
 
 
 def _pause_arguments(parser: ArgumentParser) -> None:
-    arguments.add(parser, "queue", "QUEUE", "the queue")
+    arguments.add(parser, "queue", "QUEUE", "the name of the queue")
     arguments.operator(parser)
 
 
 @command(
     name="pause",
     about=(
-        "Pauses a queue, so that no worker starts its tasks until `dura resume`. Tasks that are running "
-        "continue, but sleeping tasks do not resume. You can pause a queue that has no tasks yet. If the "
-        "queue was paused before, nothing changes and the exit code is 1."
+        "Pauses a queue, so that no worker starts its tasks until you run `dura resume`. Tasks that are "
+        "running continue, but sleeping tasks do not resume. You can pause a queue that has no tasks yet. "
+        "If the queue is already paused, nothing changes and the exit code is 1."
     ),
     takes="QUEUE",
     arguments=_pause_arguments,
@@ -73,7 +73,7 @@ def _report_queue(args: Namespace, done: str, *, changed: bool) -> Exit:
         say_json(document(queue=args.queue, changed=changed, paused=paused, pending=waiting, running=running))
     if not changed:
         since = "" if paused is None else f", {who_paused(paused, snapshot.taken_at)}"
-        how = f"was paused before{since}" if done == "paused" else "is not paused"
+        how = f"was already paused{since}" if done == "paused" else "is not paused"
         complain(f"queue {args.queue!r} {how}. Nothing changed.")
     elif not args.json:
         others = f"{plural(waiting, 'task')} pending, {number(running)} running"

@@ -29,20 +29,18 @@ _ACTIONS: Final[dict[str, tuple[type[Request], str]]] = {
 
 
 def _schedules_arguments(parser: ArgumentParser) -> None:
-    arguments.add(
-        parser, "--like", "TEXT", "only schedules with this in their names, or in those of their tasks"
-    )
+    arguments.add(parser, "--like", "TEXT", "only schedules whose name or task name contains TEXT")
     arguments.listing(parser, "added schedules")
 
 
 @command(
     name="schedules",
     about=(
-        "Lists the schedules that are declared in code, and then the schedules that were added at run time. "
-        "Among the added schedules, those that are overdue, stuck or paused come first. A schedule becomes "
-        "overdue if no running worker has it.\n\n"
-        "The column SKIPPED counts the due times that were skipped because the schedule's last task had not "
-        "ended."
+        "Lists the schedules that are declared in code, and then the schedules that were added at run "
+        "time. Among the added schedules, those that are overdue, stuck or paused come first. A schedule "
+        "becomes overdue if no running worker serves it.\n\n"
+        "The column SKIPPED counts the due times that were skipped because the schedule's previous task "
+        "had not ended."
     ),
     arguments=_schedules_arguments,
     examples=("dura schedules orders.db", "dura schedules orders.db --json | jq '.schedules[].next_at'"),
@@ -52,7 +50,8 @@ def schedules(args: Namespace) -> Exit:
     snapshot = read_snapshot(args, Want(schedules=True, added_schedules=args.limit, schedules_like=args.like))
     if snapshot.more_schedules:
         note(
-            f"note: more than {args.limit:,} schedules were added; --like or a higher --limit shows the others"
+            f"note: more than {args.limit:,} schedules were added at run time; to see the others, use "
+            "--like or raise --limit"
         )
     if args.json:
         say_json(list_document(snapshot, "schedules", "more_schedules"))
@@ -79,7 +78,7 @@ def _schedule_arguments(parser: ArgumentParser) -> None:
         "pause, resume, run or delete",
         choices=tuple(_ACTIONS),
     )
-    arguments.add(parser, "name", "NAME", "the schedule")
+    arguments.add(parser, "name", "NAME", "the name of the schedule")
     arguments.operator(parser)
 
 
@@ -110,6 +109,6 @@ def schedule(args: Namespace) -> Exit:
     elif changed:
         say(f"{done.format(task_id=task_id)} schedule {args.name!r}")
     if not changed:
-        how = "was paused before" if args.action == "pause" else "is not paused"
+        how = "is already paused" if args.action == "pause" else "is not paused"
         complain(f"schedule {args.name!r} {how}. Nothing changed.")
     return Exit.DONE if changed else Exit.NOT_DONE

@@ -47,21 +47,26 @@ def _send_arguments(parser: ArgumentParser) -> None:
         "send the text of this file, without its last line break; - is standard input",
         str,
     )
-    arguments.add(parser, "--value", "JSON", "send this value instead of a text")
+    arguments.add(parser, "--value", "JSON", "send this JSON value instead of TEXT")
     arguments.add(parser, "--value-file", "FILE", "read the value from a file; - is standard input", str)
     arguments.add(
         parser,
         "--topic",
         "TOPIC",
-        "the message's topic, which scripts should always name (default: `default` if the task has read from that topic, else the topic that it waits for or has read last)",
+        "the message's topic, which scripts should always give (default: the topic `default` if the task "
+        "has read from it, otherwise the topic that the task waits for or read last)",
     )
     arguments.add(
         parser,
         "--key",
         "KEY",
-        "idempotency key: if the task has had a message with it, nothing is sent, and the exit code is 0",
+        "an idempotency key: if the task was already sent a message with this key, nothing is sent, and "
+        "the exit code is 0",
     )
-    help_text = "print what the task publishes, until it waits for a message or an answer, or ends"
+    help_text = (
+        "after sending, print what the task publishes, until the task ends or waits for a message or an "
+        "answer"
+    )
     parser.add_argument("--watch", action="store_true", help=help_text)
     help_text = f"with --watch: give up after this time (default {duration(_PATIENCE)})"
     arguments.add(parser, "--timeout", "DURATION", help_text, values.short_duration)
@@ -72,10 +77,11 @@ def _send_arguments(parser: ArgumentParser) -> None:
 @command(
     name="send",
     about=(
-        "Sends a message to a task, which reads it with ctx.receive, now or later. A task that has ended "
-        "refuses the message, and the exit code is 1.\n\n"
-        "With --watch, the exit code is also 1 if the task has not read the message, has set it aside, has "
-        "failed or was cancelled, or if the timeout is over. The message stays sent in all these cases."
+        "Sends a message to a task, which reads it with ctx.receive, now or later. If the task has ended, "
+        "the message is refused and the exit code is 1.\n\n"
+        "With --watch, the exit code is also 1 if the task has not read the message, has set the message "
+        "aside, has failed or was cancelled, or if --timeout expires. In all these cases the message has "
+        "still been sent."
     ),
     takes="TASK [TEXT]",
     arguments=_send_arguments,
@@ -88,7 +94,7 @@ def _send_arguments(parser: ArgumentParser) -> None:
 def send(args: Namespace) -> Exit:
     """Send a message."""
     if args.timeout is not None and not args.watch:
-        raise CommandFailed("--timeout is for --watch", Exit.USAGE)
+        raise CommandFailed("--timeout requires --watch", Exit.USAGE)
     require_permission(args)
     message = _message(args)
     with open_monitor(args) as monitor:
@@ -107,7 +113,10 @@ def send(args: Namespace) -> Exit:
         else:
             say(printable(outcome.text))
         if sent.first and (awaited := awaited_topics(before.task)) and topic not in awaited:
-            note(f"note: it waits for topic {', '.join(map(quoted, awaited))}, not for {quoted(topic)}")
+            note(
+                f"note: the task waits for a message on topic {', '.join(map(quoted, awaited))}, not on "
+                f"{quoted(topic)}"
+            )
         if args.watch:
             _watch(args, monitor, before, sent)
     return Exit.DONE
@@ -116,7 +125,8 @@ def send(args: Namespace) -> Exit:
 def _message(args: Namespace) -> Any:
     if sum(each is not None for each in (args.text, args.text_file, args.value, args.value_file)) != 1:
         raise CommandFailed(
-            "give the message once: as TEXT, --text-file, --value or --value-file", Exit.USAGE
+            "give the message in exactly one way: as TEXT, or with --text-file, --value or --value-file",
+            Exit.USAGE,
         )
     if args.text is None and args.text_file is None:
         return read_value("value", args.value, args.value_file)
@@ -125,9 +135,13 @@ def _message(args: Namespace) -> Any:
         text = read_text(args.text_file, "text").removesuffix("\n").removesuffix("\r")
     if not text:
         empty = quoted('""')
-        raise CommandFailed(f"the text is empty: nothing was sent. --value {empty} sends that.", Exit.USAGE)
+        raise CommandFailed(
+            f"the text is empty: nothing was sent. To send an empty string, pass --value {empty}.", Exit.USAGE
+        )
     if holds_mark(text):
-        raise CommandFailed(f"{MARK} stands for a value that was not shown: nothing was sent", Exit.USAGE)
+        raise CommandFailed(
+            f"the text contains {MARK}, the placeholder for a secret value: nothing was sent", Exit.USAGE
+        )
     return text
 
 
@@ -142,7 +156,8 @@ def _topic(args: Namespace, detail: TaskDetail) -> str:
     topics: list[str] = likely_topics(detail) if args.topic is None else [args.topic]
     if len(topics) > 1:
         raise CommandFailed(
-            f"task {detail.task.task_id} waits for several topics: give --topic, one of {', '.join(map(quoted, topics))}",
+            f"task {detail.task.task_id} waits for several topics: choose one with --topic, which can be "
+            f"{', '.join(map(quoted, topics))}",
             Exit.USAGE,
         )
     return topics[0]
@@ -197,15 +212,20 @@ def _conclude(args: Namespace, detail: TaskDetail, sent: SentMessage, waited: fl
     state = next((each.state for each in messages if each.number == sent.number), MessageState.READ)
     if waited is not None:
         raise CommandFailed(
-            f"the message was sent, but task {task.task_id} is still {task.state} after {duration(waited)}.\n"
-            f"`dura why {where}` tells why."
+            f"the message was sent, but task {task.task_id} is still {task.state} after "
+            f"{duration(waited)}.\n"
+            f"To see why, run `dura why {where}`."
         )
     for line in awaited_lines(detail):
         note(plain(line))
     if any(wait.question for wait in detail.waits):
         note(f"`dura answer {where}` shows the question.")
     if state is not MessageState.READ:
-        how = "has set it aside" if state is MessageState.SET_ASIDE else "has not read it"
+        how = (
+            "has set the message aside without processing it"
+            if state is MessageState.SET_ASIDE
+            else "has not read it"
+        )
         raise CommandFailed(f"the message was sent, but task {task.task_id} {how}. See `dura task {where}`.")
     if task.state in (State.FAILED, State.CANCELLED):
         raise CommandFailed(f"task {task.task_id} has ended as {task.state}. See `dura task {where}`.")

@@ -30,7 +30,7 @@ _POLL_SECONDS: Final = 0.1
 
 def _arguments(parser: ArgumentParser) -> None:
     arguments.add(parser, "id", "ID", "a running task: at least 4 characters of its id")
-    help_text = "how long to wait for the answer (default 5s)"
+    help_text = "how long to wait for the worker to report the stack (default 5s)"
     arguments.add(parser, "--wait", "DURATION", help_text, values.short_duration, default=5.0)
     arguments.reveal(parser)
     arguments.operator(parser)
@@ -39,11 +39,11 @@ def _arguments(parser: ArgumentParser) -> None:
 @command(
     name="stack",
     about=(
-        "Asks the pool of a running task where in the code the task is, and prints the stack. The pool stores "
-        "the stack without the values of variables, and the task goes on meanwhile. If no answer comes, the "
-        "command says why and exits with 1.\n\n"
-        "The lines of code are read from the worker's disk, so after a deploy they may differ from the code "
-        "that the process is executing."
+        "Prints the stack trace of a running task. The command asks the task's worker, which stores the "
+        "stack trace without the values of variables. The task continues meanwhile. If the worker does not "
+        "answer, the command says why and exits with 1.\n\n"
+        "The lines of code are read from the worker's disk, so after a deploy they may differ from the "
+        "code that the process is executing."
     ),
     takes="ID",
     arguments=_arguments,
@@ -56,7 +56,7 @@ def stack(args: Namespace) -> Exit:
         target = Target(task_id=found.task.task_id, run_id=found.run_id, name=found.task.name)
         asked_at = act(args, RequestStack(target=target)).asked_at
         assert asked_at is not None
-        with progress("waiting for its pool"):
+        with progress("waiting for the task's worker"):
             steps, now = _answer(monitor, target, asked_at, args.wait)
     if args.json:
         say_json(document(task_id=target.task_id, name=target.name, in_progress=steps))
@@ -82,14 +82,20 @@ def _answer(
         snapshot = monitor.snapshot(Want(task_id=target.task_id, pools=True))
         detail = snapshot.task
         if detail is None or detail.task.state != State.RUNNING or detail.task.run_id != target.run_id:
-            why = "it was removed" if detail is None else f"it has moved on, and is {detail.task.state}"
-            raise CommandFailed(f"no stack of {target.title}: {why}")
+            why = (
+                "the task was removed"
+                if detail is None
+                else f"the run stopped before the worker answered, and the task is now {detail.task.state}"
+            )
+            raise CommandFailed(f"cannot get the stack trace of {target.title}: {why}")
         if steps := [
             step for step in detail.in_progress if step.stack and step.stack_at and step.stack_at >= asked_at
         ]:
             return steps, snapshot.taken_at
         if detail.worker_gone or time.monotonic() >= deadline:
-            raise CommandFailed(f"no stack of {target.title}: {_silence(snapshot, seconds)}")
+            raise CommandFailed(
+                f"cannot get the stack trace of {target.title}: {_silence(snapshot, seconds)}"
+            )
         time.sleep(_POLL_SECONDS)
 
 
@@ -101,9 +107,11 @@ def _silence(snapshot: Snapshot, seconds: float) -> str:
         return f"its worker {worker} has died"
     pool = next((pool for pool in snapshot.pools if worker in pool.worker_ids), None)
     if pool is None:
-        return f"its worker {worker} belongs to no registered pool, and only pools answer"
+        return (
+            f"its worker {worker} is not part of a registered worker pool, and only pools report stack traces"
+        )
     return (
         f"process {pool.pid} on {pool.host} has not answered within {seconds:g} s.\n"
-        "It may be stopped, cut off from the store, or in a call that holds the interpreter lock. "
-        "`dura task` shows an answer that comes later."
+        "The process may be stopped, cut off from the store, or in a call that holds the GIL. If the "
+        "process answers later, `dura task` shows the stack trace."
     )

@@ -26,7 +26,7 @@ from dura.text.display import plural, printable
 
 
 def _state_arguments(parser: ArgumentParser) -> None:
-    arguments.add(parser, "namespace", "NAMESPACE", "list the keys of this one", nargs="?")
+    arguments.add(parser, "namespace", "NAMESPACE", "list the keys of this namespace", nargs="?")
     arguments.add(parser, "key", "KEY", "print the value of this key", nargs="?")
     arguments.listing(parser, "keys", 500)
 
@@ -34,8 +34,9 @@ def _state_arguments(parser: ArgumentParser) -> None:
 @command(
     name="state",
     about=(
-        "Lists the namespaces, or the keys and values of one, or prints one value as JSON. Namespaces "
-        "that begin with dura. are the engine's own."
+        "Shows the key-value state. Without NAMESPACE, the command lists the namespaces. With NAMESPACE, "
+        "it lists that namespace's keys and values. With KEY too, it prints that key's value as JSON. "
+        "Namespaces that begin with `dura.` are used by dura itself."
     ),
     takes="[NAMESPACE [KEY]]",
     arguments=_state_arguments,
@@ -56,13 +57,16 @@ def state(args: Namespace) -> Exit:
             if args.key is None
             else f"state {f'{args.namespace}/{args.key}'!r}"
         )
-        raise CommandFailed(f"{args.path} has no {name}; `dura state` lists what there is")
+        raise CommandFailed(f"{args.path} has no {name}; `dura state` lists the namespaces and their keys")
     if args.key is not None:
         _print_value(args, snapshot, snapshot.state[0])
         return Exit.DONE
     print_list(args, snapshot, KEYS)
     if len(snapshot.state) == args.limit and not args.json:
-        note(f"note: these are the first {plural(args.limit, 'key')}; there may be more, see --limit")
+        note(
+            f"note: these are the first {plural(args.limit, 'key')}; raise --limit to see whether there are "
+            "more"
+        )
     return Exit.DONE
 
 
@@ -90,8 +94,8 @@ def _set_state_arguments(parser: ArgumentParser) -> None:
 @command(
     name="set-state",
     about=(
-        "Sets a key of the state to a JSON value. The audit keeps the first 500 characters of the old value "
-        "and of the new value."
+        "Sets a key of the key-value state to a JSON value. The audit log keeps the first 500 characters "
+        "of the old value and of the new value."
     ),
     takes="NAMESPACE KEY (--value JSON | --value-file FILE)",
     arguments=_set_state_arguments,
@@ -113,7 +117,7 @@ def _delete_state_arguments(parser: ArgumentParser) -> None:
 
 @command(
     name="delete-state",
-    about="Deletes a key of the state. If there is no such key, the exit code is 1.",
+    about="Deletes a key of the key-value state. If there is no such key, the exit code is 1.",
     takes="NAMESPACE KEY",
     arguments=_delete_state_arguments,
     examples=("dura delete-state orders.db poller cursor --reason 'read from the beginning'",),
@@ -129,15 +133,16 @@ def delete_state(args: Namespace) -> Exit:
 
 def _namespace_and_key(parser: ArgumentParser) -> None:
     arguments.add(
-        parser, "namespace", "NAMESPACE", f"its namespace; those that begin with {RESERVED} are reserved"
+        parser,
+        "namespace",
+        "NAMESPACE",
+        f"the key's namespace; namespaces that begin with {RESERVED} are reserved",
     )
     arguments.add(parser, "key", "KEY", "the key")
 
 
 def _seen_at(parser: ArgumentParser) -> None:
-    help_text = (
-        "the updated_at that `dura state --json` showed for the key; refused if the key has changed since"
-    )
+    help_text = "act only if the key's updated_at, which `dura state --json` shows, is still this time"
     arguments.add(parser, "--seen-at", "TIME", help_text, values.moment)
 
 

@@ -22,7 +22,11 @@ from dura.text.display import printable, short_id
 
 def _why_arguments(parser: ArgumentParser) -> None:
     arguments.add(
-        parser, "id", "ID", "at least 4 characters of its id, the whole id of one of its runs, or key=KEY"
+        parser,
+        "id",
+        "ID",
+        "at least 4 characters of the task's id, the whole id of one of its runs, or key=KEY with its "
+        "idempotency key",
     )
     arguments.reveal(parser)
 
@@ -30,8 +34,9 @@ def _why_arguments(parser: ArgumentParser) -> None:
 @command(
     name="why",
     about=(
-        "Says why a task is not finished: what the task waits for, what that waits for, and so on. If this "
-        "chain ends at a step that takes long, the command prints where in the code that step is."
+        "Explains why a task is not finished. The command shows what the task waits for. If that is "
+        "another task, it also shows what the other task waits for, and so on. If this chain ends at a "
+        "slow step, the command prints that step's stack trace."
     ),
     takes="ID",
     arguments=_why_arguments,
@@ -54,7 +59,10 @@ def why(args: Namespace) -> Exit:
     ):
         text = (*text, (f", after {printable(task.error)}", ""))
     if task.is_stopping:
-        text = (*text, ("; it was cancelled, and undoes its steps once its function has stopped", "yellow"))
+        text = (
+            *text,
+            ("; the task was cancelled, and runs any undo steps once its function has stopped", "yellow"),
+        )
     advice = words.task_advice(found, snapshot.file.path)
     if args.json:
         facts = {"task_id": task.task_id, "state": task.state, "text": plain(text), "advice": advice}
@@ -63,7 +71,10 @@ def why(args: Namespace) -> Exit:
     from dura.presentation.printing import Page
 
     if not snapshot.records_pools:
-        note("note: an older dura wrote this store, so idle pools and steps in progress are not known")
+        note(
+            "note: an older dura version wrote this store, so idle workers and steps in progress cannot be "
+            "shown"
+        )
     page = Page()
     page.line(*text)
     if (failed := failed_attempt(found)) and (earlier := earlier_failure(failed.failure_reason or "")):
