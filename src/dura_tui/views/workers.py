@@ -93,7 +93,7 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
                 text.append(f"   {count} {presence}", style)
         leases = plural(sum(worker.leases for worker in workers), "lease")
         text.append(f"   {at_least(leases, any(worker.leases_capped for worker in workers))}", "blue")
-        text.append(f"   {rate(sum(worker.per_minute for worker in workers))} runs end per minute", FAINT)
+        text.append(f"   {rate(sum(worker.per_minute for worker in workers))} runs per minute", FAINT)
         if any(worker.sampled for worker in workers):
             text.append("   counting only the latest runs", "yellow")
         self.append_filter(text, len(workers))
