@@ -62,7 +62,7 @@ class Resume(_PauseOrResume):
     paused = True
 
     def effect(self, target: Target) -> str:
-        return "No tasks are spawned for the due times missed during the pause." if target.schedule else ""
+        return "Tasks that were due during the pause are skipped." if target.schedule else ""
 
 
 class RunNow(Action):

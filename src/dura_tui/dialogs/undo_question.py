@@ -48,7 +48,7 @@ class UndoQuestionDialog(PlanDialog):
 
     def unfit(self, target: Target) -> str:
         if target.task_id in self._doubting:
-            return "with an irreversible step in doubt (answer separately)"
+            return "whose irreversible step might have run (answer separately)"
         return super().unfit(target)
 
     def fields(self) -> Sequence[Widget]:

@@ -37,7 +37,7 @@ class SuspendingApp(App[None]):
         if self.stop_process is not None and has_job_control(sys.stdin.fileno()):
             self._stop_when_idle(whole_job=True)
         else:
-            self._refuse_to_stop("there is no shell with job control that could resume the monitor")
+            self._refuse_to_stop("there is no shell in which `fg` could resume the monitor")
 
     def on_suspending_app_stop_signalled(self) -> None:
         """Stop only this process. The sender of the signal can also continue it."""

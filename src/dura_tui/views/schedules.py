@@ -31,7 +31,7 @@ class SchedulesView(FilteredView[ScheduleRow]):
         "On a wide screen, RECENT shows the states of the last ten tasks, with the latest on the right. "
         "SKIPPED counts the due times that were skipped because the previous task had not ended.",
         "A schedule is 'overdue' if it is due, but no worker that knows the schedule is running. It is "
-        "'stuck' if it skips due times because its previous task takes unusually long.",
+        "'stuck' if its previous task is taking unusually long, so that new tasks are being skipped.",
         "Below the list, the schedule under the cursor is shown in words and in its stored form, with its "
         "next due times.",
         "enter  lists the schedule's tasks.",

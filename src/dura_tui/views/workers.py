@@ -41,15 +41,17 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
     TABLE = WORKERS
     ORDER = "dead workers with leases first"
     ABOUT = (
-        "This view lists the workers, with the runs that each holds or has lost. It includes every worker "
-        "of a pool, even if idle, and any other worker that finished a run in the last hour. Workers that "
-        "have died and still hold runs come first.",
+        "This view lists the workers, with the runs that each is executing or has lost. It includes every "
+        "worker of a pool, even if idle, and any other worker that finished a run in the last hour. Workers"
+        " that died in the middle of a run come first.",
         "PRESENCE says whether the worker is alive. 'gone' means that its process ended without a clean "
-        "stop. 'blocked' means that an async task is blocking its pool's event loop. For a worker that "
-        "has not registered, the presence may be unknown.",
+        "stop. 'blocked' means that an async task is blocking its pool's event loop. If a worker has not "
+        "registered itself in the store, dura cannot always tell whether it is alive.",
         "Other pools take over the runs of a worker that is gone, at the latest when the leases expire.",
-        "HOLDS counts the worker's leases, and DOING shows what the worker is running now.",
-        "SINCE is the time since the worker last did something, or else since its pool started or stopped.",
+        "HOLDS counts the runs that are reserved for the worker (its leases), and DOING shows what the "
+        "worker is running now.",
+        "SINCE is the time since the worker last did something. If no activity is known, it is the time "
+        "since the worker's pool started or stopped.",
         "On a wide screen, EXPIRES is the time until the worker's first lease expires, and PER MIN is how "
         "many runs it ends per minute. DONE/H and FAILED/H count its completed and failed runs of the "
         "last hour.",
