@@ -13,7 +13,7 @@ from dura.text.display import number, plural, printable
 
 
 def serving_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """For example `web1:90 has run no async tasks for 2m, 20 waiting: the hook Clients.serving has failed to open: OSError: …`.
+    """For example `web1:90 has been unable to run async tasks for 2m (20 waiting) because the hook …`.
 
     There is one line for all such pools, which usually fail for the same reason.
     """
@@ -25,15 +25,15 @@ def serving_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         each.tasks + each.waiting for each in snapshot.holdups if each.end.cause is Cause.SERVING_FAILED
     )
     who = f"and {plural(others, 'other worker')} have" if others else "has"
-    waiting = f", {number(tasks)} waiting" if tasks else ""
+    waiting = f" ({number(tasks)} waiting)" if tasks else ""
     yield Problem(
         kind=Kind.SERVING_FAILED,
         severity=Severity.CRITICAL if tasks else Severity.WARNING,
         weight=840,
         key="serving",
         label=printable(process),
-        sentence=f"{who} run no async tasks for {ago(pool.serving_failed_at, now)}{waiting}: "
-        f"{why.one_line(pool.serving_error or '')}",
+        sentence=f"{who} been unable to run async tasks for {ago(pool.serving_failed_at, now)}{waiting} "
+        f"because {why.one_line(pool.serving_error or '')}",
         view="workers",
         filter="" if others else text_filter(process),
         tasks=tasks,
