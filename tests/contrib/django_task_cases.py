@@ -403,7 +403,7 @@ def test_a_default_timeout_spares_tasks_with_a_context_of_dura(configure: Callab
     assert [each.dura.definition.timeout for each in (decline, linger, order)] == [3600, 3600, None]
     assert checks.run_checks() == []
     configure(tasks={"site_tests.order": {"timeout": "1h"}})
-    with pytest.raises(InvalidTask, match=r"takes no timeout.*OPTIONS"):
+    with pytest.raises(InvalidTask, match=r"cannot have a timeout.*OPTIONS"):
         order.enqueue()
 
 
@@ -623,7 +623,7 @@ def test_a_steps_retry_is_pointed_out_only_if_the_task_was_given_one_attempt(
     configure(**options)
     order.enqueue()
     dura_sandbox.advance(seconds=2)
-    assert caplog.text.count("although its task has attempts=1") == warnings
+    assert caplog.text.count("although its task has `attempts=1`") == warnings
 
 
 def test_each_option_of_app_task_is_a_field_of_dura_task_unless_django_decides_it():

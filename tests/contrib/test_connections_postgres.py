@@ -27,7 +27,7 @@ def run(*arguments: str | Path) -> None:
         check=False,
     )
     assert done.returncode == 0, done.stderr
-    assert "could not be renewed" not in done.stderr
+    assert "could not refresh or close" not in done.stderr
 
 
 @pytest.mark.parametrize("age", ["0", "None"])

@@ -584,7 +584,7 @@ def test_what_cannot_be_durable_is_refused(app: Dura, sandbox: Sandbox) -> None:
             await careless.run("hi")
 
     refusals = {
-        "Make the function async": ordinary.spawn(),
+        "Make the task async": ordinary.spawn(),
         "between the steps": wrong.spawn("in a step"),
         "at runtime": wrong.spawn("late tools"),
         r"Give the agent Durability\(\)": wrong.spawn("careless"),
@@ -603,7 +603,7 @@ def test_what_cannot_be_durable_is_refused(app: Dura, sandbox: Sandbox) -> None:
         (Durability, {"model_step": {"retries": 3}}, "some of the keys attempts, timeout"),
         (Durability, {"tool_step": {"attempts": 0}}, "attempts"),
         (Approvals, {"timeout": "soon"}, "timeout"),
-        (tool_context, {}, "for the tools of an agent"),
+        (tool_context, {}, "only be called in a tool of an agent"),
     ],
 )
 def test_bad_options_are_refused_at_once(make: Any, options: dict[str, Any], message: str) -> None:

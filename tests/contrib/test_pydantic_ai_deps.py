@@ -192,7 +192,7 @@ def test_changes_that_are_too_large_for_an_error_are_refused(sandbox: Sandbox) -
         deps.value = Random(1).randbytes(5000)
         raise ConnectionError
 
-    with pytest.raises(TaskFailed, match=r"has changed deps\.value.*too large"):
+    with pytest.raises(TaskFailed, match=r"changed deps\.value.*too large"):
         deps_of_each_run(sandbox, Deps, tool)
 
 
@@ -225,7 +225,7 @@ def test_client_that_is_made_on_first_use_is_made_again(sandbox: Sandbox) -> Non
 )
 def test_replay_that_lacks_a_change_is_refused(sandbox: Sandbox, value: Any) -> None:
     message = (
-        r"step 'shop/1/tool c0/call' has changed deps\.value, .* cannot be stored\. Let tools put only data"
+        r"step 'shop/1/tool c0/call' changed deps\.value, .* cannot be stored\. Tools should put only data"
     )
     with pytest.raises(TaskFailed, match=message):
         deps_of_each_run(sandbox, Deps, lambda deps: setattr(deps, "value", value))

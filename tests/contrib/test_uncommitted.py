@@ -11,7 +11,7 @@ from dura import AsyncContext, Context, Dura
 from dura.testing import Sandbox
 from support.groups import require_group
 
-WARNING = "step 'save' has finished inside a transaction"
+WARNING = "step 'save' finished inside an uncommitted transaction"
 
 DJANGO_PROGRAM = """
 import asyncio, json, django, dura

@@ -91,8 +91,8 @@ class Accident(NamedTuple):
 GONE = "deleted or replaced"
 ACCIDENTS = {
     "none": Accident(lambda _: None),
-    "archive": Accident(lambda shop: shop.tell("archive"), warning="drops SQLite's locks"),
-    "second SQLite": Accident(lambda shop: shop.tell("report"), warning="drops SQLite's locks"),
+    "archive": Accident(lambda shop: shop.tell("archive"), warning="releases SQLite's locks"),
+    "second SQLite": Accident(lambda shop: shop.tell("report"), warning="releases SQLite's locks"),
     "deleted log": Accident(deleting("-wal"), GONE, GONE),
     "deleted index": Accident(deleting("-shm"), GONE, GONE),
     "deleted both": Accident(deleting("-wal", "-shm"), GONE, GONE),

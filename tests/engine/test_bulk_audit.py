@@ -92,7 +92,7 @@ def test_one_that_changed_nothing_leaves_no_entry(engine: DurableEngine) -> None
 
 def test_the_reason_is_that_of_the_whole(engine: DurableEngine) -> None:
     [task] = spawned(engine, 1)
-    with pytest.raises(InvalidValue, match="no reason of its own"):
+    with pytest.raises(InvalidValue, match="`BulkAction`, which has its own reason"):
         engine.cancel_task(task, actor=BulkAction(actor="ana", about="1 task", total=1), reason="other")
 
 

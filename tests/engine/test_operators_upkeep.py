@@ -57,7 +57,7 @@ def test_a_key_that_was_written_since_is_neither_set_nor_deleted(
     seen = seen_at(path)
     engine.set_state(namespace="feeds", key="cursor", value={"page": 2})
     before = dump(path)
-    with pytest.raises(ActionRefused, match=r"written again since, at .*Look again") as refusal:
+    with pytest.raises(ActionRefused, match=r"changed in the meantime, at .*Refresh and retry") as refusal:
         engine.set_state(namespace="feeds", key="cursor", value=0, seen_at=seen, **WHO)
     assert refusal.value.present == '{"page": 2}'
     assert "page" not in str(refusal.value)
@@ -74,7 +74,7 @@ def test_a_key_that_was_deleted_since_does_not_come_back(engine: DurableEngine, 
         lambda: engine.set_state(namespace="feeds", key="cursor", value=1, seen_at=seen, **WHO),
         lambda: engine.delete_state(namespace="feeds", key="cursor", seen_at=seen, **WHO),
     ):
-        with pytest.raises(ActionRefused, match="has been deleted since"):
+        with pytest.raises(ActionRefused, match="was deleted in the meantime"):
             call()
     assert not engine.has_state("feeds")
     assert [(entry["action"], entry["before"], entry["after"]) for entry in audit(path)] == [
@@ -87,7 +87,7 @@ def test_programs_that_set_state_leave_no_audit_entry(engine: DurableEngine, pat
     engine.set_state(namespace="feeds", key="cursor", value="x" * 10_000)
     assert engine.delete_state(namespace="feeds", key="other") is False
     assert audit(path) == []
-    with pytest.raises(InvalidValue, match="together with an actor"):
+    with pytest.raises(InvalidValue, match="`reason` requires `actor`"):
         engine.set_state(namespace="feeds", key="cursor", value=1, reason="why")
     engine.set_state(namespace="feeds", key="cursor", value=1, **WHO)
     assert len(audit(path)[0]["before"]) == 501
@@ -188,7 +188,7 @@ def test_a_moment_to_come_or_none_at_all_removes_nothing(
     engine: DurableEngine, before: Any, path: Address
 ) -> None:
     end(engine, "completed")
-    with pytest.raises(InvalidValue, match=r"before (must|is outside the calendar)"):
+    with pytest.raises(InvalidValue, match=r"before (must|is outside the range of dates)"):
         engine.cleanup(before=before)
     assert rows(path, "SELECT COUNT(*) FROM tasks") == [(1,)]
 

@@ -53,7 +53,7 @@ def test_a_pipe_that_nobody_writes_to_is_not_waited_for_without_a_bound(
 ) -> None:
     monkeypatch.setattr(reading, "PATIENCE", 0.05)
     os.mkfifo(tmp_path / "pipe")
-    refused(store, capsys, tmp_path / "pipe", "nothing has come through the pipe for 0.05 s")
+    refused(store, capsys, tmp_path / "pipe", "no data arrived through the pipe for 0.05 s")
 
 
 def test_a_pipe_whose_writer_falls_silent_is_not_waited_for_without_a_bound(
@@ -63,7 +63,7 @@ def test_a_pipe_whose_writer_falls_silent_is_not_waited_for_without_a_bound(
     os.mkfifo(tmp_path / "pipe")
     writer = os.open(tmp_path / "pipe", os.O_RDWR)
     os.write(writer, b'{"half": ')
-    refused(store, capsys, tmp_path / "pipe", "nothing has come")
+    refused(store, capsys, tmp_path / "pipe", "no data arrived")
     os.close(writer)
 
 
@@ -91,7 +91,7 @@ def test_endless_standard_input_of_a_real_process_ends(store: Path) -> None:
             stdin=zero, capture_output=True, text=True, timeout=60,
         )  # fmt: skip
     assert (done.returncode, done.stdout) == (2, "")
-    assert "standard input: it holds more than 64 MiB" in done.stderr
+    assert "standard input: it is larger than 64 MiB" in done.stderr
 
 
 @pytest.mark.parametrize("file", ["/proc/self/mem", "/proc/1/nothing", "a\udcffb", "", "/dev/null"])

@@ -116,7 +116,7 @@ def test_a_clock_that_tells_no_time_is_refused(clock: Any, path: Path) -> None:
 
 
 def test_a_clock_that_takes_arguments_is_refused_by_name(path: Path) -> None:
-    with pytest.raises(InvalidValue, match="clock must return a datetime, and raised TypeError"):
+    with pytest.raises(InvalidValue, match="clock must return a datetime, but raised TypeError"):
         DurableEngine(path, clock=len)  # type: ignore[arg-type]
     assert not Path(path).exists()
 

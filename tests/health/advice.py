@@ -2,8 +2,8 @@
 
 import re
 
-_MENDS_THE_CAUSE = re.compile(r"correct the cause|what changed|what ends")
-_RESTARTS = re.compile(r"\brestart (its|the|their|those)\b")
+_MENDS_THE_CAUSE = re.compile(r"fix the cause|find the cause|what changed|the system log for")
+_RESTARTS = re.compile(r"\brestart (its|the|their|any)\b|^restart that worker$")
 _STARTS = re.compile(r"\bstart (a|more) workers?\b")
 
 

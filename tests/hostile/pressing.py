@@ -69,7 +69,7 @@ async def hit(pilot: Screen, key: str) -> None:
 
 async def settle(pilot: Screen) -> None:
     """Wait until what was set off, and what that set off, has been seen to: actions carried out, and dialogs answered."""
-    await until(pilot, lambda: not (monitor(pilot).typing or acting() or "Looking " in text(pilot)))
+    await until(pilot, lambda: not (monitor(pilot).typing or acting() or "Finding the " in text(pilot)))
     # What an action's thread said last.
     await settled(pilot.app)
 

@@ -274,7 +274,7 @@ def test_full_and_read_only_disks_are_reported_and_left_unchanged(tmp_path: Path
     checked = ends["read-only"].pop("act 1")  # `dura check` only reads a file that nobody has open.
     assert kinds([checked]) == {"exit 0"}
     assert kinds(of("read-only", "act")) <= {"exit 3", "StoreError"}
-    assert all("may not be written" in end or "cannot be opened" in end for end in of("read-only", "act"))
+    assert all("is not writable" in end or "cannot be opened" in end for end in of("read-only", "act"))
     full = of("full", "act")
     assert kinds(full) <= {"exit 3", "worked in part", "StoreError", "exit 0", "exit 1"}
     assert all("full" in end for end in full if end.startswith(("exit 3", "StoreError"))), full

@@ -116,7 +116,9 @@ def test_no_statement_hides_the_end_of_the_transaction(app: Dura, sql: str, valu
             tx.emit(f"{sql} {values}")
             tx.execute(sql, values)
 
-    with pytest.raises((TransactionError, psycopg.errors.SyntaxError), match=r"cannot end|multiple commands"):
+    with pytest.raises(
+        (TransactionError, psycopg.errors.SyntaxError), match=r"must not end|multiple commands"
+    ):
         emit_and_end()
     assert rows(app.path, "SELECT 1 FROM events WHERE event_name = ?", f"{sql} {values}") == []
 
@@ -191,7 +193,7 @@ def test_a_statement_or_commit_that_gets_no_answer_ends_with_an_error(
         behind = Dura(proxy.address)
         stack.enter_context(closing(behind.engine))
         stack.callback(over.set)
-        with pytest.raises(error, match="no answer"):
+        with pytest.raises(error, match="no reply from the server"):
             transact()
 
 

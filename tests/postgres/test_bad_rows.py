@@ -127,7 +127,8 @@ def test_a_task_fails_although_its_notice_cannot_be_stored(app, clock: ManualClo
     clock.advance(10)
     turns(deadline_watch.DeadlineWatch(app.engine).turn)
     assert late.status() == "failed"
-    assert f"task {late.task_id} gets no notice" in caplog.text
+    assert f"task {late.task_id} should cause a notice" in caplog.text
+    assert "but the notice task cannot be spawned" in caplog.text
 
 
 def with_offers(app: Dura, clock: ManualClock) -> list:
@@ -223,7 +224,7 @@ def test_a_schedule_is_served_beside_one_whose_priority_overflows(app, clock, ca
     clock.advance(60)
     turns(Scheduler(app.engine, app.name, {}, app.tasks).spawn_due)
     assert spawned(app) == ["job"]
-    assert "schedule 'a' spawns no tasks" in caplog.text
+    assert "schedule 'a' is not spawning tasks" in caplog.text
 
 
 def test_a_pool_registers_its_schedules_while_another_schedule_is_being_added(app, connection, clock) -> None:

@@ -211,7 +211,7 @@ def test_calls_that_wait_for_the_server_say_so_once_and_again_when_it_is_back(
         assert [read.result() for read in reads] == [None] * 3
     waiting, back = caplog.messages
     assert "the server cannot be used" in waiting
-    assert "the server is back" in back
+    assert "the database server is reachable again" in back
 
 
 def test_a_pool_stops_while_the_server_is_down(proxy: Proxy, engine: DurableEngine) -> None:

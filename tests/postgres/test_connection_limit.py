@@ -132,7 +132,7 @@ def test_using_knows_the_database_under_another_address_without_asking(engine, p
     assert connections == []
     with (
         psycopg.connect(server.url, dbname="template1") as other,
-        pytest.raises(InvalidValue, match="another database"),
+        pytest.raises(InvalidValue, match="a different database"),
     ):
         app.using(other).emit("paid")
 

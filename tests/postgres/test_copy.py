@@ -273,11 +273,11 @@ def test_finished_copy_cannot_be_repeated_redirected_or_called_off(
         new = target.spawn_task(name="new", params=None)
     assert rows(pair[1], "SELECT rowid FROM tasks WHERE task_id = ?", new.task_id) == [(109,)]
     before, third = list(map(dump, pair)), server.new_address()
-    assert "already: nothing was changed" in dura("copy", *pair).out
+    assert f"has already moved to {pair[1]}: nothing was changed" in dura("copy", *pair).out
     assert f"has moved to {pair[1]}" in dura("copy", pair[0], third).err
     DurableEngine(third).close()
     assert f"has moved to {pair[1]}" in dura("copy", pair[0], third).err
-    assert "may have run its tasks since" in dura("copy", pair[0], "--abort").err
+    assert "its tasks may have run since" in dura("copy", pair[0], "--abort").err
     assert "is not empty" in dura("copy", pair[1], pair[0]).err
     assert list(map(dump, pair)) == before
 
@@ -307,7 +307,7 @@ def test_copy_that_is_called_off_stops_and_the_next_one_starts_again(
 ) -> None:
     shop = stock(pair[0])
     assert "nothing was changed" in dura("copy", pair[0], "--abort").out
-    with pytest.raises(ActionRefused, match="called off this copy meanwhile"):
+    with pytest.raises(ActionRefused, match="aborted this copy in the meantime"):
         copy_until(pair, 5, lambda: dura("copy", pair[0], "--abort"))
     assert list(map(accepts_work, pair)) == [True, False]
     assert "is an unfinished copy of" in dura("copy", pair[1], "--abort").err
@@ -332,8 +332,8 @@ def test_workers_wait_for_a_copy_and_lose_nothing_if_it_is_called_off(
     with closing(app.engine), app.workers(2):
         handle = begin_copy.spawn()
         # One worker cannot settle, and the other one is idle.
-        wait_until(lambda: caplog.text.count("cannot work") == 2)
-        assert "accepts work again" in dura("copy", pair[0], "--abort").out
+        wait_until(lambda: caplog.text.count("cannot use the store") == 2)
+        assert "accepts writes again" in dura("copy", pair[0], "--abort").out
         assert handle.result(timeout=60) is False
 
 
@@ -447,7 +447,7 @@ def test_store_moves_under_live_workers_although_the_command_is_killed(
         assert killed.returncode == -signal.SIGKILL
         assert not any(map(accepts_work, pair))
         frozen = content(source)
-        wait_until(lambda: f"cannot work: {source} is being moved to {target}" in old.read_text())
+        wait_until(lambda: f"cannot use the store: {source} is being moved to {target}" in old.read_text())
         assert dura("copy", *pair).code == 0
         wait_until(lambda: f"{source} has moved to {target}. The workers stop." in old.read_text())
     assert content(source) == frozen

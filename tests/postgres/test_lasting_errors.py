@@ -176,7 +176,7 @@ def test_a_transaction_that_the_server_always_ends_uses_up_its_attempts(app, pat
     with app.workers(1):
         message = job.spawn().result(60)
     assert len(calls) == 2 * (free + 1)
-    assert ends_itself or "Do what takes time before the transaction" in message
+    assert ends_itself or "Move slow work out of the transaction" in message
 
 
 def test_so_does_a_task_that_opens_the_transaction_itself(app, path):

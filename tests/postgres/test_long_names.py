@@ -42,7 +42,7 @@ def test_a_step_is_refused_before_it_runs_and_earlier_ones_are_undone(
         ctx.on_failure(name, done.append, "undo")
         ctx.step(f"{name}!", done.append, "step")
 
-    with app.workers(1), pytest.raises(TaskFailed, match=r"before it came to the on_failure.*PostgreSQL"):
+    with app.workers(1), pytest.raises(TaskFailed, match=r"before it reached the on_failure.*PostgreSQL"):
         order.spawn().result(60)
     with pytest.raises(NotStorable):
         engine.checkpoint(

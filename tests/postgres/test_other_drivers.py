@@ -78,7 +78,7 @@ def test_a_session_recovers_from_a_lost_server(shop, server, path, driver, is_si
         return "before"
 
     def write(session):
-        with pytest.raises(StoreBusy, match="no answer" if is_silent else "cannot be used"):
+        with pytest.raises(StoreBusy, match="no reply from the server" if is_silent else "cannot be used"):
             spawn(shop, session)
         has_failed.set()
         session.rollback()
@@ -115,9 +115,9 @@ def test_an_error_quotes_no_arguments(shop, path, driver):
 
 def test_another_database_or_isolation_level_is_refused(shop, path, driver):
     other = "/template1?".join((path.partition("?")[0].rpartition("/")[0], path.partition("?")[2]))
-    with pytest.raises(InvalidValue, match="another database"):
+    with pytest.raises(InvalidValue, match="a different database"):
         in_session(engine_on(driver, other), lambda session: spawn(shop, session))
-    with pytest.raises(TransactionError, match="This one is SERIALIZABLE"):
+    with pytest.raises(TransactionError, match="This transaction is SERIALIZABLE"):
         in_session(engine_on(driver, path, isolation_level="SERIALIZABLE"), lambda own: spawn(shop, own))
 
 

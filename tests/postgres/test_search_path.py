@@ -71,7 +71,7 @@ def test_a_store_that_would_hide_a_table_is_refused_with_an_address_that_works(
 ) -> None:
     own = "app" if options == "&schema=public" else "public"
     run(database, f"{before}; CREATE SCHEMA app; CREATE TABLE {own}.tasks (title text)")
-    with pytest.raises(StoreError, match=f"search_path.* It would hide {own}.tasks") as refused:
+    with pytest.raises(StoreError, match=f"search_path.* The store would hide {own}.tasks") as refused:
         DurableEngine(database + options)
     assert rows(database, "SELECT 1 FROM pg_namespace WHERE nspname IN ('dura', 'jobs')") == []
     advised = str(refused.value).split()[-1]

@@ -80,7 +80,7 @@ def test_so_does_one_that_pgbouncer_times_out(way):
 @pytest.mark.parametrize(("code", "is_overridden"), [("25P03", True), ("25P04", False)])
 def test_a_timeout_that_dura_overrides_is_advised_only_for_the_applications_transactions(code, is_overridden):
     message = str(unreachable("shop", "Zeitüberschreitung", code))
-    assert "raise that timeout of shop." in message
+    assert "increase that timeout on shop." in message
     assert ("If your code opened the transaction" in message) is is_overridden
 
 

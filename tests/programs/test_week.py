@@ -152,5 +152,5 @@ def test_without_the_option_shipped_orders_are_refunded(monkeypatch):
 )
 def test_the_judge_excuses_only_what_dura_could_not_stop_and_has_named(style, effects, warned_of, is_right):
     order = Order(style, "usual", payments={"a": effects.split()})
-    faults = list(judge([order], [f"task {warned_of} undoes its steps, but its child goes on"]))
+    faults = list(judge([order], [f"task {warned_of} is running its undo steps, but its child continues"]))
     assert (not faults) == is_right

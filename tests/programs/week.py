@@ -20,7 +20,7 @@ from dura.cli import opening
 from dura.cli.program import main
 from programs.shop import Order, Shop
 
-_HARMLESS: Final = re.compile(r"although step 'alert' ran|again, with new idempotency keys")
+_HARMLESS: Final = re.compile(r"although step 'alert' already ran|again, with new idempotency keys")
 """The warnings that the operator accepts: an alert was sent, or a refunded order is placed anew."""
 
 _MOST_VISITS: Final = 10
@@ -70,7 +70,7 @@ def judge(orders: Sequence[Order], warnings: Sequence[str], excused: Sequence[st
             found = " ".join(sorted(each for each in effects if each not in ("alert", "release", "unpack")))
             if payment in excused and found == "charge refund ship":
                 continue
-            said = [each for each in warnings if f"task {payment} undoes its steps, but" in each]
+            said = [each for each in warnings if f"task {payment} is running its undo steps, but" in each]
             # dura cannot stop a child that has finished, and must not stop one that other tasks may share.
             is_beyond_reach = found == "charge refund ship" and (
                 order.style == "shared_key" or effects.index("ship") < effects.index("refund")
@@ -120,20 +120,20 @@ class _Operator:
         elif "again" in command:
             tasks = self._read("tasks", "--filter", command[command.index("--filter") + 1])["tasks"]
             # The command shows a plan first only for several tasks, and that plan is declined as a whole.
-            reads_first = len(tasks) == 1 and "warnings first" in advice
+            reads_first = len(tasks) == 1 and "warnings before you decide" in advice
             if reads_first or any(map(self._is_hopeless, tasks)) or not self._run(*command):
                 for task in tasks:
                     self._answer(task)
         elif command:
             self._run(*command)
-        elif "to undo the rest" in advice:
+        elif "to run the remaining undo steps" in advice:
             self._run("requeue", "--filter", problem["filter"])
-        elif "acknowledge the failure" in advice:
+        elif re.search("(acknowledge|dismiss) the failure", advice):
             for task in self._read("tasks", "--filter", f"state:failed {problem['filter']}")["tasks"]:
                 self._requeue_or_acknowledge(task)
 
     def _is_hopeless(self, task: dict[str, Any]) -> bool:
-        """The advice begins with "correct the cause", but nobody can correct a refusal of the carrier."""
+        """The advice begins with "fix the cause", but nobody can correct a refusal of the carrier."""
         shop, payment = self._shop, task["task_id"]
         if task["name"] != "wrapping":
             return False
@@ -204,8 +204,11 @@ class _Operator:
 
 
 def _command_in(advice: str) -> list[str]:
-    """The words of the first command that acts, without the program and the store."""
-    found = re.search(r"`dura ((?:answer|requeue|cancel|acknowledge) [^`]+)`", advice)
+    """The words of the first command that acts, without the program and the store.
+
+    A command that does not name the store, such as `dura requeue PATH ID`, is only a mention, and is skipped.
+    """
+    found = re.search(r"`dura ((?:answer|requeue|cancel|acknowledge) (?!--|PATH )[^`]+)`", advice)
     words = shlex.split(found[1]) if found else []
     return words[:1] + words[2:]
 

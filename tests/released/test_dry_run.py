@@ -79,7 +79,7 @@ def test_an_old_store_is_read_as_its_upgrade_would_be(
         assert seen == (histories(reader, ids), reader.task_counts_by_state())
 
 
-@pytest.mark.parametrize(("upgrade", "effect"), [(True, "upgrades it"), (False, "cannot open it")])
+@pytest.mark.parametrize(("upgrade", "effect"), [(True, "will upgrade it"), (False, "cannot open it")])
 def test_the_command_asks_for_an_upgrade_until_its_advice_is_followed(
     path, server, upgrade, effect, capsys, monkeypatch
 ):

@@ -441,7 +441,8 @@ def report(site: Site, ledger: Ledger, early: Sample, whole: Sample, residue: in
     sys.stdout.write(
         f"{tasks}; {len(site.pools) - 2} deploys, {len(ledger.lines('killed'))} kills, "
         f"{len({call for _, call, _ in ledger.lines('overran')})} calls overran, {len(ledger.lines('program'))} programs; "
-        f"{log.count('is replaced: it uses')} processes replaced for memory and {log.count('still executes after the grace')} for hangs; "
+        f"{log.count('is being replaced: it uses')} processes replaced for memory and "
+        f"{log.count('timeout, and is still running after the')} for hangs; "
         f"{len(effects) - len({(number, step) for number, step, _ in effects})} effects were had again\n"
         f"{len(site.platform.killed)} kills during drains, {len(ledger.lines('refused'))} failures of the hook in "
         f"{site.stretches} stretches, {len(ledger.lines('raised'))} exceptions in jobs\n"

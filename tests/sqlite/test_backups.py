@@ -254,7 +254,7 @@ def test_a_holder_from_before_a_restore_cannot_settle_the_claim_of_another(
     copy(tmp_path / "backup.db", path)
     after = claim(engine, worker_id="b")
     assert before.run_id == after.run_id == ref.run_id
-    with pytest.raises(EngineError, match="under another claim"):
+    with pytest.raises(EngineError, match="under a different lease"):
         engine.complete_run(run_id=ref.run_id, result="a", claim_token=before.claim_token)
     engine.complete_run(run_id=ref.run_id, result="b", claim_token=after.claim_token)
     assert engine.get_task(ref.task_id).result == "b"

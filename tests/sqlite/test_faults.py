@@ -100,7 +100,7 @@ def unknown(path: Path) -> None:
         (too_big, StoreError, "limit is 1 GB"),
         (no_database, NotADuraStore, "not a SQLite database"),
         (damaged, StoreError, "dura check"),
-        (folder, NotADuraStore, "Name a file"),
+        (folder, NotADuraStore, "Pass the path of a file"),
         (missing, StoreNotFound, "Check the path"),
         (missing_folder, StoreNotFound, "there is no folder"),
         pytest.param(

@@ -218,7 +218,7 @@ def test_file_that_changes_at_every_attempt_is_reported_busy(path: Path, reader:
         with closing(connect(path)) as writer:
             add(writer)
 
-    with pytest.raises(StoreBusy, match="changed at each of"):
+    with pytest.raises(StoreBusy, match="changed during each of"):
         reader.read(look)
 
 

@@ -108,7 +108,7 @@ def test_a_pool_whose_store_cannot_be_read_for_a_while_goes_on_afterwards(
     moved = path.with_suffix(".moved")
     os.rename(path, moved)
     close_all(store)
-    wait_until(lambda: "cannot look for work of other processes" in caplog.text)
+    wait_until(lambda: "cannot check for tasks that other processes have queued" in caplog.text)
     os.rename(moved, path)
     with plain(path) as other:
         other.execute(WRITE, ("k", "1"))

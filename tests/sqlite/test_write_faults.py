@@ -94,7 +94,7 @@ def test_a_pool_reports_that_its_writes_fail_until_they_work(
         engine.spawn_task(name="pack", params="x" * 1_000_000)
     wait_until(watcher.problems)
     [problem] = watcher.problems()
-    assert plain(problem.text).endswith(f": {words}, says the worker with process id {os.getpid()}")
+    assert plain(problem.text).endswith(f": {words}, according to the worker with process id {os.getpid()}")
     neighbour = DurableEngine(path.with_name("other.db"))
     assert seen(neighbour, Want(holdups=True)).write_faults == ()
     neighbour.close()

@@ -75,8 +75,8 @@ def test_the_command_gives_back_hanging_tasks_and_exits(tmp_path: Path, processe
         ask_to_stop(process.pid)
         code, _, log = end_of(process)
     assert code == 0
-    assert "the grace of 0.05 s is over" in log
-    assert "threads that tasks have left" in log
+    assert "the 0.05 s grace period expired" in log
+    assert "threads, which tasks left running" in log
     assert runs(tmp_path) == GIVEN_BACK
 
 
@@ -99,7 +99,7 @@ def test_a_task_whose_executor_the_exit_kills_has_not_failed(tmp_path: Path) -> 
     with working(tmp_path, ["process_executor"], *command) as process:
         ask_to_stop(process.pid)
         _, output, _ = end_of(process)
-    assert "keeps its attempt" in " ".join(output)
+    assert "this does not count as an attempt" in " ".join(output)
     assert runs(tmp_path) == GIVEN_BACK
 
 
@@ -133,7 +133,7 @@ def test_a_program_keeps_its_own_threads_exit_handlers_and_exit_code(
         ask_to_stop(process.pid)
         code, output, log = end_of(process)
     assert (code, output) == (7, ["returned", "thread", "atexit"])
-    assert "forgotten" in log.partition("threads that tasks have left")[2]
+    assert "forgotten" in log.partition("threads, which tasks left running")[2]
 
 
 def test_a_worker_exits_on_a_python_whose_wait_for_threads_cannot_be_wrapped(tmp_path: Path) -> None:
@@ -142,7 +142,7 @@ def test_a_worker_exits_on_a_python_whose_wait_for_threads_cannot_be_wrapped(tmp
         ask_to_stop(process.pid)
         code, output, log = end_of(process)
     assert (code, output) == (1, ["returned", "thread"])
-    assert "ends by force" in log
+    assert "forcing the process to exit" in log
     assert runs(tmp_path) == [("running", 1)]
 
 
@@ -165,7 +165,7 @@ def test_workers_in_the_background_abandon_only_what_their_tasks_hang_in(tmp_pat
     with working(tmp_path, ["own_executor", "blocked_loop"], "hanging.py", "workers", "0") as process:
         code, output, log = end_of(process)
     assert (code, output) == (7, ["returned", "thread", "atexit"])
-    assert "the grace of 0 s is over" in log
+    assert "the 0 s grace period expired" in log
     assert runs(tmp_path) == GIVEN_BACK
 
 

@@ -22,7 +22,7 @@ def handler(engine, task):
 engine = DurableEngine(sys.argv[1])
 engine.spawn_task(name="job", params=None, max_attempts=1)
 process_task(engine, handlers={{"job": handler}}, task=engine.claim_task(worker_id="w"))
-print("settled by", os.getpid())
+print("was stored by", os.getpid())
 engine.close()
 """
 
@@ -49,7 +49,7 @@ def test_a_forked_child_that_leaves_the_handler_ends_and_settles_nothing(
         timeout=60,
         check=True,
     )
-    assert ended.stdout.count("settled by") == 1
+    assert ended.stdout.count("was stored by") == 1
     assert rows(path, "SELECT state, completed_payload FROM tasks") == [("completed", str(code))]
     assert rows(path, "SELECT state FROM runs") == [("completed",)]
 

@@ -83,7 +83,7 @@ for wait in (
     except EngineError as error:
         print(error)
 """
-    assert run(PATCH + program).stdout.count("would freeze this process: gevent has patched it") == 5
+    assert run(PATCH + program).stdout.count("would freeze this process: gevent monkey-patched") == 5
 
 
 def test_a_patch_that_leaves_threads_alone_refuses_nothing(run):
@@ -119,7 +119,7 @@ stop.spawn()
     [command] = re.findall("`python (.*?)`", LATE_PATCH)
     done = run(PATCH + program, f"{command} shop:app")
     assert "ran" in done.stdout.split()
-    assert "freeze" not in done.stdout + done.stderr
+    assert LATE_PATCH not in done.stdout + done.stderr
 
 
 def test_overlapping_scrapes_end_and_show_new_tasks(run):

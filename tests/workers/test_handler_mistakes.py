@@ -72,7 +72,7 @@ def test_slow_code_outside_steps_ends_and_the_log_names_the_cure(engine, clock, 
     task, executions = rivals.finish({"handler": handler, **app.handlers()})
     assert task.state == ("failed" if "raise" in script else "completed")
     assert executions <= 3
-    assert any("Raise claim_timeout_secs" in line for line in warnings())
+    assert any("Increase `claim_timeout_secs`" in line for line in warnings())
 
 
 def test_a_stall_after_an_hour_of_steps_only_doubles_the_lease(engine, clock):

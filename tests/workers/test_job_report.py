@@ -74,9 +74,9 @@ def test_a_cleanup_that_keeps_failing_is_a_warning_until_it_succeeds(
     assert warnings() == []
     run_for(runner, clock, 1)
     error = "OSError: password=[hidden] was refused"
-    assert warnings() == [f"the job 'cleaner' has failed for 7s in process {PROCESS}: {error}"]
+    assert warnings() == [f"background job 'cleaner' has failed for 7s in process {PROCESS}: {error}"]
     run_for(runner, clock, 300, stride=30)
-    assert warnings() == [f"the job 'cleaner' has failed for 5m in process {PROCESS}: {error}"]
+    assert warnings() == [f"background job 'cleaner' has failed for 5m in process {PROCESS}: {error}"]
     del engine.cleanup
     run_for(runner, clock, 60, stride=30)
     assert (warnings(), engine.task_counts_by_state()) == ([], {})
@@ -111,7 +111,12 @@ def test_a_cleanup_is_a_warning_after_an_hour_without_a_batch(
     runner.add("cleaner", clean)
     runner.run_due("cleanup")
     look_after(1)
-    assert seen == [[], [], [f"the job 'cleaner' has shown no progress for 1h 05m in process {PROCESS}"], []]
+    assert seen == [
+        [],
+        [],
+        [f"background job 'cleaner' has shown no progress for 1h 05m in process {PROCESS}"],
+        [],
+    ]
 
 
 def test_a_supervisor_reports_its_jobs_until_it_stops(
@@ -144,7 +149,7 @@ def test_the_report_of_a_process_that_is_gone_or_silent_does_not_count(
     write("web1", 7)
     write("web2", 7)
     assert warnings() == [
-        "the job 'pacer' has failed for 10s in process web1:7 (and in 1 other pool): KeyError"
+        "background job 'pacer' has failed for 10s in process web1:7 (and in 1 other worker): KeyError"
     ]
     clock.advance(91)
     assert warnings() == []

@@ -41,7 +41,7 @@ def test_the_command_exits(store, path, tmp_path, processes):
             worker.kill()
     assert worker.returncode == 3
     assert printed.endswith(
-        "has moved to /new/place.db, so its workers have stopped. Start them with that address.\n"
+        "has moved to /new/place.db, so its workers have stopped. Restart them with the new path or URL.\n"
     )
     assert "Traceback" not in printed
 
@@ -74,4 +74,4 @@ def test_a_step_in_hand_does_not_keep_its_pool(store, path, is_async, caplog):
                 and not any(each.name == "dura-workers" for each in threading.enumerate())
             )
         )
-    assert "is unknown" not in caplog.text
+    assert "left the outcome of task" not in caplog.text

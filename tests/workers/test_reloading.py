@@ -117,14 +117,14 @@ def test_workers_drain_and_restart_with_the_new_code_and_survive_errors(tmp_path
     shop = tmp_path / "shop.py"
     shop.write_text("import absent")
     with worker_in(tmp_path, "shop:app", "--reload", "--workers", "3", "--grace", "1m") as worker:
-        worker.says("exit code 2")
+        worker.says("exited with code 2")
         save(shop, SHOP)
         worker.says("3 workers on")
         worker.spawn(until="first")
         worker.says("begun")
 
         save(shop, SHOP.replace("version 1", "version 2"))
-        worker.says("the workers restart")
+        worker.says("restarting the workers")
         (tmp_path / "first").touch()
         worker.says("3 workers on")
         worker.spawn()
@@ -132,7 +132,7 @@ def test_workers_drain_and_restart_with_the_new_code_and_survive_errors(tmp_path
 
         save(shop, "def (")
         worker.says("SyntaxError")
-        worker.says("exit code 2")
+        worker.says("exited with code 2")
         save(shop, SHOP.replace("version 1", "version 3"))
         worker.spawn(until="second")
         worker.says("begun")

@@ -61,7 +61,7 @@ def test_the_retry_and_the_undo_step_begin_when_the_hung_process_and_its_program
     task = store.spawn_task(name="film", params={}).task_id
     program = worker("--supervise", "--grace=1s")
     for times in (1, 2):
-        program.wait_for(f"is replaced: step 'convert' of task film {task} has overrun its time", times)
+        program.wait_for(f"is being replaced: step 'convert' of task film {task} exceeded its timeout", times)
     ledger.wait_for("refund")
     wait_until(lambda: store.get_task(task).state == "failed")
     stop(program)
@@ -77,7 +77,7 @@ def test_a_process_is_replaced_whose_cancelled_function_holds_a_slot_that_is_wan
     ledger.wait_for("hangs")
     store.cancel_task(old)
     store.spawn_task(name="publish", params={"hangs": False})
-    program.wait_for(f"is replaced: the function of task publish {old}")
+    program.wait_for(f"is being replaced: the function of task publish {old}")
     ledger.wait_for("published")
     stop(program)
 
@@ -99,7 +99,7 @@ def test_a_process_whose_step_keeps_the_interpreter_lock_past_its_timeout_is_kil
     task = store.spawn_task(name="frozen", params={}).task_id
     program = worker("--supervise", "--grace=0")
     program.wait_for(
-        f"step 'match' of task frozen {task} has overrun its time, and the process has not reacted"
+        f"step 'match' of task frozen {task} exceeded its timeout, and the process did not respond"
     )
     wait_until(lambda: store.get_task(task).state == "failed")
     stop(program)
@@ -111,19 +111,22 @@ def test_a_process_whose_step_keeps_the_interpreter_lock_past_its_timeout_is_kil
 def test_a_process_is_replaced_whose_function_outlives_the_timeout_of_its_task(worker, store, name):
     task = store.spawn_task(name=name, params={}).task_id
     program = worker("--supervise", "--grace=0")
-    program.wait_for(f"is replaced: the function of task {name} {task} has overrun its time")
+    program.wait_for(f"is being replaced: the function of task {name} {task} exceeded its timeout")
     wait_until(lambda: store.get_task(task).state == "failed")
     stop(program)
     if name == "blocking":
-        assert program.log.count(f"task {task} was given back unfinished") >= 2
-        assert "If it blocks the event loop, await it" in store.get_task(task).failure_reason["message"]
+        assert program.log.count(f"task {task} was returned to the queue unfinished") >= 2
+        assert (
+            "If the call blocks the event loop, make it async"
+            in store.get_task(task).failure_reason["message"]
+        )
 
 
 @not_on_macos
 def test_one_call_that_blocks_the_loop_past_its_timeout_is_no_crash(worker, store):
     task = store.spawn_task(name="hiccup", params={}).task_id
     program = worker("--supervise", "--grace=1s")
-    program.wait_for(f"is replaced: step 'fetch' of task hiccup {task} has overrun its time")
+    program.wait_for(f"is being replaced: step 'fetch' of task hiccup {task} exceeded its timeout")
     wait_until(lambda: store.get_task(task).state in ("completed", "failed"))
     stop(program)
     assert store.get_task(task).state == "completed", program.log
@@ -134,7 +137,7 @@ def test_one_call_that_blocks_the_loop_past_its_timeout_is_no_crash(worker, stor
 def test_a_process_that_is_too_large_hands_back_a_task_after_its_step_at_no_cost(worker, store, ledger, path):
     task = store.spawn_task(name="report", params={}).task_id
     program = worker("--max-memory=110M", "--grace=10m")
-    program.wait_for("Runs since its start: report (1)")
+    program.wait_for("Runs that it has started, by task name: report (1)")
     ledger.go()
     wait_until(lambda: store.get_task(task).state == "completed")
     stop(program)
@@ -152,7 +155,7 @@ def test_a_task_that_never_lets_its_large_process_drain_has_crashed(worker, stor
     wait_until(lambda: store.get_task(task).state == "failed")
     stop(program)
     assert store.get_task(task).failure_reason["type"] == "PoisonRun"
-    assert f"for which that is a crash: huge {task}" in program.log
+    assert f"a crash for these unfinished tasks: huge {task}" in program.log
 
 
 @not_on_macos
@@ -161,7 +164,7 @@ def test_a_task_that_never_lets_its_large_process_drain_has_crashed(worker, stor
 def test_a_task_is_not_blamed_for_the_leak_of_one_that_has_ended_beside_it(worker, store, ledger):
     task = store.spawn_task(name="patient", params={}).task_id
     program = worker("--max-memory=110M", "--grace=1s")
-    program.wait_for(f"for which that is a crash: patient {task}")
+    program.wait_for(f"a crash for these unfinished tasks: patient {task}")
     ledger.go()
     wait_until(lambda: store.get_task(task).state in ("completed", "failed"))
     stop(program)
@@ -173,7 +176,7 @@ def outgrow_during(name, program, store, ledger, times=1):
     task = store.spawn_task(name=name, params={}).task_id
     ledger.wait_for("exports", times)
     store.spawn_task(name="fill", params={})
-    program.wait_for("hands back its tasks", times)
+    program.wait_for("will return its tasks to the queue", times)
     return task
 
 
@@ -183,12 +186,14 @@ def test_the_older_of_two_large_processes_finishes_its_step_and_the_younger_make
     program = worker("--max-memory=110M", "--grace=0")
     older = outgrow_during("export_async", program, store, ledger)
     younger = outgrow_during("export", program, store, ledger, times=2)
-    program.wait_for("cannot wait any longer for its steps: a successor waits to start")
+    program.wait_for(
+        "no more time to finish its running steps: another replacement process is waiting to start"
+    )
     ledger.wait_for("exports", 3)
     ledger.go()
     wait_until(lambda: {store.get_task(task).state for task in (older, younger)} == {"completed"})
     stop(program)
-    assert f"for which that is a crash: export {younger}" in program.log
+    assert f"a crash for these unfinished tasks: export {younger}" in program.log
     assert ledger.lines() == ["exports"] * 3
 
 

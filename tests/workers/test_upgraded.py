@@ -121,8 +121,8 @@ def test_a_step_in_hand_neither_keeps_its_pool_nor_fails(store, path, is_async, 
         wait_until(lambda: ledger and pool_has_ended())
     assert ledger == ["pack"]
     assert rows(path, "SELECT state, attempt FROM runs") == [("running", 1)]
-    assert "is unknown" not in caplog.text
-    assert "met an error and continues" not in caplog.text
+    assert "left the outcome of task" not in caplog.text
+    assert "hit an error and keeps running" not in caplog.text
 
 
 def test_the_error_of_another_store_is_an_ordinary_failure(store, path, tmp_path):

@@ -171,7 +171,7 @@ def test_wrong_definitions_are_refused():
     with pytest.raises(InvalidTask, match="Remove takes_context"):
         tasks.task(takes_context=True)(both)
     assert tasks.task(plain).enqueue({}).args == [{}]
-    with pytest.raises(InvalidTask, match="with other options"):
+    with pytest.raises(InvalidTask, match="with different options"):
         tasks.task(attempts=2)(plain)
 
 
