@@ -18,9 +18,9 @@ class Exit(IntEnum):
 
 MEANINGS: Final = {
     Exit.DONE: "done",
-    Exit.NOT_DONE: "refused, not found, no match, event already emitted, or damage found",
+    Exit.NOT_DONE: "the action was refused, nothing was found, or a check found a problem",
     Exit.USAGE: "the command line is wrong; nothing was done",
-    Exit.STORE: "unusable store (missing, busy, not dura's, too old), or cannot print",
+    Exit.STORE: "the store is missing, busy, too old or unusable, or an OS error occurred",
     Exit.INTERRUPTED: "interrupted by Ctrl-C",
 }
 """As `dura --help` explains them."""

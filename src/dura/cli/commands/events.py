@@ -73,7 +73,7 @@ def _emit_arguments(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--force",
         action="store_true",
-        help="emit the event even if the payload does not match the type that any waiting task expects",
+        help="skip the check of the payload against the types that the waiting tasks expect",
     )
     arguments.operator(parser)
 
@@ -83,10 +83,11 @@ def _emit_arguments(parser: ArgumentParser) -> None:
     about=(
         "Emits an event, and wakes the tasks that wait for it. An event can be emitted only once. If it "
         "was already emitted, nothing changes and the exit code is 1.\n\n"
-        "If every waiting task has declared a type for the payload, and the payload matches none of these "
-        "types, nothing is emitted and the exit code is 2. A task records the type each time it runs, so "
-        "you may need --force after a deploy has changed the type. The check does not run validators. For "
-        "a pydantic model, it checks little more than that the required fields are present."
+        "If every waiting task has declared a type for the payload, and the payload matches none of "
+        "these types, nothing is emitted and the exit code is 2. dura uses the type from the task's "
+        "latest run, so pass --force if a deploy has changed the type since then. This type check does "
+        "not run validators. For a pydantic model, it mainly checks that the required fields are "
+        "present."
     ),
     takes="EVENT",
     arguments=_emit_arguments,

@@ -71,7 +71,10 @@ def _answer_arguments(parser: ArgumentParser) -> None:
         "STEP",
         "the step whose question to answer; needed if the task has several open questions",
     )
-    help_text = "answer only if the open question is still the one with this event_name, which --json shows"
+    help_text = (
+        "answer only if the task still asks the question that you saw; EVENT is that question's "
+        "event_name in the output of --json"
+    )
     arguments.add(parser, "--question", "EVENT", help_text)
     arguments.yes(parser)
     arguments.reveal(parser)
@@ -87,11 +90,13 @@ def _answer_arguments(parser: ArgumentParser) -> None:
         "  dura answer orders.db 7f3a9c12 yes\n\n"
         "An answer that is not valid for the question exits with 2. Only the first answer counts, and a "
         "second answer exits with 1. --filter gives the same answer to many tasks.\n\n"
-        "A task may wait for your decision to resume or undo. Answer `again` to resume the task and keep "
-        "its finished steps, or `fail` to run its undo steps. Before you answer, run the command without "
-        "ANSWER and read any warnings, because they do not stop the answer. If the question says that an "
-        "irreversible step may have happened, answer `fail` only after you have checked that the step did "
-        "not happen.\n\n"
+        "After a failure, some tasks wait for your decision to resume or undo. Answer `again` to resume "
+        "the task and keep its finished steps, or `fail` to run its undo steps. First run the command "
+        "without ANSWER and read any warnings, for example that the task has already made a refund in an "
+        "`except` block. Once you give an ANSWER, it takes effect despite the warnings.\n\n"
+        "If the question says that an irreversible step may have happened, check whether it did before "
+        "you answer. `again` resumes the task even if it was cancelled, and might repeat the "
+        "irreversible step. Answer `fail` only if the step did not happen.\n\n"
         "docs/reference/cli.md has the details, including which tasks --filter skips."
     ),
     takes="(TASK [ANSWER] | --filter LINE ANSWER)",
@@ -153,7 +158,7 @@ def _answer_matching(args: Namespace) -> Exit:
     text = args.task  # Without a task, the answer is the first argument.
     if not args.filter or text is None or args.answer is not None or args.question is not None:
         raise CommandFailed(
-            "--filter needs at least one term and an ANSWER, and cannot be used with TASK or --question",
+            "with --filter, give at least one filter term and an ANSWER, and leave out TASK and --question",
             Exit.USAGE,
         )
     if holds_mark(text):

@@ -53,8 +53,9 @@ def _send_arguments(parser: ArgumentParser) -> None:
         parser,
         "--topic",
         "TOPIC",
-        "the message's topic, which scripts should always give (default: the topic `default` if the task "
-        "has read from it, otherwise the topic that the task waits for or read last)",
+        "the message's topic; always pass it in scripts. Without this option, the topic is `default` if "
+        "the task has ever read from that topic. Otherwise, it is the topic that the task waits for or "
+        "read last",
     )
     arguments.add(
         parser,
@@ -77,11 +78,12 @@ def _send_arguments(parser: ArgumentParser) -> None:
 @command(
     name="send",
     about=(
-        "Sends a message to a task, which reads it with ctx.receive, now or later. If the task has ended, "
-        "the message is refused and the exit code is 1.\n\n"
-        "With --watch, the exit code is also 1 if the task has not read the message, has set the message "
-        "aside, has failed or was cancelled, or if --timeout expires. In all these cases the message has "
-        "still been sent."
+        "Sends a message to a task, which reads it with ctx.receive, now or later. If the task has "
+        "ended, the message is refused and the exit code is 1.\n\n"
+        "With --watch, the exit code is also 1 in each of these cases, although the message was sent:\n"
+        "- The task has not read the message, or has set it aside without processing it.\n"
+        "- The task has failed or was cancelled.\n"
+        "- --timeout has expired."
     ),
     takes="TASK [TEXT]",
     arguments=_send_arguments,

@@ -142,7 +142,10 @@ def _namespace_and_key(parser: ArgumentParser) -> None:
 
 
 def _seen_at(parser: ArgumentParser) -> None:
-    help_text = "act only if the key's updated_at, which `dura state --json` shows, is still this time"
+    help_text = (
+        "act only if the key is unchanged since you read it; TIME is the key's updated_at in the output "
+        "of `dura state --json`"
+    )
     arguments.add(parser, "--seen-at", "TIME", help_text, values.moment)
 
 
