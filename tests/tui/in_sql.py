@@ -453,7 +453,7 @@ def failures(store: Store) -> Lines:
     retrying = f"{'≥' * (tried > 500)}{retried} retrying, " * bool(retried)
     return {
         "caption": [
-            f"{failed} by error {plural(attempts, 'failed attempt')}, back to {store.ago(oldest)} ago"
+            f"{failed} by error {plural(attempts, 'failed attempt')}, the oldest {store.ago(oldest)} ago"
         ],
         "LiveTable": [
             f"{'past' if not tasks and seen.get(error) == attempts else compact(tasks)} "
@@ -530,10 +530,10 @@ def workers(store: Store) -> Lines:
             f"● {name} {task_id[-8:]} {store.left(expires)} {store.ago(started)}"
             for _, name, task_id, expires, started in runs[:5]
         ]
-    caption = f"4 workers 4 unknown {at_least(plural(len(held), 'lease'), len(held) == 2000)} {rate(sum(rates.values()))} runs end a minute"
+    caption = f"4 workers 4 unknown {at_least(plural(len(held), 'lease'), len(held) == 2000)} {rate(sum(rates.values()))} runs per minute"
     file, log = os.stat(store.path).st_size, os.stat(f"{store.path}-wal").st_size
     return {
-        "caption": [f"{caption}{' the newest settled runs only' if cut else ''}"],
+        "caption": [f"{caption}{' counting only the latest runs' if cut else ''}"],
         "LiveTable": lines,
         "file": [f"file {size(file)} wal {size(log)}"],
     }

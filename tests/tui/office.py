@@ -74,10 +74,10 @@ def has_dialog(pilot):
 
 async def confirm(pilot, *, payload=False):
     """Go through the open dialog as it asks, until it has closed or has something to report."""
-    await until(pilot, lambda: "Looking" not in text(pilot))
-    if "none of them" in in_dialog(pilot):
+    await until(pilot, lambda: "Finding the" not in text(pilot))
+    if "nothing in the selection" in in_dialog(pilot):
         return
-    await pilot.press(*"".join(re.findall(r"Type (\d+) to go on", in_dialog(pilot))))
+    await pilot.press(*"".join(re.findall(r"Type (\d+) to continue", in_dialog(pilot))))
     if payload:
         pilot.app.screen.query_one("#payload").text = "1"
         await pilot.press("ctrl+s")

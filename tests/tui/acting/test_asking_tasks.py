@@ -23,7 +23,7 @@ def orders(path: Address, engine: DurableEngine) -> Orders:
 
 
 async def confirm(pilot: Screen, count: int) -> None:
-    await says(pilot, f"Type {count} to go on")
+    await says(pilot, f"Type {count} to continue")
     await pilot.press(str(count), "y")
     await until(pilot, lambda: re.search(f"(Answered|Requeued) {count} ", text(pilot)))
 
@@ -45,7 +45,7 @@ async def test_one_action_resumes_them_all(
     orders.run(3, TYPO)
     orders.run(1, None, "approve")
     async with running(path, clock) as pilot:
-        await says(pilot, "asks before undo in 3 tasks: all NameError")
+        await says(pilot, "asks whether to resume or undo, in 3 tasks: all failed with")
         await pilot.press(*keys)
         await confirm(pilot, 3)
     orders.drain()
@@ -64,7 +64,7 @@ async def test_questions_after_different_messages_are_counted_apart(
         await pilot.press("R")
         await says(pilot, "Type 4", *counted)
         await pilot.press("escape", "7")
-        await says(pilot, "4 ask before undo", *counted)
+        await says(pilot, "4 to resume or undo", *counted)
 
 
 async def test_a_group_with_failed_tasks_has_a_key_for_each_kind(
@@ -75,9 +75,9 @@ async def test_a_group_with_failed_tasks_has_a_key_for_each_kind(
     orders.run(1, KeyError("other"))
     async with running(path, clock) as pilot:
         await go_to(pilot, "7", "NameError")
-        await says(pilot, "2 failed tasks   4 ask before undo", "NameError  3 ask")
+        await says(pilot, "2 failed tasks   4 to resume or undo", "NameError  3 ask")
         await pilot.press("R")
-        await says(pilot, "Type 2 to go on", "3 asking before undo")
+        await says(pilot, "Type 2 to continue", "3 waiting for a decision to", "│  resume or undo")
         await pilot.press("escape", "i", "down")
         await confirm(pilot, 3)
     orders.drain()
@@ -92,7 +92,7 @@ async def test_the_page_of_an_asking_task_explains_it_and_takes_the_requeue_key(
         await go_to(pilot, "4", task_id)
         await says(pilot, "resume or undo?")
         await pilot.press("enter")
-        await says(pilot, "has failed by accident", "raise copy(self.bug)", "`fail` undoes them")
+        await says(pilot, "failed unexpectedly", "raise copy(self.bug)", "`fail` runs its undo steps")
         await pilot.press("R")
         await says(pilot, "Resume or undo order")
         await pilot.press("y")
@@ -132,10 +132,10 @@ async def test_requeue_offers_to_undo_nothing_after_undo_failed(
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", undone)
         await pilot.press("enter")
-        await until(pilot, lambda: "The task was undone after an accident" in unbroken(pilot))
+        await until(pilot, lambda: "The task ran its undo steps after an unexpected error" in unbroken(pilot))
         await pilot.press("R")
-        await says(pilot, "begin from scratch as a new task")
-        assert "undo nothing" not in in_dialog(pilot)
+        await says(pilot, "start from scratch as a new task")
+        assert "without running undo steps" not in in_dialog(pilot)
         await pilot.press("escape")
         await go_to(pilot, "4", task_id)
         await pilot.press("R")
@@ -144,7 +144,7 @@ async def test_requeue_offers_to_undo_nothing_after_undo_failed(
         await until(pilot, lambda: "It will resume, keeping the finished step" in in_dialog(pilot))
         assert "--no-undo" in monitor(pilot).screen.command()  # type: ignore[attr-defined]
         await pilot.press("y")
-        await says(pilot, "without undoing its steps")
+        await says(pilot, "without running its undo steps")
     orders.drain()
     assert orders.ledger == {"charge": 2, "refund": 1, "ship": 1}
 

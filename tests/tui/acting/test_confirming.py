@@ -180,16 +180,16 @@ async def test_y_extends_from_the_number_and_the_deadline_counts_until_then(
         await says(pilot, "╭─ Extend the lease of export orders ─", "╰─ y extend · esc back · tab more ─")
         assert (
             in_dialog(pilot)
-            == "It expires in 20s unless renewed, and the task then runs again. Add [120 ] seconds"
+            == "The lease expires in 20s unless renewed. The task then runs again. Add [120 ] seconds"
         )
         await tick(pilot, clock, 6)
-        assert "It expires in 14s" in in_dialog(pilot)
+        assert "The lease expires in 14s" in in_dialog(pilot)
         await pilot.press("y")
         assert str(run_of(path, task.task_id)["claim_expires_at"]).startswith("2026-01-01T00:02:20")
 
         await pilot.press("x")
         engine.extend_claim(run_id=task.run_id, by_secs=294, claim_token=task.claim_token)
-        await says(pilot, "It expires in 4m 54s")
+        await says(pilot, "The lease expires in 4m 54s")
         await pilot.press("enter", *"1day")
         assert "[1day ]" in in_dialog(pilot), "the y of a unit is text"
         await pilot.press("y")
@@ -222,7 +222,7 @@ async def test_the_words_in_the_border_can_be_clicked_and_the_reason_appears_on_
         await gone(pilot, "Wake sync_crm")
         await pilot.press("w")
         await tick(pilot, clock, 40)
-        assert "it wakes in 50s" in in_dialog(pilot)
+        assert "The task wakes by itself in 50s" in in_dialog(pilot)
         assert "reason" not in in_dialog(pilot)
         await click(pilot, "r reason")
         await pilot.press(*"why")
@@ -242,7 +242,7 @@ async def test_a_bulk_action_without_refusals_closes_and_reports_in_the_status_l
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", task_id)
         await pilot.press("asterisk", "R")
-        await says(pilot, "Type 6", "▸ keep every finished step and go on (none has finished)", "[type 6")
+        await says(pilot, "Type 6", "▸ resume, and keep every finished step (none has finished)", "[type 6")
         await pilot.press("enter", "enter", "6", "enter", "enter")
         await says(pilot, "Press y to requeue 6 tasks.")
         assert rows(path, "SELECT DISTINCT state FROM tasks") == [("cancelled",)]

@@ -312,7 +312,7 @@ def test_what_moved_on_is_skipped_what_does_not_fit_is_refused_and_the_rest_is_d
     assert {(reason.moved, reason.count, reason.named) for reason in tally.reasons} == {
         (True, 1, (targets[0].title,)), (False, 1, (targets[4].title,)),
     }  # fmt: skip
-    assert tally.line == "Requeued 3 tasks, skipped 1 (moved on), refused 1."
+    assert tally.line == "Requeued 3 tasks, skipped 1 (changed meanwhile), refused 1."
     entries = rows(
         path,
         "SELECT json_extract(value, '$.actor'), json_extract(value, '$.reason'), json_extract(value, '$.after') FROM state WHERE namespace = 'dura.audit'",
@@ -361,7 +361,7 @@ def test_an_action_for_one_task_is_not_done_to_many(
         progress=print,
         stopped=lambda: False,
     )
-    assert "one at a time" in tally.trouble
+    assert "only one row at a time" in tally.trouble
 
 
 # --- the view --------------------------------------------------------------------------------------------------------
@@ -397,14 +397,14 @@ async def test_a_group_is_requeued_once_its_number_was_typed(
         await show(pilot, "TimeoutError")
         await says(pilot, "13 failed tasks", "by error", "7 Failures (13)")
         await pilot.press("R")
-        await says(pilot, "failed with TimeoutError", "12 tasks. Type 12 to go on", "again from step load")
+        await says(pilot, "failed with TimeoutError", "12 tasks. Type 12 to continue", "rerun from step load")
         await pilot.press("1", "enter")
-        await says(pilot, "✗ 1 is not 12")
+        await says(pilot, "✗ You typed 1; type 12 to continue.")
         await pilot.press("escape")
         await until(pilot, lambda: len(pilot.app.screen_stack) == 1)
         assert states(path) == {"failed": 13}
         await pilot.press("R")
-        await says(pilot, "Type 12", "again from step load")
+        await says(pilot, "Type 12", "rerun from step load")
         await pilot.press("down", "1", "2", "y")
         await says(pilot, "12 of 12", "Requeued 12 tasks, 12 with a warning.", "esc close")
         await pilot.press("escape")
@@ -480,7 +480,7 @@ async def test_a_search_for_words_of_an_error_names_the_filter_that_finds_them(p
     async with running(path, clock) as pilot:
         await pilot.press("7")
         for line, shown in (
-            ("no price", 'error:"no price" searches the errors'),
+            ("no price", 'to search the errors, use error:"no price"'),
             ('error:"no price"', "ValueError"),
         ):
             await pilot.press("slash")

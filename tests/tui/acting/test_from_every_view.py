@@ -86,10 +86,10 @@ async def test_a_requeue_begins_again_from_the_chosen_step(path, shop, clock, pl
     async with running(path, clock) as pilot:
         await choose(pilot, path, place, shop.failed)
         await pilot.press("R")
-        await says(pilot, "again from step parse")
+        await says(pilot, "rerun from step parse")
         assert ("1 cancelled task" in text(pilot)) == (place == "tasks/all")
         await pilot.press("down", "down")
-        await says(pilot, "▸ again from step parse")
+        await says(pilot, "▸ rerun from step parse")
         await confirm(pilot)
     kept = rows(path, "SELECT checkpoint_name FROM checkpoints WHERE task_id = ?", shop.failed)
     assert (run_of(path, shop.failed)["state"], [name for (name,) in kept]) == ("pending", ["load"])
@@ -100,12 +100,12 @@ async def test_a_requeue_keeps_the_chosen_step_when_the_steps_are_read_again(pat
     async with running(path, clock) as pilot:
         await choose(pilot, path, place, shop.failed)
         await pilot.press("R")
-        await says(pilot, "again from step parse")
+        await says(pilot, "rerun from step parse")
         await pilot.press("1")
         with plain(path) as store:
             store.execute("DELETE FROM checkpoints WHERE checkpoint_name = 'parse'")
-        await gone(pilot, "again from step parse")
-        assert "▸ again from step load" in text(pilot)
+        await gone(pilot, "rerun from step parse")
+        assert "▸ rerun from step load" in text(pilot)
 
 
 @pytest.mark.parametrize("place", PLACES["requeue"])
@@ -113,7 +113,7 @@ async def test_a_later_run_is_not_requeued(path, shop, engine, clock, place):
     async with running(path, clock) as pilot:
         await choose(pilot, path, place, shop.failed)
         await pilot.press("R")
-        await says(pilot, "again from step parse")
+        await says(pilot, "rerun from step parse")
         engine.requeue_task(shop.failed)
         engine.cancel_task(shop.failed)
         before = run_of(path, shop.failed)

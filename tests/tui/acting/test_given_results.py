@@ -39,9 +39,9 @@ async def test_a_result_is_checked_as_it_is_typed_and_given_after_another_attemp
     async with running(path, clock) as pilot:
         await open_task(pilot, task_id)
         await pilot.press("g", "j", "j", "H")  # The heading of the steps follows the parameters.
-        await says(pilot, "go to a step that has failed")
+        await says(pilot, "select a step that failed")
         await pilot.press("j", "H")
-        await says(pilot, "step charge", "Its type: a whole number")
+        await says(pilot, "step charge", "Result type: a whole number")
         await pilot.press(*"1.5")
         await says(pilot, "result must be a whole number")
         clock.advance(60)
@@ -51,7 +51,7 @@ async def test_a_result_is_checked_as_it_is_typed_and_given_after_another_attemp
         [(run_id,)] = rows(path, "SELECT last_attempt_run FROM tasks")
         await until(pilot, lambda: run_id in (pilot.app.screen.command() or ""))
         await pilot.press("enter", "y")
-        await says(pilot, "set the result of step 'charge'", "by hand (")
+        await says(pilot, "set the result of step 'charge'", "set by hand (")
     stalled.work(engine, app)
     assert rows(path, "SELECT state, completed_payload FROM tasks") == [("completed", "1")]
 

@@ -71,7 +71,7 @@ async def test_what_others_change_meanwhile_in_an_object_is_shown_and_kept(
     async with running(path, clock) as pilot:
         editor = await edit(pilot, over="false", put="true")
         write(engine, clock, 7)
-        await says(pilot, 'holds   {"page": 7', "written since you began: page 1 → 7")
+        await says(pilot, 'holds   {"page": 7', "changed while you were editing: page 1 → 7")
         await says(pilot, 'becomes {"page": 7, "paused": true}')
         await pilot.press("escape")
         assert '"page": 1,' in editor.text

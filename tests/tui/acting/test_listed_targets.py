@@ -39,7 +39,7 @@ async def test_requeue_lists_as_many_tasks_as_leave_its_choices_in_sight(
         await pilot.press("4")
         await says(pilot, "A-0")
         await pilot.press("asterisk", "R")
-        await says(pilot, f"Type {count} to", "again from step", "from scratch", "will resume", "To confirm")
+        await says(pilot, f"Type {count} to", "rerun from step", "from scratch", "will resume", "To confirm")
         assert len(set(listed(pilot))) == shown
         assert (f"… and {count - shown} more" in text(pilot)) == (shown < count)
 

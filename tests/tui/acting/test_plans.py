@@ -23,7 +23,7 @@ from tui.settling import LONGEST
 
 pytestmark = pytest.mark.server_screen
 
-REFUNDED = "will go on past the failure of 'ship', although step 'refund' ran after that failure."
+REFUNDED = "will retry 'ship' and continue from there, although step 'refund' already ran after its failure."
 
 
 class Shop:
@@ -172,7 +172,7 @@ async def test_a_harmless_requeue_that_was_typed_ahead_waits_for_its_plan_and_as
     async with running(orders.path, clock) as pilot:
         await go_to(pilot, "4", task_id)
         type_ahead(pilot, "R", "y")
-        await shows(pilot, "Working out the plan", "as soon as the plan is known to be harmless")
+        await shows(pilot, "Checking what will happen", "runs unless its preview shows a warning")
         assert orders.states() == ["failed"]
         gate.set()
         await says(pilot, "✓ requeued")
@@ -188,9 +188,9 @@ async def test_a_waiting_key_and_a_stale_plan_do_not_pass_to_another_choice(
     async with running(orders.path, clock) as pilot:
         await go_to(pilot, "4", task_id)
         type_ahead(pilot, "R", "y")
-        await shows(pilot, "again from step charge", "known to be harmless")
+        await shows(pilot, "rerun from step charge", "its preview shows a warning")
         type_ahead(pilot, "down")
-        await until(pilot, lambda: "harmless" not in in_dialog(pilot))
+        await until(pilot, lambda: "finds no warning" not in in_dialog(pilot))
         gate.set()
         await shows(pilot, "may run the finished step 'charge' again")
         await pilot.press("up")
@@ -206,11 +206,11 @@ async def test_a_digit_only_chooses_a_step(
     async with running(orders.path, clock) as pilot:
         await go_to(pilot, "4", task_id)
         type_ahead(pilot, "R")
-        await shows(pilot, "again from step charge")
+        await shows(pilot, "rerun from step charge")
         monkeypatch.setattr(burst, "_TEXT_SECONDS", LONGEST)
         type_ahead(pilot, "9", "y")
         await until(pilot, lambda: not monitor(pilot).typing)
-        assert "known to be harmless" not in in_dialog(pilot), "it has no ninth step"
+        assert "its preview shows a warning" not in in_dialog(pilot), "it has no ninth step"
         monkeypatch.setattr(burst, "_TEXT_SECONDS", 0.0)
         gate.set()
         await pilot.press("1")
@@ -229,7 +229,7 @@ async def test_the_number_of_many_confirms_a_risk_only_after_it_was_shown(
         type_ahead(pilot, "asterisk", "R")
         await shows(pilot, "Type 4")
         type_ahead(pilot, "4", "y")
-        await shows(pilot, "known to be harmless")
+        await shows(pilot, "its preview shows a warning")
         gate.set()
         await shows(pilot, f"2 tasks named refunding {REFUNDED}", "with new idempotency keys", "press y")
         await shows(pilot, "To confirm [4", "pgdn shows")
@@ -259,7 +259,7 @@ async def test_a_risk_that_arises_after_the_plan_was_shown_is_refused(
     async with running(orders.path, clock) as pilot:
         await go_to(pilot, "4", task_id)
         await pilot.press("R")
-        await shows(pilot, "will go on.")
+        await shows(pilot, "will continue.")
         gate.clear()
         orders.drain()
         type_ahead(pilot, "y")
@@ -280,14 +280,14 @@ async def test_a_plan_that_cannot_be_read_holds_up_a_requeue_but_no_cancellation
     async with running(orders.path, clock) as pilot:
         await go_to(pilot, "4", waiting)
         await pilot.press("c")
-        await shows(pilot, "The plan cannot be read: the store is busy")
+        await shows(pilot, "Cannot check what will happen: the store is busy")
         await pilot.press("y")
-        await says(pilot, "then it is cancelled")
+        await says(pilot, "will be cancelled once a worker")
         await go_to(pilot, "4", failed)
         with monkeypatch.context() as patched:
             patched.setattr(Requeue, "plan", fail)
             await pilot.press("R", "y")
-            await shows(pilot, "The plan cannot be read")
+            await shows(pilot, "Cannot check what will happen")
         assert orders.engine.get_task(failed).state == "failed"
         await pilot.press("y")
         await says(pilot, "✓ requeued")
@@ -300,7 +300,7 @@ async def test_a_cancellation_does_not_wait_for_its_plan(
     async with running(orders.path, clock) as pilot:
         await go_to(pilot, "4", task_id)
         type_ahead(pilot, "c", "y")
-        await says(pilot, "then it is cancelled")
+        await says(pilot, "will be cancelled once a worker")
         assert not gate.is_set()
 
 
@@ -352,7 +352,7 @@ async def test_a_task_that_has_changed_before_its_plan_was_read_does_not_hold_up
         orders.engine.requeue_task(changed)
         orders.drain()
         gate.set()
-        await shows(pilot, "1 task changed or got replaced")
+        await shows(pilot, "1 task will be left out: changed or replaced")
         await pilot.press("2", "y")
         await shows(pilot, "Requeued 1 task, skipped 1")
     assert [orders.engine.get_task(each).state for each in (changed, other)] == ["failed", "pending"]

@@ -48,7 +48,7 @@ async def test_a_value_is_edited_as_json_and_set_with_what_it_was(path: Address,
         await says(pilot, "Edit a value", "feeds/cursor", "New value, as JSON", '"page": 12')
         editor = pilot.app.focused
         assert isinstance(editor, TextArea)
-        for wrong, said in (("{", "✗ not JSON"), ("", "type a value")):
+        for wrong, said in (("{", "✗ not JSON"), ("", "enter a JSON value")):
             editor.text = wrong
             await says(pilot, said)
             await pilot.press("ctrl+s")
@@ -73,7 +73,7 @@ async def test_keys_are_deleted_one_or_several(path: Address, clock: ManualClock
         await says(pilot, "✓ deleted feeds/cursor")
         await until(pilot, lambda: table(pilot).row_count == 2)
         await pilot.press("asterisk", "D")
-        await says(pilot, "all keys of feeds", "2 keys. Type 2 to go on", "  feeds/etag  ", "  feeds/seen  ")
+        await says(pilot, "all keys of feeds", "2 keys. Type 2 to continue", "  feeds/etag  ", "  feeds/seen  ")
         await pilot.press("2", "y")
         await says(pilot, "✓ Deleted 2 keys.")
     assert rows(path, "SELECT * FROM state WHERE namespace = 'feeds'") == []
@@ -91,7 +91,7 @@ async def test_the_engines_own_keys_are_only_read(
         await until(pilot, lambda: table(pilot).row_count == 1 and table(pilot).id == "state-keys")
         for key in "ED":
             await pilot.press(key)
-            await says(pilot, "is the engine's own")
+            await says(pilot, "is internal to dura")
 
 
 async def test_cleanup_counts_first_asks_for_the_number_and_tells_how_far_it_is(
@@ -118,7 +118,7 @@ async def test_cleanup_counts_first_asks_for_the_number_and_tells_how_far_it_is(
             "Type 3",
         )  # fmt: skip
         await pilot.press("tab", "4", "enter")
-        await says(pilot, "✗ 4 is not 3")
+        await says(pilot, "✗ You typed 4; type 3 to continue.")
         await pilot.press("backspace", "3", "y")
         await says(pilot, "✓ Removed 3 tasks.")
     left = {task for (task,) in rows(path, "SELECT task_id FROM tasks")}

@@ -57,7 +57,7 @@ async def test_waits_say_what_their_deadline_means(
         await pilot.press("8")
         await until(pilot, lambda: set(runs_shown(pilot)) == {soon, late, open_end})
         await says(pilot, "50s", "no deadline", "3 waits for an event")
-        assert "the step times out and the task goes on" in monitor(pilot).main.view.describe()
+        assert "the step times out and the task continues" in monitor(pilot).main.view.describe()
         await tick(pilot, clock, 54)
         await says(pilot, "too late")
         await pilot.press("slash", *"900", "enter")
@@ -78,7 +78,7 @@ async def test_a_wait_is_answered_with_a_payload_like_the_last_one(
     async with running(path, clock) as pilot:
         await go_to(pilot, "8", run)
         await pilot.press("e")
-        await says(pilot, "Payload like that of approved:ord_1", "fill it in", '"by": <text>', "Wakes 1 run")
+        await says(pilot, "Payload with the fields of approved:ord_1", "fill in the values", '"by": <text>', "Wakes 1 run")
         await pilot.press("ctrl+t")
         await says(pilot, "Payload as in approved:ord_1", "check it", '"by": "ann"')
         await pilot.press("ctrl+t")
@@ -108,7 +108,7 @@ async def test_what_somebody_has_begun_to_write_no_template_replaces(
         await says(pilot, "template: approved")
         assert editor(pilot).text == "12"
         await pilot.press("ctrl+t")
-        await says(pilot, "Payload by template approved", '"approved": <value>')
+        await says(pilot, "Payload from template approved", '"approved": <value>')
 
 
 async def test_an_answer_that_comes_too_late_for_the_run_is_refused(

@@ -57,7 +57,7 @@ def filled(text: str) -> tuple[object, int]:
     """The value once a 7 was typed into each gap, and how many there were; before that it is refused."""
     gaps = 0
     while (gap := first_gap(text)) is not None:
-        with pytest.raises(ValueError, match="null is a value too"):
+        with pytest.raises(ValueError, match="null is allowed"):
             parse_payload(text)
         text = text[: gap.start] + "7" + text[gap.stop :]
         gaps += 1
@@ -129,7 +129,7 @@ def test_a_payload_begins_with_a_gap_unless_events_of_its_kind_have_none() -> No
 
 
 def test_an_empty_text_is_not_a_value() -> None:
-    with pytest.raises(ValueError, match="type a value; null is one"):
+    with pytest.raises(ValueError, match="enter a JSON value, or null for no value"):
         parse_payload(" \n")
 
 
@@ -157,7 +157,7 @@ async def test_an_answer_is_sent_only_once_every_gap_is_filled(
     async with running(path, clock) as pilot:
         await go_to(pilot, "8", run)
         await pilot.press("e")
-        await says(pilot, "Wakes 1 run", "null is a value too")
+        await says(pilot, "Wakes 1 run", "null is allowed")
         await pilot.press("ctrl+s", "y", "ctrl+s")
         await says(pilot, "not JSON")
         assert "Press y to" not in text(pilot)
@@ -201,7 +201,7 @@ async def test_many_are_answered_only_once_every_gap_is_filled(
     async with running(path, clock) as pilot:
         await go_to(pilot, "8", runs[0])
         await pilot.press("asterisk", "e")
-        await says(pilot, "Type 2 to go on", '"approved": <true or false>', "fill in <")
+        await says(pilot, "Type 2 to continue", '"approved": <true or false>', "fill in <")
         await pilot.press("2", "enter")
         await until(pilot, lambda: monitor(pilot).screen.query_one("#payload", TextArea).has_focus)
         assert payloads(path, "approved:_") == ['{"approved": true}']

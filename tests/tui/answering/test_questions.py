@@ -96,7 +96,7 @@ async def test_a_form_has_a_line_for_each_field_with_its_default_and_error(
     path, handle = asked(sandbox, asking.travel)
     async with running(path, clock) as pilot:
         await open_question(pilot, path, "book")
-        await says(pilot, "a whole number, optional", "hotel is needed.")
+        await says(pilot, "a whole number, optional", "hotel is required.")
         await pilot.press("tab", "x")
         await says(pilot, "✗ a whole number", "nights must be a whole number, not 'x'")
         await pilot.press("backspace", "3", "enter", "enter", *"Ritz", "ctrl+s")
@@ -208,12 +208,12 @@ async def test_cancel_asks_whether_steps_are_undone_first(
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", handle.task_id)
         await pilot.press("c")
-        await says(pilot, "It already finished step 'charge'", "and then be cancelled", "cancel at once")
+        await says(pilot, "It already finished step 'charge'", "and then be cancelled", "cancel now")
         if not undone:
             await pilot.press("down", "ctrl+o")
             await until(pilot, lambda: "--no-undo" in pilot.app.clipboard)
         await pilot.press("y")
-        await says(pilot, "undoes its steps, then it is cancelled" if undone else "✓ cancelled ship")
+        await says(pilot, "will be cancelled once a worker has run its undo steps" if undone else "✓ cancelled ship")
         if undone:
             await says(pilot, "undoing steps")
     sandbox.drain()

@@ -54,7 +54,7 @@ async def open_dialog(pilot: Screen, *words: str) -> None:
         (int, "Payload: a whole number", [*"12", "enter"], "12"),
         (
             Booking,
-            "hotel is needed.",
+            "hotel is required.",
             [*"Ritz", "enter", "3", "enter", "enter"],
             "Booking(hotel='Ritz', nights=3, late=False)",
         ),
@@ -80,12 +80,12 @@ async def test_json_that_fits_no_waiting_task_is_only_emitted_by_force(
     async with running(path, clock) as pilot:
         await open_dialog(pilot, "Press y or n.")
         await pilot.press("ctrl+t", "ctrl+t", "enter")
-        await until(pilot, lambda: "must be true or false, not null. ^f emits it anyway" in in_dialog(pilot))
+        await until(pilot, lambda: "must be true or false, not null. Press ^f to emit it anyway" in in_dialog(pilot))
         await pilot.press("ctrl+t")
         await says(pilot, "Press y or n.")
         assert rows(path, "SELECT payload FROM events") == []
         await pilot.press("ctrl+f", *"[]", "enter")
-        await says(pilot, "its type is not checked")
+        await says(pilot, "has turned the type check off")
         await pilot.press("y")
         await says(pilot, "✓ emitted go")
     assert rows(path, "SELECT payload FROM events") == [("[]",)]
@@ -95,10 +95,10 @@ async def test_another_name_turns_the_check_on_again(sandbox: Sandbox, clock: Ma
     path, _ = waiting(sandbox, bool)
     async with running(path, clock) as pilot:
         await pilot.press("e", "g", "ctrl+f")
-        await says(pilot, "its type is not checked")
+        await says(pilot, "has turned the type check off")
         await pilot.press("o")
         await says(pilot, "Wakes")
-        assert "its type is not checked" not in in_dialog(pilot)
+        assert "has turned the type check off" not in in_dialog(pilot)
 
 
 async def test_the_form_follows_the_name_of_the_event(sandbox: Sandbox, clock: ManualClock) -> None:
@@ -109,7 +109,7 @@ async def test_the_form_follows_the_name_of_the_event(sandbox: Sandbox, clock: M
         await pilot.press(*"go")
         await says(pilot, "Press y or n.")
         await pilot.press("t")
-        await says(pilot, "No run waits for it now.", "Payload, as JSON")
+        await says(pilot, "No run is waiting for this event.", "Payload, as JSON")
         await gone(pilot, "Press y or n.")
 
 
@@ -132,7 +132,7 @@ async def test_a_payload_that_does_not_fit_is_replaced_on_the_page_of_its_task(
         await pilot.press("enter")
         await says(pilot, "replace the payload with `dura set-result")
         await pilot.press("H")
-        await says(pilot, "Its type: true or false")
+        await says(pilot, "Result type: true or false")
         await pilot.press("7")
         await says(pilot, "must be true or false")
         await pilot.press("backspace", *"true", "enter", "y")

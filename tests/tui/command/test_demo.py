@@ -116,7 +116,7 @@ def test_the_first_problem_is_a_hung_step_with_a_line_behind_it(monitor: Monitor
 
     wait_until(
         lambda: re.match(
-            r"print_label has hung for .*; 14 tasks wait for it .*printer\.recv\(64\)", first_line()
+            r"print_label has hung for .*; this blocks 14 other tasks .*printer\.recv\(64\)", first_line()
         )
     )
 

@@ -140,8 +140,8 @@ def test_the_json_of_a_view_holds_what_the_view_shows(path: Address, shop: Shop)
     ("arguments", "words"),
     [
         (("--view", "nope"), "there is no view 'nope': use one of overview, leases"),
-        (("--view", "overview", "--filter", "a"), "is printed without a filter"),
-        (("--view", "leases", "--sort", "age"), "only tasks can be printed in another order"),
+        (("--view", "overview", "--filter", "a"), "cannot be filtered in printed output"),
+        (("--view", "leases", "--sort", "age"), "--sort works only for the tasks view"),
         (("--filter", "nme:a"), "did you mean name?"),
     ],
 )
@@ -232,7 +232,7 @@ def test_a_closed_output_is_one_line_of_trouble(path: Address, shop: Shop, form:
         check=False,
     )
     assert done.returncode == 1
-    assert done.stderr == "dura-tui: standard output is closed: there is nowhere to print to\n"
+    assert done.stderr == "dura-tui: cannot print, because standard output is closed\n"
 
 
 @pytest.mark.sqlite

@@ -100,7 +100,7 @@ def test_each_outcome_has_its_code(path: Address, live: DurableEngine) -> None:
 def test_a_task_that_does_not_end_in_time_goes_on_unwatched(path: Address, live: DurableEngine) -> None:
     task = live.spawn_task(name="a", params=None)
     code, output, _ = end(start(path, "--watch", task.task_id, "--timeout", "200ms"))
-    assert (code, output.splitlines()[-1]) == (TIMED_OUT, "not ended in time; it goes on, unwatched")
+    assert (code, output.splitlines()[-1]) == (TIMED_OUT, "stopped watching after --timeout; the task has not ended and is not affected")
     assert live.get_task(task.task_id).state == "pending"
     [line, _] = output.splitlines()
     assert re.fullmatch(r"[0-9:]{8}  \S pending, run 1 waits for a worker since [0-9:]{8}", line)
@@ -109,9 +109,9 @@ def test_a_task_that_does_not_end_in_time_goes_on_unwatched(path: Address, live:
 def test_what_names_no_task_or_several_is_reported(path: Address, live: DurableEngine) -> None:
     tasks = [live.spawn_task(name="a", params=None).task_id for _ in range(2)]
     code, _, trouble = end(start(path, "--watch", "zzzz"))
-    assert (code, trouble) == (NOT_FOUND, "dura-tui: no task's id holds 'zzzz'\n")
+    assert (code, trouble) == (NOT_FOUND, "dura-tui: no task id contains 'zzzz'\n")
     code, _, trouble = end(start(path, "--watch", tasks[0][:3]))
-    assert (code, "4 characters of it are needed" in trouble) == (NOT_FOUND, True)
+    assert (code, "at least 4 characters of the id" in trouble) == (NOT_FOUND, True)
     code, _, trouble = end(start(path, "--watch", tasks[0][:4]))
     assert code == 2
     assert all(task in trouble for task in tasks)
@@ -122,7 +122,7 @@ def test_what_names_no_task_or_several_is_reported(path: Address, live: DurableE
     [
         (("--watch", "abcd", "--json"), "leave out --demo, --once and --json"),
         (("--watch", "abcd", "--filter", "name:a"), "leave out --view, --filter and --sort"),
-        (("--timeout", "5m"), "--timeout is for --watch"),
+        (("--timeout", "5m"), "--timeout requires --watch"),
         (("--watch", "abcd", "--timeout", "soon"), "is not a duration"),
     ],
 )
@@ -136,7 +136,7 @@ def test_a_watch_without_a_store_is_not_offered_the_demo_that_it_refuses(tmp_pat
     command = [sys.executable, "-m", "dura_tui", "--watch", "abcd"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False, cwd=tmp_path)
     assert done.returncode == 2
-    assert "Give the path of its file" in done.stderr
+    assert "pass the path of its file" in done.stderr
     assert "--demo" not in done.stderr
 
 

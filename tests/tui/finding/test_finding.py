@@ -140,7 +140,7 @@ async def test_an_earlier_filter_says_what_it_hides_of_a_later_search(
         await until(pilot, lambda: len(names(pilot)) == 2)
         assert view(pilot).filter_now == "box-2"
         await pilot.press("A")
-        await says(pilot, "nothing was added to an earlier filter")
+        await says(pilot, "the filter has no earlier terms to drop")
 
 
 async def test_a_search_from_the_overview_begins_without_the_last_filter(
@@ -209,16 +209,16 @@ async def test_what_is_wrong_in_a_filter_is_said_and_marked(
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("4", "slash", *"name:a stat:failed", "enter")
-        await says(pilot, "✗ no field stat: did you mean state?")
+        await says(pilot, "✗ unknown field stat: did you mean state?")
         line = monitor(pilot).focused
         assert line is not None
         assert line.selected_text == "stat"  # type: ignore[attr-defined]
         await pilot.press(*"state")
-        await gone(pilot, "✗ no field")
+        await gone(pilot, "✗ unknown field")
         await pilot.press("enter")
         await says(pilot, "filter name:a state:failed")
         await pilot.press("2", "slash", *"state:failed", "enter")
-        await says(pilot, "✗ this list has no field state: it has name, queue")
+        await says(pilot, "✗ this list has no field state: its fields are name, queue")
 
 
 async def test_tab_completes_fields_and_values_that_the_store_knows(
@@ -258,7 +258,7 @@ async def test_a_search_that_is_cut_short_says_so_and_goes_on_with_the_next_page
             for batch in ("_FIRST_BATCH", "_LARGEST_BATCH"):
                 monkeypatch.setattr(f"dura.store.postgres.reading.{batch}", 1)
         await type_filter(pilot, "name:needle age<1d")
-        await says(pilot, "search stopped early: n continues it", "none so far", "Nothing found")
+        await says(pilot, "search stopped early: press n to continue", "none so far", "Nothing found")
         assert "next page" in text(pilot)
         for _ in range(40):
             await pilot.press("n")
@@ -278,7 +278,7 @@ async def test_the_help_of_a_list_says_what_its_filter_takes(
             pilot,
             "/  name: queue: id: key: error: step: age> attempts> parent: meta:",
             "event:",
-            "/  any other words: part of",
+            "Any other text matches part of",
         )
         await pilot.press("escape", "5", "question_mark")
         await says(pilot, "/  part of an event's name")
@@ -294,7 +294,7 @@ async def test_tasks_are_sorted_by_any_column_and_turned_round(
         await pilot.press("4")
         await until(pilot, lambda: len(names(pilot)) == 8)
         await pilot.press("s")
-        await says(pilot, "Sort by", "its own order: newest first", "name")
+        await says(pilot, "Sort by", "default order: newest first", "name")
         await pilot.press("2")
         await says(pilot, "sort name", "TASK▴")
         await until(pilot, lambda: names(pilot) == sorted(names(pilot)) and len(names(pilot)) == 8)
@@ -382,7 +382,7 @@ async def test_a_list_that_is_not_whole_says_of_what_it_is_sorted(
         await pilot.press("3")
         await until(pilot, lambda: len(names(pilot)) == 500)
         view(pilot).set_sort("name")
-        await says(pilot, "sort name of those that are due soonest: the first 500")
+        await says(pilot, "sort name among the first 500 (soonest due first)")
 
 
 # --- jumping ----------------------------------------------------------------------------------------------------------
@@ -447,11 +447,11 @@ async def test_a_filter_is_kept_under_a_name_chosen_and_deleted(
 ) -> None:
     async with running(path, clock) as pilot:
         await pilot.press("f")
-        await says(pilot, "There are none yet. Filter or sort a list")
+        await says(pilot, "No saved filters yet. Filter or sort a list")
         await pilot.press("escape", "4")
         await type_filter(pilot, "state:failed name:import_*")
         await pilot.press("s", "2", "f")
-        await says(pilot, "keep the present one: tasks: state:failed name:import_* sort name")
+        await says(pilot, "save the current filter: tasks: state:failed name:import_* sort name")
         await pilot.press(*"night shift", "enter")
         await until(pilot, kept.exists)
         assert json.loads(kept.read_text())["filters"] == [
@@ -493,7 +493,7 @@ async def test_the_same_name_again_is_asked_about(
         for line in ("state:failed", "state:pending"):
             await type_filter(pilot, line)
             await pilot.press("f")
-            await says(pilot, f"keep the present one: tasks: {line}")
+            await says(pilot, f"save the current filter: tasks: {line}")
             if line == "state:pending":
                 await pilot.press("tab")
             await pilot.press(*"mine", "enter")
@@ -562,8 +562,8 @@ WRONG: tuple[tuple[str | None, str | None, str | None, str], ...] = (
     ("failures", "name:a step:x", None, "this list has no field step"),
     (None, "state:nope", None, "no state 'nope'"),
     ("failures", None, "colour", "the failures cannot be sorted by 'colour': use one of failed"),
-    ("state", None, "age", "the state has an order of its own only"),
-    ("overview", "x", None, "the overview is neither filtered nor sorted"),
+    ("state", None, "age", "the state view has a fixed order"),
+    ("overview", "x", None, "the overview view cannot be filtered or sorted"),
 )
 
 
@@ -590,7 +590,7 @@ def test_without_a_view_the_tasks_are_meant() -> None:
     ("options", "words"),
     [
         (["--filter", "state:nope"], "no state 'nope'"),
-        (["--view", "queues", "--filter", "mail"], "is printed without a filter"),
+        (["--view", "queues", "--filter", "mail"], "cannot be filtered in printed output"),
         (["--view", "none"], "there is no view 'none'"),
     ],
     ids=["filter", "queues", "view"],

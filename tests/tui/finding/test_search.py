@@ -92,7 +92,7 @@ async def test_an_unfinished_term_keeps_the_previous_result(
         await pause(pilot)
         assert view(pilot).filter_now == "name:send_receipt send"
         await pilot.press("enter", "A")
-        await says(pilot, "nothing was added to an earlier filter")
+        await says(pilot, "the filter has no earlier terms to drop")
 
 
 # --- the state --------------------------------------------------------------------------------------------------------

@@ -34,7 +34,7 @@ async def test_rows_show_the_parameters_that_differ_and_no_secret(
         assert "a.csv" not in text(pilot)
         assert "s3cret" not in text(pilot)
         view(pilot).set_filter("name=import_row")
-        await says(pilot, "name=import_row is not a term", "name takes a colon")
+        await says(pilot, "name=import_row is not a valid FIELD:VALUE term", "name takes a colon")
         await pilot.press("colon", "I", "M")
         await says(pilot, "Go to", "import_row row=17")
 
@@ -67,7 +67,7 @@ async def test_lists_of_runs_show_the_parameters_that_differ_and_explain_a_mista
                 await says(pilot, f"{name} row=17", f"{name} row=18")
             assert "s3cret" not in text(pilot)
             view(pilot).set_filter(f"name=view{key}")
-            await says(pilot, f"name=view{key} is not a term", "name takes a colon")
+            await says(pilot, f"name=view{key} is not a valid FIELD:VALUE term", "name takes a colon")
 
 
 @pytest.mark.parametrize(
@@ -84,7 +84,7 @@ def test_printed_lists_do_the_same(
     rows = json.loads(capsys.readouterr().out)[shown.replace("sleeping", "sleepers")]
     assert {"file": "a.csv", "password": "[hidden]", "row": 17} in [row["params"] for row in rows]
     assert main([*arguments, "--once", "--filter", "name=bob"]) == 0
-    assert "name=bob is not a term, so it was searched for as text; name takes" in capsys.readouterr().err
+    assert "name=bob is not a valid FIELD:VALUE term, so it was searched for as text; name takes" in capsys.readouterr().err
 
 
 def test_the_verdict_reads_no_parameters(

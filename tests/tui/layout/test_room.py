@@ -98,13 +98,13 @@ async def test_leases_say_what_follows_only_if_a_run_would_fail_and_mark_only_wh
     async with running(path, clock) as pilot:
         await pilot.press("2")
         await says(pilot, "EXPIRES IN")
-        assert "THEN" not in text(pilot)
+        assert "AT EXPIRY" not in text(pilot)
         hangs = [("hangs", "bold red") in row.cells[step_column(pilot)] for row in table(pilot).rows.values()]
         assert hangs == [True, True, False]
         engine.spawn_task(name="fragile", params=None, max_reclaims=0)
         claim(engine)
         await tick(pilot, clock, 1)
-        await says(pilot, "THEN", "fails", "runs again")
+        await says(pilot, "AT EXPIRY", "fails", "runs again")
 
 
 async def test_failures_name_the_task_and_what_they_are_grouped_by(

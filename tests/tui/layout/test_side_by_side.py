@@ -97,7 +97,7 @@ async def test_a_task_whose_dialog_was_opened_before_the_cursor_rested_is_shown_
         await pilot.press("p")  # Now only what is asked for is read.
         table(pilot).move_to(shop.failed)
         await pilot.press("R")
-        await says(pilot, "again from step load")
+        await says(pilot, "rerun from step load")
         await until(pilot, lambda: not monitor(pilot).main.panes.is_following)
         await pilot.press("escape", "enter")
         await until(pilot, lambda: "catalog.py:12" in beside(pilot) and table(pilot).keys)
@@ -111,7 +111,7 @@ async def test_a_dialog_for_the_task_beside_the_list_knows_it_at_once(
         await go_to(pilot, "4", shop.failed)
         await until(pilot, lambda: "row 7 has no price" in beside(pilot))
         await pilot.press("p", "R")
-        await says(pilot, "again from step load")
+        await says(pilot, "rerun from step load")
 
 
 async def test_a_screen_that_becomes_narrow_gives_an_open_task_all_its_room(

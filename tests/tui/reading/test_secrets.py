@@ -123,7 +123,7 @@ async def test_the_rules_of_the_command_line_are_those_of_the_screen(
     [(f'"{MARK}"', 1), (f'{{\n "a": [\n  "db://ann:{MARK}@db"\n ]\n}}', 3), (f'{{"{MARK}": 1}}', 1)],
 )
 def test_a_value_with_the_mark_of_something_hidden_is_refused_while_it_is_typed(text: str, line: int) -> None:
-    with pytest.raises(ValueError, match=rf"^\[hidden\] at line {line} stands for a hidden value"):
+    with pytest.raises(ValueError, match=rf"^\[hidden\] at line {line} is a placeholder"):
         parse_payload(text)
 
 
@@ -140,7 +140,7 @@ async def test_what_is_hidden_is_a_gap_in_a_payload_to_begin_with(
         await pilot.press("e")
         await says(pilot, "Give the event a name.")
         pilot.app.screen.query_one("#event", Input).value = "login:2"
-        await says(pilot, "Payload like that of login:1", '"token": <value>')
+        await says(pilot, "Payload with the fields of login:1", '"token": <value>')
         pilot.app.screen.query_one("#payload").focus()
         await pilot.press("ctrl+t")
         await says(
@@ -165,7 +165,7 @@ async def test_a_mark_that_was_copied_from_the_screen_cannot_be_emitted(
         await says(pilot, "Give the event a name.")
         pilot.app.screen.query_one("#event", Input).value = "login:2"
         pilot.app.screen.query_one("#payload", TextArea).text = f'{{"token": "{MARK}"}}'
-        await says(pilot, "stands for a hidden value")
+        await says(pilot, "is a placeholder")
         await pilot.press("ctrl+s", "enter", "enter")
         assert "Press y to" not in text(pilot)
     assert dump(path) == before
@@ -200,7 +200,7 @@ async def test_a_hidden_value_is_edited_only_once_its_marks_are_replaced(
         await pilot.press("enter")
         await until(pilot, lambda: table(pilot).key == "account")
         await pilot.press("E")
-        await says(pilot, '"token": "[hidden]"', "stands for a hidden value")
+        await says(pilot, '"token": "[hidden]"', "is a placeholder")
         assert SECRET not in text(pilot)
         await pilot.press("ctrl+s")
         assert "Press y to" not in text(pilot)
@@ -228,7 +228,7 @@ def test_one_look_shows_no_secret_unless_it_is_told_to(
     hidden = capsys.readouterr()
     assert SECRET not in hidden.out
     assert MARK in hidden.out
-    assert "--reveal shows it" in hidden.err
+    assert "pass --reveal to show them" in hidden.err
     assert main([str(path), form, "--reveal"]) == 0
     shown = capsys.readouterr()
     assert SECRET in shown.out

@@ -44,7 +44,7 @@ def test_a_limit_is_read_with_its_unit(said: str, limit: float) -> None:
 @pytest.mark.parametrize(
     ("said", "why"),
     [
-        ("oldest-due", "write for example"),
+        ("oldest-due", "write a name and a limit"),
         ("failed>5", "only oldest-due, failures-per-minute, wal-size"),
         ("oldest-due>5", "has no unit"),
         ("failures-per-minute>many", "is not a number"),
@@ -132,20 +132,20 @@ async def test_the_monitor_shows_rings_and_quiets(
     async with running(path, clock, settings=settings) as pilot:
         assert "▲" not in text(pilot)
         await _later(pilot, clock, 360)
-        await says(pilot, "▲ oldest due 6m 00s", "oldest due 6m 00s, limit 5m 00s   ! quiets")
+        await says(pilot, "▲ oldest due 6m 00s", "oldest due 6m 00s, limit 5m 00s   ! to silence")
         await _later(pilot, clock, 60)
         await says(pilot, "▲ oldest due 7m 00s")
         assert rung == ["!"]
         await pilot.press("!")
-        await gone(pilot, "! quiets")
+        await gone(pilot, "! to silence")
         await pilot.press("!")
-        await says(pilot, "the alerts that are up are quiet already")
+        await says(pilot, "the active alerts are already silenced")
         assert "▲ oldest due 7m 00s" in text(pilot)
         engine.cancel_task(task.task_id)
         await gone(pilot, "▲")
         assert rung == ["!"]
         await pilot.press("!")
-        await says(pilot, "no alert is up")
+        await says(pilot, "there is no active alert")
 
 
 async def _later(pilot: Screen, clock: ManualClock, seconds: float) -> None:

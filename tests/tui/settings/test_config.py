@@ -99,19 +99,19 @@ def test_the_time_between_looks_is_written_as_any_duration(written: str) -> None
     ("settings", "said"),
     [
         ("slow = true\nthme = 1", "c.toml, line 2: there is no setting 'thme'; did you mean 'theme'?"),
-        ("zzz = 1", "c.toml, line 1: there is no setting 'zzz'; --print-config prints all there are"),
+        ("zzz = 1", "c.toml, line 1: there is no setting 'zzz'; `dura-tui --print-config` lists the valid names"),
         ('\n\ntheme = "pink"', 'c.toml, line 3: theme = "pink": write one of "dura-dark", "dura-light", '),
         ("refresh = 0", "c.toml, line 1: refresh = 0: write seconds, a number from 0.1 to 3600"),
         ("refresh = true", "c.toml, line 1: refresh = true: write seconds"),
         ('mouse = "maybe"', 'c.toml, line 1: mouse = "maybe": write true or false'),
-        ("keys = 3", "c.toml, line 1: keys is a table: write [keys]"),
-        ("[keys]\n# freeze\nfreez = 'p'", "c.toml, line 3: no key is named 'freez'; did you mean 'freeze'?"),
+        ("keys = 3", "c.toml, line 1: keys must be a table: write [keys]"),
+        ("[keys]\n# freeze\nfreez = 'p'", "c.toml, line 3: there is no key setting 'freez'; did you mean 'freeze'?"),
         ("[keys]\nfreeze = 3", "c.toml, line 2: freeze = 3: write a key, or several"),
-        ("[keys]\nfreeze = 'f99'", "c.toml, line 2: 'f99' is not a key: write a character"),
+        ("[keys]\nfreeze = 'f99'", "c.toml, line 2: 'f99' is not a key: write one character"),
         ("[keys]\nfreeze = 'enter'", "c.toml, line 2: 'enter' cannot be assigned to freeze"),
         (
             "[keys]\nfreeze = 'f3'\nquit = 'f3'",
-            "c.toml, line 3: 'f3' is also the key of freeze: assign another one to quit or freeze",
+            "c.toml, line 3: 'f3' is also assigned to freeze: assign a different key to quit or freeze",
         ),
         ("keys.freeze = 'f99'", "c.toml, line 1: 'f99' is not a key"),
         ('refresh = "2h"', "c.toml, line 1: refresh: '2h' is not a number of seconds from 0.1 to 3600"),
@@ -243,6 +243,6 @@ async def test_the_help_of_each_view_names_the_keys_as_they_are(
     settings = parse("[keys]\nother-way = 'f6'\nwake = 'f7'", "c")
     async with running(path, clock, size=(130, 30), settings=settings) as pilot:
         await pilot.press("7", "question_mark")
-        await says(pilot, "f6  groups by error")
+        await says(pilot, "f6  switches between grouping by error")
         await pilot.press("escape", "3", "question_mark")
-        await says(pilot, "f7 ends a delay")
+        await says(pilot, "f7  wakes a task that is delayed")

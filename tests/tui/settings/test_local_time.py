@@ -56,7 +56,7 @@ def test_each_time_has_the_offset_that_applied_then(live_in: LiveIn) -> None:
         ValueError, match=r"can mean 2026-10-25 02:30:00\+02:00 or 2026-10-25 02:30:00\+01:00"
     ):
         as_typed(datetime.fromisoformat("2026-10-25 02:30"))
-    with pytest.raises(ValueError, match="the clocks skip it"):
+    with pytest.raises(ValueError, match="a clock change skips it"):
         as_typed(datetime.fromisoformat("2026-03-29 02:30"))
 
 

@@ -152,13 +152,13 @@ async def test_the_dialog_can_let_the_children_go_on(store: Store, clock: Manual
     async with running(store.path, clock) as pilot:
         await go_to(pilot, "4", store.parent)
         await pilot.press("c")
-        await says(pilot, "tab goes to the choice", "descendants named page")
+        await says(pilot, "Press tab to choose what happens", "descendants named page")
         await pilot.press("tab", "down")
         # The dialog has no room for all of a command with a long address.
         await pilot.press("ctrl+o")
         await until(pilot, lambda: "--keep-children" in pilot.app.clipboard)
         await pilot.press("y")
-        await says(pilot, "then it is cancelled")
+        await says(pilot, "will be cancelled once a worker")
     store.sandbox.drain()
     assert len(store.pages("sleeping")) == 2
 

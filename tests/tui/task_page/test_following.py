@@ -85,7 +85,7 @@ async def test_requeue_from_a_step_on_is_three_keys(
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", task_id)
         await pilot.press("R")
-        await says(pilot, "again from step parse  (2)")
+        await says(pilot, "rerun from step parse  (2)")
         await pilot.press("9")
         assert len(pilot.app.screen_stack) == 2
         await pilot.press("2", "y")

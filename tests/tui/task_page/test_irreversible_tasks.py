@@ -38,9 +38,9 @@ async def test_the_dialog_warns_of_a_late_cancellation_and_the_page_names_what_w
         await pilot.press("c")
         await says(pilot, "finished the irreversible step 'ship'")
         await pilot.press("y")
-        await says(pilot, "stops, but it is too late")
+        await says(pilot, "will stop, but it is too late")
         orders.drain()
-        await says(pilot, "undo left out", '["refund"]')
+        await says(pilot, "undo skipped", '["refund"]')
     assert not orders.ledger
 
 
@@ -63,7 +63,7 @@ async def test_an_answer_to_many_leaves_out_a_task_in_doubt(
     async with running(path, clock) as pilot:
         await go_to(pilot, "7", "ConnectionError")
         await pilot.press("R")
-        await says(pilot, "Type 2 to go on", "1 with an irreversible step")
+        await says(pilot, "Type 2 to continue", "1 with an irreversible step")
         await pilot.press("down", "2", "y")
         await says(pilot, "Answered 2 ")
     orders.drain()
@@ -102,7 +102,7 @@ async def test_a_cancelled_task_is_acknowledged_only_if_it_has_left_work(
         await says(pilot, "only a failed task can be acknowledged")
         await go_to(pilot, "4", task_id)
         await pilot.press("enter")
-        await says(pilot, "undo left out")
+        await says(pilot, "undo skipped")
         await pilot.press("K")
         await says(pilot, "Acknowledge the unfinished work of parcel", "It stays cancelled")
         await pilot.press("y")

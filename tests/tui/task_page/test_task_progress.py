@@ -124,10 +124,10 @@ async def test_a_failed_undo_says_why_the_task_had_failed(path, engine, clock, c
 
     task_id, _ = stalled.begin(engine, trip)
     main(["why", str(path), task_id])
-    assert "It had failed with GiveUp: no car" in capsys.readouterr().out
+    assert "The task originally failed with GiveUp: no car" in capsys.readouterr().out
     async with running(path, clock) as pilot:
         await open_task(pilot, task_id)
-        await says(pilot, "UndoFailed", "It had failed with GiveUp: no car")
+        await says(pilot, "UndoFailed", "The task originally failed with GiveUp: no car")
         assert "should have undone" not in text(pilot)
 
 

@@ -139,7 +139,7 @@ def test_a_lost_attempt_says_when_it_was_lost_and_who_went_on() -> None:
     lost = Loss(at=ago(60), worker_id="web1:90:worker_1", taken_over_by="web2:77:worker_3")
     detail = task((attempt(1, "running", 90, 90, None, loss=lost),), enqueued=90)
     assert lines(detail, 9)[0] == "━━━!━━━━━"
-    assert cells.plain(timeline.tracks(detail, NOW)[1].words) == "web1:90, web2:77 went on"
+    assert cells.plain(timeline.tracks(detail, NOW)[1].words) == "web1:90, resumed by web2:77"
     assert [cells.plain(track.note) for track in timeline.tracks(detail, NOW)] == ["1m 30s", "1m ago"]
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import Want
-from dura_tui.settings.view_specs import VIEW_SPECS
+from dura_tui.views.runs import ApprovalsView
 from support.claims import started
 from support.clocks import ManualClock
 from support.stores import Address
@@ -26,5 +26,4 @@ def test_the_next_approval_to_expire_is_first_as_the_help_says(
         clock.advance(60)
     with Monitor(path, clock=clock) as monitor:
         assert [each.name for each in monitor.snapshot(Want(approvals=2)).approvals] == ["new", "old"]
-    [said] = (spec.help for spec in VIEW_SPECS if spec.name == "approvals")
-    assert "the next to expire first" in said
+    assert "the wait that expires first is at the top" in " ".join(ApprovalsView.ABOUT)

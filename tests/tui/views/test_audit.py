@@ -151,7 +151,7 @@ async def test_an_action_on_many_is_one_entry_that_leads_to_its_tasks(
         await pilot.press("4", "slash", *"name:flood*", "enter")
         await until(pilot, lambda: rows_shown(pilot) == 3)
         await pilot.press("asterisk", "c")
-        await says(pilot, "Type 3 to go on")
+        await says(pilot, "Type 3 to continue")
         await pilot.press("3", "y")
         await says(pilot, "ended")
         await pilot.press("escape", "a")

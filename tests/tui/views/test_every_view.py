@@ -82,14 +82,14 @@ async def test_a_key_that_a_view_has_no_use_for_is_answered(
     fill(engine)
     async with running(path, clock) as pilot:
         for view_key, key, said in (
-            ("1", "s", "has one order only"),
-            ("6", "S", "has one order only"),
-            ("4", "t", "is shown in one way only"),
+            ("1", "s", "cannot be sorted"),
+            ("6", "S", "cannot be sorted"),
+            ("4", "t", "has only one layout"),
         ):
             await pilot.press(view_key, key)
             await says(pilot, f"✗ this view {said}")
         await pilot.press("S")
-        await says(pilot, "✗ only an order by a column is turned round: s chooses one")
+        await says(pilot, "✗ only a sort by column can be reversed; press s to choose a column")
 
 
 async def test_an_empty_list_offers_nothing_to_be_done_to_its_rows(

@@ -74,7 +74,7 @@ async def test_each_severity_has_a_sign_of_its_own(
     clock.advance(600)
     async with running(path, clock) as pilot:
         await says(
-            pilot, "■ resize          lost its", "▲ import_catalog  failed", "· empty           is paused"
+            pilot, "■ resize          lost its", "▲ import_catalog  failed", "· queue empty     is paused"
         )
 
 

@@ -64,6 +64,6 @@ async def test_the_filter_finds_an_added_schedule_beyond_those_that_are_listed(
             app.add_schedule(f"customer:{number:03}", 60, digest)
     async with running(path, clock) as pilot:
         await go_to(pilot, "h", "customer:000")
-        await says(pilot, "the first 200; a filter finds the others")
+        await says(pilot, "the first 200; use a filter to find the others")
         await pilot.press("/", *"200", "enter")
         await says(pilot, "customer:200", "1 match")

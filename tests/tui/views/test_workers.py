@@ -139,11 +139,11 @@ async def test_a_lost_run_is_reported_below_the_worker_that_lost_it_and_in_its_t
     clock.advance(12)
     async with running(path, clock, size=(100, 24)) as pilot:
         await go_to(pilot, "9", f"lost\0{run}")
-        await says(pilot, "✗ import_catalog → web2:77", "lost by web1:90, web2:77 went on", "12s")
+        await says(pilot, "✗ import_catalog → web2:77", "lost by web1:90, resumed by web2:77", "12s")
         await pilot.press("enter")
-        await says(pilot, "lost by", "web1:90, web2:77 went on", "00:00:10")
+        await says(pilot, "lost by", "web1:90, resumed by web2:77", "00:00:10")
         await pilot.press("t")
-        await says(pilot, "! lost by", "web1:90, web2:77 went on", "12s ago")
+        await says(pilot, "! lost by", "web1:90, resumed by web2:77", "12s ago")
 
 
 async def test_a_task_says_where_it_is_and_that_its_worker_has_died(
@@ -159,15 +159,17 @@ async def test_a_task_says_where_it_is_and_that_its_worker_has_died(
         await go_to(pilot, "4", task)
         await pilot.press("enter")
         await says(
-            pilot, "after step charge for 4m", "its worker has died: another can take over within 1m 00s"
+            pilot,
+            "after step charge for 4m",
+            "its worker has died: another worker can take over in seconds (1m 00s at most)",
         )
         await pilot.press("c")
         await says(pilot, "Cancel load?", "Its worker has died.", "finished step 'charge'")
-        assert "stopped at its next step" not in text(pilot)
+        assert "until its next step" not in text(pilot)
         await pilot.press("escape")
         clock.advance(60)
         monitor(pilot).store.read_now()
-        await says(pilot, "another can take over now")
+        await says(pilot, "another worker can take over now")
 
 
 async def test_a_task_names_the_declared_step_that_a_worker_is_at(
