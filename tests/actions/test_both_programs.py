@@ -151,7 +151,7 @@ def test_a_role_that_may_only_read_is_refused_before_the_target_of_a_copy_is_cre
     rows(path, f"GRANT USAGE ON SCHEMA {schema} TO copier")
     rows(path, f"GRANT SELECT ON ALL TABLES IN SCHEMA {schema} TO copier")
     assert main(["copy", str(path).replace("dura@", "copier@"), str(target)]) == 3
-    assert "may only read" in capsys.readouterr().err
+    assert "is read-only" in capsys.readouterr().err
     assert not target.exists()
 
 

@@ -151,7 +151,7 @@ def test_several_tasks_are_each_reported_and_one_refusal_decides_the_code(dura: 
     done = dura("cancel", shop.path, shop.pending, shop.completed, "zzzz", shop.running[-8:], shop.running)
     assert done.code == 1
     assert len(done.out.splitlines()) == 2, "each task once"
-    assert "its handler is stopped at its next call" in done.out
+    assert "its function stops at its next call to dura" in done.out
     assert shop.completed in done.err
     assert "zzzz" in done.err
     assert [state_of(shop, task) for task in (shop.pending, shop.running)] == ["cancelled", "cancelled"]

@@ -63,7 +63,7 @@ def test_the_warnings_are_shown_before_and_with_the_answer(dura, orders, path, b
     assert "it has called 'pay back' after a failure" in shown.out
     assert report.findings == ()
     for text in (shown.out, " ".join(report.again_warnings), done.err):
-        assert "although step 'pay back' ran after that failure" in text
+        assert "although step 'pay back' already ran after its failure" in text
         assert "again, with new idempotency keys" in text
     orders.drain()
     assert (done.code, orders.ledger) == (0, {"charge": 2, "refund": 1, "ship": 1})
@@ -95,4 +95,4 @@ def test_resuming_the_child_of_an_undone_parent_warns(dura, orders, path, child,
 
     parent_of(orders, child, give_up)
     done = dura(command[0], path, children[0], *command[1:])
-    assert (done.code, "a parent that was undone" in done.err) == (0, True)
+    assert (done.code, "its parent was undone" in done.err) == (0, True)

@@ -108,7 +108,7 @@ def test_no_row_and_after_compaction_no_byte_holds_a_value_of_a_removed_task(
 
     done = dura("cleanup", orders.path, "--filter", line)
     assert (done.code, done.out) == (0, "removed 6 tasks\n")
-    assert "1 task named order whose retention is not over" in done.err
+    assert "1 task named order whose retention period is not over" in done.err
     assert orders.names() == ["alert", "order", "part", "part", "part"]
     assert SECRET not in str(dump(orders.path))
     assert len(rows(orders.path, "SELECT 1 FROM events")) == 1
@@ -130,9 +130,9 @@ def test_live_tasks_their_families_and_what_they_need_stay_and_are_named(
     done = dura("cleanup", orders.path, "--filter", "meta:user=7", "--json")
     assert (done.code, done.json["removed"]) == (1, 0)
     live, *others = done.json["kept"]
-    assert (live["state"], live["why"]) == ("sleeping", "it is live")
+    assert (live["state"], live["why"]) == ("sleeping", "it has not ended")
     assert {each["why"] for each in others} == {
-        f"task {live['task_id']} of its family stays",
+        f"the related task {live['task_id']} is kept",
         f"task {waiting.task_id} may still need it",
     }
     assert ended.task_id in dura("cleanup", orders.path, "--filter", "meta:user=7").err
@@ -227,8 +227,8 @@ def test_a_filter_with_an_age_removes_nothing_that_the_age_alone_would_keep(
     (failed,) = (each["task_id"] for each in planned["kept"] if each["state"] == "failed")
     assert sorted((each["name"], each["why"]) for each in planned["kept"]) == [
         ("late", "it is not old enough"),
-        ("order", "its retention is not over"),
-        ("order", "its retention is not over"),
+        ("order", "its retention period has not expired"),
+        ("order", "its retention period has not expired"),
         ("part", f"task {failed} may still need it"),
     ]
     done = dura("cleanup", path, *age, "--filter", "name:poll")

@@ -159,7 +159,7 @@ def test_a_completed_task_stops_at_its_end(shop):
     with debugging(shop, shop.completed) as terminal:
         assert "-> return total" in terminal.prompt()
         assert "74" in terminal.type("p total")
-        assert "no step comes next" in terminal.type("into")
+        assert "there is no next step" in terminal.type("into")
         assert terminal.end("quit")[0] == 0
     assert shop.effects() == []
 

@@ -64,7 +64,8 @@ def test_calls_that_were_dropped_are_counted(
         stalled.work(engine, app)
     page = dura("task", engine.db_path, task_id).out
     assert re.search(
-        r"fetch +failed for good after 24 attempts\n.*attempt 1 .*\n.*4 failed attempts not kept\n.*attempt 6 ",
+        r"fetch +failed permanently after 24 attempts\n.*attempt 1 .*\n"
+        r".*4 failed attempts not kept\n.*attempt 6 ",
         page,
     )
     assert "\x1b" not in page

@@ -143,7 +143,7 @@ def test_help_begins_with_commands_that_work(dura, code, served, ready_store):
 @pytest.mark.parametrize(
     ("line", "exit_code", "advice"),
     [
-        ("worker shop:app --concurrency 1", 0, "write --workers 1"),
+        ("worker shop:app --concurrency 1", 0, "pass --workers 1"),
         ("worker shop:app --queue mail,reports", 0, "--queue mail --queue reports"),
         ("-A shop worker", 2, "`dura worker jobs:app`"),
         ("worker -A shop", 2, "`dura worker jobs:app`"),
@@ -158,7 +158,7 @@ def test_flags_of_celery_get_what_to_write(dura, code, served, line, exit_code, 
 def test_a_module_that_exits_does_not_pass_the_gate(dura, code):
     Path("shop.py").write_text("import sys; sys.exit()")
     done = dura("replay", "shop:app")
-    assert (done.code, "exits while it is imported" in done.err) == (2, True)
+    assert (done.code, "exited while it was being imported" in done.err) == (2, True)
 
 
 def test_an_unknown_task_leads_to_its_import(dura, code, caplog):

@@ -35,9 +35,10 @@ def test_a_task_says_how_much_is_left_out(
     to_terminal()
     shown = " ".join(dura("task", path, task.task_id).out.split())
     assert len(shown) < 5_000
-    assert "… 79 kB more; a pipe or --json gets all of it" in shown
+    assert "… 79 kB more; pipe the output or pass --json to get all of it" in shown
     assert (
-        "… over 260 kB more; a pipe or --json gets 260 kB of that, and app.info() returns all of it" in shown
+        "… over 260 kB more; pipe the output or pass --json to get the next 260 kB, "
+        "and app.info() returns all of it" in shown
     )
     assert dura("task", path, task.task_id, "--json").json["params"] == list(range(10_000))
 
@@ -49,7 +50,9 @@ def test_the_state_is_cut_only_if_it_is_long(
     engine.set_state(namespace="n", key="short", value=list(range(1_000)))
     assert json.loads(dura("state", path, "n", "long").out) == "x" * 50_000
     to_terminal()
-    assert dura("state", path, "n", "long").out.endswith("x\n… 48 kB more; a pipe or --json gets all of it\n")
+    assert dura("state", path, "n", "long").out.endswith(
+        "x\n… 48 kB more; pipe the output or pass --json to get all of it\n"
+    )
     assert json.loads(dura("state", path, "n", "short").out) == list(range(1_000))
 
 

@@ -85,7 +85,9 @@ def test_tasks_are_filtered_by_a_line_and_its_mistakes_are_marked(dura: Command,
     failed = dura("tasks", shop.path, "--json", "--state", "failed").json["tasks"]
     assert names("state:f") == [task["name"] for task in failed]
     assert dura("tasks", shop.path, "--filter", "name:no_such").code == 1
-    assert "colour:red is not a term" in dura("tasks", shop.path, "--filter", "colour:red").err
+    assert (
+        "colour:red is not a valid FIELD:VALUE term" in dura("tasks", shop.path, "--filter", "colour:red").err
+    )
     assert len(dura("tasks", shop.path, "--json", "--filter", "age>0", "--limit", "3").json["tasks"]) == 3
     forth = names("")
     back = dura("tasks", shop.path, "--json", "--sort=-newest").json["tasks"]

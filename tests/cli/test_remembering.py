@@ -72,7 +72,7 @@ def test_what_was_written_since_it_was_seen_is_refused(dura: Command, shop: Shop
     for command in (["set-state", "--value=2"], ["delete-state"]):
         done = dura(command[0], shop.path, "poller", "cursor", *command[1:], "--seen-at", seen)
         assert (done.code, done.out) == (1, "")
-        assert "it was written again since" in done.err
+        assert "the key was changed in the meantime" in done.err
     assert dump(shop.path) == before
 
 
@@ -124,7 +124,7 @@ def test_a_claim_that_was_seen_is_acted_upon_and_no_later_one(
     before = dump(shop.path)
     stale = dura(action[0], shop.path, f"{run_id}@{token}", *action[1:])
     assert (stale.code, stale.out) == (1, "")
-    assert "has been claimed again since" in stale.err
+    assert "has been claimed again in the meantime" in stale.err
     assert dump(shop.path) == before
     _, token = run_of(shop, shop.running)
     assert dura(action[0], shop.path, f"{run_id}@{token}", *action[1:]).code == 0
@@ -135,7 +135,7 @@ def test_a_claim_is_named_where_claims_are_compared_only(dura: Command, shop: Sh
     run_id, token = run_of(shop, shop.delayed)
     done = dura("wake", shop.path, f"{run_id}@{token}")
     assert done.code == 2
-    assert "wake takes a task or a run" in done.err
+    assert "`dura wake` does not accept: give only the id of a task or a run" in done.err
     assert dura("cancel", shop.path, "nowhere@1").code == 1
     assert dump(shop.path) == before
 

@@ -87,7 +87,7 @@ def test_unchanged_code_is_safe(dura: Command, deploy: Deploy) -> None:
     assert (done.code, done.err) == (0, "")
     assert done.out.splitlines() == [
         "Safe: 3 tasks replayed, and none would repeat an effect or get stuck.",
-        "Only the code up to where each task stands was checked, and no step was called.",
+        "Each task's code was checked only as far as the task has run, and no step was called.",
     ]
     assert files_beside(deploy.store) in ([], ["code"])
 
@@ -163,7 +163,7 @@ def test_a_module_that_writes_when_it_is_imported_is_refused(dura: Command, depl
     deploy.write(at_import="app.emit('paid')")
     done = dura("replay", "orders")
     assert (done.code, done.out) == (2, "")
-    assert "orders.py:5 changes a store while it is imported" in done.err
+    assert "orders.py:5 writes to a store while the module is imported" in done.err
 
 
 @pytest.mark.parametrize(

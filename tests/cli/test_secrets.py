@@ -46,7 +46,7 @@ def test_no_looking_command_shows_a_secret_and_each_says_how_to_see_it(
         assert done.code == 0
         assert SECRET not in done.out + done.err
         assert "[hidden]" in done.out, command
-        assert done.err.count("--reveal shows it") == 1, command
+        assert done.err.count("--reveal shows them") == 1, command
 
 
 @pytest.mark.parametrize("json", [[], ["--json"]], ids=["table", "json"])
@@ -126,7 +126,7 @@ def test_the_mark_of_something_hidden_is_never_written_as_a_value(
     for arguments in refused:
         done = dura(*arguments)
         assert (done.code, done.out) == (2, "")
-        assert "holds [hidden]" in done.err
+        assert "contains [hidden]" in done.err
         assert "--reveal" in done.err
     assert dump(path) == before
 

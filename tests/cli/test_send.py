@@ -31,7 +31,7 @@ def test_text_and_values_are_sent_on_the_awaited_topic_and_stay_out_of_the_audit
     again = dura("send", path, chat.task_id, "43", "--key", "a")
     assert (again.code, "nothing was sent" in again.out) == (0, True)
     chat.work()
-    assert "not for bids" in dura("send", path, chat.task_id, "--value", "42", "--topic", "bids").err
+    assert "not on bids" in dura("send", path, chat.task_id, "--value", "42", "--topic", "bids").err
     monkeypatch.setattr("sys.stdin", io.StringIO(f"{NASTY}\n"))
     assert dura("send", path, chat.task_id, "--text-file", "-").code == 0
     chat.work()
@@ -88,7 +88,7 @@ def test_watching_prints_only_the_answer_to_this_message(
     done = dura("send", path, chat.task_id, "two", "--watch")
     assert (done.code, done.out.splitlines()[1::2]) == (0, ["  two", "  You said: two"])
     unfit = dura("send", path, chat.task_id, "--value", "3", "--watch")
-    assert (unfit.code, "has set it aside" in unfit.err) == (1, True)
+    assert (unfit.code, "has set the message aside" in unfit.err) == (1, True)
     assert dura("send", path, chat.task_id, "bye", "--watch", "--json").json["state"] == "completed"
 
 

@@ -54,12 +54,12 @@ def test_what_does_not_fit_the_registration_is_refused_unless_forced(
     dura: Command, app: Dura, path: Address
 ) -> None:
     for words, said in [
-        (["send_invoce"], "Nearest names: send_invoice"),
+        (["send_invoce"], "Similar names: send_invoice"),
         (["send_invoice"], "order is missing"),
         (["send_invoice", "order=a", "copies=many"], "copies must be a whole number"),
         (["send_invoice", "order=a", "copy=2"], "copy is not one of the fields"),
         (["send_invoice", '{"order": "a"}'], "--params"),
-        (["send_invoice", f"order={MARK}"], "give the value itself"),
+        (["send_invoice", f"order={MARK}"], "enter the real value"),
         (["tidy_up", "--params", "[]"], "the parameters must be"),
     ]:
         done = dura("spawn", path, *words)
@@ -141,7 +141,7 @@ def test_no_item_of_a_list_gets_the_secret_of_another() -> None:
         ({"note": MARK}, {"password": "one"}),
         ({"url": f"postgresql://u:{MARK}@new/db"}, {"url": "postgresql://u:one@old/db"}),
     ]:
-        with pytest.raises(InvalidValue, match="unclear"):
+        with pytest.raises(InvalidValue, match="cannot tell which hidden value"):
             with_secrets(edited, original)
 
 
@@ -197,7 +197,7 @@ def test_the_command_says_why_no_stack_came(dura: Command, engine: DurableEngine
     assert "pending, not running" in dura("stack", path, task_id).err
     claim(engine)
     done = dura("stack", path, task_id, "--wait", "0")
-    assert (done.code, "no registered pool" in done.err) == (1, True)
+    assert (done.code, "not part of a registered worker pool" in done.err) == (1, True)
 
 
 def test_a_rerun_takes_its_options_and_keeps_a_hidden_value(dura: Command, app: Dura, path: Address) -> None:

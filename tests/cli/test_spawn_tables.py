@@ -198,26 +198,29 @@ def test_cells_are_read_by_their_types_also_when_empty_or_long(
     [
         ("1,Ann\n2,Bob\n", "add a line that names the task's parameters"),
         ("order_id,nmae\n1,Ann\n", "line 1: the task has no parameter 'nmae'"),
-        ("order_id,name,Name\n1,a,b\n", "two columns stand for name"),
-        ("order_id,share\n1,2\n2,12,5\n", "line 3: it has 3 cells, and the header has 2"),
-        ("order_id,share\n1,2\n2", "line 3: it has 1 cell,"),
+        ("order_id,name,Name\n1,a,b\n", "two columns are named name"),
+        ("order_id,share\n1,2\n2,12,5\n", "line 3: the row has 3 cells, but the header has 2"),
+        ("order_id,share\n1,2\n2", "line 3: the row has 1 cell,"),
         ("order_id,,share\n1,x,2\n", "line 2: column 2 has a value but no name"),
-        ('order_id,name\n1,"a\nb"\n2,"Bob\n3,Eve\n', "line 4: a quoted cell does not end"),
+        ('order_id,name\n1,"a\nb"\n2,"Bob\n3,Eve\n', "line 4: a quoted cell has no closing quote"),
         ("order_id\n1.23457E+15\n", "line 2: order_id: '1.23457E+15' may have lost digits"),
         ("order_id;name\n1,23457E+11;a\n", "may have lost digits"),
         ("order_id\n1.23E+08\n", "may have lost digits"),
         ("order_id\n1E+15\n", "may have lost digits"),
         ("order_id\n1.2345678901234568e+16\n", "may have lost digits"),
         ("order_id\n9007199254740992.0\n", "may have lost digits"),
-        ("order_id,password\n1,1.23457E+15\n", "line 2: password does not fit its type"),
+        ("order_id,password\n1,1.23457E+15\n", "line 2: password is not valid for its type"),
         ("order_id,due\n1,1/2/26\n", "can mean 2026-01-02 or 2026-02-01"),
         ("order_id,due\n1,1/31/45\n", "can mean the year 1945 or 2045"),
-        ("order_id,due\n1,26-01-15\n", "can begin or end with its year"),
-        ("order_id,name\n1,a\nname,order_id\n2,3\n", "line 3: it looks like a header, and so does line 1"),
+        ("order_id,due\n1,26-01-15\n", "the year could be first or last"),
+        (
+            "order_id,name\n1,a\nname,order_id\n2,3\n",
+            "line 3: this line looks like a header, and so does line 1",
+        ),
         ("order_id,urgent\n1,maybe\n", "line 2: urgent must be yes or no"),
-        ("order_id,password\n1,hunter2\n", "line 2: password does not fit its type"),
+        ("order_id,password\n1,hunter2\n", "line 2: password is not valid for its type"),
         ('[\n{"order_id": 1},\n{"order_id": "x"}\n]', "line 3, item 2: order_id must be"),
-        ('[{"order_id": 1}, 2]', "item 2: it must be an object"),
+        ('[{"order_id": 1}, 2]', "item 2: this item must be a JSON object"),
         ('[\n{"order_id": 1},\n]', "trailing comma at line 2"),
     ],
 )
@@ -287,18 +290,24 @@ def test_what_stands_inside_quotes_does_not_decide_how_a_file_is_read(
     [
         (
             "No,Address,By\n1,a@x.org,post\n2,b@x.org,email\n3,c@x.org,post\n",
-            "line 3: it names the parameter",
+            "line 3: this line contains the parameter name",
         ),
         ("No,By\n1,post\n\n2,email\n3,post\n", "If line 1 is the header, name a column email there"),
-        ("1,post\n2,email\n3,post\n", "line 2: it names the parameter email"),
+        ("1,post\n2,email\n3,post\n", "line 2: this line contains the parameter name email"),
         ("Name,By\nAnn,email\nBob,post\n", "If line 2 is the header, remove the lines above it"),
         ("Name,By\n\nAnn,email\n\nBob,post\n", "looks like a row of data"),
         (",Name,By\n0,Ann,email\n1,Bob,post\n", "looks like a row of data"),
         ("a@x.org,email\nb@x.org,post\n", "Add a header above the rows"),
-        ("Channel,Email\nExported,2026-01-31\n\nNo,Email\n1,a@x.org\n", "line 4: it looks like a header"),
-        ("Email,me@x.org\nName,Email\nAnn,a@x.org\n", "line 2: it looks like a header"),
-        ("No,Email\n" + "1,a@x.org\n" * 60 + "Email,No\nb@x.org,2\n", "line 62: it looks like a header"),
-        ("\ufeffemail\na@x.org\ufeffemail\nb@x.org\n", "line 2: it ends with the header"),
+        (
+            "Channel,Email\nExported,2026-01-31\n\nNo,Email\n1,a@x.org\n",
+            "line 4: this line looks like a header",
+        ),
+        ("Email,me@x.org\nName,Email\nAnn,a@x.org\n", "line 2: this line looks like a header"),
+        (
+            "No,Email\n" + "1,a@x.org\n" * 60 + "Email,No\nb@x.org,2\n",
+            "line 62: this line looks like a header",
+        ),
+        ("\ufeffemail\na@x.org\ufeffemail\nb@x.org\n", "line 2: the line ends with a copy of the header row"),
         ("Email;\n\nName;Email\n\nAnn;Email\nBob;Post\n", "nothing was spawned"),
         ('# mails\n{"email": "a@x.org"}\n', "1 bad line"),
     ],
@@ -356,12 +365,13 @@ def test_the_header_of_a_single_column_is_not_skipped_as_a_title(
     app: Dura, spawn: Spawn, path: Address
 ) -> None:
     assert (
-        "line 4: it looks like a header" in spawn("Email\na@x.org\n\nNo;Email\n1;b@x.org\n", name="mail").err
+        "line 4: this line looks like a header"
+        in spawn("Email\na@x.org\n\nNo;Email\n1;b@x.org\n", name="mail").err
     )
     spawn("email\nsms;email\nfax;post\n", name="mail")
     spawn(",Email\nAnn,Email\nBob,Post\n", name="mail")
     assert [each["email"] for each in params(path)] == ["sms;email", "fax;post", "Email", "Post"]
-    assert "If it is a title" in spawn("Email\n\nNo;Address\n1;a@x.org\n", name="mail").err
+    assert "If that line is a title" in spawn("Email\n\nNo;Address\n1;a@x.org\n", name="mail").err
 
 
 @pytest.mark.sqlite
@@ -372,7 +382,10 @@ def test_a_total_is_spawned_with_a_warning(app: Dura, spawn: Spawn, path: Addres
         assert (done.code, "line 4 looks like a total" in done.err) == (0, label in totals), label
     assert len(params(path)) == 36
     done = spawn("order_id,amount\n1,2\nSubtotal,2\n2,3\nTotal,5\n")
-    assert (done.code, "line 5 looks like a total, like 1 earlier row from line 3" in done.err) == (2, True)
+    assert (
+        done.code,
+        "line 5 looks like a total (as well as 1 earlier row, starting at line 3)" in done.err,
+    ) == (2, True)
 
 
 @pytest.mark.sqlite
@@ -450,7 +463,7 @@ def test_without_a_registration_an_array_is_read_and_csv_needs_force(
     engine: DurableEngine, spawn: Spawn, path: Address
 ) -> None:
     assert "--force" in spawn("id,code\n1,007\n").err
-    assert "line 3: it looks like a header" in spawn("Made by,Ann\n\nid,code\n1,007\n", "--force").err
+    assert "line 3: this line looks like a header" in spawn("Made by,Ann\n\nid,code\n1,007\n", "--force").err
     for text in (
         "Codes\nid,code\n1,007\n",
         '[{"id": 2}, {"id": 3}]',

@@ -76,7 +76,7 @@ def test_many_tasks_that_wait_in_one_step_have_a_line_in_the_verdict(engine: Dur
     with Monitor(engine.db_path, clock=engine.now) as monitor:
         [problem] = problems(monitor.snapshot(with_verdict(Want())), engine.now())
     assert plain(problem.text).startswith(
-        "sync_contacts has 10 tasks that wait to retry step fetch, RetryAfter"
+        "sync_contacts has 10 tasks that wait to retry step fetch, for example after RetryAfter"
     )
 
 
@@ -156,7 +156,7 @@ def test_requeue_says_that_it_does_not_wait_for_an_abandoned_step(
 ) -> None:
     task_id = stalled.abandoned(engine, clock.advance)
     assert detail_of(engine, task_id).task.steps_done == 1
-    assert re.search("ship +may still execute on far:1", dura("task", engine.db_path, task_id).out)
+    assert re.search("ship +may still be running on far:1", dura("task", engine.db_path, task_id).out)
     assert (
         "run the undo steps without waiting for step 'ship'" in dura("requeue", engine.db_path, task_id).out
     )
@@ -164,7 +164,7 @@ def test_requeue_says_that_it_does_not_wait_for_an_abandoned_step(
 
 def test_requeue_names_the_new_step_that_it_runs(dura: Command, engine: DurableEngine) -> None:
     assert (
-        "run the new step 'weigh', and then the undo steps"
+        "run the new step 'weigh', and then the remaining undo steps"
         in dura("requeue", engine.db_path, stalled.needy(engine)).out
     )
 
@@ -175,4 +175,4 @@ def test_requeue_says_that_a_failed_undo_goes_on(dura: Command, engine: DurableE
         ctx.step("ship", stalled.throw, GiveUp("lost"))
 
     task_id, _ = stalled.begin(engine, order)
-    assert "run the undo steps that are left" in dura("requeue", engine.db_path, task_id).out
+    assert "run the remaining undo steps" in dura("requeue", engine.db_path, task_id).out

@@ -41,7 +41,7 @@ def test_it_warns_until_its_advice_is_followed(app, capsys, state):
         assert main(split(line)) == 0
         said = "".join(capsys.readouterr())
         assert {"refund", "release"} <= set(re.findall(r"\w+", said))
-    assert ("undo_left of 1 task" in said, lasting(app)) == (True, [])
+    assert ("`undo_left` warning for 1 task" in said, lasting(app)) == (True, [])
 
 
 def test_status_and_metrics_warn_and_the_store_is_sound(app, path, capsys):
@@ -56,7 +56,7 @@ def test_status_and_metrics_warn_and_the_store_is_sound(app, path, capsys):
 def test_a_filter_says_that_it_ends_the_warning_of_a_failed_task(app, path, capsys):
     order_with_undo_left(app, "failed")
     assert (main(["acknowledge", str(path), "--filter", "name:order"]), lasting(app)) == (0, [])
-    assert "undo_left of 1 task" in capsys.readouterr().err
+    assert "`undo_left` warning for 1 task" in capsys.readouterr().err
 
 
 def test_it_outlasts_a_rerun(app):
@@ -72,7 +72,7 @@ def test_it_outlasts_a_requeue(app, caplog, state):
     drain(app)
     assert [each.task_id for each in lasting(app)] == [task_id]
     assert app.engine.acknowledge_task(task_id)
-    assert "undo_left, and dura will not run 'refund', 'release'" in caplog.text
+    assert "`undo_left`, and dura will not run these undo steps: 'refund', 'release'" in caplog.text
 
 
 def test_it_is_removed_with_its_task(app):

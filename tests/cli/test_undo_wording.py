@@ -37,8 +37,11 @@ def test_a_cancelled_task_is_not_undoing_until_it_has_left_its_step(dura, sandbo
     sandbox.drain()
     assert task.status() == "cancelled"
     assert all("stopping" in shown and "undoing " not in shown for shown in seen["pack"])
-    assert all("undoing " in shown and "stopping" not in shown for shown in seen["refund"])
-    assert "it was cancelled" in seen["why pack"]
+    page, listing = seen["refund"]
+    assert "undo steps (if any), then cancelled" in page
+    assert "undoing " in listing
+    assert "stopping" not in page + listing
+    assert "the task was cancelled" in seen["why pack"]
     assert "has stopped" not in seen["why refund"]
 
 

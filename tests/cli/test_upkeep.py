@@ -49,7 +49,7 @@ def test_a_dry_run_counts_what_the_cleanup_then_removes(dura: Command, shop: Sho
     counted = dura("cleanup", shop.path, "--older-than", "0", "--dry-run", "--json").json
     assert [counted[name] for name in ("completed", "failed", "cancelled", "capped")] == [1, 1, 1, False]
     assert dump(shop.path) == before
-    [command] = re.findall(r"`dura (.*)` removes what was counted", told.err)
+    [command] = re.findall(r"to remove what was counted, run `dura (.*)`", told.err)
     assert dura(*split(command)).out.startswith("removed 3 tasks ")
 
 

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.sqlite
         ("tui", "run `dura-tui PATH`"),
         ("retry", "Did you mean `dura requeue`?"),
         ("workr", "Did you mean `dura worker`?"),
-        ("banana", "`dura --help` lists them"),
+        ("banana", "`dura --help` lists the commands"),
     ],
 )
 def test_an_unknown_command_gets_advice(word: str, advice: str, capsys: pytest.CaptureFixture[str]) -> None:
@@ -38,4 +38,4 @@ def test_the_monitor_asks_for_a_store_in_place_of_an_application(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     assert monitor([path, option]) == 1
-    assert ("Name the store, not the application" in capsys.readouterr().err) == is_application
+    assert ("Pass the store's path, not the application" in capsys.readouterr().err) == is_application

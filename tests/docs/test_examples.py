@@ -20,9 +20,12 @@ from support.stores import Address, plain, rows
 from support.waiting import wait_until
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
-GAVE_UP = r"order: task \w+ failed for good: nobody approved it\ndura.errors.GiveUp: nobody approved it\n"
-TOOK_OVER = r"worker \S+ no longer runs; another worker continues run \w+\n"
-BLOCKED_LOOP = r"the event loop of \d+ async tasks has been blocked .*\n(?:  .*\n)*"
+GAVE_UP = (
+    r"order: task \w+ failed permanently: GiveUp: nobody approved it\n"
+    r"dura.errors.GiveUp: nobody approved it\n"
+)
+TOOK_OVER = r"worker \S+ is no longer running; another worker will resume its run \w+\n"
+BLOCKED_LOOP = r"the event loop that runs \d+ async tasks has been blocked .*\n(?:  .*\n)*"
 """On a busy machine, a library's first call may take a second of the event loop, and dura is right to say so."""
 NAMES = sorted(path.stem for path in EXAMPLES.glob("*.py"))
 

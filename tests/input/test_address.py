@@ -180,6 +180,6 @@ def test_a_store_that_has_the_name_of_an_address_opens_with_a_warning(
     engine = DurableEngine(name)
     engine.close()
     assert engine.db_path == str(tmp_path / name)
-    assert "put ./ before the name" in caplog.text
+    assert "put ./ before its name" in caplog.text
     assert cli.main(["check", name]) == 0
-    assert capsys.readouterr().err.count("put ./ before the name") == 1
+    assert capsys.readouterr().err.count("put ./ before its name") == 1

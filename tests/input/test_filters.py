@@ -63,12 +63,12 @@ REFUSED = (
     ("state:c", "c", "short for completed or cancelled"),
     ("x stat:failed", "stat", "did you mean state"),
     ("-attempt>2", "attempt", "did you mean attempts"),
-    ("actor:ann", "actor", "this list has no field actor: it has name"),
+    ("actor:ann", "actor", "this list has no field actor: its fields are name"),
     ("state: x", ":", "state needs a value"),
     ("name:a,", ",", "name needs a value"),
     ('name:""', ':""', "name needs a value"),
     ("name>5", ">", "name cannot be compared with >"),
-    ("age:5m", ":", "compared with > or <"),
+    ("age:5m", ":", "compare an age with > or <"),
     ("age>5", "5", "has no unit"),
     ("ended>3M", "3M", "can mean minutes or months"),
     ("age>soon", "soon", "is not a duration"),
@@ -106,7 +106,7 @@ def test_an_error_shows_only_the_wrong_part_of_a_long_filter(line: str, wrong: s
 
 def test_a_list_without_fields_has_free_text_alone() -> None:
     assert parse("a:b c", ()) == (Condition(field="text", values=("a:b c",)),)
-    with pytest.raises(InvalidFilter, match="only free text"):
+    with pytest.raises(InvalidFilter, match="only free-text search"):
         parse("name:x", ())
 
 

@@ -160,7 +160,7 @@ def test_form_of_a_dataclass_has_its_defaults_and_descriptions() -> None:
 
 
 def test_type_that_contains_itself_has_no_form() -> None:
-    with pytest.raises(InvalidValue, match="Tree'> contains itself"):
+    with pytest.raises(InvalidValue, match="Tree'> is a recursive type"):
         form_of(Tree)
 
 
@@ -211,9 +211,9 @@ NOT_TYPED: list[tuple[Any, str, str]] = [
     (list[int], "1, 2", "must be a list (whole number), not '1, 2'"),
     (Refund, "5", "must be an object with amount (number), note (text, optional), color (one of: red, green, optional), not '5'"),
     (Refund, '{"amount": "x"}', "amount must be a number, not 'x'"),
-    (Refund, '{"amount": 1, "amount": 2}', "the key 'amount' has a second value"),
+    (Refund, '{"amount": 1, "amount": 2}', "the key 'amount' appears again with a different value"),
     (Visit, '{"at": "9:30", "fees": 3}', "fees is not one of the fields"),
-    (datetime, "2026-03-29 2:30 Europe/Berlin", "does not exist: the clocks skip it"),
+    (datetime, "2026-03-29 2:30 Europe/Berlin", "does not exist in this time zone, because a clock change"),
     (Any, "hello", "must be any JSON value, not 'hello'"),
 ]  # fmt: skip
 

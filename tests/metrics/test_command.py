@@ -46,9 +46,9 @@ def test_a_missing_store_is_down_and_an_error(dura: Command, tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("options", "said"),
     [
-        ("--port 0", "are for --serve"),
-        ("--host 127.0.0.1", "are for --serve"),
-        ("--serve --port 0 --json", "leave out --json"),
+        ("--port 0", "require --serve"),
+        ("--host 127.0.0.1", "require --serve"),
+        ("--serve --port 0 --json", "--json cannot be used with --serve"),
         ("--port 65536", "not a port"),
         ("--port http", "not a port"),
         ("--timeout 0", "longer than 0"),

@@ -294,7 +294,7 @@ def line_behind_a_question(shop, dice):
     shop.spawn("deploy", "prod", family(dice, "approve"))
     last = _line(shop, dice.randint(10, 40))
     shop.settle()
-    return "key_backlog", "deploy:prod, the oldest 20m; deploy ", last, "question"
+    return "key_backlog", "deploy:prod, the oldest for 20m; deploy ", last, "question"
 
 
 def paused_queue(shop, dice):
@@ -327,7 +327,7 @@ def queue_without_pool(shop, dice):
     shop.start_pool(queues=["default"])
     top = shop.spawn("parent", family(dice, "mail"))
     shop.settle(pending=1)
-    return "no_pool", "no worker serves mail", top, "no_pool"
+    return "no_pool", "no worker serves queue mail", top, "no_pool"
 
 
 def failed_task(shop, dice):
@@ -341,7 +341,7 @@ def asking_orders(shop, dice):
     shop.settle()
     return (
         "asks_before_undo",
-        f"paid_order asks before undo in {len(orders)} tasks: all NameError",
+        f"paid_order asks whether to resume or undo, in {len(orders)} tasks: all failed with NameError",
         orders[0],
         "question",
     )

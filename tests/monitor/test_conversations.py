@@ -106,7 +106,7 @@ def test_a_message_is_hidden_by_its_topic_also_in_its_step_and_its_refusal(engin
         chat.work()
     detail = read(engine, path, chat.task_id)
     assert [each.value for each in (*detail.conversation.messages, *detail.checkpoints)] == ['"[hidden]"'] * 3
-    assert detail.conversation.messages[0].refusal == "it does not fit: [hidden]"
+    assert detail.conversation.messages[0].refusal == "it is not valid: [hidden]"
 
 
 def test_only_the_end_of_a_long_conversation_is_read(engine, path) -> None:
@@ -142,7 +142,7 @@ def test_a_transcript_gives_each_line_once_and_tells_of_withdrawals(engine, path
     assert [plain(line) for line in transcript.unfinished] == ["  hal"]
     assert news("f\x1b\n\nan") == ["◂ answer", "half\\x1b", ""]
     withdraw(engine, task, "answer")
-    assert news("whole\n") == ["✗ withdrawn: what answer had published", "◂ answer", "whole"]
+    assert news("whole\n") == ["✗ withdrawn: the items that answer had published", "◂ answer", "whole"]
     for n in range(12):
         assert news(f"line {n}", "\n") == [f"line {n}"]
     assert news("the end") == []

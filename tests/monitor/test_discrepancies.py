@@ -43,7 +43,7 @@ def test_the_page_has_the_arguments_that_were_used_and_those_that_were_not(engin
     lines = [[plain(cell).strip() for cell in fact.cells[:2]] for fact in facts(detail, engine.now())]
     start = lines.index(["DISCREPANCIES", ""])
     assert lines[start + 1 : start + 4] == [
-        ["≠ mail", f"got earlier task {call.child_id[-8:]}"],
+        ["≠ mail", f"reused existing task {call.child_id[-8:]}"],
         ["used", "to=ann"],
         ["not used", "to=bob"],
     ]
@@ -58,8 +58,8 @@ def test_the_notice_leads_to_the_latest_task_and_ends_after_a_day(engine, clock)
     [notice] = notices(engine)
     assert (notice.severity, notice.task_id, notice.tasks) == ("notice", latest, 2)
     assert (
-        plain(notice.text)
-        == "confirm got an earlier task with other arguments 1m ago (step mail), the last of 2 tasks"
+        plain(notice.text) == "confirm got an existing task that has other arguments 1m ago (step mail), "
+        "in the latest of 2 such tasks"
     )
     clock.advance(23 * 3600)
     assert [each.tasks for each in notices(engine)] == [1]
@@ -91,7 +91,7 @@ def test_the_notice_says_at_least_if_it_has_not_read_all(engine, monkeypatch):
     monkeypatch.setattr("dura.store.queries.discrepancies._MOST_OF_STORE", 2)
     for _ in range(3):
         with_other_arguments(engine)
-    assert "the last of at least 2 tasks" in plain(notices(engine)[0].text)
+    assert "in the latest of at least 2 such tasks" in plain(notices(engine)[0].text)
 
 
 def test_the_same_call_again_changes_nothing_and_another_one_takes_its_place(engine, clock):
@@ -123,7 +123,7 @@ def test_the_commands_show_it_without_secrets_and_the_check_passes(engine, path,
     assert page.index("Arguments of mail") < page.index('"ann"') < page.index('"bob"')
     [call] = json.loads(run_command(capsys, "task", path, task_id, "--json").out)["other_arguments"]
     assert (call["used"]["to"], call["unused"]["to"], call["unused"]["token"]) == ("ann", "bob", MARK)
-    assert "got an earlier task with other arguments" in run_command(capsys, "status", path).out
+    assert "got an existing task that has other arguments" in run_command(capsys, "status", path).out
     assert run_command(capsys, "status", path, "--check").code == 0
 
 

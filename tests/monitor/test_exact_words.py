@@ -55,8 +55,9 @@ def test_a_failed_undo_ends_with_its_error_and_only_commands_name_a_flag(site):
     [printed] = site.problems()
     [watched] = problems(site.monitor.snapshot(Want(open_failures=True)), site.clock(), watched=True)
     assert watched.sentence.endswith("step 'refund' failed: GiveUp: closed")
-    assert "requeue it to undo the rest, or with --no-undo" in printed.advice
-    assert "requeue it to undo the rest, or choose in the dialog" in watched.advice
+    advice = "requeue the task to run the remaining undo steps; a task that has undone nothing yet"
+    assert f"{advice} can instead be resumed with `dura requeue --no-undo`" in printed.advice
+    assert f"{advice} can instead be resumed in the requeue dialog" in watched.advice
 
 
 @pytest.fixture
@@ -111,7 +112,10 @@ def account(site):
 def test_a_wait_for_a_message_names_the_topic_to_send_on_and_what_is_unread(site, account):
     assert "--topic commands" in advice(site.page(account.task_id).why[-1])
     account.send(1, topic="command")
-    assert site.why(account.task_id) == "account waits for a message on commands; it has 1 unread on command"
+    assert (
+        site.why(account.task_id)
+        == "account waits for a message on commands; it has 1 unread message on command"
+    )
     assert not is_plain(site.page(account.task_id).why)
 
 
@@ -122,5 +126,5 @@ def test_nobody_is_advised_to_send_to_a_full_mailbox(site, account, monkeypatch)
         account.send(1, topic=topic)
     with pytest.raises(ActionRefused, match="dura why"):
         account.send(1, topic="commands")
-    assert site.why(account.task_id).endswith("; it has 2 unread on a, b")
+    assert site.why(account.task_id).endswith("; it has 2 unread messages on a, b")
     assert advice(site.page(account.task_id).why[-1]).startswith("its mailbox is full")

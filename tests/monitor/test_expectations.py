@@ -117,7 +117,7 @@ def test_a_late_start_warns_until_a_later_one_is_in_time(shop: Shop) -> None:
         (Severity.WARNING, task_id, 1)
     ]
     complete = shop.start()
-    was_late = ["ingest was late: 1 task started after 1m 30s, but should within 1m"]
+    was_late = ["ingest was late: 1 task started after 1m 30s, but the expected limit is 1m"]
     assert shop.after(MINUTE) == was_late
     complete()
     assert shop.after(4 * MINUTE) == was_late
@@ -137,7 +137,7 @@ def test_a_late_end_counts_the_wait_for_a_worker(shop: Shop) -> None:
         "ingest is late: 1 task has not ended within 10m; it has been due for 12m"
     ]
     complete()
-    assert shop.after(MINUTE) == ["ingest was late: 1 task ended after 12m, but should within 10m"]
+    assert shop.after(MINUTE) == ["ingest was late: 1 task ended after 12m, but the expected limit is 10m"]
     shop.app.tasks["ingest"].spawn()
     shop.start()()
     assert shop.after(4 * MINUTE)
@@ -215,7 +215,7 @@ def test_a_paused_queue_counts_and_is_named_in_the_advice(shop: Shop) -> None:
     shop.deploy(Expect(start_within="1m"), queue="mail").spawn()
     shop.engine.pause_queue("mail")
     shop.clock.advance(HOUR)
-    assert [each.advice for each in shop.unmet()] == ["resume the queue mail"]
+    assert [each.advice for each in shop.unmet()] == ["resume queue mail with `dura resume`"]
 
 
 def test_a_requeued_task_counts_anew(shop: Shop) -> None:
@@ -229,7 +229,7 @@ def test_a_requeued_task_counts_anew(shop: Shop) -> None:
     assert shop.after(MINUTE) == []
     assert shop.after(10) == ["ingest is late: 1 task has not started within 1m; it has been due for 1m 10s"]
     shop.start()()
-    assert shop.after(0) == ["ingest was late: 1 task started after 1m 10s, but should within 1m"]
+    assert shop.after(0) == ["ingest was late: 1 task started after 1m 10s, but the expected limit is 1m"]
 
 
 def test_a_late_task_is_found_behind_many_older_ones(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -210,7 +210,8 @@ def test_a_retry_says_which_attempt_failed_and_when_the_next_one_starts(site):
     assert plain(progress) == "steps 1   attempt 2 of 10 starts in 45s"
     assert place(site, task_id) == "in step send   attempt 1 of 10 failed 15s ago"
     assert plain(retry_sentence(read(site, task_id), site.clock())).endswith(
-        "is tried again in 45s (attempt 2 of 10), after attempt 1 failed in step send with TimeoutError: no answer"
+        "will be retried in 45s (attempt 2 of 10), "
+        "after attempt 1 failed in step send with TimeoutError: no answer"
     )
 
 
@@ -244,7 +245,7 @@ def test_a_retry_strategy_is_described_if_it_can_be_read(strategy, words):
 
 
 def test_a_task_without_a_limit_is_not_said_to_be_retried_at_once_each_time():
-    assert retry_policy('{"kind": "none"}', None) == "at once the first time, then after growing pauses"
+    assert retry_policy('{"kind": "none"}', None) == "immediately the first time, then with growing delays"
 
 
 @pytest.mark.parametrize("path", ["/srv/releases/41/shop/tasks/mail.py", r"C:\srv\41\shop\tasks\mail.py"])

@@ -69,7 +69,8 @@ def test_it_is_named_with_true_counts_until_it_completes_tasks_again(processes: 
     assert processes.warnings() == []
     processes.work("aAA")
     assert processes.warnings() == [
-        "worker a:7 has failed 11 of 12 attempts in 10s, while other processes completed 9 such tasks: "
+        "worker a:7 has failed 11 of 12 attempts in 10s, "
+        "while other processes completed 9 tasks of the same kind: "
         "OSError: no space left"
     ]
     processes.work("aaa")
@@ -118,4 +119,7 @@ def test_the_counts_cover_only_the_time_that_was_read_in_full(
 ) -> None:
     monkeypatch.setattr(process_faults, "_SAMPLE", 13)
     processes.work("AAb" * 10)
-    assert "failed 12 of 12 attempts in 8s, while other processes completed 6 such" in processes.warnings()[0]
+    assert (
+        "failed 12 of 12 attempts in 8s, while other processes completed 6 tasks of the same kind"
+        in processes.warnings()[0]
+    )

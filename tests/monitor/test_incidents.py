@@ -65,14 +65,15 @@ def test_a_chain_leads_through_keys_and_children_to_the_line_of_code(shop, path,
     shop.settle(running=1)
     shop.let_time_pass(7200)
     assert without_ids(plain(sentence(shop.why(waiting[-1]), shop.clock()))) == (
-        "deploy waits for key deploy:prod, held by deploy, which waits for parent, which waits for its child parent, "
+        "deploy waits for limit key deploy:prod, held by deploy, which waits for parent, "
+        "which waits for its child parent, "
         "which waits for build, which has been in step upload for 2h (usually 0s)"
     )
     [problem] = shop.problems()
     assert (problem.severity, problem.tasks) == ("critical", 9)
     assert problem.label == "build"
     assert re.match(
-        r"has hung for 2h at incidents.py:\d+; 8 tasks wait for it \(.*step upload", problem.sentence
+        r"has hung for 2h at incidents.py:\d+; this blocks 8 other tasks \(.*step upload", problem.sentence
     )
     assert plain(problem.text).endswith("(step upload usually takes 0s; the line is self.unstuck.wait(120))")
     assert dura(["why", str(path), waiting[-1]]) == 0

@@ -232,7 +232,7 @@ def test_query_that_cannot_be_asked_is_refused(monitor: Monitor, query: dict[str
 
 
 def test_page_of_another_order_is_refused(populated: DurableEngine, monitor: Monitor) -> None:
-    with pytest.raises(InvalidValue, match="begin with the first page"):
+    with pytest.raises(InvalidValue, match="start again from the first page"):
         page(monitor, sort="oldest", after=page(monitor, limit=2).next_page)
 
 

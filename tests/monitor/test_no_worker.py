@@ -53,7 +53,10 @@ def test_tasks_that_sleep_are_not_said_to_wait(engine: DurableEngine, clock: Man
             engine.spawn_task(name="job", params=None, queue=queue, available_after=timedelta(days=14))
     clock.advance(600)
     assert lines(engine) == [
-        ("critical", "no worker is running: 2 waiting, the oldest 10m, and 4 not due yet; web1 has died")
+        (
+            "critical",
+            "no worker is running: 2 waiting, the oldest for 10m, and 4 not due yet; worker web1 has died",
+        )
     ]
 
 
@@ -66,7 +69,11 @@ def test_a_death_is_one_line_and_keeps_its_kinds_in_the_json(
     claim(engine, worker_id="a")
     clock.advance(600)
     assert lines(engine) == [
-        ("critical", "no worker is running: 1 waiting, the oldest 10m; web1 has died; 1 run is interrupted")
+        (
+            "critical",
+            "no worker is running: 1 waiting, the oldest for 10m; worker web1 has died; "
+            "1 task was interrupted",
+        )
     ]
     kinds = {each["kind"] for each in status_document(look(engine))["problems"]}
     assert kinds > {"no_pool"}
@@ -80,8 +87,8 @@ def test_the_death_of_the_only_pool_of_a_queue_is_one_line(engine: DurableEngine
     clock.advance(600)
     register(engine, "b", "mail")
     [(severity, text)] = lines(engine)
-    assert (severity, text.partition(":")[0]) == ("critical", "no worker serves default")
-    assert text.endswith("web1 has died; 1 run is interrupted")
+    assert (severity, text.partition(":")[0]) == ("critical", "no worker serves queue default")
+    assert text.endswith("worker web1 has died; 1 task was interrupted")
 
 
 def test_schedules_without_a_worker_share_its_line(engine: DurableEngine, clock: ManualClock) -> None:
@@ -94,7 +101,9 @@ def test_schedules_without_a_worker_share_its_line(engine: DurableEngine, clock:
     register(engine, "a")
     app.add_schedule("often", 60, job)
     clock.advance(600)
-    assert lines(engine) == [("critical", "no worker is running; web1 has died; scheduled work is overdue")]
+    assert lines(engine) == [
+        ("critical", "no worker is running; worker web1 has died; scheduled work is overdue")
+    ]
 
 
 def test_the_first_line_counts_a_process_that_was_lost_and_replaced(
@@ -124,7 +133,8 @@ def test_after_a_clean_stop_tasks_and_schedules_are_a_notice_for_two_minutes(
     assert lines(engine) == [
         (
             "notice",
-            "no worker is running: 1 waiting, the oldest 1m; web1 stopped 1m ago; no schedule will run",
+            "no worker is running: 1 waiting, the oldest for 1m; worker web1 stopped 1m ago; "
+            "no schedule will run",
         )
     ]
     assert severities(engine) == {"no_pool": "notice", "schedule_unserved": "notice"}
@@ -180,9 +190,9 @@ def test_before_the_first_pool_the_notice_follows_the_warnings_with_its_advice(
     engine.spawn_task(name="job", params=None)
     clock.advance(119)
     warning, _, notice, advice, *_ = map(plain, verdict(look(engine), clock()))
-    assert notice == "· no worker takes up tasks: 1 waiting, the oldest 1m"
+    assert notice == "· no worker is taking tasks: 1 waiting, the oldest for 1m"
     assert advice == "  → start a worker that serves its queue"
-    assert warning.startswith("! mail is paused")
+    assert warning.startswith("! queue mail is paused")
     clock.advance(1)
     assert severities(engine)["no_pool"] == "critical"
 

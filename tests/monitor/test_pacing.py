@@ -29,7 +29,7 @@ def test_a_wait_for_the_rate_of_a_task_is_neither_a_step_nor_an_event_nor_a_prob
     _, *waiting = [site.spawn("fetch", "acme") for _ in range(30)]
     site.work()
     assert re.fullmatch(
-        r"fetch waits for rate limit crm:acme \(1 per 1m\), with 28 others; its turn is in 1m \d\ds",
+        r"fetch waits for rate limit crm:acme \(1 per 1m\), with 28 others; its reserved time is in 1m \d\ds",
         site.why(waiting[0]),
     )
     assert "‖ rate" in site.shown(waiting[0])
@@ -50,7 +50,8 @@ def test_a_wait_for_the_rate_of_a_step_names_the_step_and_its_cost(site):
     _, second = site.spawn("summarise"), site.spawn("summarise")
     site.work()
     assert site.why(second).startswith(
-        "summarise waits in step model for rate limit tokens (2,000 per 1m30s, cost 1,200); its turn is in 1m"
+        "summarise waits in step model for rate limit tokens (2,000 per 1m30s, cost 1,200); "
+        "its reserved time is in 1m"
     )
     assert "◐ model waits for rate limit tokens (2,000 per 1m30s, cost 1,200)" in site.shown(second)
     assert site.found("step:model state:sleeping") == [second]
@@ -73,7 +74,7 @@ def test_a_chain_leads_through_a_key_and_children_to_a_rate(site):
     last = site.spawn("fetch_all", [])
     site.work()
     assert site.why(last).startswith(
-        "fetch_all waits for key all, held by fetch_all, which waits for its child fetch, "
+        "fetch_all waits for limit key all, held by fetch_all, which waits for its child fetch, "
         "which waits for rate limit crm:acme (1 per 1m), with 1 other; "
     )
 
@@ -102,7 +103,7 @@ def test_a_damaged_rate_is_shown_by_its_key(site, path, stored):
     _, second = site.spawn("fetch", "acme"), site.spawn("fetch", "acme")
     site.work()
     rows(path, "UPDATE waits SET rate = ?", stored)
-    assert site.why(second).startswith("fetch waits for rate limit crm:acme; its turn is in ")
+    assert site.why(second).startswith("fetch waits for rate limit crm:acme; its reserved time is in ")
     site.engine.cancel_task(second)
 
 
@@ -111,12 +112,12 @@ def test_a_debounced_task_says_what_it_stands_for_and_when_it_starts(site):
     site.clock.advance(25)
     site.spawn("build", "docs")
     assert site.why(task_id) == (
-        "build is debounced: it stands for 2 spawns of site:docs, and starts in 30s, "
-        "or after further spawns in 45s at the latest"
+        "build is debounced: it combines 2 spawns of site:docs, and starts in 30s; "
+        "further spawns can delay it, but it starts in 45s at the latest"
     )
     site.clock.advance(25)
     site.spawn("build", "docs")
-    assert site.why(task_id).endswith("3 spawns of site:docs, and starts in 20s, even after further spawns")
+    assert site.why(task_id).endswith("3 spawns of site:docs, and starts in 20s, even if it is spawned again")
     assert site.problems() == []
     site.engine.wake_task(task_id)
     assert site.page(task_id).why[0].cause == "ready"

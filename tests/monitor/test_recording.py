@@ -316,7 +316,7 @@ def test_unread_messages_are_stuck_by_their_age(site):
     for _ in range(12):
         site.minute()
     [problem] = problems(seen(site.engine, Want(symptoms=True)), site.clock())
-    assert plain(problem.text) == "mail is stuck: 12 messages wait to be read, the oldest 12m"
+    assert plain(problem.text) == "mail is stuck: 12 messages wait to be read, the oldest for 12m"
 
 
 @pytest.mark.sqlite
@@ -481,7 +481,7 @@ def test_pools_that_do_not_record_are_no_evidence(site):
             site.spawn()
             site.complete()
             site.clock.advance(seconds)
-        assert site.first_line().startswith("? no alarm, but the pools do not record")
+        assert site.first_line().startswith("? no alarm, but the workers record no statistics")
         site.recorder.turn()
         assert site.first_line().startswith("○ no alarm")
 

@@ -87,6 +87,6 @@ def test_the_last_schedule_stays_after_a_deploy_without_it_until_it_is_deleted(d
     deploy()
     wait_until(lambda: found(engine, clock))
     [problem] = found(engine, clock)
-    assert problem.advice.endswith("or delete the schedule")
+    assert problem.advice.endswith("or delete it with `dura schedule PATH delete NAME`")
     engine.delete_schedule("backup", actor="ann")
     assert found(engine, clock) == []

@@ -83,7 +83,9 @@ def test_a_step_that_outlasts_its_lease_is_a_warning_until_it_returns(path, engi
             task_id,
             ("extend",),
         )
-        assert problem.sentence.startswith("outlasted its lease; step encode may be running twice")
+        assert problem.sentence.startswith(
+            "ran longer than its lease; step encode may be running twice at once"
+        )
         assert "gate.wait()" in problem.sentence
 
         waiting = engine.spawn_task(name="transcode", params=None).task_id
@@ -93,7 +95,7 @@ def test_a_step_that_outlasts_its_lease_is_a_warning_until_it_returns(path, engi
         clock.advance(26)
         found = alarms_of(look())
         assert [each.severity for each in found] == [Severity.CRITICAL, Severity.WARNING]
-        assert all(each.advice.startswith("raise claim_timeout_secs") for each in found)
+        assert all(each.advice.startswith("increase `claim_timeout_secs`") for each in found)
 
         calls[1].set()
         wait_until(lambda: engine.get_task(task_id).state == "completed")

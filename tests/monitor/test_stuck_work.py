@@ -86,7 +86,7 @@ def test_one_late_event_hides_nothing_and_the_verdict_gives_the_true_wait(shop):
     shop.learn()
     shop.order(5)
     assert shop.wait().startswith(
-        "order is stuck: 5 tasks are late, the oldest has waited for 1h; usually a task ends in "
+        "order is stuck: 5 tasks are late, and the oldest has waited for 1h; usually a task ends in "
     )
     assert "the oldest has waited for 7h;" in shop.wait(6 * HOUR)
 
@@ -97,7 +97,10 @@ def test_the_advice_for_late_events_names_expect_and_cancels_nothing(shop):
     shop.wait()
     snapshot = seen(shop.app.engine, Want(symptoms=True))
     [problem] = problems(snapshot, snapshot.taken_at)
-    assert "`Expect(finish_within=...)`, but a plain handler cannot" in problem.advice
+    assert (
+        "`Expect(finish_within=...)`, which works for an `@app.task` but not for a plain handler"
+        in problem.advice
+    )
     assert "cancel" not in problem.advice
 
 
@@ -153,7 +156,7 @@ def test_timeouts_that_a_name_has_had_from_the_beginning_are_timers(shop):
 def test_polls_and_restarts_do_not_renew_the_age_of_a_task(shop, way):
     shop.learn()
     shop.order(4, way)
-    assert "4 tasks are late, the oldest has waited for 3h;" in shop.wait(3 * HOUR, paid=2)
+    assert "4 tasks are late, and the oldest has waited for 3h;" in shop.wait(3 * HOUR, paid=2)
 
 
 def test_timers_alarm_only_when_the_name_has_stopped_completing(shop):

@@ -20,7 +20,11 @@ def test_two_hundred_messages_warn_from_ten_minutes_until_their_task_ends(engine
     assert found() == []
     clock.advance(1)
     assert found() == [
-        ("warning", chat.task_id, "has 200 unread messages on caht, but waits for one on chat")
+        (
+            "warning",
+            chat.task_id,
+            "has 200 unread messages on topic caht, but waits for a message on topic chat",
+        )
     ]
     engine.cancel_task(chat.task_id)
     assert found() == []

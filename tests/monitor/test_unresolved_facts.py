@@ -107,7 +107,7 @@ def test_a_schedule_whose_task_has_failed_warns_until_that_is_resolved(
     clock.advance(3 * DAY)
     [problem] = weekly.warnings()
     label = "a schedule of backup" if added else "schedule mia@shop"
-    assert plain(problem.text) == f"{label} failed 3d ago, and no later task of it has completed"
+    assert plain(problem.text) == f"{label} failed 3d ago, and none of its later tasks has completed"
     assert (problem.severity, problem.task_id) == ("warning", task_id)
     if resolution == "completion":
         run = weekly.begin()

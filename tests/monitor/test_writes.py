@@ -71,7 +71,7 @@ def test_a_requeue_keeps_a_write_and_drops_the_failure_before_it(engine):
     store(engine, task, "emit('gave up')", OutcomeKind.WRITE, {"returned": True})
     engine.fail_run(run_id=task.run_id, reason={"type": "GiveUp"}, retryable=False)
     rows(engine.db_path, "UPDATE tasks SET undoes = 1")  # As a task with a context has it.
-    with pytest.raises(ActionRefused, match=r"Finished: 'pay', 'ship'\.$"):
+    with pytest.raises(ActionRefused, match=r"Finished steps: 'pay', 'ship'\.$"):
         engine.requeue_task(task.task_id, from_step="pack")
     engine.requeue_task(task.task_id)
     assert [step.name for step in look(engine, task).task.checkpoints] == ["pay", "emit('gave up')"]

@@ -72,5 +72,6 @@ def test_the_verdict_does_not_deny_what_was_allowed():
     allowed = replace(RENAMED, judgement=Judgement.ALLOWED)
     report = DeployReport(replayed=412, unsafe=0, undecided=0, findings=(allowed,))
     assert (
-        report_lines(report)[-1] == "Safe: 412 tasks replayed, with no problems but those that you allowed."
+        report_lines(report)[-1]
+        == "Safe: 412 tasks replayed, with no problems except those that you allowed."
     )
