@@ -37,7 +37,7 @@ def test_a_device_without_an_end_is_refused(
     store: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, file: str
 ) -> None:
     monkeypatch.setattr(reading, "LARGEST", 2**21)
-    refused(store, capsys, file, "more than 2 MiB")
+    refused(store, capsys, file, "larger than 2 MiB")
 
 
 def test_a_file_that_is_too_large_is_refused_and_not_read_to_its_end(
@@ -45,7 +45,7 @@ def test_a_file_that_is_too_large_is_refused_and_not_read_to_its_end(
 ) -> None:
     with (tmp_path / "large.json").open("wb") as file:
         file.truncate(2**40)
-    refused(store, capsys, tmp_path / "large.json", "more than 64 MiB", "elsewhere")
+    refused(store, capsys, tmp_path / "large.json", "larger than 64 MiB", "elsewhere")
 
 
 def test_a_pipe_that_nobody_writes_to_is_not_waited_for_without_a_bound(

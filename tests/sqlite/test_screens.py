@@ -58,7 +58,7 @@ async def test_a_file_that_vanishes_and_comes_back(still: Path, clock: ManualClo
         shutil.move(still, kept)
         await says(pilot, "✗ stale", "no such file", "Trying again.")
         await tick(pilot, clock, 9)
-        await says(pilot, "stale 9s", "was read 9s ago", "import_catalog")
+        await says(pilot, "stale 9s", "is from 9s ago", "import_catalog")
         shutil.move(kept, still)
         await says(pilot, "● live", "1 to 8 of 8")
         await gone(pilot, "no such file")

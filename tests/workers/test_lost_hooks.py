@@ -37,5 +37,5 @@ def test_a_hook_of_the_main_block_gives_one_warning_and_the_pool_runs(start, tmp
     program.wait_for("is ready", 2)
     ask_to_stop(program.process.pid)
     assert program.end() == 0
-    assert program.log.count("the hook Lost is not called") == 1
+    assert program.log.count("the hook Lost will not be called") == 1
     assert "Kept" not in program.log

@@ -159,7 +159,7 @@ def test_an_error_that_lasts_is_logged_once_and_tried_ever_more_rarely(
     for now[0] in range(28):
         runner.run_due()
     assert (tries, renewals) == ([0, 1, 3, 7, 15, 23, 24, 25, 27], list(range(28)))
-    assert [each.getMessage().split("'")[2] for each in caplog.records] == [
+    assert [each.getMessage().split("'")[1] for each in caplog.records] == [
         "lease renewal",
         *["offering"] * 2,
     ]
