@@ -89,7 +89,7 @@ def test_in_a_new_attempt_a_debounced_call_always_counts(where):
 
 
 def test_a_call_that_cannot_be_told_from_the_earlier_ones_is_refused():
-    with pytest.raises(Unfit, match="give each task a key"):
+    with pytest.raises(Unfit, match="give each child a key"):
         decided([ADA | {"text": "hi"}, BOB | {"text": "hi"}], [CY | {"text": "hi"}], where="step")
 
 

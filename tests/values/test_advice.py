@@ -164,7 +164,7 @@ def test_no_registration_is_advised_for_a_key_since_it_would_not_help(carry, ann
     assert "register" not in refusal(carry, {Markup("a"): 1}, annotation)
     register_type(Markup, encode=str, decode=Markup)
     assert "cannot be stored" in refusal(carry, {Markup("a"): 1}, dict[Markup, int])
-    assert "Use text for the keys" in refusal(carry, {Markup("a"): 1}, annotation)
+    assert "Use strings as keys" in refusal(carry, {Markup("a"): 1}, annotation)
 
 
 @pytest.mark.parametrize("value", [Counter([7, 7]), defaultdict(set, a={1}), OrderedDict(a=DAY)], ids=repr)
@@ -183,12 +183,12 @@ def test_the_annotation_that_is_shown_for_a_rendered_template_is_enough(carry):
 @pytest.mark.parametrize(
     ("value", "annotation", "advice", "new_value", "new_annotation"),
     [
-        (float("nan"), float, "use None or text", None, float | None),
-        (pd.NaT, None, "use None or text", "NaT", str),
+        (float("nan"), float, "use None or a string", None, float | None),
+        (pd.NaT, None, "use None or a string", "NaT", str),
         (pd.Timedelta(1001), timedelta, "round it", pd.Timedelta(1001).round("us"), timedelta),
         (NOON, date, "name datetime in the annotation", NOON, datetime),
         ({1: 1, "a": 2}, None, "convert them first", {"1": 1, "a": 2}, None),
-        (DAY, "Day", "define what it names in the module", DAY, "date"),
+        (DAY, "Day", "import the types that it names at module level", DAY, "date"),
         (Fraction(1, 3), None, "Convert it", "1/3", None),
     ],
 )

@@ -67,9 +67,9 @@ def test_scalar_fits_a_literal() -> None:
     ("annotation", "value", "message"),
     [
         (str, np.True_, "must be str, not numpy.bool"),
-        (int, np.timedelta64(5, "ns"), "cannot hold it exactly"),
-        (datetime, pd.Timestamp(NAIVE) + pd.Timedelta(1), "cannot hold it exactly"),
-        (timedelta, pd.Timedelta(1), "cannot hold it exactly"),
+        (int, np.timedelta64(5, "ns"), "cannot hold this value exactly"),
+        (datetime, pd.Timestamp(NAIVE) + pd.Timedelta(1), "cannot hold this value exactly"),
+        (timedelta, pd.Timedelta(1), "cannot hold this value exactly"),
         (datetime, pd.NaT, "use None"),
         (datetime, np.datetime64("NaT", "s"), "use None"),
         (Any, pd.NA, "use None"),
@@ -123,7 +123,7 @@ def test_registered_type_is_stored_wherever_it_is_declared() -> None:
     assert returns(share).load(["1/3", None]) == share()
     assert there_and_back(dict[str, Fraction | str], {"a": "1/3"}) == {"a": "1/3"}
     assert there_and_back(deque[int], deque([1], 5)).maxlen == 5
-    with pytest.raises(Unfit, match="its decoder takes"):
+    with pytest.raises(Unfit, match="its registered decoder accepts"):
         codec_of(Fraction).load("a third")
 
 
@@ -131,14 +131,14 @@ def test_registered_type_is_stored_wherever_it_is_declared() -> None:
 @pytest.mark.parametrize(
     ("encoder", "decoder", "message"),
     [
-        (len, Fraction, "that its encoder takes"),
+        (len, Fraction, "that its registered encoder accepts"),
         (
             Fraction.as_integer_ratio,
             Fraction,
             r"\(as the encoder of Fraction returns it\) must be a JSON value",
         ),
         (lambda _: None, Fraction, "does not return None"),
-        (str, int, "that its decoder takes"),
+        (str, int, "that its registered decoder accepts"),
         (str, str, "as the same type"),
     ],
 )

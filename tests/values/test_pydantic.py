@@ -124,7 +124,7 @@ def test_what_the_json_lacks_is_not_lost_in_silence() -> None:
     counted = Counted()
     counted._calls = 5
     for value in (Login(password=SecretStr("hunter2")), counted, Excluded(note="kept")):
-        with pytest.raises(NotStorable, match="comes back equal") as caught:
+        with pytest.raises(NotStorable, match="is unchanged after pydantic writes it") as caught:
             codec_of(type(value)).dump(value)
         assert "hunter2" not in str(caught.value)
 
@@ -301,7 +301,7 @@ class Stream(BaseModel):
         (Request(traced=Traced("t1")), "Request.traced.trace would change"),
         (Anything(it=defaultdict(lambda: 1)), "Anything.it would change"),
         (Keyed(), "passes its own validation"),
-        (Stream(numbers=count()), "has an iterator"),
+        (Stream(numbers=count()), "contains an iterator"),
     ],
     ids=range(4),
 )

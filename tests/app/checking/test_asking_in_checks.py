@@ -75,7 +75,9 @@ def causes(error):
 def test_result_says_that_the_task_asks_and_how_to_answer(sandbox, done, kind, bug):
     app, handle = asking(sandbox, kind, done, bug)
     now = sandbox.now
-    with pytest.raises(EventTimeout, match=r"(?s)It asks before it runs its undo steps.*adress") as raised:
+    with pytest.raises(
+        EventTimeout, match=r"(?s)It waits for your decision to resume or undo.*adress"
+    ) as raised:
         handle.result()
     assert f'app.answer("{handle.task_id}", "again")' in str(raised.value)
     assert "advance" not in str(raised.value)
@@ -104,7 +106,7 @@ def test_result_names_the_descendant_that_asks_and_no_other_task(sandbox, done):
     [question] = app.engine.open_questions()
     for result in (handle.result, lambda: asyncio.run(handle.aresult())):
         with pytest.raises(
-            EventTimeout, match=rf"(?s)Task {question.task_id} \(order\) asks.*adress"
+            EventTimeout, match=rf"(?s)Task {question.task_id} \(order\) waits for your decision.*adress"
         ) as raised:
             result()
         assert f'app.answer("{question.task_id}", "again")' in str(raised.value)
@@ -118,7 +120,7 @@ def test_in_immediate_mode_a_task_asks_at_once_and_follows_the_answer(sandbox, d
     app, order = shop(kind, done, "step")
     handle = order.spawn()
     for answer in ("again", "fail"):
-        with pytest.raises(EventTimeout, match="asks before it runs its undo steps"):
+        with pytest.raises(EventTimeout, match="waits for your decision to resume or undo"):
             handle.result()
         app.answer(handle, answer)
     assert done == ["charge", "pack", "refund"]
@@ -131,7 +133,7 @@ def test_in_immediate_mode_a_task_asks_at_once_and_follows_the_answer(sandbox, d
 def test_check_replay_stops_at_the_question_and_goes_on_after_it(sandbox, done, kind, bug):
     app, order = shop(kind, done, bug)
     handle = sandbox.check_replay(order)
-    with pytest.raises(EventTimeout, match="asks before it runs its undo steps"):
+    with pytest.raises(EventTimeout, match="waits for your decision to resume or undo"):
         handle.result()
     sandbox.add(shop(kind, done)[0])
     app.answer(handle, "again")
@@ -160,7 +162,7 @@ def test_a_failed_step_would_be_called_again_and_its_repair_is_not_checked(sandb
     for version in (app, shop(kind, done)[0]):
         [finding] = check_deploy(version).findings
         assert "would call the failed step `ship` after the answer `again`" in finding.message
-        assert "does not show whether you have repaired it" in finding.message
+        assert "cannot show whether you have fixed that step" in finding.message
     assert done == ["charge", "pack"]
 
 

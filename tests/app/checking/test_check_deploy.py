@@ -139,7 +139,7 @@ def test_a_finding_has_the_count_an_example_the_line_and_advice_that_works(sandb
     [finding] = raised.value.report.findings
     assert (finding.count, finding.file, finding.source) == (3, __file__, "ctx.step(step, print)")
     assert finding.example in ids
-    assert 'compute the old name as you do the new one. Here, it is "charge".' in finding.advice
+    assert 'in the same way as the new one. In the example task, the old name is "charge".' in finding.advice
     step = Step("pay", was="charge")
     assert check_deploy(new).replayed == 3
 
@@ -155,7 +155,7 @@ def test_the_advice_names_the_first_name_of_a_step_without_its_scope(sandbox, ap
     order.spawn()
     sandbox.drain()
     step = Step("bill")
-    assert 'it is "charge".' in report_of(app).findings[0].advice
+    assert 'the old name is "charge".' in report_of(app).findings[0].advice
     step = Step("bill", was="charge")
     assert found(app) == []
 
@@ -282,7 +282,7 @@ def test_a_step_in_a_loop_would_run_for_past_rounds(sandbox, app, new, kind):
     sandbox.advance(days=160)
     [finding] = report_of(new).findings
     assert (finding.kind, finding.step) == ("past_rounds", "fee 0")
-    assert "6 times" in finding.message
+    assert "6 calls" in finding.message
     assert check_deploy(new, allow=["fee *"]).findings[0].judgement == "allowed"
 
 
@@ -584,7 +584,7 @@ def test_the_stored_failure_of_a_step_is_not_reported_as_a_fault_of_the_new_code
     program(new, "ordinary", "reserve ship", done)
     [finding] = check_deploy(new, filter="state:failed").findings
     assert (finding.judgement, finding.recorded) == ("safe", "ship")
-    assert "would get the stored failure of `ship`. No step is called here" in finding.message
+    assert "would get the stored failure of `ship`. A dry run calls no steps" in finding.message
 
 
 def test_an_undecided_rename_says_what_is_not_known(sandbox, app, new, done):
@@ -592,7 +592,7 @@ def test_an_undecided_rename_says_what_is_not_known(sandbox, app, new, done):
     sandbox.drain()
     program(new, "ordinary", "fail:pay", done)
     [finding] = report_of(new).findings
-    assert finding.message.endswith("The store does not show whether that is a rename or a removal.")
+    assert finding.message.endswith("The store does not show whether `charge` was renamed or removed.")
 
 
 def test_a_step_on_a_thread_is_not_new_because_others_have_overtaken_it(sandbox, app):
@@ -660,7 +660,8 @@ def test_advice_on_patches_is_right_for_a_loop_and_for_a_patch_that_is_removed_t
     sandbox.drain()
     version = 2
     assert (
-        "`if ctx.patched(...):`, with the round or the item in the name" in report_of(app).findings[0].advice
+        "`if ctx.patched(...):`, with the loop's counter or item in the patch name"
+        in report_of(app).findings[0].advice
     )
     version = 3
     sandbox.advance(days=30)

@@ -71,7 +71,7 @@ def test_a_task_that_has_stored_false_needs_the_patch_until_it_ends(sandbox, app
     shop.release = REMOVED
     assert found(app) == REFUSED
     with pytest.raises(
-        UnsafeDeploy, match=r"(?s)`ctx.patched\('pay later'\)` was false for it.*allow `pay later`"
+        UnsafeDeploy, match=r"(?s)`ctx.patched\('pay later'\)` was false for it.*allow=\[.pay later.\]"
     ):
         check_deploy(app)
     assert found(app, allow=["pay later"]) == [("allowed", "removed_patch", "pay later", 1)]

@@ -282,7 +282,9 @@ def test_a_decision_on_a_lazy_attribute_is_found(app: Dura, sandbox: Sandbox) ->
         ctx.step("first", client.through_a_method)
         ctx.step("known" if client.token else "unknown", int)
 
-    with pytest.raises(ReplayDiverged, match=r"Before, it called 'known'\. Now it called 'unknown'"):
+    with pytest.raises(
+        ReplayDiverged, match=r"Before, the task called 'known'\. In the replay, it called 'unknown'"
+    ):
         sandbox.check_replay(job)
 
 

@@ -104,7 +104,7 @@ def test_a_task_s_function_may_be_a_mock_or_return_one(app):
 @pytest.mark.parametrize(
     ("step", "options", "advice"),
     [
-        (Step("charge", returns=Receipt), {}, "must be Receipt, not a mock. Give .* a return_value"),
+        (Step("charge", returns=Receipt), {}, "must be Receipt, not a mock. Set a return_value on the mock"),
         (Step("charge", returns=Receipt), {"return_value": 7}, "must be Receipt, not int"),
         ("charge", {"return_value": object()}, "NotStorable"),
     ],

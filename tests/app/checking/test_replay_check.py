@@ -35,7 +35,7 @@ def test_a_branch_on_chance_is_found_at_its_condition(app, sandbox):
 
     line, message = line_of(sandbox, job)
     assert line == "if chance.random() < 0.5:"
-    assert "Before, it called 'ship'. Now it called 'refund'." in message
+    assert "Before, the task called 'ship'. In the replay, it called 'refund'." in message
 
 
 def test_a_global_that_a_step_changes_is_found_in_an_async_function(app, sandbox, done):
@@ -57,7 +57,7 @@ def test_a_local_that_a_step_fills_is_found_in_the_next_arguments(app, sandbox):
 
     line, message = line_of(sandbox, job)
     assert line == 'ctx.step("price", len, cart)'
-    assert "with [['tea']]. Now it called 'price' with [[]]" in message
+    assert "with [['tea']]. In the replay, it called 'price' with [[]]" in message
 
 
 def test_the_clock_is_found_although_it_has_hardly_moved(app, sandbox):
@@ -79,7 +79,7 @@ def test_the_other_clocks_of_the_standard_library_are_found(app, sandbox, read):
     def job(ctx: Context) -> None:
         read()
 
-    assert "It reads the clock" in line_of(sandbox, job)[1]
+    assert "This line reads the clock" in line_of(sandbox, job)[1]
 
 
 def test_logging_and_the_conversion_of_a_stored_time_do_not_count_as_reads(app, sandbox):

@@ -77,7 +77,7 @@ def test_in_autocommit_mode_a_spawn_is_stored_at_once(app: Dura, path: Address) 
     autocommit = {"autocommit": True} if is_server(str(path)) else {"isolation_level": None}
     with closing(own_connection(path, **autocommit)) as connection:
         assert app.using(connection).spawn(app.task(name="job")(lambda: 1)).result() == 1
-    with pytest.raises(InvalidValue, match="takes a connection"):
+    with pytest.raises(InvalidValue, match=r"accepts a (SQLite connection|psycopg 3 Connection)"):
         app.using("shop.db").emit("paid")
 
 

@@ -176,7 +176,7 @@ async def test_end_of_the_block_hands_a_task_back(app, hanging):
             handle = await hang.aspawn()
             draining = asyncio.create_task(sandbox.adrain())
             await begun.wait()
-        with pytest.raises(EngineError, match="handed back, because the `aworkers` block"):
+        with pytest.raises(EngineError, match="returned to the queue, because the `aworkers` block"):
             await draining
         assert await handle.aresult() == 1
 
@@ -201,7 +201,7 @@ async def test_drain_that_outlasts_its_sandbox_leaves_the_real_store_alone(app, 
     async with shared(app) as sandbox:
         await job.aspawn()
         draining = sandbox.adrain()
-    with pytest.raises(EngineError, match="the sandbox has ended"):
+    with pytest.raises(EngineError, match="the sandbox was closed"):
         await draining
 
 

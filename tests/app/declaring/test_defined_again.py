@@ -68,7 +68,7 @@ def test_tasks_that_share_keys_can_get_other_numbers(app: Dura) -> None:
     for count in (1, 2):
         notebook.run(task.format(count, "a") + task.format(count, "b"))
     assert [each.definition.limit for each in app.tasks.values()] == [dura.Limit("k", 2)] * 2
-    with pytest.raises(InvalidValue, match="share these keys"):
+    with pytest.raises(InvalidValue, match="with the same key share one"):
         notebook.run(task.format(3, "a") + task.format(4, "b"))
 
 

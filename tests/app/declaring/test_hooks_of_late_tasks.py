@@ -137,7 +137,7 @@ def test_a_hook_that_hangs_holds_up_neither_turns_nor_other_hooks_nor_the_end_of
         watch.turn()
         wait_until(lambda: told == [(requeued.task_id, "failed")])
         end_pool(shop.engine)
-        assert "the hook ended has not finished" in caplog.text
+        assert "the `ended` hook has not finished" in caplog.text
     finally:
         release.set()
     wait_until(lambda: "dura-ended" not in [thread.name for thread in threading.enumerate()])

@@ -41,7 +41,7 @@ def test_key_that_names_a_method_is_warned_of_once(app, caplog, tmp_path, field,
         return order.shop
 
     assert [ship.spawn(Order(shop)).result() for shop in ("north", "south")] == ["north", "south"]
-    assert caplog.text.count(f"names the method {{{field}}}") == warnings
+    assert caplog.text.count(f"refers to the method {{{field}}}") == warnings
     assert "north" not in caplog.text
 
 

@@ -129,7 +129,7 @@ def test_an_undo_never_overtakes_a_thread_by_itself(real, clock, done, release, 
         clock.advance(30 * (limit == "deadline"))
         wait_until(lambda: handle.status() == "sleeping")
         clock.advance(10)
-        with pytest.raises(TaskFailed, match="'charge' still executes, so its outcome is unknown"):
+        with pytest.raises(TaskFailed, match="'charge' is still running, so its outcome is unknown"):
             handle.result(60)
         reason = handle.info().failure_reason
         assert (reason["type"], reason["step"], reason["unknown"]) == ("UndoFailed", "charge", ["charge"])

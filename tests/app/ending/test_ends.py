@@ -171,4 +171,4 @@ def test_a_raise_by_accident_between_a_step_and_its_undo_step_is_reported(
         app.answer(handle, "fail")
         sandbox.drain()
     assert (handle.status(), done) == ("failed", ["refund"] * (place == "after") + ["release"])
-    assert ("may have hidden an undo step" in caplog.text) == is_reported
+    assert ("may have missed an undo step" in caplog.text) == is_reported

@@ -127,7 +127,7 @@ def test_a_deadline_after_it_refunds_nothing_and_a_requeue_resumes(app, sandbox,
 
     handle = paid(app, kind, ship, wait, deadline=60).spawn()
     sandbox.advance(hours=1)
-    assert "has not run 'refund'" in handle.info().failure_reason["advice"]
+    assert "did not run these undo steps: 'refund'" in handle.info().failure_reason["advice"]
     app.engine.requeue_task(handle.task_id)
     app.emit("go on")
     sandbox.drain()

@@ -170,7 +170,8 @@ def test_a_task_that_has_begun_needs_a_worker_only_for_undo_steps(
         main(["why", app.engine.db_path, handle.task_id])
         said = " ".join(capsys.readouterr().out.split())
         assert (
-            "has missed its deadline, has yet to undo its steps, and waits in queue default, paused" in said
+            "has missed its deadline, must still run its undo steps (if any), "
+            "and waits in queue default, paused" in said
         )
     app.emit("go")
     app.engine.resume_queue("default")

@@ -243,7 +243,7 @@ def test_a_step_in_finally_is_warned_of_only_if_the_exception_is_retried(sandbox
     sandbox.advance(hours=1)
     [warning] = [line for line in caplog.messages if "on_exit" in line]
     assert "'stop'" in warning
-    assert "while OSError was leaving the function" in warning
+    assert "while the exception OSError was propagating" in warning
 
 
 def test_a_block_in_a_scope_has_its_name_and_passes_check_replay(sandbox, app, done):

@@ -452,7 +452,7 @@ def test_a_cancellation_names_the_tasks_below_an_ended_child_and_how_to_cancel_t
     assert plan_of(app, handle, Cancel, undo=False).task.fate is Fate.CANCELLED
     done = dura("cancel", handle.task_id)
     assert "the undo step 'withdraw'" in done.out
-    assert "2 descendants named mail will go on" in done.out
+    assert "2 descendants named mail will continue" in done.out
     follow(done.err)
     sandbox.advance(days=1)
     assert world.done == ["withdraw"]

@@ -81,7 +81,7 @@ def test_the_task_still_owes_its_undo_steps_afterwards(sandbox, app, done, order
 @both_kinds
 def test_the_question_is_no_step(app, order):
     with pytest.raises(
-        ActionRefused, match=r"no such step.*can be given a result: 'ship'\. Finished: 'charge'"
+        ActionRefused, match=r"no such step.*set the result of these steps: 'ship'\. Finished steps: 'charge'"
     ):
         app.engine.set_step_result(order.task_id, "dura.undo", "again")
     with pytest.raises(ActionRefused, match="never overwritten"):

@@ -324,7 +324,7 @@ def test_call_that_cannot_stop_warns_once_without_any_cancellation(app, kind, wa
 
     assert [end_of(job.spawn()) for _ in range(2)] == ["completed"] * 2
     [warning] = warnings()
-    assert warning.startswith("job: raise_if_cancelled() cannot stop")
+    assert warning.startswith("job: this call of `raise_if_cancelled()` cannot stop")
 
 
 @both_kinds

@@ -36,6 +36,8 @@ def test_successful_exit_is_retried_with_advice(app, sandbox, caplog, done, kind
     assert ADVICE not in failure.value.message
     (first,) = [line for line in caplog.messages if "attempt 1 of 2" in line]
     (last,) = [
-        line for line in caplog.messages if line.startswith(f"newsletter: task {handle.task_id} failed for")
+        line
+        for line in caplog.messages
+        if line.startswith(f"newsletter: task {handle.task_id} failed permanently")
     ]
     assert [ADVICE in text for text in (first, last, str(handle.info().failure_reason))] == [is_advised] * 3

@@ -144,7 +144,7 @@ def test_a_bug_that_hides_no_undo_step_does_not_hold_up_a_cancellation(sandbox, 
     shop.order.cancel()
     sandbox.drain()
     assert (shop.order.status(), done) == ("cancelled", effects)
-    assert "may have hidden an undo step" in caplog.text
+    assert "may have missed an undo step" in caplog.text
 
 
 @both_kinds
@@ -157,7 +157,7 @@ def test_the_status_names_an_order_whose_undo_step_no_search_finds(sandbox, bill
     engine = shop.app.engine
     with Monitor(engine.database.address, clock=engine.now) as monitor:
         found = problems(monitor.snapshot(with_verdict(Want())), engine.now())
-    [problem] = [each for each in found if "may have hidden an undo step" in each.sentence]
+    [problem] = [each for each in found if "may have missed an undo step" in each.sentence]
     assert shop.order.task_id in repr(problem)
 
 
@@ -171,7 +171,7 @@ def test_the_status_does_not_claim_that_a_hidden_undo_step_has_run(sandbox, bill
     with Monitor(engine.database.address, clock=engine.now) as monitor:
         found = problems(monitor.snapshot(with_verdict(Want())), engine.now())
     [advice] = [each.advice for each in found if "a requeue would repeat" in each.advice]
-    assert advice.startswith("check whether a bug has hidden an undo step")
+    assert advice.startswith("a bug may have kept an undo step from being registered, so check")
 
 
 @both_kinds
@@ -205,7 +205,7 @@ def test_a_task_that_does_not_ask_names_the_undo_step_and_resumes_after_a_requeu
     shop = Shop("ordinary", done, OWING["above"])
     sandbox.advance(hours=1)
     assert shop.failure()["type"] == "NameError"
-    assert "did not come to the on_failure in order(), line 4" in str(shop.failure())
+    assert "failed before it reached the on_failure in order(), line 4" in str(shop.failure())
     shop.correct()
     shop.app.engine.requeue_task(shop.order.task_id)
     sandbox.drain()

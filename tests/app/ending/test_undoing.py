@@ -328,7 +328,7 @@ def test_undoing_waits_for_a_function_that_gets_to_where_it_was(
     broken.append(True)
     handle.cancel()
     sandbox.advance(hours=1)
-    with pytest.raises(TaskFailed, match=r"UndoFailed.*before it came to 'hotel'"):
+    with pytest.raises(TaskFailed, match=r"UndoFailed.*before it reached 'hotel'"):
         handle.result()
     broken.clear()
     app.engine.requeue_task(handle.task_id)

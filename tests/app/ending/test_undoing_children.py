@@ -68,7 +68,7 @@ class Shop:
         self._sandbox.drain()
 
     def warnings(self):
-        return [each for each in self._caplog.messages if "not the work of its children" in each]
+        return [each for each in self._caplog.messages if "do not undo the work of its child tasks" in each]
 
     def command(self, name, *words):
         return self.run([name, str(self.app.engine.database.address), *words])
@@ -231,7 +231,7 @@ def test_a_death_before_the_refund_and_a_deploy_without_the_option_ship_nothing(
 def assert_said(shop, words):
     [warning] = shop.warnings()
     assert words in warning
-    assert shop.advice("was undone without the work of a child")
+    assert shop.advice("was undone, but a child's work was not")
 
 
 @both_kinds
@@ -255,7 +255,7 @@ def test_a_child_with_a_shared_key_goes_on(shop, is_first):
     shop.order(lambda _, ctx: result(ctx, shared, "a"))
     shop.recover_late()
     assert shop.ledger == ["refund", "a"]
-    assert_said(shop, "may share its key")
+    assert_said(shop, "may share it through its key")
 
 
 @pytest.mark.parametrize("cancels", [True, False])
@@ -267,7 +267,7 @@ def test_a_child_that_was_not_awaited_goes_on_and_is_reported_only_with_the_opti
     shop.order(rest, undo_cancels_children=cancels)
     shop.recover_late()
     assert shop.ledger == ["refund", "a"]
-    assert ["has not waited" in each for each in shop.warnings()] == [True] * cancels
+    assert ["did not wait for it" in each for each in shop.warnings()] == [True] * cancels
 
 
 @both_kinds
@@ -353,7 +353,7 @@ def test_a_child_in_the_middle_of_its_step_is_reported_and_undoes_that_step(path
         wait_until(begun.is_set)
         app.emit("begun")
         wait_until(lambda: done == ["ship", "recall"])
-    assert "was cancelled after its work had begun" in caplog.text
+    assert "was cancelled after it had started" in caplog.text
 
 
 # --- advice -----------------------------------------------------------------------------------------------------------
@@ -364,7 +364,7 @@ def test_an_operator_who_follows_the_advice_ships_only_what_was_not_refunded(sho
     call = (shop.fragile,) if is_direct else (shop.relay, "fragile")
     shop.order(lambda _, ctx: result(ctx, *call, True), undo_cancels_children=False)
     [asked] = shop.app.engine.open_questions()
-    assert "again`" in shop.advice("asks before undo")[0]
+    assert "again`" in shop.advice("asks whether to resume or undo")[0]
     wanted = shop.fragile.spawn(True)
     shop.recover_late()
     shop.is_down = False
@@ -372,24 +372,24 @@ def test_an_operator_who_follows_the_advice_ships_only_what_was_not_refunded(sho
     why = shop.command("why", asked.task_id)
     assert "its parent was undone" in why
     assert "again`" not in why
-    [advice] = shop.advice("asks before undo")
+    [advice] = shop.advice("asks whether to resume or undo")
     assert advice.startswith("for 1 of them, the parent was undone")
     shop.follow(advice)
-    shop.follow(*shop.advice("asks before undo"))
+    shop.follow(*shop.advice("asks whether to resume or undo"))
     assert (shop.ledger, wanted.status()) == (["refund", "unpack", "a"], "completed")
 
 
 def test_no_requeue_is_advised_for_the_failed_child_of_a_refunded_order(shop):
     shop.app.answer(shop.order(lambda shop, ctx: result(ctx, shop.fragile, False)), "fail")
     shop.recover_late()
-    [advice] = shop.advice("parent was undone")
+    [advice] = shop.advice("parent task was also undone")
     [of_parent] = set(shop.advice("ConnectionError")) - {advice}
     assert of_parent.startswith("acknowledge the failure")
     child = re.search(r"id:([\w-]+)", advice)[1]
     for words in (["why", child], ["task", child]):
         assert "its parent was undone" in shop.command(*words)
     shop.follow(advice)
-    assert not shop.advice("parent was undone")
+    assert not shop.advice("parent task was also undone")
 
 
 def test_a_child_of_an_undo_step_is_still_to_be_resumed(shop):
@@ -398,7 +398,7 @@ def test_a_child_of_an_undo_step_is_still_to_be_resumed(shop):
         raise GiveUp("declined")
 
     shop.order(rest)
-    assert "again`" in shop.advice("asks before undo")[0]
+    assert "again`" in shop.advice("asks whether to resume or undo")[0]
 
 
 @pytest.mark.parametrize("follows_advice", [True, False])

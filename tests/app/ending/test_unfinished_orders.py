@@ -234,7 +234,7 @@ def test_acknowledging_says_before_and_after_how_to_finish(
     monkeypatch.setattr("dura.cli.acting.ask", lambda _: said.append(capsys.readouterr().err) or "y")
     assert main(["acknowledge", str(app.engine.database.address), "--all"]) == 0
     said.append(capsys.readouterr().err)
-    assert [each.count("work_left of 2 tasks") for each in said] == [1, 1]
+    assert [each.count("`work_left` warning for 2 tasks") for each in said] == [1, 1]
     assert main(split(re.search("`dura (.*)`", said[1])[1])) == 0
     catch_up(sandbox)
     assert done.count("capture") == 2

@@ -21,7 +21,7 @@ def throw(error):
 
 
 def last_failure(caplog):
-    return [record for record in caplog.records if "failed for good" in record.getMessage()][-1]
+    return [record for record in caplog.records if "failed permanently" in record.getMessage()][-1]
 
 
 def page(app, handle):
@@ -85,7 +85,10 @@ def test_a_doubt_is_logged_and_begins_the_message_once(app, sandbox, caplog, has
 
     handle = order.spawn()
     sandbox.drain()
-    asks = "has undone nothing, and asks whether the irreversible step 'ship' has happened"
+    asks = (
+        "has not run its undo steps. It waits for your answer (`dura answer`) "
+        "on whether the irreversible step 'ship' took effect"
+    )
     assert f"order: task {handle.task_id} {asks}" in caplog.messages
     app.answer(handle, "fail")
     sandbox.drain()
@@ -109,7 +112,7 @@ def test_the_page_names_the_point_of_no_return_and_the_undo_steps_on_both_sides(
     assert (found.kind, found.step_name) == ("irreversible", "ship")
     assert (json.loads(found.unused), shown.undo_steps) == (["refund", "release"], ("recall",))
     advice = handle.info().failure_reason["advice"]
-    assert advice == "'ship' is irreversible, so the task has not run 'refund', 'release'."
+    assert advice == "'ship' is irreversible, so the task did not run these undo steps: 'refund', 'release'."
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
@@ -133,7 +136,7 @@ def test_failed_undo_steps_do_not_hide_why_the_task_was_undone(app, sandbox, cap
     assert reason["message"].endswith("Requeue it to try that again.")
     assert (
         last_failure(caplog).getMessage()
-        == f"{order.name}: task {handle.task_id} failed for good: {reason['message']}"
+        == f"{order.name}: task {handle.task_id} failed permanently: {reason['message']}"
     )
     assert last_failure(caplog).exc_info[1].step == "refund"
 
@@ -156,7 +159,7 @@ def test_a_replay_that_ends_before_an_undo_step_says_what_it_has_raised(app, san
     handle.cancel()
     sandbox.advance(days=1)
     message = handle.info().failure_reason["message"]
-    assert "came to 'charge', which it had finished, and to the undo step 'refund'." in message
+    assert "reached 'charge', which had finished earlier, and the undo step 'refund'." in message
     assert message.endswith(f" It raised {error.__name__}: new" if error else "and requeue the task.")
     assert page(app, handle).discrepancies == ()
 
@@ -248,7 +251,10 @@ def test_an_accident_records_what_a_requeue_or_an_answer_has_to_retry(app, sandb
     assert (reason["final"], reason["raised_from"], reason["handled"]["tell"]) == (True, ["pack"], "pack")
     assert reason.get("passes_on") == (["pack"] if asks else None)
     assert ("tell" in reason.get("handlers", ())) == asks
-    assert (f"order: task {handle.task_id} failed for good: no box (It is undone now;" in caplog.text) != asks
+    assert (
+        f"order: task {handle.task_id} failed permanently: ValueError: no box "
+        "(The task now runs its undo steps;" in caplog.text
+    ) != asks
 
 
 def test_the_advice_names_an_undo_step_that_a_bug_has_hidden(app, sandbox, caplog):
@@ -262,7 +268,7 @@ def test_the_advice_names_an_undo_step_that_a_bug_has_hidden(app, sandbox, caplo
     advice = handle.info().failure_reason["advice"]
     assert advice.endswith(". Correct the function, and requeue the task to resume it.")
     assert last_failure(caplog).exc_info[0] is KeyError
-    assert f"failed for good: 'id' ({advice})" in caplog.text
+    assert f"failed permanently: KeyError: 'id' ({advice})" in caplog.text
 
 
 def test_the_log_names_a_task_that_is_left_to_other_workers(app, sandbox, caplog):
@@ -272,7 +278,9 @@ def test_the_log_names_a_task_that_is_left_to_other_workers(app, sandbox, caplog
     task_id = app.engine.spawn_task(name="order", params={"id": 1}).task_id
     sandbox.drain()
     assert re.search(
-        rf" order: task {task_id} is left to other workers for [\d.]+ s: order has no", caplog.text
+        rf" order: this worker cannot run task {task_id}, which returns to the queue "
+        r"and is due again in [\d.]+ s: order has no",
+        caplog.text,
     )
 
 
@@ -287,7 +295,11 @@ def test_the_log_says_why_a_hook_has_missed_the_end(app, sandbox, caplog, monkey
         monkeypatch.setattr(RunStore, "ended_task", lambda _: throw(StoreError("gone")))
     handle = app.task(name="order")(lambda: None).spawn()
     sandbox.drain()
-    end = f"the end of task {handle.task_id}"
-    why = f"a hook has failed after {end}" if is_readable else f"the hooks for {end} are not called: gone"
+    task = f"task {handle.task_id}"
+    why = (
+        f"a hook raised an exception after {task} ended"
+        if is_readable
+        else f"the `ended` hooks of {task} could not be called: gone"
+    )
     assert f"order: {why}" in caplog.messages
     assert handle.status() == "completed"

@@ -367,9 +367,9 @@ def test_a_test_is_told_what_a_task_waits_for(app: Dura) -> None:
         await ctx.ask("ship", "Ship it?")
 
     handle = job.spawn()
-    with pytest.raises(EventTimeout, match="answer its question"):
+    with pytest.raises(EventTimeout, match="answer the task's question"):
         handle.result()
-    with pytest.raises(EventTimeout, match="answer its question"):
+    with pytest.raises(EventTimeout, match="answer the task's question"):
         asyncio.run(handle.aresult())
 
 

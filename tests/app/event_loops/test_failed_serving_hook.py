@@ -112,7 +112,7 @@ def test_tasks_wait_unclaimed_until_the_hook_opens(make, caplog):
         shop.failures = 0
         assert [each.result(60) for each in (*handles, later)] == ["sent"] * 5
         wait_until(lambda: not shop.alarms())
-    assert caplog.text.count("leaves the tasks that need it") == 1
+    assert caplog.text.count("only other workers can run the tasks that need it") == 1
 
 
 def test_pauses_between_tries_grow(make, monkeypatch):
@@ -132,7 +132,8 @@ def test_healthy_pool_takes_the_tasks_and_the_problem_ends_with_the_broken_one(m
         assert (problem.severity, snapshot.task.why[-1].cause) == ("critical", "serving_failed")
         for line in (problem.text, sentence(snapshot.task.why, snapshot.taken_at)):
             assert plain(line).endswith(
-                "Shop.serving has failed to open: ConnectionError: postgres://shop:[hidden]@db refuses this worker"
+                "Shop.serving failed to start: ConnectionError: "
+                "postgres://shop:[hidden]@db refuses this worker"
             )
         with healthy.app.workers(1):
             assert [each.result(60) for each in handles] == ["sent"] * 3
@@ -161,7 +162,7 @@ def test_hook_that_hangs_is_an_outage_too_and_lets_the_pool_stop(make, monkeypat
     monkeypatch.setattr(serving_hooks, "OPEN_SECONDS", 0.01)
     handle = shop.mail.spawn()
     with shop.app.workers(1):
-        assert "has not reached its `yield`" in plain(shop.wait_for_outage(1).text)
+        assert "did not reach its `yield`" in plain(shop.wait_for_outage(1).text)
     assert handle.status() == "pending"
 
 
@@ -178,9 +179,7 @@ def test_sandbox_says_why_a_task_waits_and_runs_it_after_a_repair(name):
         handle = getattr(shop, name).spawn()
         assert shop.ordinary.spawn().result() == "done"
         assert sandbox.advance(days=30) < 30
-        with pytest.raises(
-            EventTimeout, match=r"Shop\.serving has failed to open: ConnectionError"
-        ) as raised:
+        with pytest.raises(EventTimeout, match=r"Shop\.serving failed to start: ConnectionError") as raised:
             handle.result()
         assert isinstance(raised.value.__cause__, PoolFailed)
         shop.failures = 0

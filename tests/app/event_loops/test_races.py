@@ -484,7 +484,7 @@ def test_an_inner_timeout_fires_again_inside_one_that_is_overdue_in_a_replay(
     handle = job.spawn()
     sandbox.advance(hours=3)
     assert (handle.status(), done) == ("completed", ["charge"])
-    assert "does not come to" not in caplog.text
+    assert "did not reach" not in caplog.text
 
 
 @pytest.mark.parametrize("waits", [False, True])
@@ -506,4 +506,4 @@ def test_no_step_begins_inside_an_overdue_timeout(app, sandbox, done, left, capl
     sandbox.now += timedelta(hours=2)
     sandbox.advance(hours=4)
     assert (handle.status(), done) == ("completed", ["apologize"])
-    assert "does not come to" not in caplog.text
+    assert "did not reach" not in caplog.text

@@ -142,7 +142,7 @@ def test_error_of_another_loop_leads_to_the_hook(
     with shop.workers(), pytest.raises(TaskFailed, match=words):
         query.spawn().result(60)
     other.close()
-    first, last = caplog.text.split("failed for good", 1)
+    first, last = caplog.text.split("failed permanently", 1)
     assert "async def serving" in first
     assert "async def serving" in last
 
@@ -164,4 +164,4 @@ def test_a_method_named_serving_that_an_older_hook_has_is_left_alone(app, caplog
 
     fetch.spawn().result()
     assert seen == ["served fetch"]
-    assert "serving of Older is no hook" in caplog.text
+    assert "Older.serving is not a valid hook" in caplog.text

@@ -110,7 +110,7 @@ def test_old_arguments_that_give_no_key_do_not_strand_their_task(
     sync.definition.limit = Limit("{number.tenant}")
     sandbox.drain()
     assert done == [1]
-    assert "keeps the limit of its spawn" in caplog.text
+    assert "the limit stored when it was spawned applies" in caplog.text
 
 
 def test_a_child_does_not_wait_for_the_slot_of_its_parent(sandbox: Sandbox, app: Dura) -> None:

@@ -157,7 +157,7 @@ def test_an_operator_cannot_wake_a_task_past_its_limit(app: Dura, ship: AnyTask)
         ("order:{ctx}", 1, "not a parameter"),
         ("order:{number", 1, "not a format string"),
         ("order:{number}", 0, "count"),
-        ("order:{number}", 2, "ship allows 1 of .* but pay allows 2"),
+        ("order:{number}", 2, "ship allows 1 at a time for the limit key .* but pay allows 2"),
     ],
 )
 def test_a_wrong_limit_is_refused_when_the_task_is_defined(
@@ -188,12 +188,12 @@ def test_the_commands_say_what_a_limited_task_waits_for(
     app.engine.limit_queue("default", 1)
     first, _, third, other = (ship.spawn(order_id).task_id for order_id in ("o1", "o1", "o1", "o2"))
     claim(app.engine)
-    assert "a slot of order:o1" in said("sleeping")
+    assert "a free slot in limit 'order:o1'" in said("sleeping")
     assert said("tasks").count("its limit") == 2
     assert said("tasks").count("queue's limit") == 1
-    assert f"limit taken by {first[-8:]} 1 ahead in line" in said("task", third)
-    assert "its queue is at its limit of 1" in said("task", other)
-    assert "default runs 1 of 1" in said("status")
+    assert f"limit slots used by {first[-8:]} 1 ahead of it" in said("task", third)
+    assert "its queue is at its concurrency limit of 1" in said("task", other)
+    assert "default uses 1 of 1 slots" in said("status")
     assert json.loads(said("status", "--json"))["queue_limits"] == [
         {"queue": "default", "concurrency": 1, "running": 1}
     ]

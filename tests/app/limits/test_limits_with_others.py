@@ -75,7 +75,7 @@ def test_a_task_fails_instead_of_waiting_for_one_that_needs_its_place(
     parent = async_order.spawn() if is_async else order.spawn()
     sandbox.drain()
     assert parent.status() == "failed"
-    with pytest.raises(TaskFailed, match="only place of 'order:o1'"):
+    with pytest.raises(TaskFailed, match="only slot of the limit key 'order:o1'"):
         parent.result()
 
 

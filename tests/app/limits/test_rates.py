@@ -432,7 +432,7 @@ def test_a_clock_that_was_set_back_delays_calls_by_one_period(sandbox, app):
         (lambda: Rate("api:{", 1, per=1), "is not a format string"),
         (lambda: Step("get", rate=10), "needs a Rate, such as"),
         (lambda: Step("get", cost=2), "not None"),
-        (lambda: Step("get", rate=TEN_A_SECOND, cost=11), "could never begin"),
+        (lambda: Step("get", rate=TEN_A_SECOND, cost=11), "could never start"),
     ],
 )
 def test_a_rate_that_cannot_work_is_refused(make, message):
@@ -444,7 +444,7 @@ def test_a_key_must_name_parameters_and_have_one_rate(app):
     with pytest.raises(InvalidValue, match=r"names \{tenant\}, which is not a parameter of sync"):
         app.task(name="sync", rate=Rate("{tenant}", 1, per=1))(lambda page: None)
     app.task(name="first", rate=TEN_A_SECOND)(lambda: None)
-    with pytest.raises(InvalidValue, match="give them the same numbers"):
+    with pytest.raises(InvalidValue, match="give both the same numbers"):
         app.task(name="second", rate=Rate("api", 10, per=2))(lambda: None)
 
     @app.task

@@ -100,7 +100,7 @@ def test_a_name_is_in_the_code_or_added_and_can_move_into_the_code(
     sandbox.add(app)
     with pytest.raises(InvalidValue, match="from their code"):
         web.add_schedule("a", HOUR, note, "")
-    with pytest.raises(InvalidValue, match="is in the code"):
+    with pytest.raises(InvalidValue, match="is declared in the code"):
         app.remove_schedule("a")
     sandbox.advance(HOUR)
     assert (done, list(web.added_schedules())) == (["coded 10:00"], [])
@@ -157,7 +157,7 @@ def test_a_damaged_one_stops_no_other_and_adding_it_repairs_it(
     else:
         sandbox.advance(HOUR)
         assert len(done) == 3
-    assert caplog.text.count("schedule 'broken' spawns no tasks") == 1
+    assert caplog.text.count("schedule 'broken' is not spawning tasks") == 1
     app.add_schedule("broken", 2 * HOUR, note, "repaired")
     sandbox.advance(hours=3)
     assert "repaired 12:00" in done
@@ -219,7 +219,7 @@ def test_the_verdict_has_one_line_for_many_and_the_list_begins_with_them(
     assert (judged.schedules, "schedules" in judged.in_use) == ((), True)
     for snapshot in (judged, listed):
         assert ["".join(part for part, _ in each.text) for each in problems(snapshot, clock())] == [
-            "2 schedules of note are overdue by up to 1m: no running worker has the task",
+            "2 schedules of note are overdue by up to 1m: no running worker knows the task",
             "1 schedule of note is paused",
         ]
     names = [row.name for row in listed.schedules]

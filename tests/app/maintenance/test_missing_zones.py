@@ -40,7 +40,7 @@ def test_tzdata_supplies_the_zone_or_is_named_as_the_cure(path, tmp_path, has_pa
     wanted = (
         ["reminded None", "reminded Asia/Calcutta"]
         if has_package
-        else ["On this machine", "zone is unknown here"]
+        else ["On this machine", "zone is not known on this system"]
     )
     command, environment = (
         [sys.executable, "-c", WORKER, path, str(has_package)],

@@ -235,7 +235,9 @@ def test_a_pool_warns_once_if_its_retention_cuts_short_that_of_another_applicati
         cleaner.turn(bool)
     warnings = [each for each in caplog.messages if "the retention of" in each]
     assert len(warnings) == warns
-    assert all("'blog'" in each and "'shop'" in each and ": invoice." in each for each in warnings)
+    assert all(
+        "'blog'" in each and "'shop'" in each and "Affected tasks: invoice." in each for each in warnings
+    )
 
 
 def test_a_shortened_retention_reaches_the_tasks_that_were_spared(

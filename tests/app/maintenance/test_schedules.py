@@ -143,7 +143,7 @@ def test_an_old_pool_follows_what_the_newest_one_has_registered(
         old.spawn_due()
     sandbox.drain()
     assert done == ["a 09:15", "a 10:15"]
-    assert caplog.text.count("schedule 'b' spawns no tasks") == 1
+    assert caplog.text.count("schedule 'b' is not spawning tasks") == 1
 
 
 def test_the_last_schedule_spawns_nothing_once_it_has_left_the_code(
@@ -226,7 +226,10 @@ def test_other_tasks_have_no_due_time(app: Dura) -> None:
         (lambda app, task: app.schedule("b", "0 2 * * *", task, ""), "Write Cron"),
         (lambda app, task: app.schedule("a", 1, task, ""), "two schedules"),
         (lambda app, task: app.schedule("b", 1, print), "needs a task"),
-        (lambda app, task: app.schedule("b", 1, task.options(key="k"), ""), "a key of its own"),
+        (
+            lambda app, task: app.schedule("b", 1, task.options(key="k"), ""),
+            "an idempotency key automatically",
+        ),
     ],
 )
 def test_mistakes_are_reported_when_the_module_is_imported(

@@ -65,7 +65,7 @@ def test_a_long_job_does_not_pile_up_and_its_schedule_shows_why(sandbox, app, jo
         sandbox.now,
     )
     assert facts(found)[-2:] == [
-        "skipped 48 due times (4 in a row), last 2026-01-01 10:00:00 UTC",
+        "skipped 48 due times (4 in a row), most recently 2026-01-01 10:00:00 UTC",
         f"because task {found.recent[0].task_id} is still sleeping",
     ]
     assert problems(app) == []

@@ -93,7 +93,7 @@ def test_an_expression_may_name_its_zone() -> None:
 @pytest.mark.parametrize(
     ("expression", "tz", "message"),
     [
-        ("@reboot", "UTC", "no due times"),
+        ("@reboot", "UTC", "is not supported"),
         ("@every 5m", "UTC", r"Write Every\('5m'\)"),
         ("@dayly", "UTC", "The macros are"),
         ("0 15 10 ? * 6L", "UTC", "'FRIL' if 1 is Sunday, as in Quartz, or 'SATL'"),
@@ -101,13 +101,13 @@ def test_an_expression_may_name_its_zone() -> None:
         ("0 9 ? * MON *", "UTC", "ends with a year"),
         ("0 0 28-3/2 * *", "UTC", "bad day-of-month"),
         ("0 0 9 * * MOM", "UTC", "bad day-of-week"),
-        ("0 2 * * * Asia/Tokyo", "Europe/Berlin", "another time zone"),
+        ("0 2 * * * Asia/Tokyo", "Europe/Berlin", "differs from tz="),
         ("@daily", "CST", "'America/Chicago' or 'Asia/Shanghai'"),
         ("@daily", "ist", "'Asia/Kolkata' or 'Europe/Dublin'"),
         ("@daily", "GMT+2", r"'\+02:00' for ahead of UTC, '-02:00' for behind"),
         ("@daily", "+05:30", "no time zone"),
         ("@daily", "Tokyo", "a name like 'Asia/Tokyo'"),
-        ("@daily", timezone(timedelta(hours=2), "CEST"), "must have an IANA name"),
+        ("@daily", timezone(timedelta(hours=2), "CEST"), "must be a time zone with an IANA name"),
     ],
 )
 def test_what_has_no_reading_or_several_is_refused(expression: str, tz: Any, message: str) -> None:
@@ -246,7 +246,9 @@ def test_a_program_shows_its_schedules_at_the_start_unless_it_switches_that_off(
     done = subprocess.run(
         [sys.executable, "-c", _PROGRAM], cwd=tmp_path, capture_output=True, text=True, check=True
     )
-    said = "schedule 'report': '0 9 * * * *', whose first field is the second, is due every hour at minute 9 (UTC)"
+    said = (
+        "schedule 'report': '0 9 * * * *', whose first field is seconds, is due every hour at minute 9 (UTC)"
+    )
     assert [line.partition(";")[0] for line in done.stderr.splitlines()] == [
         said,
         f"INFO:dura.scheduler:{said}",

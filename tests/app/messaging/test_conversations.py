@@ -258,7 +258,7 @@ def test_an_undo_run_sends_only_what_its_undo_steps_send_and_takes_no_message(sa
     sandbox.drain()
     handle.send("too late")
     handle.cancel()
-    with pytest.raises(ActionRefused, match="undoing"):
+    with pytest.raises(ActionRefused, match=r"is ending \(after its undo steps"):
         handle.send("refused")
     sandbox.drain()
     assert (handle.status(), values(handle)) == ("cancelled", ["waiting"])

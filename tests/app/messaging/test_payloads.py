@@ -166,7 +166,7 @@ def test_a_payload_that_fits_no_waiting_task_is_not_emitted(
     assert all(each in refused.err for each in ("must be true or false, not null", "cents", "--force"))
     assert dump(app.engine.db_path) == before
     assert dura("emit", "paid", "--payload", "true").code == 0
-    assert "emitted before" in dura("emit", "paid").err
+    assert "was already emitted" in dura("emit", "paid").err
     sandbox.drain()
     assert handle.result() == "True"
 

@@ -58,7 +58,7 @@ def test_an_answer_must_fit_the_question_and_arrives_with_its_type(
     app.answer(handle, answer, by="ann")
     sandbox.drain()
     assert done == [value]
-    with pytest.raises(AlreadyAnswered, match="ann has already answered 'which'") as error:
+    with pytest.raises(AlreadyAnswered, match="ann has already answered question 'which'") as error:
         app.answer(handle, answer, by="bob")
     assert error.value.by == "ann"
 
@@ -102,7 +102,7 @@ def test_a_question_that_nobody_answers_has_its_default_or_raises(app: Dura, san
     first, second = patient.spawn(), strict.spawn()
     sandbox.advance(hours=2)
     assert (first.result(), second.result()) == ("nobody", "late")
-    with pytest.raises(ActionRefused, match="asks no question"):
+    with pytest.raises(ActionRefused, match="has no question"):
         app.answer(first, "ann")
 
 
@@ -114,7 +114,7 @@ def test_several_questions_need_the_name_of_one(app: Dura, sandbox: Sandbox) -> 
     handle = job.spawn()
     sandbox.drain()
     assert {each.step for each in app.engine.open_questions(handle.task_id)} == {"legal", "finance"}
-    with pytest.raises(InvalidValue, match="Say which one"):
+    with pytest.raises(InvalidValue, match="Choose one with --step"):
         app.answer(handle, True)
     app.answer(handle, True, question="finance")
     sandbox.drain()
@@ -178,7 +178,7 @@ def test_an_answered_question_does_not_hide_the_open_one(app: Dura, sandbox: San
     handle = job.spawn()
     sandbox.drain()
     app.answer(handle, True, question="a")
-    with pytest.raises(InvalidValue, match="Say which one"):
+    with pytest.raises(InvalidValue, match="Choose one with --step"):
         app.answer(handle, False)
     app.answer(handle, False, question="b")
     assert handle.result() == (True, False)

@@ -11,7 +11,10 @@ import pytest
 from dura import AsyncContext, Context, Debounce, Dura, RetryStrategy, Step
 from support.kinds import both_kinds, task_of
 
-RETRIED, REUSED = "although its task has attempts=1", "which has other arguments"
+RETRIED, REUSED = (
+    "although its task has `attempts=1`",
+    "already has this idempotency key, with different arguments",
+)
 SECRET = "hunter2"
 
 

@@ -36,8 +36,8 @@ def test_a_step_that_fails_for_good_is_a_warning_and_a_task_an_error_both_with_t
     logged = [(record.getMessage().partition(": ")[2], bool(record.exc_info)) for record in caplog.records]
     assert [trace for _, trace in logged] == [True, True, True]
     assert [record.levelname for record in caplog.records] == ["WARNING", "ERROR", "ERROR"]
-    assert logged[0][0].endswith("failed for good: away")
-    assert logged[2][0].endswith("failed for good: not approved")
+    assert logged[0][0].endswith("failed permanently: ConnectionError: away")
+    assert logged[2][0].endswith("failed permanently: GiveUp: not approved")
 
 
 def test_an_exception_without_a_message_is_named_by_its_type(
@@ -153,4 +153,4 @@ def test_an_undo_step_that_is_interrupted_by_the_stop_of_the_pool_is_a_warning(p
         wait_until(lambda: handle.status() == "sleeping")
         handle.cancel()
         assert began.wait(60)
-    assert f"job: task {handle.task_id} was given back unfinished" in caplog.messages
+    assert f"job: task {handle.task_id} was returned to the queue unfinished" in caplog.messages

@@ -151,6 +151,6 @@ def test_the_stop_of_another_run_is_a_failure(shop, where):
         for _ in range(6):
             sandbox.advance("1h")
         assert handle.status() == "failed"
-        with pytest.raises(TaskFailed, match="for a run that has ended"):
+        with pytest.raises(TaskFailed, match="that task's run has ended"):
             handle.result()
     assert shop.effects == shop.mails == []

@@ -68,7 +68,9 @@ def test_a_task_that_dies_alone_fails_at_the_last_death_that_it_may_cause(app, e
     die_with(engine, clock, 1, process=1)
     die_with(engine, clock, 1, process=2)
     with app.workers(1):
-        with pytest.raises(TaskFailed, match="2 of those count against crashes=2") as failure:
+        with pytest.raises(
+            TaskFailed, match="2 of those crashes count toward the limit crashes=2"
+        ) as failure:
             handle.result(timeout=60)
         assert (failure.value.kind, ran) == ("PoisonRun", [])
         engine.requeue_task(handle.task_id)
@@ -84,8 +86,8 @@ def test_the_log_does_not_say_that_a_task_runs_after_it_was_given_up(app, engine
     die_with(engine, clock, 1, process=2)
     with app.workers(1), pytest.raises(TaskFailed):
         handle.result(timeout=60)
-    assert "failed for good" in caplog.text
-    assert "runs apart" not in caplog.text
+    assert "failed permanently" in caplog.text
+    assert "runs separately" not in caplog.text
 
 
 def test_runs_that_die_together_are_not_blamed_although_their_leases_end_apart(app, engine, clock):

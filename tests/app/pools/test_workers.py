@@ -230,7 +230,7 @@ def test_the_workers_of_an_application_end_though_the_store_stays_locked(task: s
     ("name", "says"),
     [
         ("absent:app", "there is no module 'absent'"),
-        ("shop:other", "no Dura named 'other'"),
+        ("shop:other", "no Dura object named 'other'"),
         ("broken", "cannot be imported"),
         ("empty", "has no `app = Dura"),
     ],
@@ -282,7 +282,7 @@ def test_workers_of_the_engine_leave_async_tasks_to_those_of_the_application(app
 
 def test_wrong_arguments_are_refused_before_the_block_runs(app: Dura, done: list[object]) -> None:
     app.task(print)
-    with pytest.raises(InvalidValue, match="worker_count must be 1 or more"), app.workers(0):
+    with pytest.raises(InvalidValue, match=r"^count must be 1 or more"), app.workers(0):
         done.append("runs")
     assert done == []
 

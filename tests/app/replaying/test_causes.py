@@ -79,7 +79,7 @@ def test_a_replay_that_needs_what_was_not_stored_stops_and_can_be_undone(sandbox
     handle = order.spawn()
     sandbox.advance(minutes=2)
     [(why,)] = stored(app, "SELECT unfit FROM runs")
-    assert "uses DeclinedError.body of the exception of step 'charge'" in why
+    assert "uses DeclinedError.body of the exception raised by step 'charge'" in why
     assert (handle.status(), done) == ("sleeping", ["invoice"])
     handle.cancel()
     sandbox.advance(minutes=2)
@@ -109,7 +109,7 @@ def test_a_task_that_passes_on_what_was_not_stored_waits_and_is_not_undone(sandb
     sandbox.advance(minutes=2)
     assert (handle.status(), done) == ("sleeping", [])
     [(why,)] = stored(app, "SELECT unfit FROM runs")
-    assert "uses DeclinedError.body of the exception of step 'charge'" in why
+    assert "uses DeclinedError.body of the exception raised by step 'charge'" in why
 
 
 @both_kinds
@@ -201,7 +201,7 @@ def test_a_missing_text_reaches_no_new_call_and_fails_no_task(sandbox, app, done
     sandbox.advance(minutes=2)
     assert (handle.status(), done) == ("sleeping", [])
     [(why,)] = stored(app, "SELECT unfit FROM runs")
-    assert "is not stored" in why
+    assert "dura does not store" in why
 
 
 @both_kinds

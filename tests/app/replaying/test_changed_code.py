@@ -116,7 +116,7 @@ def test_a_task_that_has_crashed_after_a_removed_step_is_undone_once_the_step_is
     deploy(app, job=after)
     handle.cancel()
     sandbox.advance(hours=1)
-    with pytest.raises(TaskFailed, match=r"UndoFailed.*before it came to 'charge'"):
+    with pytest.raises(TaskFailed, match=r"UndoFailed.*before it reached 'charge'"):
         handle.result()
     assert done == ["charge", "release"]
     deploy(app, job=before)
@@ -155,7 +155,7 @@ def test_a_task_whose_parameters_no_longer_fit_is_left_to_other_workers(app: Dur
     assert handle.status() == "sleeping"
     [(cause, why)] = rows(app.engine.db_path, "SELECT sleep_cause, unfit FROM runs")
     assert cause == "deferred"
-    assert "title is not stored" in why
+    assert "has no value for the parameter title" in why
     deploy(app, greet=greet_if_asked)
     sandbox.advance(minutes=1)
     assert app.tasks["greet"].handle(handle.task_id).result() == "hello Dr Ann"

@@ -358,7 +358,7 @@ def test_a_function_cannot_catch_the_damage_of_a_task_in_its_group(
 @pytest.mark.parametrize(
     ("call", "column", "place"),
     [
-        ("child", "tasks.params", "params that step 'share'"),
+        ("child", "tasks.params", "params of the child task that step 'share'"),
         ("group", "tasks.params", "params that step 'all'"),
         ("child", "checkpoints.failure_path", "checkpoints.failure_path of step 'share'"),
     ],

@@ -59,7 +59,7 @@ def test_a_spawn_whose_arguments_change_in_each_replay_is_logged_once(sandbox, a
 
     handle = order.spawn()
     sandbox.advance("5m")
-    found = said_once(app.engine, caplog, handle.task_id, "got an earlier task with other arguments")
+    found = said_once(app.engine, caplog, handle.task_id, "got an existing task that has other arguments")
     assert (json.loads(found.used), json.loads(found.unused)) == ({"number": 1}, {"number": 4})
 
 
@@ -140,7 +140,7 @@ def test_a_map_over_other_items(sandbox, app, caplog, is_async):
     items[1] = {"name": "c", "token": "hunter2"}
     sandbox.advance("2m")
     assert handle.result() == ["a", "b"]
-    found = said_once(app.engine, caplog, handle.task_id, "got the results of other items")
+    found = said_once(app.engine, caplog, handle.task_id, "reused results for different items")
     assert [json.loads(each)["file"] for each in (found.used, found.unused)] == [
         {"name": "b", "token": MARK},
         {"name": "c", "token": MARK},
@@ -198,7 +198,7 @@ def test_a_question_that_changes_after_its_answer(sandbox, app, caplog, change, 
     invoice |= change
     sandbox.advance("5m")
     assert handle.status() == "completed"
-    found = said_once(app.engine, caplog, handle.task_id, "has changed since its answer")
+    found = said_once(app.engine, caplog, handle.task_id, "changed after it was answered")
     assert json.loads(found.unused) == {"question": invoice["text"], "details": invoice["details"]}
     assert "9000" not in caplog.text.replace(handle.task_id, "")
 
@@ -230,7 +230,7 @@ def test_a_dry_run_and_the_replay_for_undo_steps_say_nothing(sandbox, app, caplo
     handle.cancel()
     sandbox.drain()
     assert nothing_said(app.engine, handle)
-    assert "since its answer" not in caplog.text
+    assert "after it was answered" not in caplog.text
 
 
 # --- former names -----------------------------------------------------------------------------------------------------
@@ -247,7 +247,9 @@ def test_steps_that_share_a_key(sandbox, app, done, caplog, first):
     handle = instalments.spawn()
     sandbox.advance("5m")
     assert len(set(done)) == 1
-    assert said_once(app.engine, caplog, handle.task_id, "gives several steps one key").step_name == "charge"
+    assert (
+        said_once(app.engine, caplog, handle.task_id, "gave several steps the same key").step_name == "charge"
+    )
 
 
 def test_a_renamed_step_may_ask_for_its_key_by_both_names(sandbox, app):

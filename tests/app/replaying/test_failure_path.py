@@ -317,7 +317,7 @@ def test_a_retry_adds_the_schedule_that_the_failed_attempt_has_taken_back(
     handle = subscribe.spawn()
     sandbox.drain()
     assert schedules(app) == []
-    assert "will not run a second time" not in caplog.text
+    assert "The step will not run again" not in caplog.text
     sandbox.advance(hours=1)
     assert app.remove_schedule("bill")
     sandbox.advance(days=1)

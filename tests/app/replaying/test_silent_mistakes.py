@@ -51,7 +51,7 @@ def test_a_caught_refusal_is_reported_once_by_the_first_run(sandbox, app, done, 
     assert found(app, handle) == [("refused_call", "refund")]
     sandbox.advance("2h")
     assert (handle.status(), done) == ("completed", ["refund"])
-    [line] = [each for each in caplog.messages if "lost a call" in each]
+    [line] = [each for each in caplog.messages if "had a rejected call" in each]
     assert "'refund' was called twice" in line
 
 

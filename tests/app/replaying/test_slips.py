@@ -221,7 +221,7 @@ def test_an_option_among_the_arguments_says_what_to_write(sandbox, app, kind):
 
     handle = job.spawn()
     sandbox.drain()
-    assert "write Step('pay', attempts=...) in place of its name" in failure_of(handle)[0]
+    assert "write Step('pay', attempts=...) in place of the step's name" in failure_of(handle)[0]
 
 
 def test_a_function_may_take_arguments_with_the_names_of_options(sandbox, app):

@@ -71,7 +71,7 @@ def test_ambiguous_spawns_stop_with_advice_that_works(app, sandbox, done, mail):
     sandbox.drain()
     users[:] = "bc"
     sandbox.advance(seconds=1)
-    assert "give each task a key" in unfit(app)
+    assert "give each child a key" in unfit(app)
     assert done == ["a", "b"]
     with_keys.append(True)
     sandbox.advance(minutes=1)

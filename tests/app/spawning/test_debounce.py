@@ -226,7 +226,7 @@ def test_cancelling_one_of_the_tasks_that_spawned_it_does_not_cancel_it(sandbox,
 def test_what_contradicts_debouncing_is_refused(app, build):
     with pytest.raises(InvalidValue, match="must not be shorter than quiet"):
         Debounce("build", 30, at_most=10)
-    with pytest.raises(InvalidValue, match="Leave out the key"):
+    with pytest.raises(InvalidValue, match="Remove key="):
         build.options(key="one")
     index = app.task(name="index", debounce=Debounce("all", 1))(lambda page: None)
 

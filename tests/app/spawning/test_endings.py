@@ -68,7 +68,7 @@ def test_an_outage_is_logged_and_waited_out_only_while_somebody_waits(engine, mo
     fails.set()
     watcher.join(60)
     assert (watcher.is_alive(), ended.done()) == (False, True)
-    assert ("cannot see whether tasks have ended" in caplog.text) is not gives_up
+    assert ("cannot check whether the awaited tasks have ended" in caplog.text) is not gives_up
 
 
 def test_a_collected_application_frees_its_engine_without_an_idle_time(ready_store, monkeypatch):

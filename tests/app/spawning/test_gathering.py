@@ -324,7 +324,7 @@ def test_a_parent_that_has_the_place_of_a_gathered_child_gives_up(
 
     handle = parent.spawn()
     sandbox.advance(minutes=2)
-    with pytest.raises(TaskFailed, match="would wait for ever"):
+    with pytest.raises(TaskFailed, match="would wait forever"):
         handle.result()
 
 

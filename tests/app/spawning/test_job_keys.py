@@ -150,7 +150,7 @@ def test_a_task_keeps_its_key_while_it_undoes_and_may_always_resume_that(app, sa
     sandbox.advance(1)
     old.cancel()
     assert not button.spawn().created
-    assert "Wait for its end" in caplog.text
+    assert "Wait until that task has ended" in caplog.text
     sandbox.advance(1)
     new = button.spawn()
     done.append("up")
@@ -236,7 +236,7 @@ def test_a_spawn_that_each_replay_would_repeat_is_refused_and_the_advice_works(a
             start()
         ctx.sleep("pause", 60)
 
-    with pytest.raises(TaskFailed, match="Move it into a step"):
+    with pytest.raises(TaskFailed, match="Move the spawn into a step"):
         parent.spawn("between").result()
     for how in ("step", "transaction"):
         parent.spawn(how)

@@ -85,7 +85,10 @@ def test_in_autocommit_mode_each_call_is_a_transaction(shop: Dura, path: Address
 
 def test_only_a_connection_to_the_store_is_accepted(shop: Dura) -> None:
     elsewhere = shop.path.replace("/postgres?", "/template1?") if is_server(shop.path) else ":memory:"
-    with closing(own_connection(elsewhere)) as other, pytest.raises(InvalidValue, match="another database"):
+    with (
+        closing(own_connection(elsewhere)) as other,
+        pytest.raises(InvalidValue, match="a different database"),
+    ):
         shop.using(other).emit("paid")
-    with pytest.raises(InvalidValue, match="takes a connection"):
+    with pytest.raises(InvalidValue, match=r"accepts a (SQLite connection|psycopg 3 Connection)"):
         shop.using("shop.db").emit("paid")

@@ -203,7 +203,7 @@ def test_a_result_that_cannot_be_stored_is_asked_for(sandbox, app, deploy, repli
     replies.append("no receipt")
     handle = deploy(Step("charge", once=True, give_up_on=ValueError)).spawn()
     sandbox.drain()
-    assert "The function has returned" in question_of(app).question
+    assert "The step's function returned" in question_of(app).question
     app.answer(handle, {"result": {"number": 7}})
     assert (handle.result(), done) == (7, ["charge"])
 
@@ -505,5 +505,5 @@ def test_once_is_a_boolean_and_not_for_transactions(app):
     def order(ctx: Context) -> None:
         ctx.transaction(ONCE, lambda tx: None)
 
-    with pytest.raises(TaskFailed, match="leave out once=True"):
+    with pytest.raises(TaskFailed, match="remove once=True"):
         order.spawn().result()

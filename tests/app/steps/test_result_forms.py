@@ -49,7 +49,7 @@ def test_a_step_that_fails_or_pauses_records_its_form_and_one_that_succeeds_does
 
 
 def test_a_type_that_contains_itself_is_noticed_far_from_the_limit_of_recursion():
-    with pytest.raises(InvalidValue, match="contains itself") as raised:
+    with pytest.raises(InvalidValue, match="is a recursive type") as raised:
         form_of(Tree)
     assert len(traceback.extract_tb(raised.value.__context__.__traceback__)) < 20
 
