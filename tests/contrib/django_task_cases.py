@@ -215,7 +215,7 @@ def spawn(dura_sandbox: Sandbox, tmp_path: Path, capsys: pytest.CaptureFixture[s
         assert code == 0, err
         dura_sandbox.drain()
         return app.info(re.findall(r"[0-9a-f]{32}", out)[0]).result, re.findall(
-            r"note: (\w+ is declared as [^,]+)", err
+            r"note: the parameter (\w+ is declared as [^,]+)", err
         )
 
     return spawn
