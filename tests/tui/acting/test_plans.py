@@ -190,7 +190,7 @@ async def test_a_waiting_key_and_a_stale_plan_do_not_pass_to_another_choice(
         type_ahead(pilot, "R", "y")
         await shows(pilot, "rerun from step charge", "its preview shows a warning")
         type_ahead(pilot, "down")
-        await until(pilot, lambda: "finds no warning" not in in_dialog(pilot))
+        await until(pilot, lambda: "its preview shows a warning" not in in_dialog(pilot))
         gate.set()
         await shows(pilot, "may run the finished step 'charge' again")
         await pilot.press("up")
@@ -237,7 +237,7 @@ async def test_the_number_of_many_confirms_a_risk_only_after_it_was_shown(
         await pilot.press("pagedown", "pagedown")
         await shows(pilot, "will start from scratch under a new id")
         type_ahead(pilot, "y", "y")
-        await shows(pilot, "Requeued 4 tasks", "3 with a warning", "although step 'refund' ran")
+        await shows(pilot, "Requeued 4 tasks", "3 with a warning", "although step 'refund' already ran")
         assert len(pilot.app.screen_stack) == 3, "the second key has begun nothing"
 
 

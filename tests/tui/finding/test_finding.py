@@ -37,6 +37,7 @@ from tui.harness import (
     says,
     table,
     text,
+    unbroken,
     until,
     view,
 )
@@ -272,16 +273,12 @@ async def test_a_search_that_is_cut_short_says_so_and_goes_on_with_the_next_page
 async def test_the_help_of_a_list_says_what_its_filter_takes(
     path: Address, shop: Shop, clock: ManualClock
 ) -> None:
-    async with running(path, clock) as pilot:
-        await pilot.press("8", "question_mark", "j", "j")
-        await says(
-            pilot,
-            "/  name: queue: id: key: error: step: age> attempts> parent: meta:",
-            "event:",
-            "Any other text matches part of",
-        )
+    async with running(path, clock, size=(80, 50)) as pilot:
+        await pilot.press("8", "question_mark")
+        await says(pilot, "/  filters the list by these fields:", "event:", "Any other text matches part of")
+        assert "fields: name: queue: id: key: error: step: age> attempts> parent: meta:" in unbroken(pilot)
         await pilot.press("escape", "5", "question_mark")
-        await says(pilot, "/  part of an event's name")
+        await says(pilot, "/  filters the list.", "The text that you type matches part of an event's name")
 
 
 # --- orders -----------------------------------------------------------------------------------------------------------
@@ -451,7 +448,7 @@ async def test_a_filter_is_kept_under_a_name_chosen_and_deleted(
         await pilot.press("escape", "4")
         await type_filter(pilot, "state:failed name:import_*")
         await pilot.press("s", "2", "f")
-        await says(pilot, "save the current filter: tasks: state:failed name:import_* sort name")
+        await says(pilot, "save this filter: tasks: state:failed name:import_* sort name")
         await pilot.press(*"night shift", "enter")
         await until(pilot, kept.exists)
         assert json.loads(kept.read_text())["filters"] == [
@@ -493,7 +490,7 @@ async def test_the_same_name_again_is_asked_about(
         for line in ("state:failed", "state:pending"):
             await type_filter(pilot, line)
             await pilot.press("f")
-            await says(pilot, f"save the current filter: tasks: {line}")
+            await says(pilot, f"save this filter: tasks: {line}")
             if line == "state:pending":
                 await pilot.press("tab")
             await pilot.press(*"mine", "enter")
@@ -561,7 +558,7 @@ WRONG: tuple[tuple[str | None, str | None, str | None, str], ...] = (
     ("failure", None, None, "there is no view 'failure': use one of overview, leases"),
     ("failures", "name:a step:x", None, "this list has no field step"),
     (None, "state:nope", None, "no state 'nope'"),
-    ("failures", None, "colour", "the failures cannot be sorted by 'colour': use one of failed"),
+    ("failures", None, "colour", "the failures view cannot be sorted by 'colour': use one of failed"),
     ("state", None, "age", "the state view has a fixed order"),
     ("overview", "x", None, "the overview view cannot be filtered or sorted"),
 )

@@ -128,7 +128,7 @@ def test_a_value_with_the_mark_of_something_hidden_is_refused_while_it_is_typed(
 
 
 def test_a_mark_written_with_escapes_is_one_too() -> None:
-    with pytest.raises(ValueError, match="hidden value"):
+    with pytest.raises(ValueError, match="is a placeholder"):
         parse_payload('"\\u005bhidden]"')
 
 

@@ -45,7 +45,7 @@ def test_a_limit_is_read_with_its_unit(said: str, limit: float) -> None:
     ("said", "why"),
     [
         ("oldest-due", "write a name and a limit"),
-        ("failed>5", "only oldest-due, failures-per-minute, wal-size"),
+        ("failed>5", "use one of oldest-due, failures-per-minute, wal-size"),
         ("oldest-due>5", "has no unit"),
         ("failures-per-minute>many", "is not a number"),
         ("wal-size>-1", "is not a size"),

@@ -100,7 +100,7 @@ async def test_selected_rows_have_contrast_and_errors_have_the_red_of_the_theme(
 
     async with running(path, clock, settings=Settings(theme=theme)) as pilot:
         await pilot.press("A")
-        assert {rgb(style.color) for style in styles("✗ nothing")} == {OURS[theme][1].ansi_colors[1]}
+        assert {rgb(style.color) for style in styles("✗ cannot widen")} == {OURS[theme][1].ansi_colors[1]}
         for keys, words in (
             (["v"], "problems, what is due"),
             (["escape", "ctrl+p", *"ackno"], "Take a failed task"),

@@ -241,7 +241,7 @@ async def test_the_help_of_each_view_names_the_keys_as_they_are(
 ) -> None:
     fill(engine)
     settings = parse("[keys]\nother-way = 'f6'\nwake = 'f7'", "c")
-    async with running(path, clock, size=(130, 30), settings=settings) as pilot:
+    async with running(path, clock, size=(130, 50), settings=settings) as pilot:
         await pilot.press("7", "question_mark")
         await says(pilot, "f6  switches between grouping by error")
         await pilot.press("escape", "3", "question_mark")

@@ -63,7 +63,7 @@ async def test_an_answer_to_many_leaves_out_a_task_in_doubt(
     async with running(path, clock) as pilot:
         await go_to(pilot, "7", "ConnectionError")
         await pilot.press("R")
-        await says(pilot, "Type 2 to continue", "1 with an irreversible step")
+        await says(pilot, "Type 2 to continue", "1 whose irreversible step")
         await pilot.press("down", "2", "y")
         await says(pilot, "Answered 2 ")
     orders.drain()
@@ -104,7 +104,7 @@ async def test_a_cancelled_task_is_acknowledged_only_if_it_has_left_work(
         await pilot.press("enter")
         await says(pilot, "undo skipped")
         await pilot.press("K")
-        await says(pilot, "Acknowledge the unfinished work of parcel", "It stays cancelled")
+        await says(pilot, "Acknowledge the unfinished work of parcel", "The task stays cancelled")
         await pilot.press("y")
         await says(pilot, "✓ acknowledged")
     assert not engine.acknowledge_task(task_id)
@@ -126,7 +126,7 @@ async def test_acknowledging_failures_warns_of_the_work_that_they_have_left(path
         process_task(engine, handlers=app.handlers(), task=task)
     async with running(path, clock) as pilot:
         await pilot.press(*keys, "K")
-        await says(pilot, "work_left of 2 tasks")
-        assert all(each[-8:] in in_dialog(pilot).split("`")[1] for each in ids)
+        await says(pilot, "`work_left` warning for 2 tasks")
+        assert all(each[-8:] in in_dialog(pilot).split("`")[3] for each in ids)
         await pilot.press("2", "y")
         await says(pilot, "Acknowledged 2 failures, 2 with a warning")

@@ -21,7 +21,7 @@ async def test_the_dialog_names_the_undo_steps_and_acknowledges(path, engine, cl
         elif place == "failures":
             await pilot.press("7")
         await pilot.press("K")
-        await says(pilot, "undo_left of 1 task", "'refund'", "'release'")
+        await says(pilot, "`undo_left` warning for 1 task", "'refund'", "'release'")
         await pilot.press("y")
         await says(pilot, "acknowledged the" if place == "task" else "Acknowledged 1 ")
     assert not engine.acknowledge_task(task_id)

@@ -21,7 +21,7 @@ def hang(shop):
 async def test_one_key_leads_from_the_first_screen_to_the_line_that_hangs(shop, path, clock):
     hang(shop)
     async with running(path, clock, size=(80, 24)) as pilot:
-        await says(pilot, "build  has hung for 20m at incidents.py", "14 tasks wait for it")
+        await says(pilot, "build  has hung for 20m at incidents.py", "this blocks 14 other tasks")
         await pilot.press("X")
         await says(pilot, "build", "y release")
         await pilot.press("escape", "enter")

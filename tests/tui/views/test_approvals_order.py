@@ -26,4 +26,4 @@ def test_the_next_approval_to_expire_is_first_as_the_help_says(
         clock.advance(60)
     with Monitor(path, clock=clock) as monitor:
         assert [each.name for each in monitor.snapshot(Want(approvals=2)).approvals] == ["new", "old"]
-    assert "the wait that expires first is at the top" in " ".join(ApprovalsView.ABOUT)
+    assert "the task that times out first is at the top" in " ".join(ApprovalsView.ABOUT)
