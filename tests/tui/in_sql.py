@@ -118,8 +118,8 @@ def overview(store: Store) -> Lines:
         """
     )
     problems += [
-        f"images is paused; {waiting:,} tasks wait",
-        f"images is paused; {waiting:,} tasks wait (ann, {store.ago(paused)} ago: disk)",
+        f"queue images is paused; {waiting:,} tasks wait",
+        f"queue images is paused; {waiting:,} tasks wait (ann, {store.ago(paused)} ago: disk)",
         "2 questions wait for an answer",
         f"2 questions wait for an answer (the oldest was asked {store.ago(asked)} ago)",
     ]
@@ -219,7 +219,7 @@ def _retried(store: Store) -> list[str]:
         is_bound = is_cut and tasks < store.tasks(f"task_name = '{name}' AND terminal_at IS NULL")
         many = f"{'at least ' * is_bound}{tasks:,} tasks"
         lines.append(
-            f"{name} is failing in {many}, the first for {'at least ' * is_bound}{store.ago(first_at)}: {error}"
+            f"{name} is failing in {many}, the oldest for {'at least ' * is_bound}{store.ago(first_at)}: {error}"
         )
     return lines
 
@@ -304,7 +304,9 @@ def sleeping(store: Store) -> Lines:
     lines, retries = [], []
     for due, cause, name, task_id, queue, attempt, event, step, question, limit in found:
         run, which = (
-            (f"{attempt}/{limit}", f"attempt {attempt} of {limit}") if limit else (attempt, f"attempt {attempt}")
+            (f"{attempt}/{limit}", f"attempt {attempt} of {limit}")
+            if limit
+            else (attempt, f"attempt {attempt}")
         )
         error = _in_attempt(_latest_error(store, task_id) or "", attempt - 1)
         retries.append(f"{which} " if cause == "backoff" else "")

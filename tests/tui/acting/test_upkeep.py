@@ -73,7 +73,9 @@ async def test_keys_are_deleted_one_or_several(path: Address, clock: ManualClock
         await says(pilot, "✓ deleted feeds/cursor")
         await until(pilot, lambda: table(pilot).row_count == 2)
         await pilot.press("asterisk", "D")
-        await says(pilot, "all keys of feeds", "2 keys. Type 2 to continue", "  feeds/etag  ", "  feeds/seen  ")
+        await says(
+            pilot, "all keys of feeds", "2 keys. Type 2 to continue", "  feeds/etag  ", "  feeds/seen  "
+        )
         await pilot.press("2", "y")
         await says(pilot, "✓ Deleted 2 keys.")
     assert rows(path, "SELECT * FROM state WHERE namespace = 'feeds'") == []

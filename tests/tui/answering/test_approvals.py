@@ -78,7 +78,9 @@ async def test_a_wait_is_answered_with_a_payload_like_the_last_one(
     async with running(path, clock) as pilot:
         await go_to(pilot, "8", run)
         await pilot.press("e")
-        await says(pilot, "Payload with the fields of approved:ord_1", "fill it in", '"by": <text>', "Wakes 1 run")
+        await says(
+            pilot, "Payload with the fields of approved:ord_1", "fill it in", '"by": <text>', "Wakes 1 run"
+        )
         await pilot.press("ctrl+t")
         await says(pilot, "Payload as in approved:ord_1", "check it", '"by": "ann"')
         await pilot.press("ctrl+t")

@@ -213,7 +213,9 @@ async def test_cancel_asks_whether_steps_are_undone_first(
             await pilot.press("down", "ctrl+o")
             await until(pilot, lambda: "--no-undo" in pilot.app.clipboard)
         await pilot.press("y")
-        await says(pilot, "will be cancelled once a worker has run its undo steps" if undone else "✓ cancelled ship")
+        await says(
+            pilot, "will be cancelled once a worker has run its undo steps" if undone else "✓ cancelled ship"
+        )
         if undone:
             await says(pilot, "undoing steps")
     sandbox.drain()

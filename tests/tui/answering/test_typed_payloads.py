@@ -80,7 +80,9 @@ async def test_json_that_fits_no_waiting_task_is_only_emitted_by_force(
     async with running(path, clock) as pilot:
         await open_dialog(pilot, "Press y or n.")
         await pilot.press("ctrl+t", "ctrl+t", "enter")
-        await until(pilot, lambda: "must be true or false, not null. Press ^f to emit it anyway" in in_dialog(pilot))
+        await until(
+            pilot, lambda: "must be true or false, not null. Press ^f to emit it anyway" in in_dialog(pilot)
+        )
         await pilot.press("ctrl+t")
         await says(pilot, "Press y or n.")
         assert rows(path, "SELECT payload FROM events") == []

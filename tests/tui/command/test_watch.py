@@ -100,7 +100,10 @@ def test_each_outcome_has_its_code(path: Address, live: DurableEngine) -> None:
 def test_a_task_that_does_not_end_in_time_goes_on_unwatched(path: Address, live: DurableEngine) -> None:
     task = live.spawn_task(name="a", params=None)
     code, output, _ = end(start(path, "--watch", task.task_id, "--timeout", "200ms"))
-    assert (code, output.splitlines()[-1]) == (TIMED_OUT, "stopped watching after --timeout; the task has not ended and is not affected")
+    assert (code, output.splitlines()[-1]) == (
+        TIMED_OUT,
+        "stopped watching after --timeout; the task has not ended and is not affected",
+    )
     assert live.get_task(task.task_id).state == "pending"
     [line, _] = output.splitlines()
     assert re.fullmatch(r"[0-9:]{8}  \S pending, run 1 waits for a worker since [0-9:]{8}", line)

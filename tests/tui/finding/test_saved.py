@@ -75,8 +75,14 @@ DAMAGED = (
     ('{"version": 2, "filters": []}', "has version 2, which this dura-tui cannot read"),
     ('{"version": true, "filters": []}', "has version True, which this dura-tui cannot read"),
     ('{"version": 1.0, "filters": []}', "has version 1.0, which this dura-tui cannot read"),
-    (json.dumps({"version": 1, "filters": [ENTRY, {"name": "b"}]}), "filter 2 must have exactly these string fields"),
-    (json.dumps({"version": 1, "filters": [{**ENTRY, "sort": 7}]}), "filter 1 must have exactly these string fields"),
+    (
+        json.dumps({"version": 1, "filters": [ENTRY, {"name": "b"}]}),
+        "filter 2 must have exactly these string fields",
+    ),
+    (
+        json.dumps({"version": 1, "filters": [{**ENTRY, "sort": 7}]}),
+        "filter 1 must have exactly these string fields",
+    ),
     (json.dumps({"version": 1, "filters": [ENTRY, ENTRY]}), "the same name as an earlier filter: 'a'"),
     ("[" * 100_000, "is damaged"),
     ("\udcff", "is damaged"),

@@ -84,7 +84,10 @@ def test_printed_lists_do_the_same(
     rows = json.loads(capsys.readouterr().out)[shown.replace("sleeping", "sleepers")]
     assert {"file": "a.csv", "password": "[hidden]", "row": 17} in [row["params"] for row in rows]
     assert main([*arguments, "--once", "--filter", "name=bob"]) == 0
-    assert "name=bob is not a valid FIELD:VALUE term, so it was searched for as text; name takes" in capsys.readouterr().err
+    assert (
+        "name=bob is not a valid FIELD:VALUE term, so it was searched for as text; name takes"
+        in capsys.readouterr().err
+    )
 
 
 def test_the_verdict_reads_no_parameters(

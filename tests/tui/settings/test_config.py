@@ -99,13 +99,19 @@ def test_the_time_between_looks_is_written_as_any_duration(written: str) -> None
     ("settings", "said"),
     [
         ("slow = true\nthme = 1", "c.toml, line 2: there is no setting 'thme'; did you mean 'theme'?"),
-        ("zzz = 1", "c.toml, line 1: there is no setting 'zzz'; `dura-tui --print-config` lists the valid names"),
+        (
+            "zzz = 1",
+            "c.toml, line 1: there is no setting 'zzz'; `dura-tui --print-config` lists the valid names",
+        ),
         ('\n\ntheme = "pink"', 'c.toml, line 3: theme = "pink": write one of "dura-dark", "dura-light", '),
         ("refresh = 0", "c.toml, line 1: refresh = 0: write seconds, a number from 0.1 to 3600"),
         ("refresh = true", "c.toml, line 1: refresh = true: write seconds"),
         ('mouse = "maybe"', 'c.toml, line 1: mouse = "maybe": write true or false'),
         ("keys = 3", "c.toml, line 1: keys must be a table: write [keys]"),
-        ("[keys]\n# freeze\nfreez = 'p'", "c.toml, line 3: there is no key setting 'freez'; did you mean 'freeze'?"),
+        (
+            "[keys]\n# freeze\nfreez = 'p'",
+            "c.toml, line 3: there is no key setting 'freez'; did you mean 'freeze'?",
+        ),
         ("[keys]\nfreeze = 3", "c.toml, line 2: freeze = 3: write a key, or several"),
         ("[keys]\nfreeze = 'f99'", "c.toml, line 2: 'f99' is not a key: write one character"),
         ("[keys]\nfreeze = 'enter'", "c.toml, line 2: 'enter' cannot be assigned to freeze"),

@@ -88,7 +88,7 @@ async def test_the_selected_problem_shows_what_its_row_cuts_and_nothing_moves_wi
         assert "on which its prices begin → Requeue it, or acknowledge the failure." in unbroken(pilot)
         names = line_of(pilot, "PENDING")
         await pilot.press("j")
-        await says(pilot, "→ Resume the queue.   Z resume")
+        await says(pilot, "→ Resume the queue with `dura resume`.   Z resume")
         assert line_of(pilot, "→ Resume") == line_of(pilot, "is paused") + 1
         assert line_of(pilot, "PENDING") == names
         await pilot.press("tab")
@@ -100,7 +100,7 @@ async def test_the_key_of_a_remedy_follows_the_settings_and_works_in_the_overvie
 ) -> None:
     pause_queues(engine, clock, 2)
     async with running(path, clock, settings=Settings(keymap=Keymap({"resume": ["f3"]}))) as pilot:
-        await says(pilot, "→ Resume the queue.   f3 resume")
+        await says(pilot, "→ Resume the queue with `dura resume`.   f3 resume")
         await pilot.press("j")
         chosen = table(pilot).record.filter
         await pilot.press("f3")
@@ -187,7 +187,7 @@ async def test_read_only_mode_has_the_advice_without_a_key(
 ) -> None:
     pause_queues(engine, clock, 1)
     async with running(path, clock, read_only=True) as pilot:
-        await says(pilot, "→ Resume the queue.")
+        await says(pilot, "→ Resume the queue with `dura resume`.")
         assert "Z resume" not in text(pilot)
 
 
@@ -234,7 +234,7 @@ async def test_the_cursor_goes_to_the_first_problem_until_the_user_moves_it(
         task = started(engine, name="resize", max_attempts=1)
         engine.fail_run(run_id=task.run_id, reason={"type": "OSError"}, claim_token=task.claim_token)
         await says(pilot, "▲ resize")
-        assert table(pilot).record.label == "empty"
+        assert table(pilot).record.label == "queue empty"
 
 
 async def test_only_the_table_with_the_focus_shows_a_cursor(
