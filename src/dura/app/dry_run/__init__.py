@@ -1,1 +1,1 @@
-"""Replaying stored tasks without calling a step or writing: `dura replay`."""
+"""Dry runs: replays stored tasks against new code without calling steps or writing (`dura replay`)."""

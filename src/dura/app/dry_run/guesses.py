@@ -1,4 +1,9 @@
-"""Gets a function past results that do not exist yet, on its way to a receive whose messages have arrived already."""
+"""Made-up step results that let a dry run continue where an ordinary placeholder would stop it.
+
+A dry run stops when the function uses the result of a skipped step. But later code may still need checking,
+such as a `ctx.receive` whose messages have already arrived. The survey then replays the task with `Guess`
+objects as results, once with all conditions true and once with all conditions false.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +13,7 @@ from typing import Any, Final, NoReturn
 from dura.app.replay.placeholders import Placeholder
 
 _MOST_USES: Final = 10_000
-"""A loop that depends on a guess may never end."""
+"""Maximum number of operations on one `Guess`. Without a bound, a loop that depends on it might never end."""
 
 _GIVE_A_VALUE: Final = """
     getattr getitem call neg abs round add radd sub rsub mul rmul truediv rtruediv floordiv rfloordiv mod rmod and rand or ror
@@ -18,7 +23,11 @@ _GIVE_A_CONSTANT: Final = {"len": 1, "int": 1, "index": 1, "hash": 1, "float": 1
 
 
 class Guess(Placeholder):
-    """A placeholder that puts up with most uses. Each condition on it is `truth`. After too many uses, it calls `used`."""
+    """A stand-in for a skipped call's result that supports most operations, instead of stopping the run.
+
+    Every comparison and truth test gives `truth`. After `_MOST_USES` operations, it calls `used`, which
+    raises.
+    """
 
     def __init__(self, used: Callable[[], NoReturn], *, truth: bool) -> None:
         super().__init__(used)

@@ -1,7 +1,9 @@
-"""Finds the tasks that a removed patch would have kept on the old code, although they never came to ask for it.
+"""Finds tasks that a removed `ctx.patched` check would have kept on the old code, had they reached it.
 
-A patch in the function's first line is false for each task that began before it was deployed. Such a task stores no answer as long as it
-sleeps, so only the tasks that began later show that there was a patch.
+Suppose that a deploy adds `if ctx.patched("v2")` as a function's first line. The patch is false for every
+task that began earlier, but a sleeping task does not store that answer until it wakes. If the check is
+removed before then, nothing in that task's history shows the problem. Only the tasks that began after the
+deploy show that the patch existed, so this module reads their histories.
 """
 
 from __future__ import annotations
@@ -20,25 +22,25 @@ from dura.store.operations.steps.first_writes import FirstWrite, first_writes
 from dura.store.operations.steps.positions import Position, read_position
 
 _MOST_PATCHES: Final = 100
-"""Of one task name. A patch may have another name in each task."""
+"""Maximum number of patches checked per task name. Each task may use a different patch name."""
 
 
 class RemovedPatches:
-    """Knows the patches with which other tasks have begun. It reads them once for each task name."""
+    """Detects removed patches from the patch answers that other tasks stored, read once per task name."""
 
     def __init__(self, database: Backend) -> None:
         self._database = database
         self._latest: dict[str, dict[str, FirstWrite]] = {}
-        """By the names of the task and of the patch."""
+        """Cache of one stored answer for each patch, by task name and then by patch name."""
         self._is_removed: dict[FirstWrite, bool] = {}
 
     def missed_by(self, trace: Trace, replay: Callable[[Position], Trace]) -> Iterator[str]:
-        """The removed patches that were deployed after a replayed task had begun."""
+        """Yield the names of patches that were deployed after the traced task began, and are now removed."""
         position, history = trace.position, trace.position.history
         if position.started_at is None or not (history.outcomes or trace.open or position.executing):
             return
         for name, write in self._first_patches(position.name).items():
-            # The ids decide if the clock has not moved, as in a sandbox.
+            # # Task ids break the tie if the times are equal, as with a sandbox's fake clock.
             began_before = (position.started_at, position.task_id) < (write.at, write.task_id)
             if began_before and write.step not in history.writes and name not in trace.patches:
                 if write not in self._is_removed:
@@ -56,10 +58,14 @@ class RemovedPatches:
         return self._latest[task_name]
 
     def _still_asks(self, task_id: str, patch: str, replay: Callable[[Position], Trace]) -> bool:
-        """Whether the code asks for a patch in the task that has stored it. Other tasks may not come to it, because of their parameters."""
+        """Whether the current code still calls `ctx.patched(patch)` when it replays the task `task_id`.
+
+        That task is one that stored an answer for the patch. Tasks with other parameters may never reach the
+        check.
+        """
         if (position := self._database.read(partial(read_position, task_id=task_id))) is None:
             return False
-        # Without its history, the function stops at its first step or wait.
+        # # Replay without the task's history, so that the function stops at its first step or wait.
         beginning = replace(
             position, history=History(writes=position.history.writes), ending="", waits={}, retrying=(),
             tried=frozenset(), executing=frozenset(), unread=(),

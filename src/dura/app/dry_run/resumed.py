@@ -1,7 +1,8 @@
-"""A task that asks before its undo steps is judged by what the answer `again` would do.
+"""Prepares the dry run of a failed task that waits for an operator to choose between resuming and undoing.
 
-A dry run cannot write that answer. So it changes its own copy of the task's position, as `undo_answer.resume` changes
-the store.
+Such a task (see `ask_before_undo`) is judged by what would happen after the answer `again`, which resumes it.
+A dry run cannot write that answer. So it changes its own snapshot of the task, as `undo_answer.resume` would
+change the store.
 """
 
 from __future__ import annotations
@@ -20,16 +21,20 @@ from dura.store.operations.steps.positions import Position, read_position
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Resumed(Position):
-    """The position that an asking task would have after the answer `again`."""
+    """The snapshot of a task that awaits an undo decision, as it would be after the answer `again`."""
 
     failed_steps: Sequence[str]
-    """The steps whose failures the answer would delete, so that they are called again."""
+    """Names of the failed steps that would be called again, because the answer `again` deletes their failures."""
     handlers: Sequence[str]
-    """The calls that have handled a failure which the answer would delete. The function need not reach them again."""
+    """Names of the calls made while handling a failure that `again` deletes. The replay need not reach them."""
 
 
 def position_to_judge(connection: Connection, task_id: str) -> Position | None:
-    """Read a task in the caller's read transaction, without its question about undo steps. Returns None if it does not exist."""
+    """Return the snapshot of a task for a dry run, or None if the task does not exist.
+
+    If the task is asking an operator whether to run its undo steps, that question is left out, and the
+    snapshot is normally a `Resumed`. The task is read in the caller's read transaction.
+    """
     position = read_position(connection, task_id)
     if position is None or UNDO_QUESTION not in position.history.waits:
         return position

@@ -1,4 +1,8 @@
-"""Replays single tasks through the handlers that workers use, with a policy under which nothing happens."""
+"""Replays a single task for a dry run, through the same handlers that workers use.
+
+Using the real handlers makes the prediction match what a worker would do. `DryPolicy` hooks into the run,
+replaces its store, and records in a `Trace` what the run would have done.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,7 @@ logging.getLogger("dura.app").addFilter(lambda _: not is_dry_run())
 
 
 class _Selector(selectors.DefaultSelector):
-    """Measures how long its event loop has had nothing to do. Time in a debugger does not count."""
+    """A selector that adds up the seconds for which its event loop is idle, which excludes debugger pauses."""
 
     waited = 0.0
 
@@ -49,72 +53,81 @@ class _Selector(selectors.DefaultSelector):
 
 
 class DryPolicy(Policy):
-    """Lets a run tell a `Trace` what it would do."""
+    """The policy of a dry run: it prevents the run's effects, and records them in a `Trace` instead."""
 
     is_dry: ClassVar = True
 
     def __init__(self, trace: Trace) -> None:
         self.trace = trace
         self.selector: _Selector | None = None
-        """That of an async function's event loop."""
+        """The selector of the event loop that runs the task, or None if the task's function is not async."""
 
     def open_store(
         self, engine: DurableEngine, claim: CurrentClaim, owner: Callable[[], Owner | None]
     ) -> DryStore:
-        """A store that keeps nothing."""
+        """Return a `DryStore`, which writes nothing to the database."""
         return DryStore(self.trace, engine, claim, owner)
 
     def note_run(self, run: object) -> None:
-        """Let the trace read the run."""
+        """Give the trace access to the `TaskRun`, before the task's function is called."""
         self.trace.run = cast("TaskRun", run)
 
     def note_call(self, name: str, what: str, arguments: object) -> None:
-        """See `Trace.note_call`."""
+        """Record in the trace that the task's function makes a call, such as a step or a wait."""
         self.trace.note_call(name, what, arguments)
 
     def placeholder(self, used: Callable[[], NoReturn]) -> Placeholder:
-        """A guess, if the trace asks for one."""
+        """Return the stand-in result of a skipped call: a `Guess` if `trace.guess` is set, else a `Placeholder`."""
         return Placeholder(used) if self.trace.guess is None else Guess(used, truth=self.trace.guess)
 
     def note_need(self, name: str) -> None:
-        """End a run that has gone past a call and needs its result. One that is undone has its own rules for that."""
+        """Stop the run, because the function uses the result of the skipped call `name`.
+
+        A task that is being undone is not stopped here, since the undo logic handles missing results itself.
+        """
         if not self.trace.position.ending:
             self.trace.note_end(FindingKind.NEEDS_RESULT, name)
             self.trace.stop()
 
     def note_unfit(self, error: Exception) -> None:
-        """Note where the value was read."""
+        """Record that the run ends because a stored value does not match the type that the code declares."""
         self.trace.note_end(FindingKind.UNFIT, error=error)
 
     def note_failure(self, step: str | None, error: BaseException) -> None:
-        """End the run at an exception, before it is counted as an attempt."""
+        """Record the exception in the trace and stop the run, before the failure is counted as an attempt."""
         error = decisive(error)
         kind = FindingKind.UNFIT if isinstance(error, Unfit) else FindingKind.RAISES
         self.trace.note_end(FindingKind.WRITES if isinstance(error, WriteRefused) else kind, step, error)
         raise self.trace.stop()
 
     def is_free(self, step: str) -> bool:  # noqa: ARG002
-        """No rate applies."""
+        """Return True for every step, because rate limits do not apply in a dry run."""
         return True
 
     def stopwatch(self) -> float:
-        """How long the event loop has been idle."""
+        """Return the total seconds for which the event loop has been idle, or 0 if there is no loop."""
         return 0.0 if self.selector is None else self.selector.waited
 
     def may_await_input(self) -> bool:
-        """Whether the event loop watches more than its own pipe."""
+        """Whether the event loop is watching a file descriptor other than its own self-pipe."""
         return self.selector is not None and len(self.selector.get_map()) > 1
 
 
 class Runner:
-    """Replays tasks on the thread that calls it, one at a time. The caller keeps the application from writing (see `isolation`)."""
+    """Replays tasks one at a time, on the calling thread.
+
+    The caller must keep the application's own code from writing to the store; see `isolation.reading_only`.
+    """
 
     def __init__(self, app: Dura, engine: DurableEngine) -> None:
         self._engine, self._handlers = engine, app.handlers()
         self._loop: tuple[asyncio.Runner, _Selector] | None = None
 
     def replay(self, policy: DryPolicy) -> None:
-        """Call the function of the policy's task, which has a context, and fill in the trace."""
+        """Replay the task that `policy.trace` describes, and record in that trace what its function does.
+
+        The task's function must have a context parameter.
+        """
         position = policy.trace.position
         task = ClaimedTask(
             run_id=position.run_id, task_id=position.task_id, attempt=position.attempt, name=position.name,
@@ -131,7 +144,7 @@ class Runner:
             drop_journal(claim)
 
     def close(self) -> None:
-        """Close the event loop."""
+        """Close the event loop, if one was created for async tasks."""
         if self._loop is not None:
             self._loop[0].close()
 
@@ -145,7 +158,7 @@ class Runner:
         if self._loop is None:
             selector = _Selector()
             self._loop = asyncio.Runner(loop_factory=lambda: EventLoop(selector)), selector
-            # Nobody has to hear of the asyncio tasks that functions leave behind.
+            # # Do not log errors of asyncio tasks that a replayed function leaves running.
             self._loop[0].get_loop().set_exception_handler(lambda *_: None)
         loop, policy.selector = self._loop
         loop.run(handler.run(self._engine, claim, call_at_once), context=copy_context())

@@ -1,4 +1,8 @@
-"""Keeps the recorded calls that a function has not come to, at a cost per call that does not grow with the history."""
+"""Tracks which calls in a task's stored history the replayed function has not reached yet.
+
+A dry run needs this set at every call. It is updated incrementally, so that the cost per call does not grow
+with the length of the history.
+"""
 
 from __future__ import annotations
 
@@ -11,17 +15,20 @@ from dura.locks import Lock
 
 
 class Unreached:
-    """Strikes out the names that a replay has reached; see `Replay.has_reached`."""
+    """The names of the recorded calls that a replay has not reached yet; see `Replay.has_reached`."""
 
     def __init__(self, recorded: set[str]) -> None:
         self.names = recorded
         self._seen = 0, 0, 0
-        """How many of the replay's calls, first names and deliveries are struck out."""
+        """How many entries of the replay's `calls`, `first_names` and `delivered` have been processed."""
         self._lock = Lock()
-        """The function may make calls on several threads."""
+        """Serializes updates, because the task's function may make calls on several threads."""
 
     def update(self, replay: Replay) -> None:
-        """Look at what the function has done since the last update. In a task that is undone, registering a step reaches it."""
+        """Remove from `names` the calls that the function has reached since the last update.
+
+        In a task that is being undone, registering an undo step counts as reaching that step.
+        """
         with self._lock:
             self._strike_out(replay)
 
@@ -35,7 +42,10 @@ class Unreached:
 
 
 def _added(names: KeysView[str] | ValuesView[str], seen: int) -> list[str]:
-    """The entries of a dict after the first `seen`; all of them if it was cleared, or if another thread adds one meanwhile."""
+    """Return the entries of a dict view that come after the first `seen` entries.
+
+    Return all entries if the dict was cleared, or if another thread adds an entry during the read.
+    """
     size = len(names)
     with suppress(RuntimeError):
         added = list(islice(reversed(names), max(size - seen, 0)))  # type: ignore[call-overload]
