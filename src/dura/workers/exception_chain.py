@@ -1,4 +1,4 @@
-"""The exceptions behind an exception."""
+"""Walks an exception's chain of causes, so that callers can recognise an error that was wrapped."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 
 def chain_of(error: BaseException) -> Iterator[BaseException]:
-    """An exception, its causes and contexts, and the members of the groups among them."""
+    """Yield an exception and, recursively, its causes, its contexts and the members of exception groups."""
     left, seen = [error], set()
     while left:
         if id(each := left.pop()) not in seen:

@@ -16,7 +16,7 @@ from typing import Final
 from dura.locks import Lock
 
 _SLOW: Final = 4
-"""A claim is suspicious if it takes this many switch intervals of the interpreter."""
+"""A claim that takes this many GIL switch intervals triggers a check for a thread that hogs the GIL."""
 
 _SAMPLES: Final = 3
 """How many waits for the interpreter lock in a row must be long, so that a coincidence does not count."""
@@ -25,11 +25,11 @@ _PAUSE_FACTOR: Final = 3
 """The pause after a claim, as a multiple of the time that the claim took."""
 
 _LONGEST_PAUSE: Final = 2.0
-"""Seconds."""
+"""Maximum pause after a claim, in seconds."""
 
 
 class GilBackoff:
-    """Whether the workers of a process may claim, shared by them."""
+    """Throttles the claims of all workers in a process while a handler keeps the GIL busy."""
 
     def __init__(
         self, *, clock: Callable[[], float] = time.monotonic, is_busy: Callable[[float], bool] | None = None
@@ -43,7 +43,7 @@ class GilBackoff:
 
     @property
     def is_busy(self) -> bool:
-        """Whether a handler was computing at the last claim."""
+        """Whether a CPU-bound handler was holding the GIL at the time of the last claim."""
         return self._busy
 
     def may_claim(self) -> bool:

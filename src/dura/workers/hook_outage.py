@@ -1,6 +1,7 @@
-"""What a pool claims while a `serving` hook cannot open: the tasks that do not need the hook, and the runs that undo steps.
+"""Restricts what a pool claims during an "outage", when one of its `serving` hooks fails to start.
 
-The other runs stay pending, in their order, so any other pool takes them at once, and a backlog costs no writes.
+The pool then claims only tasks that do not need the hook, and runs that execute undo steps. The other runs
+stay pending in their order, so any other pool can take them at once, and a backlog costs no writes.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from dura.store.operations.claims.undo_runs import pending_undo_runs
 
 
 class HookOutage:
-    """Whether the hooks of a pool fail. Only the thread of its event loop changes that."""
+    """Tracks whether a pool's `serving` hooks are failing. Only the event loop's thread changes this state."""
 
     def __init__(
         self,
@@ -29,22 +30,25 @@ class HookOutage:
         stopped: Callable[[], bool],
     ) -> None:
         self.error: str | None = None
-        """Why the latest try has failed; None if there is no outage."""
+        """The error of the latest attempt to start the hooks, or None if there is no outage."""
         self._since = ""
         self._database, self._signal = database, signal
         self._names, self._async_names = names, async_names
         self._taken = set(self._names) - self._async_names
-        """The tasks that do not need the hooks, as far as the pool knows."""
+        """Names of the tasks that the pool still claims during an outage, as they seem not to need the hooks."""
         self._search = Search(database, self._taken, stopped)
 
     def note_failure(self, error: str) -> None:
-        """Begin the outage, or continue it."""
+        """Record that a hook failed to start, which begins an outage unless one is under way."""
         if self.error is None:
             self._since = self._database.now()
         self.error = error
 
     def leave(self, name: str) -> None:
-        """Note that a task needs the hooks. An ordinary one shows that only by returning a coroutine."""
+        """Stop claiming this task name during the outage, because it turned out to need the hooks.
+
+        A synchronous function reveals that only by returning a coroutine.
+        """
         self._taken.discard(name)
 
     def end(self) -> None:
@@ -54,13 +58,16 @@ class HookOutage:
         self._signal.notify_all()
 
     def narrowed(self, request: ClaimRequest, *, has_slot: bool) -> ClaimRequest:
-        """The request of a worker during the outage. `has_slot`: whether it can start an async run."""
+        """Return the claim request restricted to the runs that the pool can execute during the outage.
+
+        Async undo runs are included only if `has_slot` says that the worker has reserved a slot for one.
+        """
         undoing = partial(pending_undo_runs, request=request, names=self._async_names)
         found = self._database.read(undoing) if has_slot else ()
         return replace(request, only=(*found, *self._search.find(request)))
 
     def stored(self) -> str | None:
-        """The outage as `dura_pools.serving_failure` has it; None if there is none."""
+        """Return the outage as JSON for the column `dura_pools.serving_failure`, or None if there is none."""
         if (error := self.error) is None:
             return None
         left = [name for name in self._names if name not in self._taken]

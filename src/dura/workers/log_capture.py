@@ -1,8 +1,9 @@
-"""Sees the lines that tasks log, to store them and to let a replay leave out repeats.
+"""Intercepts the lines that tasks log, in order to store them and to suppress repeats during a replay.
 
-It wraps `Logger.handle`, and passes on all lines from outside of tasks untouched. A handler on the root
-logger would tell `basicConfig`, Flask and Python's last resort that logging has been set up. A filter would
-miss the loggers that are created later. Sentry wraps `callHandlers`, so a repeat must be stopped before that.
+It wraps `Logger.handle`, and passes on all lines from outside of tasks untouched. The alternatives do not
+work. A handler on the root logger would tell `basicConfig`, Flask and Python's last-resort handler that
+logging has been set up. A filter would miss loggers that are created later. Sentry wraps `callHandlers`, so a
+repeat must be stopped before that.
 """
 
 from __future__ import annotations
@@ -62,7 +63,10 @@ def _wrap_handle() -> None:
 
 
 class _StoringLogger:
-    """Stands in for a logger in one call of `handle`, which does not tell what its filters have let pass."""
+    """A proxy for a logger during one call of `Logger.handle`, which stores the record that passes its filters.
+
+    `handle` does not report whether the filters let a record pass, so the proxy intercepts `callHandlers`.
+    """
 
     def __init__(self, logger: logging.Logger, claim: CurrentClaim) -> None:
         self.__logger, self.__claim = logger, claim

@@ -1,4 +1,7 @@
-"""Warns of hooks that a supervisor has and its processes lack, since they import the program but do not run its main block."""
+"""Warns about hooks that are registered in the supervisor but missing from its worker processes.
+
+Worker processes import the program without running its main block, so they lack hooks registered there.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ class HookNames(NamedTuple):
 
 
 def hook_names(handlers: Mapping[str, TaskHandler]) -> HookNames:
-    """The hooks of the handlers in this process. Only the handlers of an application have any."""
+    """Count this process's hooks by class name. Only the handlers of a `Dura` application have hooks."""
     counts: Counter[str] = Counter()
     for handler in handlers.values():
         counts |= Counter(handler.hook_names)
@@ -27,7 +30,7 @@ def hook_names(handlers: Mapping[str, TaskHandler]) -> HookNames:
 
 
 def warn_of_lost_hooks(handlers: Mapping[str, TaskHandler], theirs: HookNames) -> None:
-    """Compare the hooks of the supervisor's handlers with those that a process has reported."""
+    """Log a warning for each hook that the supervisor has but a worker process did not report."""
     for name in hook_names(handlers).counts - theirs.counts:
         logger.warning(
             "the hook %s will not be called, because it is not registered in the worker processes. Call "

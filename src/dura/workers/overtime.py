@@ -1,7 +1,8 @@
-"""The time after the grace in which a process that is too large may finish its steps.
+""" "Overtime" is extra time, after the grace period, for a process that is replaced for its memory use.
 
-The memory has often been leaked by tasks that have ended, and a long step beside them would start over in each new process. Waiting for
-it does no harm while the process keeps its size. The supervisor ends the overtime (`processes.py`).
+The process may use it to finish its running steps. The memory was often leaked by tasks that have already
+ended, and an innocent long step would otherwise start over in each new process. Waiting does no harm as long
+as the process does not grow. The supervisor ends the overtime (`processes.py`).
 """
 
 from __future__ import annotations
@@ -9,20 +10,23 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 LONGEST_SECONDS: Final = 3600.0
-"""How long after its replacement the process ends in any case, unless the grace is longer."""
+"""Seconds after its replacement at which a process must end, unless the grace period is longer."""
 
 _GROWTH: Final = 0.1
-"""By which part of the limit it may grow. A step that works allocates a little all the time."""
+"""Growth allowed during overtime, as a fraction of the memory limit. A working step always allocates a little."""
 
 
 class OvertimeOver(NamedTuple):
-    """Tells a process not to wait for its steps any more, and whether its memory is the reason."""
+    """The supervisor's message that a process must stop waiting for its steps, and whether memory is the reason."""
 
     is_too_large: bool
 
 
 class Overtime:
-    """That of one process, as its supervisor sees it. It `begins` at the end of the grace, by `time.monotonic`."""
+    """The supervisor's record of one replaced process's extra time to finish its steps.
+
+    `begins` is the end of the grace period, by `time.monotonic`.
+    """
 
     def __init__(self, begins: float, max_memory: int) -> None:
         self.begins = begins
@@ -30,7 +34,7 @@ class Overtime:
         self._first_size: int | None = None
 
     def has_grown(self, size: int) -> bool:
-        """Whether the process has too many bytes more than at the first call."""
+        """Whether `size`, in bytes, exceeds the size at the first call by more than the allowed growth."""
         if self._first_size is None:
             self._first_size = size
         return size > self._first_size + self._allowance

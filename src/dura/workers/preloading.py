@@ -1,7 +1,7 @@
-"""Loads, as a pool starts, what other programs load only when they need it.
+"""Imports dura's lazily loaded modules when a pool starts, so that no import happens while it works.
 
-A deploy may replace dura's files while a pool works, so a later import could mix two versions. And Python can drop a Ctrl-C that
-arrives while the main thread imports a module.
+A deploy may replace dura's files while a pool runs, so a later import could mix two versions. Python can also
+drop a Ctrl-C that arrives while the main thread imports a module.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _LATE_MODULES: Final = (
     "dura.store.sqlite.store_watcher",
     "dura.store.upkeep.damaged_runs",
 )
-"""The modules that every pool may need, and that only functions import."""
+"""Lazily imported modules that any pool may need."""
 
 
 def preload(handlers: Iterable[TaskHandler]) -> None:

@@ -23,8 +23,10 @@ from dura.store.lifecycle.transitions import renew_lease
 from dura.store.operations.registry.pools import workers_of_applications
 
 _LONGEST_PAUSE: Final = 2.0
-"""At most this many seconds between two calls of `look` count as time awake. The limit is needed because on
-some systems, the monotonic clock keeps running while the machine sleeps."""
+"""At most this many seconds between two calls of `look` count as time awake.
+
+On some systems, the monotonic clock keeps running while the machine sleeps.
+"""
 
 _DRIFT: Final = 1.0
 """The store's time has a gap if it has advanced by this many seconds more than the time that the pool was
@@ -34,11 +36,17 @@ _RENEWAL_SECONDS: Final = 5.0
 """How long other pools get to renew their leases after a gap, unless this pool's own leases are shorter."""
 
 _RENEWAL_SECONDS_ON_SERVER: Final = 15.0
-"""The same on PostgreSQL, where a pool may take ten seconds to notice the gap, since it asks for the server's time only that often."""
+"""Seconds that other pools get to renew their leases after a time jump on PostgreSQL.
+
+A pool reads the server's time only every ten seconds, so it may notice the jump that late.
+"""
 
 
 class Reclaiming:
-    """Watches the store's time for one pool. `held` returns the runs that the pool renews; it is None if the pool renews none."""
+    """Detects jumps in the store's time, and decides which expired leases one pool must not reclaim.
+
+    `held` returns the runs whose leases the pool renews. It is None if the pool renews no leases.
+    """
 
     def __init__(
         self, lease_seconds: float, held: Callable[[], Sequence[ClaimedTask]] | None, *, on_server: bool
@@ -49,7 +57,7 @@ class Reclaiming:
         )
         self._lock = Lock()
         self._seen, self._seen_at = "", monotonic()
-        """The store's time at the last look, and the monotonic clock then."""
+        """The store's time and the monotonic time at the last call of `look`."""
         self._awake = 0.0
         """For how many seconds the pool has been awake."""
         self._waits_until = 0.0
@@ -60,7 +68,7 @@ class Reclaiming:
         for ever."""
 
     def look(self, now: str) -> None:
-        """Note the store's time. Call it about once a second."""
+        """Record the store's time, and detect whether it has jumped. Call this about once a second."""
         with self._lock:
             before, self._seen_at = self._seen_at, monotonic()
             awake = min(self._seen_at - before, _LONGEST_PAUSE)
