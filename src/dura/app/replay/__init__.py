@@ -1,1 +1,4 @@
-"""The decisions of a run: what is replayed, what is called, and what follows a failure. Nothing here uses a store, a clock or an event loop."""
+"""Decides what a task's calls do in a replay, and what follows a failure.
+
+Nothing in this package uses a store, a clock or an event loop.
+"""

@@ -1,7 +1,8 @@
-"""Guesses that a replay has repeated a finished step under another name. The guess only leads to a warning.
+"""Detects that a replay has probably repeated a finished step under another name, in order to warn.
 
-An unreached step alone proves nothing: a deploy may have removed or replaced it, or it has handled the failure of an earlier attempt.
-So a new step must have the same name, apart from an id or a number.
+This happens when a step's name contains a random id. An unreached step alone proves nothing: a deploy may
+have removed or replaced it, or it may have handled the failure of an earlier attempt. So a new step must also
+have the same name, apart from an id or a number.
 """
 
 from __future__ import annotations
@@ -24,15 +25,15 @@ _ID_OR_NUMBER: Final = re.compile(rf"{_ID.pattern} | (?<![a-z0-9])[0-9]+", _ID.f
 
 
 def repeated_step(replay: Replay, unreached: Iterable[str]) -> tuple[str, str] | None:
-    """Return a step that this run has newly left out, and the one that it seems to have run in its place."""
+    """Return a finished step that this run did not reach and the new step that seems to repeat it, or None."""
     history, calls = replay.history, list(replay.calls)
     missed = sorted(
         step for step in set(unreached).difference(history.unreached) if history.outcomes[step].kind is None
     )
     known = {*history.outcomes, *history.waits, *history.attempts}
     rejoined = max((place for place, call in enumerate(calls) if call in known), default=0)
-    # Correct programs number their steps by attempt, or by the work that is left. So another number counts only
-    # within one attempt, and before a call that an earlier run has made.
+    # Correct programs number their steps by attempt, or by the work that is left. So a name that differs in a
+    # number is only suspicious within one attempt, and before a call that an earlier run has also made.
     for varying, old, made in (
         (_ID, missed, calls),
         (_ID_OR_NUMBER, [step for step in missed if step in history.of_this_attempt], calls[:rejoined]),

@@ -1,4 +1,7 @@
-"""Which calls a function makes while it handles a stored failure. After a requeue, it may never come to those again."""
+"""Tracks the calls that a task makes in `except` and `finally` blocks while it handles a stored failure.
+
+After a requeue, the failed call may succeed, and the function then never reaches those calls again.
+"""
 
 from __future__ import annotations
 
@@ -9,18 +12,24 @@ from dura.errors import EventTimeout, StepFailed, TaskFailed
 
 
 class Handlers:
-    """Watches the calls of a run, from its first failed call on."""
+    """Records which failure each call of a run was made to handle. It is created when the first call fails."""
 
     def __init__(self) -> None:
         self.latest_failure = ""
-        """The call that has failed last."""
+        """Name of the call that failed most recently."""
         self.handled: dict[str, str] = {}
-        """For each call in an `except` or `finally` block: the call whose failure has led there."""
+        """Maps each call made in an `except` or `finally` block to the failed call that led to the block."""
         self._sources: dict[int, str] = {}
-        """The calls that have raised the errors which are being handled, by the errors' ids. An error would keep its frames alive."""
+        """Maps the `id` of each error that is being handled to the call that raised it.
+
+        Holding the error itself would keep its frames alive.
+        """
 
     def note_call(self, name: str) -> None:
-        """Note a call. It must be made by the calling code, or that must await it."""
+        """Record which failure, if any, is being handled while the call `name` is made.
+
+        This reads `sys.exception()`, so it must run in the code that makes or awaits the call.
+        """
         self._sources = {
             id(error): error.step
             if isinstance(error, StepFailed)
