@@ -134,6 +134,9 @@ def test_folder_moved_by_somebody_else_disturbs_neither_terminal_nor_close(
 ) -> None:
     monkeypatch.setattr(store, "_LOG_BYTES", 1_000)
     monkeypatch.setattr(shop, "CHUNKS", 1)  # An import that begins before the pause would take a minute.
+    # So would the slow export, and a run of the server that dies could stay running in its paused queue.
+    monkeypatch.setattr(DemoStore, "_export_slowly", lambda self: None)
+    monkeypatch.setattr(DemoStore, "_lose_a_server", lambda self, feeder: None)
     complaints = Complaints()
     threads, log = set(threading.enumerate()), logging.getLogger("dura")
     with DemoStore() as demo:

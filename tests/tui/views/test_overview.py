@@ -100,7 +100,7 @@ async def test_the_key_of_a_remedy_follows_the_settings_and_works_in_the_overvie
 ) -> None:
     pause_queues(engine, clock, 2)
     async with running(path, clock, settings=Settings(keymap=Keymap({"resume": ["f3"]}))) as pilot:
-        await says(pilot, "→ Resume the queue with `dura resume`.   f3 resume")
+        await says(pilot, "→ Resume the queue.   f3 resume")
         await pilot.press("j")
         chosen = table(pilot).record.filter
         await pilot.press("f3")
@@ -187,7 +187,7 @@ async def test_read_only_mode_has_the_advice_without_a_key(
 ) -> None:
     pause_queues(engine, clock, 1)
     async with running(path, clock, read_only=True) as pilot:
-        await says(pilot, "→ Resume the queue with `dura resume`.")
+        await says(pilot, "→ Resume the queue.")
         assert "Z resume" not in text(pilot)
 
 
