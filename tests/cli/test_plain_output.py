@@ -83,7 +83,7 @@ def test_the_lease_of_a_dead_worker_is_shown_as_the_latest_time_for_a_takeover(
         assert engine.claim_task(worker_id=worker, timeout_secs=7_000)
     why, page = (on_one_line(dura(command, ready_store, task_id).out) for command in ("why", "task"))
     assert "a free worker can take over within seconds (at the latest in 1h" in why
-    assert re.search(r"another worker can take over in seconds \(1h[^)]* at most\)", page)
+    assert re.search(r"takeover in seconds \(1h[^)]* at most\)", page)
 
 
 @pytest.mark.parametrize("message", ["no reply", "no reply."])

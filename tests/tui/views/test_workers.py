@@ -161,7 +161,7 @@ async def test_a_task_says_where_it_is_and_that_its_worker_has_died(
         await says(
             pilot,
             "after step charge for 4m",
-            "its worker has died: another worker can take over within 1m 00s",
+            "its worker has died: takeover in seconds (1m 00s at most)",
         )
         await pilot.press("c")
         await says(pilot, "Cancel load?", "Its worker has died.", "finished step 'charge'")
