@@ -1,4 +1,8 @@
-"""Waking due runs that need slots, on a server. A key that is locked, or that the server refuses, holds up no other key."""
+"""Wakes due runs that need a slot of a concurrency limit, on PostgreSQL.
+
+A limit key that another transaction has locked, or that the server cannot store, must not delay the runs of
+other keys. So if waking all runs together fails, they are woken key by key.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,10 @@ from dura.store.operations.cancelling import find_task
 
 
 def wake_with_limits(tx: Transaction, keys: Mapping[Run, str]) -> list[Run]:
-    """Wake locked runs, given in order with their keys. Returns those that have to be woken later."""
+    """Wake sleeping runs and request their slots. Return the runs that have to be woken later.
+
+    `keys` maps each run to its limit key, in wake-up order. The caller must have locked the runs.
+    """
     later = overtaking(tx, {run.run_id: key for run, key in keys.items()})
     left = [run for run in keys if run.run_id in later]
     ready = [run for run in keys if run.run_id not in later]
@@ -35,13 +42,13 @@ def wake_with_limits(tx: Transaction, keys: Mapping[Run, str]) -> list[Run]:
 
 
 def _wake_one_key(tx: Transaction, runs: Sequence[Run]) -> Sequence[Run]:
-    """Returns the runs that are left, since the key is locked."""
+    """Wake runs that share one limit key, and return those that stay asleep because the key is locked."""
     try:
         return () if tx.unless_locked(partial(_wake, tx, runs)) else runs
     except NotStorable as error:
         if len(runs) == 1:
             return () if tx.unless_locked(partial(_refuse, tx, runs[0], error)) else runs
-    # A key may fit the index of slots, and not that of lines.
+    # Try each run alone: a long key may fit the index of slot holders, but not the index of waiting tasks.
     for number, run in enumerate(runs):
         if _wake_one_key(tx, [run]):
             return runs[number:]
@@ -55,7 +62,7 @@ def _wake(tx: Transaction, runs: Sequence[Run]) -> None:
 
 
 def _refuse(tx: Transaction, run: Run, error: NotStorable) -> None:
-    """Fail a task whose key cannot be stored. If it may owe undo steps, it runs them first, without its limit."""
+    """Fail a task whose limit key cannot be stored. Any undo steps run first, without the limit."""
     reason = json.dumps({"type": "NotStorable", "message": f"the key of its limit cannot be used: {error}"})
     task = find_task(tx, run.task_id)
     if task.ending is not None:

@@ -1,4 +1,4 @@
-"""What a worker on a server needs to know before it waits, after a claim that has found nothing."""
+"""Tells a PostgreSQL worker whose claim found nothing how long it can wait before it tries again."""
 
 from __future__ import annotations
 
@@ -24,12 +24,15 @@ _PENDING_ANYWHERE: Final = f"""
     )
     SELECT 1 FROM found WHERE name IS NOT NULL AND {_UNPAUSED} LIMIT 1
 """  # noqa: S608 - a constant
-"""It reads one entry of the index for each queue, however many runs a paused queue has."""
+"""Checks whether any unpaused queue has a pending run, by reading only one index entry per queue."""
 
 
 def outlook(connection: Connection, now: str, queues: Sequence[str] | None) -> tuple[float | None, bool]:
-    """`seconds_until_due`, and whether a run is pending in one of the queues that is not paused. None stands for all queues."""
-    # They are read last, so that they need no exchange of their own.
+    """Return the result of `seconds_until_due`, and whether an unpaused queue in `queues` has a pending run.
+
+    If `queues` is None, all queues count.
+    """
+    # These results are fetched last, so that the statements need no round trip of their own.
     if queues is None:
         pending = [connection.execute(_PENDING_ANYWHERE)]
     else:

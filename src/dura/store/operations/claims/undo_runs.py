@@ -1,4 +1,4 @@
-"""Finding the pending runs that undo their tasks' steps, behind any number of other runs."""
+"""Finds the pending runs that execute undo steps, however many other runs are ahead of them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dura.store.core.counts import counts
 from dura.store.operations.claims.claim import ANY_PRIORITY, ClaimRequest, room_in
 
 _MOST_FOUND: Final = 16
-"""Of one name. More than one, since other workers want the same runs."""
+"""Maximum number of runs found per queue and task name. Other workers compete for them, so one is too few."""
 
 _SELECT: Final = """
     SELECT t.last_attempt_run FROM tasks t INDEXED BY tasks_undoing
@@ -22,7 +22,10 @@ _SELECT: Final = """
 
 
 def pending_undo_runs(connection: Connection, request: ClaimRequest, names: Collection[str]) -> list[str]:
-    """The ids of some such runs that the request allows, of tasks with these names."""
+    """Return the ids of some pending runs that execute undo steps, for tasks with these names.
+
+    Only runs that `request` may claim are returned.
+    """
     highest = ANY_PRIORITY if request.max_priority is None else request.max_priority
     found: list[str] = []
     for queue, name, state, _ in counts(connection):
