@@ -1,5 +1,8 @@
 """Stores the expectations of applications, so that the monitor can check them without the code.
 
+An expectation (`Expect`) says how soon the tasks of one name should start or finish, or how often they should
+run.
+
 A pool that lacks a task does not remove the task's expectation, since other pools of the application may
 import more modules, or a deploy may have lost an import. The pool marks the task as missing instead. An
 operator retires the expectation by deleting its key.
@@ -30,7 +33,7 @@ class Declaration(NamedTuple):
 
     app: str
     seconds: Mapping[str, float]
-    """The limits, by the names of the arguments of `Expect`."""
+    """The time limits in seconds, keyed by the argument names of `Expect`."""
     was: str | None = None
     """The task's former name."""
     since: str | None = None
@@ -66,7 +69,7 @@ def changes(
 
 
 def store(tx: Transaction, app: str, declared: Mapping[str, Declaration | None]) -> None:
-    """Make these the expectations of an application."""
+    """Update an application's stored expectations to match `declared`."""
     state.lock_key(tx, StateNamespace.EXPECTATIONS)
     for name, new in sorted(changes(tx.connection, app, declared, tx.now).items()):
         if new is None:

@@ -1,6 +1,6 @@
-"""The state namespace `dura.jobs`: the periodic jobs that keep failing, in one entry for each pool.
+"""Records the periodic jobs that keep failing, in the state namespace `dura.jobs`, with one entry per pool.
 
-A supervisor has neither a row in `dura_pools` nor a lock that would show whether it lives. So each process
+A supervisor has neither a row in `dura_pools` nor a lock that would show whether it is alive. So each process
 renews its entry like a heartbeat, and an entry that is not renewed is ignored.
 """
 

@@ -1,8 +1,9 @@
-"""The table `dura_pools`: what each pool says about itself, and when the rows of ended pools go.
+"""Maintains the table `dura_pools`, where each worker pool describes itself, and prunes ended pools.
 
-Only the monitor, a warning of the cleaner, rolling deploys with patches, the excuse for a kill during a stop and
-the time to renew leases after a sleep depend on these rows. A pool that lives writes its row again if it is
-missing, so a copy leaves them out, and a check does not read them.
+Only these depend on the rows: the monitor, a warning of the cleaner, rolling deploys with patches, not
+counting a kill during a stop as a crash, and the time to renew leases after the machine has slept. A living
+pool writes its row again if it is missing, so a copy of the store leaves the rows out, and a check does not
+read them.
 """
 
 from __future__ import annotations
@@ -26,21 +27,24 @@ from dura.store.lifecycle.holders import is_pool_number, pool_number, presence_b
 from dura.stored_json.codec import decode
 
 HEARTBEAT_SECONDS: Final = 30.0
-"""How often a pool without a lock renews `seen_at`."""
+"""Seconds between updates of `seen_at` by a pool that has no liveness lock."""
 
 SILENT_SECONDS: Final = 3 * HEARTBEAT_SECONDS
-"""After so long without a heartbeat, such a pool is dead."""
+"""Seconds without a heartbeat after which a pool that has no liveness lock counts as dead."""
 
 _KEPT_SECONDS: Final = 7 * 86_400.0
 
 _KEPT_ALIKE: Final = 20
-"""The newest rows of ended pools. An older one stays only if no newer pool has its queues, tasks and schedules."""
+"""Number of the newest ended pools whose rows are kept.
+
+An older row is kept only if no newer pool has the same queues, tasks and schedules.
+"""
 
 _MOST_ENDED: Final = 100
 
 
 class PoolFacts(NamedTuple):
-    """The columns that a pool writes; the schema describes them."""
+    """The columns of `dura_pools` that a pool writes about itself. The schema describes them."""
 
     pool_id: str
     host: str
@@ -63,16 +67,16 @@ class PoolFacts(NamedTuple):
 
 
 class Trace(NamedTuple):
-    """What decides whether the row of a pool stays."""
+    """The columns of a pool's row that show whether the pool is alive, and whether to keep the row."""
 
     pool_id: str
     lock_number: str | None
     seen_at: str
     ended_at: str | None
-    """When it has stopped, or was found dead."""
+    """When the pool stopped or was found dead, or None if neither has happened."""
     work: tuple[object, ...]
     has_left: bool = False
-    """Whether it has stopped, or was asked to."""
+    """Whether the pool has stopped, or was asked to stop."""
 
 
 class Owner(NamedTuple):
@@ -94,7 +98,10 @@ _REMOVE: Final = """
         WHERE state = 'running' AND claim_expires_at > '' AND claimed_by IN (SELECT value FROM json_each(workers))
     ))
 """
-"""The row of a pool that was asked to stop stays until its runs are taken back, since it proves that they have not crashed."""
+"""Deletes a pool's row, unless the pool was asked to stop and still holds runs.
+
+That row is needed until the runs are reclaimed, because it proves that they did not crash.
+"""
 
 _FIRST_LEASES: Final = """
     SELECT claimed_by, claim_expires_at FROM runs INDEXED BY runs_running
@@ -116,12 +123,12 @@ _BEFORE_UPGRADE: Final = f"""
 
 
 def file_name(path: str) -> str:
-    """A store's file as the column `file` names it, whatever the link or the letter case by which it was opened."""
+    """Return a store's file name for the column `file`, with symbolic links resolved and letter case folded."""
     return ascii(os.path.basename(os.path.realpath(path)).casefold())
 
 
 def register(tx: Transaction, pool: PoolFacts, *, stopped: bool = False) -> None:
-    """Note that a pool lives, or has stopped. Inserts its row if that is missing."""
+    """Record that a pool is alive or has stopped, and insert its row if that is missing."""
     stopped_at = tx.now if stopped else None
     if not tx.changes(
         "UPDATE dura_pools SET seen_at = ?, stopped_at = ?, missed_at = NULL, blocked = ?, schedules = ?, draining_at = ?, "
@@ -141,7 +148,7 @@ def register(tx: Transaction, pool: PoolFacts, *, stopped: bool = False) -> None
 
 
 def note_stop(tx: Transaction, host: str, pids: Sequence[int]) -> None:
-    """Note that the pools in these supervised processes were asked to stop."""
+    """Record that the pools in these supervised processes were asked to stop."""
     tx.lock_name("dura_pools")
     tx.executemany(
         "UPDATE dura_pools SET stop_asked_at = ? WHERE stop_asked_at IS NULL "
@@ -162,7 +169,7 @@ def is_registered(connection: Connection, pool_id: str) -> bool:
 
 
 def traces(connection: Connection) -> list[Trace]:
-    """All pools, the newest first."""
+    """Return a `Trace` for every registered pool, newest first."""
     rows = fetch(
         connection,
         "SELECT pool_id, lock_number, seen_at, COALESCE(stopped_at, missed_at), queues, tasks, schedules, "
@@ -208,7 +215,7 @@ def workers_of_applications(connection: Connection) -> set[str]:
 
 
 def owners(connection: Connection) -> dict[str, Owner]:
-    """The applications by the names of their tasks, as the newest pool of each task has registered them."""
+    """Return the application that defines each task name, according to the newest pool that registered it."""
     found = {}
     for (stored,) in fetch(connection, "SELECT definitions FROM dura_pools ORDER BY rowid"):
         try:
@@ -217,16 +224,18 @@ def owners(connection: Connection) -> dict[str, Owner]:
                     seconds = each["app_retention"]
                     found[name] = Owner(str(each["app_name"]), None if seconds is None else float(seconds))
         except raised_by_dura(*UNREADABLE, AttributeError, KeyError, TypeError, OverflowError):
-            continue  # It is damaged.
+            continue  # The row is damaged.
     return found
 
 
 def newer_pools(
     connection: Connection, *, task_name: str, queue: str, file: str | None, own: str, others: Collection[str]
 ) -> list[Trace]:
-    """The pools with one of the `others` fingerprints that take such a task, and started after the first pool with `own`.
+    """Return the pools that serve a task with other code, and that started after the first pool with our code.
 
-    The first pool counts, since old code is no newer for having been restarted. Some of those returned may have died unnoticed.
+    `own` is the fingerprint of our code for the task, and `others` are the fingerprints to look for. The
+    comparison is with the first pool that had `own`, because a restart does not make old code newer. Some of
+    the returned pools may have died unnoticed.
     """
     rows = fetch(
         connection,
@@ -238,7 +247,7 @@ def newer_pools(
     for pool_id, lock_number, seen_at, ended_at, its_file, queues, fingerprints in rows:
         try:
             if ended_at is not None and own not in fingerprints:
-                continue  # Most rows need not be parsed.
+                continue  # Skip ended pools with other code without parsing their JSON. Most rows are such.
             code = json.loads(fingerprints).get(task_name)
             if code == own:
                 newer = len(found)
@@ -248,13 +257,16 @@ def newer_pools(
             if takes_it and code in others:
                 found.append(Trace(pool_id, lock_number, seen_at, None, ()))
         except raised_by_dura(*UNREADABLE, AttributeError, TypeError):
-            continue  # It is damaged.
-    # A pool that has not registered yet cannot tell, and waits.
+            continue  # The row is damaged.
+    # If no pool with `own` has registered yet, the order is unknown, so all candidates count as newer.
     return found[:newer]
 
 
 def outdated(pools: Sequence[Trace], locks: Mapping[str, bool], now: str) -> tuple[list[str], list[str]]:
-    """The ids of the pools that are found dead now, and of those whose rows can go. `locks`: see `Backend.living`."""
+    """Return the ids of the pools that are newly found dead, and the ids of the pools whose rows can be deleted.
+
+    `locks` says which liveness locks are still held, as `Backend.living` returns it.
+    """
     silent_since, too_old = add_seconds(now, -SILENT_SECONDS), add_seconds(now, -_KEPT_SECONDS)
     lately = add_seconds(now, -LOST_SECONDS)
     missed, removed, newer, kept, lost = [], [], set(), 0, 0
@@ -265,7 +277,9 @@ def outdated(pools: Sequence[Trace], locks: Mapping[str, bool], now: str) -> tup
         if pool.ended_at is not None or not lives:
             ended_at = pool.ended_at or now
             if not pool.has_left and ended_at > lately and lost < MOST_LOST:
-                lost += 1  # The monitor counts these rows, so clean stops must not push them out.
+                # The monitor counts the pools that died recently, so rows of clean stops must not displace
+                # them.
+                lost += 1
             elif ended_at >= too_old and kept < (_KEPT_ALIKE if pool.work in newer else _MOST_ENDED):
                 kept += 1
             else:
@@ -294,7 +308,10 @@ def prune(
 
 
 def heartbeat_ended(connection: Connection, workers: Collection[str | None], now: str) -> dict[str, bool]:
-    """For those of the workers that belong to a pool: whether it has stopped, or has no lock and is silent."""
+    """Return, for each of the `workers` that belongs to a registered pool, whether that pool has ended.
+
+    A pool has ended if it has stopped, or if it has no liveness lock and its heartbeat is overdue.
+    """
     found: dict[str, bool] = {}
     if any(workers):
         pools = connection.execute(

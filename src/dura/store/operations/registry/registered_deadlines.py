@@ -8,7 +8,7 @@ from dura.stored_json.codec import decode
 
 
 def registered_deadlines(connection: Connection) -> dict[str, float | None]:
-    """The deadline of each task name in seconds, or None if it has none. Damaged registrations are skipped."""
+    """Return each task name's deadline in seconds, or None if it has none. Damaged registrations are skipped."""
     found: dict[str, float | None] = {}
     rows = connection.execute("SELECT definitions, stopped_at FROM dura_pools ORDER BY rowid DESC").fetchall()
     # Stopped pools come last, since after a rollback the newest pool is not the one whose code runs.

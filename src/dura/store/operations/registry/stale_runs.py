@@ -1,4 +1,7 @@
-"""The state namespace `dura.stale`: for each worker, the last run that it was executing after its claim had ended."""
+"""Records workers that keep executing a run after losing its claim, so that the monitor can show them.
+
+The state namespace `dura.stale` has the last such run of each worker.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from dura.store.core.transaction import Transaction
 
 
 def ended_claims(connection: Connection, tasks: Sequence[ClaimedTask]) -> list[tuple[ClaimedTask, bool]]:
-    """Return the claims whose runs were taken back or cancelled, and for each whether it was taken back."""
+    """Return the claimed tasks whose runs were reclaimed or cancelled, each with True if it was reclaimed."""
     rows = fetch(
         connection,
         "SELECT r.run_id, r.reclaims, r.state FROM json_each(?) pick CROSS JOIN runs r ON r.run_id = pick.value",
@@ -28,7 +31,7 @@ def ended_claims(connection: Connection, tasks: Sequence[ClaimedTask]) -> list[t
 
 
 def report(tx: Transaction, entries: Mapping[str, object]) -> None:
-    """Replace the entries of these workers, and remove those of pools that have ended."""
+    """Store these workers' entries in `dura.stale`, and remove the entries of workers whose pools have ended."""
     state.lock_key(tx, StateNamespace.STALE)
     pools = fetch(
         tx.connection, "SELECT workers FROM dura_pools WHERE stopped_at IS NULL AND missed_at IS NULL"
