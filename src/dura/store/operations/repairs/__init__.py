@@ -1,1 +1,1 @@
-"""Requeues and cancellations of families, their plans, reruns and given results."""
+"""What operators do to repair tasks: requeues and their plans, reruns, and step results set manually."""

@@ -1,8 +1,8 @@
-"""Which children a requeue brings back with their parent.
+"""Decides which children are requeued together with their parent.
 
-These are the children that the parent's cancellation has taken, and those whose ends would fail the parent again: a requeued task reads
-again how its children have ended, unless it has handled that and gone on. A child that was cancelled on purpose comes back only if its end
-has failed the parent.
+These are the children that were cancelled with the parent, and those whose failure would fail the parent
+again. A requeued task reads its children's outcomes again, unless it had handled them and continued. A child
+that was cancelled separately is requeued only if its cancellation made the parent fail.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _MEMBERS: Final = """
 
 
 class Member(NamedTuple):
-    """A task of a family, as it was read."""
+    """A snapshot of one task in a family, which is a task with all its descendants."""
 
     task_id: str
     run_id: str
@@ -46,12 +46,12 @@ class Member(NamedTuple):
     spawned_by_undo: int | None
     restarts: int
     ending: Ending | None
-    """How it ends, or has ended, if it has begun to undo its steps."""
+    """The outcome that the task gets after its undo steps, or None if it has not begun to undo."""
     owed: str | None
 
     @classmethod
     def of(cls, row: Sequence[Any]) -> Member:
-        """The task in a row of `_MEMBERS`."""
+        """Build a `Member` from a row of `_MEMBERS`."""
         member = cls(*row)
         if member.ending is None:
             return member
@@ -60,22 +60,22 @@ class Member(NamedTuple):
 
     @property
     def is_undone(self) -> bool:
-        """Whether all its undo steps have run."""
+        """Whether all of the task's undo steps have run."""
         return self.ending is not None and self.ending.is_undone
 
     @property
     def successor(self) -> str | None:
-        """The task that a requeue has spawned in its place."""
+        """The id of the task that a requeue has spawned to replace this one, or None."""
         return None if self.ending is None else self.ending.replaced_by
 
     @property
     def can_be_requeued(self) -> bool:
-        """Whether it has failed or was cancelled, and no other task has taken its place."""
+        """Whether the task has failed or was cancelled, and no other task has replaced it."""
         return self.state in (State.FAILED, State.CANCELLED) and not self.successor
 
 
 def member(connection: Connection, task_id: str) -> Member | None:
-    """The task; None if it does not exist."""
+    """Return the task with this id, or None if it does not exist."""
     row = connection.execute(f"{_MEMBERS} WHERE task_id = ?", (task_id,)).fetchone()
     return None if row is None else Member.of(row)
 
@@ -91,14 +91,18 @@ def children(connection: Connection, parent_id: str, condition: str) -> list[Mem
 def needed_children(
     connection: Connection, parent: Member, past: Past, dropped: Sequence[Outcome], *, any_error: bool
 ) -> list[Member]:
-    """The children whose ends the parent would read after a requeue, except for those that have completed or were dropped on purpose.
+    """Return the children whose outcomes the parent would read again after a requeue.
+
+    Completed children are left out. So are children that were cancelled separately, unless that failed the
+    parent.
 
     Args:
-        connection: The store.
-        parent: A task that resumes.
-        past: What it has stored.
-        dropped: The outcomes that its requeue deletes.
-        any_error: Also if it has failed with an error of its own. It may have handled its children's failures then.
+        connection: A connection to the store.
+        parent: The task that is requeued.
+        past: The parent's stored outcomes.
+        dropped: The outcomes that the requeue deletes.
+        any_error: Whether to return children even if the parent failed with an error of its own, in which
+            case it may have handled their failures.
     """
     passed_on = fatal_in(past.reason).intersection(each.step for each in dropped if each.kind in FAILED_ENDS)
     if not (any_error or passed_on or past.origin in _CAUSED_BY_CHILDREN or parent.state == State.CANCELLED):
@@ -125,17 +129,21 @@ def taken_children(
     past: Past,
     dropped: Sequence[Outcome],
 ) -> list[Member]:
-    """Those of its children that were cancelled with a parent, unless this requeue or an earlier one lets it forget their spawns."""
+    """Return the `candidates` that were cancelled together with `parent`, and that it still needs.
+
+    A child is left out if this requeue or an earlier one has deleted the record of its spawn.
+    """
     if parent.cancellation is None:
         return []
     gone = set(dropped)
-    # The children of a transaction and of a group are known by their step.
+    # Children that a transaction or a group spawned are identified by their `parent_step`.
     steps = {_group(each) if each.kind == OutcomeKind.GROUP else each.step: each for each in past.outcomes}
 
     def is_wanted(child: Member) -> bool:
         if (spawn := steps.get(child.parent_step or "")) in gone:
             return False
-        if parent.restarts:  # It has forgotten the spawns of its earlier rounds, and will not repeat them.
+        # A restart has deleted the spawns of earlier rounds, and the parent will not repeat them.
+        if parent.restarts:
             return True
         if spawn is None or spawn.kind not in (OutcomeKind.SPAWN, OutcomeKind.STEP_SPAWN):
             return spawn is not None
@@ -145,7 +153,10 @@ def taken_children(
 
 
 def follow_replacements(tx: Transaction, task_id: str, kept: Sequence[Outcome]) -> None:
-    """Let the spawns of a requeued task name the tasks that have replaced its undone children. Groups find them by themselves."""
+    """Update a requeued task's stored spawns to point to the tasks that replaced its undone children.
+
+    Groups need no update, because they look up their members each time.
+    """
     for spawn in _unread_spawns(kept):
         child = _latest(tx.connection, spawn.spawned or "") if spawn.kind == OutcomeKind.SPAWN else None
         if child is not None and child.task_id != spawn.spawned:
@@ -153,14 +164,14 @@ def follow_replacements(tx: Transaction, task_id: str, kept: Sequence[Outcome]) 
                 "UPDATE checkpoints SET state = ?, child_id = ? WHERE task_id = ? AND checkpoint_name = ?",
                 (of_spawn(child.task_id, in_step=False).value, child.task_id, task_id, spawn.step),
             )
-            # A task that asks before its undo steps has kept its waits.
+            # Delete the wait for the old child, which still exists if the task paused to ask whether to undo.
             tx.execute(
                 "DELETE FROM waits WHERE task_id = ? AND event_name = ?", (task_id, f"{ENDED}{spawn.spawned}")
             )
 
 
 def _latest(connection: Connection, task_id: str) -> Member | None:
-    """The task, or the one that has taken its place."""
+    """Return the task with this id or, if requeues have replaced it, its latest replacement."""
     found, passed = member(connection, task_id), {task_id}
     while found is not None and (successor := found.successor) and successor not in passed:
         passed.add(successor)
@@ -169,7 +180,7 @@ def _latest(connection: Connection, task_id: str) -> Member | None:
 
 
 def _spawned(connection: Connection, parent_id: str, spawn: Outcome) -> Collection[str]:
-    """The ids of a spawn's tasks. Those of a group that have completed are left out."""
+    """Return the ids of the tasks that a stored spawn or group created, without a group's completed members."""
     if spawn.kind == OutcomeKind.SPAWN:
         return [spawn.spawned or ""]
     members = group_members(connection, parent_id, _group(spawn))
@@ -177,12 +188,12 @@ def _spawned(connection: Connection, parent_id: str, spawn: Outcome) -> Collecti
 
 
 def _group(outcome: Outcome) -> str:
-    """The `parent_step` of a group's tasks."""
+    """Return the `parent_step` value that the tasks of this stored group have."""
     return group_in(outcome.step, Stored(outcome.spawned, kind=OutcomeKind.GROUP))[0]
 
 
 def _unread_spawns(outcomes: Sequence[Outcome]) -> list[Outcome]:
-    """The spawns and groups whose tasks' ends are not among these outcomes."""
+    """Return the spawns and groups in `outcomes` for which `outcomes` does not record how their tasks ended."""
     read = _awaited(outcomes, outcomes)
     return [each for each in outcomes if each.kind in _SPAWNS and each.step not in read]
 
