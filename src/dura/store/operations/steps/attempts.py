@@ -1,7 +1,9 @@
-"""The attempts of each step: how many have failed, when the next one is due, and whether an abandoned one still executes.
+"""Tracks each step's attempts: how many failed, when the next is due, and whether one is still executing.
 
-A failure is stored when it happens, so it counts whatever else ends the run. A step that succeeds at once has no row, unless it
-has `once` (`doubts.py`).
+A call is "abandoned" if dura has stopped waiting for it after a timeout, although its thread still runs.
+
+A failure is stored when it happens, so it counts however the run ends. A step that succeeds at its first
+attempt has no row in `step_attempts`, unless it has `once` (see `doubts.py`).
 """
 
 from __future__ import annotations
@@ -25,11 +27,21 @@ def postpone(
     call: failed_calls.Failure | None = None,
     result_form: str | None = None,
 ) -> Attempts:
-    """Store a step's counts, and let it be due after `delay` seconds. Repeating the call counts nothing twice.
+    """Store a step's attempt counts and when to retry it, and return the counts with that due time.
 
-    `allowed`: how many attempts the step has; None for the code between the steps, whose failures are counted by runs.
-    `call`: the call whose failure is counted.
-    `result_form`: the form (JSON) of the step's result, if it is known.
+    Repeating this call counts nothing twice.
+
+    Args:
+        tx: The write transaction.
+        holder: The caller's claim.
+        step: The step's name in `step_attempts`.
+        counted: The step's new counts.
+        delay: Seconds until the next attempt.
+        reason: Why the last attempt failed or paused.
+        allowed: The step's maximum number of attempts. None for the code between steps, whose failures are
+            counted by runs.
+        call: The failed call to record, if there is one.
+        result_form: The JSON Schema of the step's result, if it is known.
     """
     run = require_held(tx, holder.run_id, holder.token)
     due_at = add_seconds(tx.now, delay) if delay > 0 else None
@@ -51,7 +63,10 @@ def postpone(
 def note_last_call(
     tx: Transaction, task_id: str, run_id: str, call: failed_calls.Failure, result_form: str | None
 ) -> None:
-    """Record a failed call that no other follows, for a task that the caller has locked. An operator may still give the step a result."""
+    """Record the failed last attempt of a step. The caller must have locked the task.
+
+    The step's result type is stored too, because an operator may still set its result.
+    """
     failed_calls.record(tx, task_id, run_id, call)
     tx.execute(
         """
@@ -63,10 +78,10 @@ def note_last_call(
 
 
 def abandon(tx: Transaction, holder: Holder, step: str, seconds_to_end: float | None = None) -> None:
-    """Record that a call of a step goes on although nobody waits for it any more.
+    """Record that a call of a step is still executing, although its run has stopped waiting for it.
 
-    `seconds_to_end`: how long its process lives at most, if that is supervised. The next call waits for such a one, so it replaces that
-    one in the count.
+    If the process is supervised, `seconds_to_end` is the longest that it will still live. The step's next
+    call waits until such a call has ended, so it replaces that call in the count instead of adding to it.
     """
     require_held(tx, holder.run_id, holder.token)
     tx.execute(
@@ -87,9 +102,10 @@ def abandon(tx: Transaction, holder: Holder, step: str, seconds_to_end: float | 
 
 
 def note_death(tx: Transaction, task_id: str, step: str, process: str, seconds: float = 0.0) -> None:
-    """Record that the supervised process of an abandoned call has ended, and that its programs have after `seconds`.
+    """Record that the supervised process of an abandoned call has ended.
 
-    `process`: what the ids of its workers begin with.
+    The call counts as over after `seconds`, when any programs that it started have ended too. `process` is
+    the common prefix of that process's worker ids.
     """
     tx.lock_tasks([task_id])
     until = add_seconds(tx.now, seconds)
@@ -101,7 +117,7 @@ def note_death(tx: Transaction, task_id: str, step: str, process: str, seconds: 
 
 
 def note_return(tx: Transaction, task_id: str, step: str, *, is_supervised: bool = False) -> bool:
-    """Record that an abandoned call has returned. Returns False if a requeue or a restart has forgotten it."""
+    """Record that an abandoned call has returned. Return False if a requeue or restart has deleted its record."""
     return bool(
         tx.changes(
             "UPDATE step_attempts SET abandoned = abandoned - 1, abandoned_until = CASE WHEN abandoned > 1 AND ? = 0 THEN abandoned_until END "
@@ -112,12 +128,15 @@ def note_return(tx: Transaction, task_id: str, step: str, *, is_supervised: bool
 
 
 def make_due(tx: Transaction, task_id: str) -> None:
-    """End the pauses of a task's steps."""
+    """End the retry backoff of all steps of a task, so that they can be tried at once."""
     tx.execute("UPDATE step_attempts SET due_at = NULL WHERE task_id = ?", (task_id,))
 
 
 def reset(tx: Transaction, task_id: str) -> None:
-    """Give each step of a task all its attempts again. One that is in doubt stays so, and a supervised call is still waited for."""
+    """Reset the attempt counts of all steps of a task.
+
+    A step that is in doubt stays in doubt, and an abandoned call in a supervised process is still waited for.
+    """
     tx.execute(
         "DELETE FROM step_attempts WHERE task_id = ? AND begun_at IS NULL AND abandoned_until IS NULL",
         (task_id,),

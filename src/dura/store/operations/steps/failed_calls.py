@@ -1,6 +1,7 @@
-"""The failed calls of steps. They are history for people. A run only reads them to find where a requeued task had failed.
+"""Records the failed calls of steps in `dura_failed_calls`, as a history for people to read.
 
-A call is recorded in the transaction that counts its failure, or that stores the outcome of its step.
+A run reads them only to find where a requeued task had failed. A call is recorded in the transaction that
+counts its failure, or that stores its step's outcome.
 """
 
 from __future__ import annotations
@@ -10,13 +11,13 @@ from typing import Final, NamedTuple
 from dura.store.core.transaction import Transaction
 
 MOST_OF_STEP: Final = 20
-"""How many calls of one step are kept: the first, which often names the cause, and the latest."""
+"""Maximum number of failed calls kept per step: the first, which often names the cause, and the latest ones."""
 
 MOST_OF_TASK: Final = 200
-"""How many calls of one task are kept: the latest."""
+"""Maximum number of failed calls kept per task. The oldest are deleted first."""
 
 _LAST_POSITION: Final = 2**62
-"""Anything larger is damaged, and must not keep the task from going on."""
+"""Upper bound for a valid `position`. Larger values are damaged, and are ignored so that inserts still work."""
 
 
 class Failure(NamedTuple):
@@ -28,11 +29,11 @@ class Failure(NamedTuple):
     began_at: str
     ended_at: str
     error: str
-    """JSON with `type`, `message` and `traceback`."""
+    """The error as JSON, with `type`, `message` and `traceback`."""
 
 
 def record(tx: Transaction, task_id: str, run_id: str, call: Failure) -> None:
-    """Add a call to those of a task that the caller has locked. Repeating this adds nothing."""
+    """Record a failed call of a task that the caller has locked. Recording the same call again has no effect."""
     added = tx.execute(
         """
         INSERT INTO dura_failed_calls (task_id, position, run_id, step_name, number, began_at, ended_at, error)
@@ -47,12 +48,12 @@ def record(tx: Transaction, task_id: str, run_id: str, call: Failure) -> None:
 
 
 def rewind(tx: Transaction, task_id: str) -> None:
-    """Note that the calls of a task no longer show where it stands, because it goes back to an earlier step."""
+    """Mark a task's failed calls as no longer showing its progress, because it restarts from an earlier step."""
     tx.execute("UPDATE dura_failed_calls SET rewound = 1 WHERE task_id = ?", (task_id,))
 
 
 def forget(tx: Transaction, task_id: str) -> None:
-    """Delete the calls of a task."""
+    """Delete all recorded failed calls of a task."""
     tx.execute("DELETE FROM dura_failed_calls WHERE task_id = ?", (task_id,))
 
 

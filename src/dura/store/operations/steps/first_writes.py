@@ -1,4 +1,8 @@
-"""Finds the writes, such as the answers of patches, that tasks have stored before any other call."""
+"""Finds the writes that tasks stored before any other call.
+
+A "write" is a call outside a step whose effect is recorded once, such as an `emit` or the answer of
+`ctx.patched`.
+"""
 
 from __future__ import annotations
 
@@ -8,11 +12,11 @@ from dura.states import TERMINAL, OutcomeKind
 from dura.store.core.connection import Connection
 
 _MOST_TASKS: Final = 2_000
-"""The latest unfinished tasks of a name, and the latest tasks in each other state, in which `first_writes` looks."""
+"""Maximum number of recent tasks that `first_writes` examines, among unfinished tasks and per terminal state."""
 
 
 class FirstWrite(NamedTuple):
-    """A write with which a task has begun."""
+    """A write between steps, such as a patch's answer, that a task stored before any other outcome."""
 
     at: str
     task_id: str
@@ -20,7 +24,7 @@ class FirstWrite(NamedTuple):
 
 
 def first_writes(connection: Connection, task_name: str) -> list[FirstWrite]:
-    """The writes that recent tasks of a name have stored before any outcome and any failed call, the latest first."""
+    """Return the writes that recent tasks of this name stored before any outcome or failed call, latest first."""
     found: list[FirstWrite] = []
     # The outer LIMIT keeps the planner from looking for the first outcome again for each write.
     for tasks in (

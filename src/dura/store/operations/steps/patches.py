@@ -1,4 +1,7 @@
-"""Stores which code has taken the new branch of a patch. `app/running/patching.py` decides what follows from that."""
+"""Stores which version of the code took the new branch of a `ctx.patched` call.
+
+`app/running/patching.py` decides what follows from that.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,10 @@ from dura.store.lifecycle import outcomes
 
 
 def keep_true(tx: Transaction, *, task_id: str, step: str, run_id: str, code: str) -> Stored:
-    """Store that a patch is true, with the fingerprint of the code that has asked. The caller has checked its claim."""
+    """Store that a `ctx.patched` call returned True, with the fingerprint of the calling code.
+
+    The caller must have checked its claim.
+    """
     outcomes.write(tx, task_id, step, outcome := of_write(returned=True), run_id)
     tx.execute(
         "UPDATE checkpoints SET patched_by = ? WHERE task_id = ? AND checkpoint_name = ?",

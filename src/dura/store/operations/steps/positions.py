@@ -1,4 +1,7 @@
-"""Reads where a task stands, for `ctx.patched` and for dry runs."""
+"""Reads how far a task's function has got, for `ctx.patched` and for dry runs.
+
+A step's "first name" is the name that it had before any rename with `was=`.
+"""
 
 from __future__ import annotations
 
@@ -16,25 +19,25 @@ from dura.store.operations.steps.open_calls import TRIES, read_open_calls
 from dura.stored_json.codec import decode
 
 _MOST_CHILDREN: Final = 1_000
-"""Completed children of one task whose results are read."""
+"""Maximum number of completed children per task whose results are read."""
 
 _MOST_WITNESSES: Final = 2_000
-"""Unfinished tasks, and completed ones, in which `follows` looks."""
+"""Maximum number of unfinished tasks, and of completed tasks, that `follows` examines."""
 
 
 class ChildResult(NamedTuple):
-    """What a child has returned."""
+    """The result of a completed child task."""
 
     task_id: str
     name: str
     parent_step: str
     result: str
-    """JSON."""
+    """The child's result as JSON."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Position:
-    """A task with everything that a replay of it depends on, as of one moment. Params, metadata and reasons are JSON."""
+    """A snapshot of everything that a task's replay depends on. Params, metadata and reasons are JSON."""
 
     task_id: str
     run_id: str
@@ -46,32 +49,32 @@ class Position:
     meta: str
     ending: str
     failure_reason: str | None
-    """Of the latest attempt, or of the one before it."""
+    """Why the latest attempt failed or, if it has not, why the attempt before it did. None if neither failed."""
     had_context: bool
     started_at: str | None
     history: History
     waits: dict[str, OpenWait]
-    """Those that the last run has reached."""
+    """The open waits that the task's last run reached, by step name."""
     retrying: Sequence[str]
-    """See `retrying_steps`."""
+    """The original names of the steps that have been tried and have no outcome yet (see `retrying_steps`)."""
     tried: frozenset[str]
-    """The first names of all steps that have failed or paused, also before a requeue."""
+    """The original names of all steps that have failed or backed off, including before a requeue."""
     executing: frozenset[str]
-    """The first names of the unfinished steps that its latest worker has recorded as in progress. Quick steps are not recorded."""
+    """The original names of the steps that the latest worker recorded as in progress. Quick steps are missing."""
     timed: frozenset[str]
-    """The outcomes that are known to be results of steps' functions, unlike those of sleeps and events."""
+    """The names of the outcomes with a measured duration, which must be step results and not sleeps or events."""
     unread: Sequence[tuple[str, str]]
     """The topics and values (JSON) of the unread messages, in their order."""
     children: Sequence[ChildResult]
 
     def last_failure(self) -> dict[str, Any]:
-        """Why the task is undone, or why its last attempt has failed; empty if neither."""
+        """Return why the task is running its undo steps, or else why its last attempt failed; empty if neither."""
         reason = Ending.read(self.ending).reason if self.ending else decode(self.failure_reason)
         return reason if isinstance(reason, dict) else {}
 
 
 def retrying_steps(connection: Connection, task_id: str, run_id: str) -> list[str]:
-    """The first names of the steps that have begun and have no outcome, unless the task has gone on without them."""
+    """Return the original names of the steps that were tried and have no outcome, unless the task moved past them."""
     return read_open_calls(connection, task_id, run_id, {}, TRIES).current(*TRIES)
 
 
@@ -127,15 +130,16 @@ def read_position(connection: Connection, task_id: str) -> Position | None:
 
 
 def emitted_payload(connection: Connection, event: str) -> str | None:
-    """The payload (JSON) of an event; None if it was not emitted."""
+    """Return the payload (JSON) of an event, or None if it was not emitted."""
     row = connection.execute("SELECT payload FROM events WHERE event_name = ?", (event,)).fetchone()
     return None if row is None else row[0] or "null"
 
 
 def follows(connection: Connection, task_name: str, one: str, other: str) -> bool:
-    """Whether a single run of a task of this name has reached one call and then the other, which is thus not the first under a new name.
+    """Return whether any run of a task with this name has reached the call `one` and then the call `other`.
 
-    Only parked and completed tasks count, since they record the finished steps that their function has not reached.
+    If so, `other` is not just `one` under a new name. Only suspended and completed tasks count, because only
+    they record which finished steps their function has not reached.
     """
     for tasks in (
         "terminal_at IS NULL AND task_name = :name ORDER BY enqueue_at",
