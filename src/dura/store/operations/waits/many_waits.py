@@ -1,6 +1,7 @@
-"""A shortcut for a run with many waits: a few reads find the turns and the waits for tasks that go on.
+"""Checks many waits of one run with a few bulk queries, instead of several queries for each wait.
 
-For those it gives the answer of `wait_ends.examine`, which decides all others.
+The shortcut only recognises open waits for a rate limit or for a live task. For these it gives the same
+answer as `wait_ends.examine`, which handles all other waits.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from dura.store.operations.waits.wait import Wait
 from dura.store.operations.waits.wait_ends import OpenWait, note_awaited, register
 
 _FEW_WAITS: Final = 16
-"""Up to so many waits, a look reads each by itself."""
+"""Up to this number of waits, the bulk queries are skipped and each wait is checked separately."""
 
 _WITHOUT_OUTCOME: Final = (
     "(SELECT 1 FROM checkpoints c WHERE c.task_id = :task AND c.checkpoint_name = {}) IS NULL"
@@ -29,7 +30,7 @@ _STILL_OPEN: Final = f"""
         SELECT 1 FROM waits a WHERE a.task_id = substr(w.event_name, {len(ENDED) + 1}) AND a.step_name = '{AWAITED}'
         AND (SELECT terminal_at FROM tasks WHERE task_id = a.task_id) IS NULL) IS NOT NULL)
 """  # noqa: S608 - constants
-"""A task's turns that are still to come, and its waits for live tasks whose ends will wake it."""
+"""Selects a task's rate-limit waits that are not due yet, and its waits for live tasks that will wake it."""
 
 _UNUSED_STEPS: Final = f"""
     SELECT one.value FROM json_each(:steps) one WHERE {_WITHOUT_OUTCOME.format("one.value")}
@@ -43,7 +44,10 @@ _LIVE_RUNS: Final = """
 
 
 def still_open(tx: Transaction, task_id: str, wanted: Sequence[Wait]) -> dict[str, OpenWait]:
-    """Return by step the waits that are known to go on. New waits for live tasks are recorded."""
+    """Return, by step name, the waits that bulk queries show to be still open.
+
+    New waits for live tasks are recorded and included.
+    """
     if len(wanted) <= _FEW_WAITS:
         return {}
     rows = tx.execute(_STILL_OPEN, {"task": task_id, "now": tx.now}).fetchall()

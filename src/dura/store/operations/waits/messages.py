@@ -1,4 +1,4 @@
-"""Sending a message to a task. Receiving one is a wait (`events`), which takes it from the `mailbox`."""
+"""Sends messages to tasks. Receiving a message is a wait (see `events`), which takes it from the `mailbox`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from dura.store.operations.waits.wait import Wait
 from dura.stored_json.codec import encode
 
 LONGEST_MESSAGE: Final = 1_000_000
-"""Characters of JSON."""
+"""Maximum length of a message, in characters of JSON."""
 
 
 class NewMessage(NamedTuple):
@@ -27,13 +27,13 @@ class NewMessage(NamedTuple):
     task_id: str
     topic: str
     value: str
-    """JSON."""
+    """The message's payload as JSON."""
     key: str | None = None
     sent_by: str | None = None
 
     @classmethod
     def of(cls, task_id: str, payload: Any, topic: str, key: str | None, sent_by: str | None) -> NewMessage:
-        """The arguments of a call, checked and encoded."""
+        """Validate the arguments of a send, and return the message with its payload encoded."""
         value = encode(payload, f"the message to task {task_id}")
         if len(value) > LONGEST_MESSAGE:
             raise NotStorable(
@@ -45,11 +45,13 @@ class NewMessage(NamedTuple):
 
 
 def send(tx: Transaction, new: NewMessage) -> bool:
-    """Store a message, and wake its task if it waits for one. Returns False if the task has read one with this key, or still may.
+    """Store a message, and wake its task if it is waiting for that topic.
+
+    Return False for a duplicate: the task has read a message with this key, or can still read one.
 
     Raises:
         TaskNotFound: The task does not exist.
-        ActionRefused: It has ended or is about to, or has too many unread messages.
+        ActionRefused: The task has ended or is about to, or has too many unread messages.
     """
     task_id = new.task_id
     tx.lock_tasks([task_id])

@@ -1,7 +1,10 @@
-"""Waking the tasks that have set messages aside, so that a worker with other code can take them. `app/offers.py` decides whether it does.
+"""Wakes tasks that have rejected a message's type, so that a worker with newer code can receive it.
 
-Nobody knows which worker claims a woken task, and an old one may run beside a new one. So a task is woken several times, at growing
-intervals, after it has set a message aside and after a pool with its name has started.
+A rejected message is "set aside", and is "on offer" for as long as changed code may still receive it.
+`app/offers.py` decides whether it does.
+
+Any worker may claim a woken task, and old workers may run beside new ones. So a task is woken several times,
+at growing intervals, after it has set a message aside and after a pool that serves its name has started.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from dura.store.lifecycle.mailbox import next_wake
 from dura.store.lifecycle.waking import wake_waiting
 
 BATCH: Final = 200
-"""Messages in one transaction."""
+"""Maximum number of messages that are read at once and handled in one transaction."""
 
 
 class Key(NamedTuple):
@@ -30,7 +33,10 @@ class Key(NamedTuple):
 
 
 class Cursor(NamedTuple):
-    """A place among all messages on offer. With only a time, it is in front of those whose offer ends after that."""
+    """A paging position among the rejected messages that changed code may still receive.
+
+    A cursor with only a time comes before all messages whose `offered_until` is at or after that time.
+    """
 
     offered_until: str
     task_id: str = ""
@@ -38,7 +44,7 @@ class Cursor(NamedTuple):
 
 
 def due(connection: Connection, now: str, offset: int = 0) -> list[Key]:
-    """Some of the messages for which a task has to be woken."""
+    """Return up to `BATCH` rejected messages whose tasks are due to be woken to try them again."""
     rows = connection.execute(
         "SELECT task_id, number FROM dura_messages INDEXED BY dura_messages_wake WHERE wake_at <= ? ORDER BY wake_at LIMIT ? OFFSET ?",
         (now, BATCH, offset),
@@ -47,7 +53,10 @@ def due(connection: Connection, now: str, offset: int = 0) -> list[Key]:
 
 
 def of_names(connection: Connection, names: Container[str], after: Cursor) -> tuple[list[Key], Cursor | None]:
-    """Some of the messages on offer to live tasks with these names, and where to continue if there may be more."""
+    """Return one page of the rejected messages that live tasks with these names may still receive.
+
+    Also return the cursor for the next page, or None if there are no more.
+    """
     rows = connection.execute(
         """
         SELECT offered_until, task_id, number,
@@ -63,12 +72,13 @@ def of_names(connection: Connection, names: Container[str], after: Cursor) -> tu
 
 
 def wake(tx: Transaction, messages: Sequence[Key], *, anew: bool = False) -> list[Key]:
-    """Wake the tasks that wait on the topics of these messages, and set the time of the next wake.
+    """Wake the tasks that wait on the topics of these messages, and schedule the next wake-up.
 
-    `anew`: a pool has started, so the intervals begin again. Otherwise, messages that another pool has dealt with are skipped.
+    `anew` says that a pool has just started, so the backoff intervals begin again. Otherwise, messages that
+    another pool has already handled are skipped.
 
     Returns:
-        The messages that are left for later, since another transaction has locked their task or its limit.
+        The messages that are left for later, because another transaction has locked their task or its limit.
     """
     locked = _locked(tx, messages) if tx.is_remote else set()
     free = [each for each in messages if each.task_id not in locked]
@@ -79,7 +89,7 @@ def wake(tx: Transaction, messages: Sequence[Key], *, anew: bool = False) -> lis
 
 
 def _locked(tx: Transaction, messages: Sequence[Key]) -> set[str]:
-    """Lock the tasks of these messages without waiting. Returns those that another transaction has locked."""
+    """Lock these messages' tasks without waiting. Return the ids of the tasks that are locked by someone else."""
     latest = tx.execute(
         "SELECT t.last_attempt_run, t.task_id FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value",
         (json.dumps([each.task_id for each in messages]),),
@@ -112,5 +122,6 @@ def _wake(tx: Transaction, messages: Sequence[Key], *, anew: bool) -> None:
             if is_wanted:
                 events[message_event(key.task_id, topic)] = None
     for event in events:
-        # A receive never waits together with others, so it stores no outcome here.
+        # The outcome is a dummy: waking stores one only for waits with a `together` label, which a receive
+        # never has.
         wake_waiting(tx, event, lambda: Stored("null"), tx.now)

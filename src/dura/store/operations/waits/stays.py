@@ -1,4 +1,7 @@
-"""What a run that stays at a wait reads to know whether looking again (`events.look`) is worth a write."""
+"""Read-only checks for a run that "stays": it keeps its worker briefly at a wait, instead of being parked.
+
+They tell whether the run may keep staying, and whether `events.look`, which writes, is worth calling.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from dura.store.operations.waits.wait import Wait
 
 
 def has_happened(connection: Connection, wait: Wait) -> bool:
-    """Whether the event, the message or the end of tasks that a step waits for has come."""
+    """Return whether what a step waits for has happened: an event, a message, or the end of other tasks."""
     kind, subject = wait_target(wait.event)
     if kind is WaitKind.TASK:
         try:
@@ -26,7 +29,11 @@ def has_happened(connection: Connection, wait: Wait) -> bool:
 
 
 def may_stay(connection: Connection, wait: Wait, queue: str) -> bool:
-    """Whether the run is still held, its task is not to be cancelled, its queue is neither paused nor limited, and it keeps no task waiting."""
+    """Return whether a run may keep its worker while it waits, instead of being parked.
+
+    The run must still be held, its task must not be ending, its queue must be neither paused nor limited, and
+    no other task may be waiting for its slot of a limit.
+    """
     held = connection.execute(
         f"""
         SELECT 1 FROM runs r JOIN tasks t ON t.task_id = r.task_id
