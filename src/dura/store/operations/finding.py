@@ -38,10 +38,13 @@ _AFTER_ALL_IDS: Final = "\U0010ffff"
 
 _HAS_ARRIVED: Final = f"""(state || '' = 'sleeping' AND limit_key IS NOT NULL AND (
     SELECT {IS_NEW_ARRIVAL} FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = tasks.task_id))"""  # noqa: S608 - a constant
-"""Such a task is stored as sleeping, but `full_info` may call it pending."""
+"""SQL condition for a new task that is stored as sleeping until a claim requests its limit's slot.
+
+`full_info` may report such a task as pending.
+"""
 
 _HAS_TIME: Final = "substr(task_id, 13, 1) = '7'"
-"""`_has_time` in SQL."""
+"""SQL condition that a task id is a UUIDv7, like `_has_time`."""
 
 
 def find(
@@ -70,16 +73,19 @@ def find(
 class _Search:
     name: str | None
     states: tuple[str, ...]
-    """Empty for all states."""
+    """The states to match, or an empty tuple to match all states."""
     meta: dict[str, str]
 
     def condition(self) -> tuple[str, list[str]]:
-        """SQL and its values. It looks only for the text of the metadata, so `has_entries` has to confirm each row.
+        """Return the search's SQL condition and its parameters.
 
-        The JSON functions of the databases cannot do that: they fail or stop at a NUL, and SQLite's paths cannot name every key.
+        The condition matches metadata only as substrings, so `has_entries` has to confirm each row. The
+        databases' JSON functions cannot be used: they fail or stop at a NUL, and SQLite's paths cannot name
+        every key.
         """
         terms, values = ["1 = 1"], list[str]()
-        # `|| ''` keeps the planner on the index that limits the statement.
+        # `|| ''` stops the planner from using an index on these columns instead of the one that bounds the
+        # scan.
         if self.name is not None:
             terms.append("task_name || '' = ?")
             values.append(self.name)
@@ -88,7 +94,8 @@ class _Search:
             terms.append(f"(state || '' IN ({_marks(self.states)}){arrived})")
             values += self.states
         for text in (*self.meta.values(), *self.meta):
-            # Notices store their metadata as ASCII.
+            # Match both spellings, because notice tasks store their metadata with non-ASCII characters
+            # escaped.
             spellings = {json.dumps(text), json.dumps(text, ensure_ascii=False)}
             terms.append(f"({' OR '.join(['instr(meta, ?) > 0'] * len(spellings))})")
             values += spellings
@@ -112,7 +119,7 @@ def _states(state: str | Iterable[str] | None) -> tuple[str, ...]:
 
 
 def _ids(database: Backend, search: _Search, before: str | None) -> Iterator[str]:
-    """The ids of the matching tasks, newest first. The random ids of dura 1.3.0 follow all others."""
+    """Yield the ids of the matching tasks, newest first. The random ids of dura 1.3.0 come last."""
     if search.states and (few := database.look(partial(_by_state, search=search))) is not None:
         older = (each for each in few if before is None or _position(each) < _position(before))
         yield from sorted(older, key=_position, reverse=True)
@@ -126,7 +133,10 @@ def _ids(database: Backend, search: _Search, before: str | None) -> Iterator[str
 
 
 def _by_state(connection: Connection, search: _Search) -> list[str] | None:
-    """All matching ids, or None unless the index of live or of ended tasks narrows the search to one range."""
+    """Return all matching ids by using the index of live or of ended tasks.
+
+    Return None if the states need both indexes, or if the index has more than `_RANGE` candidates.
+    """
     keys: tuple[str, ...] = ()
     if set(search.states) <= set(LIVE):
         source = "tasks INDEXED BY tasks_live WHERE @in_tasks_live"
@@ -148,7 +158,11 @@ def _by_state(connection: Connection, search: _Search) -> list[str] | None:
 
 
 def _has_random_ids(connection: Connection) -> bool:
-    """Ids with a time lie close together, so random ids show at the ends of the index."""
+    """Return whether the store has task ids that are not UUIDv7.
+
+    Such ids tend to sort outside the narrow range of UUIDv7 ids, so only the lowest and highest id are
+    checked.
+    """
     sql = "SELECT (SELECT min(task_id) FROM tasks), (SELECT max(task_id) FROM tasks)"
     return any(each is not None and not _has_time(each) for each in connection.execute(sql).fetchall()[0])
 
@@ -162,7 +176,7 @@ def _walk(database: Backend, search: _Search, below: str, kind_of_id: str) -> It
 def _next_range(
     connection: Connection, search: _Search, below: str, kind_of_id: str
 ) -> tuple[list[str], str]:
-    """The next matching ids, and the id below which the search continues. That is empty at the end."""
+    """Return the matching ids in the next range under `below`, and the next `below`, which is empty at the end."""
     sql = f"SELECT task_id FROM tasks WHERE task_id < ? ORDER BY task_id DESC LIMIT 1 OFFSET {_RANGE - 1}"  # noqa: S608 - a constant
     end = connection.execute(sql, (below,)).fetchall()
     lowest = end[0][0] if end else ""
@@ -177,7 +191,11 @@ def _next_range(
 
 
 def _still_matching(connection: Connection, search: _Search, ids: list[str]) -> list[FullTaskInfo]:
-    """Read the tasks. Since they were found, they may have changed state, been removed, or been debounced with other metadata."""
+    """Read the tasks with these ids, and return those that still match the search.
+
+    Since the ids were found, a task may have changed state, been removed, or been debounced with other
+    metadata.
+    """
     return [
         info
         for info in full_infos(connection, ids)
