@@ -90,7 +90,7 @@ class _Search:
             terms.append("task_name || '' = ?")
             values.append(self.name)
         if self.states:
-            arrived = f" OR {_HAS_ARRIVED}" * (State.PENDING in self.states)
+            arrived = f" OR {_HAS_ARRIVED}" if State.PENDING in self.states else ""
             terms.append(f"(state || '' IN ({_marks(self.states)}){arrived})")
             values += self.states
         for text in (*self.meta.values(), *self.meta):
