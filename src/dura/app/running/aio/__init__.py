@@ -1,1 +1,1 @@
-"""Carries out a run of an async function."""
+"""Runs the function of an async task on an event loop, so that every replay behaves the same."""

@@ -1,9 +1,11 @@
-"""Finds the waits for other tasks that an async function only collects, so that it need not be replayed when each of them ends.
+"""Avoids a replay for each child task that ends while an async function is only gathering their results.
 
-A wait is gathered if its asyncio task does nothing else, and is watched by nothing but one `gather`, `wait` or `TaskGroup` that waits for
-all of its tasks. Until the last of them has ended or one has failed, no code of the function would execute.
+A wait is "gathered" if its asyncio task does nothing else, and is watched only by one `gather`, `wait` or
+`TaskGroup` that waits for all of its tasks. No code of the function would execute until the last of them has
+ended or one has failed, so the run need not be woken before then.
 
-asyncio has no public way to list the callbacks of a future. Whatever is not recognised here wakes the run, which is only slower.
+asyncio has no public way to list the callbacks of a future, so this module reads private attributes. Any wait
+that it does not recognise wakes the run, which is only slower.
 """
 
 from __future__ import annotations
@@ -22,14 +24,14 @@ _only_waiting: Final[set[CodeType]] = set()
 
 
 class _Collector(NamedTuple):
-    """One call of `gather` or `wait`, or one `TaskGroup`."""
+    """One call of `gather` or `asyncio.wait`, or one `TaskGroup`, that collects the results of asyncio tasks."""
 
     callback: object
     ends_at_failure: bool
 
 
 def only_waits(function: F) -> F:
-    """Declare that an async function has no effect after its wait: it only returns the outcome, or raises it."""
+    """Mark an async function that does nothing after its wait except return or raise the outcome."""
     _only_waiting.add(function.__code__)
     return function
 
@@ -37,19 +39,19 @@ def only_waits(function: F) -> F:
 def mark_gathered(
     waits: Sequence[Wait], waiters: Mapping[str, Sequence[object]], *, is_busy: bool
 ) -> list[Wait]:
-    """Tell the store which of a run's waits need not wake it, by `Wait.together` or `Wait.is_gathered`.
+    """Return `waits`, with `together` or `is_gathered` set on the waits that need not wake the run alone.
 
     Args:
-        waits: All waits of the run, also its timers.
-        waiters: By step, the futures that get its outcome.
-        is_busy: Whether the function spins, perhaps until one of its asyncio tasks is done.
+        waits: All waits of the run, including its timers.
+        waiters: For each step, the futures that get its outcome.
+        is_busy: Whether the function is busy-waiting, perhaps until one of its asyncio tasks is done.
     """
     groups: dict[_Collector, set[str]] = {}
     of_tasks = {each.step: each for each in waits if each.kind is WaitKind.TASK}
     for step, wait in of_tasks.items():
         if (wait.together or not is_busy) and (collector := _collector(wait, waiters[step])) is not None:
             groups.setdefault(collector, set()).add(step)
-    # The store knows one group for each run.
+    # The store supports only one group per run, so choose the largest.
     largest = max(groups, key=lambda each: len(groups[each]), default=None)
     steps = set() if largest is None else groups[largest]
     if largest is not None and not largest.ends_at_failure and len(steps) == len(waits):
@@ -63,8 +65,8 @@ def mark_gathered(
 
 
 def _collector(wait: Wait, waiters: Sequence[object]) -> _Collector | None:
-    """What collects the outcome of a wait, if nothing else gets it."""
-    import asyncio  # Takes long to load, and handles import this module.
+    """Return the `gather`, `wait` or `TaskGroup` that alone receives a wait's outcome, or None."""
+    import asyncio  # asyncio is slow to import, and task handles import this module even in sync programs.
 
     task = getattr(_only_callback(waiters[0]), "__self__", None) if len(waiters) == 1 else None
     if not isinstance(task, asyncio.Task):

@@ -1,4 +1,7 @@
-"""Storing the outcome of one step of an async function. In a pool, a plain result is written with those of the other runs."""
+"""Stores the outcome of one step of an async task without blocking the event loop.
+
+In a pool, a plain result is batched with the results of other runs.
+"""
 
 from __future__ import annotations
 
@@ -16,14 +19,18 @@ from dura.workers.aio.store_calls import StoreCalls
 
 
 def keep(store: RunStore, call: Call, entry: Entry) -> Awaitable[Stored]:
-    """`RunStore.keep`, without blocking the event loop."""
+    """Store a step's outcome as `RunStore.keep` does, but without blocking the event loop."""
     return keep_with_others(store, call, entry, partial(store.keep_alone, entry)) or call(store.keep, *entry)
 
 
 def keep_with_others(
     store: RunStore, call: Call, entry: Entry, otherwise: Callable[[], Stored] | None = None
 ) -> Awaitable[Any] | None:
-    """Begin the write, if the outcome is a plain result. It gives the outcome, or else what `otherwise` returns, or None."""
+    """Start a batched write of a step's plain result, or return None if the outcome cannot be batched.
+
+    The returned awaitable gives the outcome if the batch has stored it. If not, it gives the result of
+    `otherwise`, or None.
+    """
     if type(call) is not StoreCalls or store.has_items or (result := store.plain_result(*entry)) is None:
         return None
     outcome, version = entry.outcome, claims_version.value
