@@ -1,4 +1,4 @@
-"""What a user expects of the tasks of one name."""
+"""The option `Expect`, which declares how soon and how often tasks should run, so that dura can warn."""
 
 from __future__ import annotations
 

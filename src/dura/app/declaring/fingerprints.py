@@ -19,7 +19,7 @@ from dura.values import codec_of
 
 
 def members_of(kind: Any) -> set[str]:
-    """The names of the alternatives of a union or a `Literal`. Any other type is its own only member."""
+    """Return the names of the alternatives of a union or a `Literal`, or the single name of any other type."""
     origin, parts = get_origin(kind), get_args(kind)
     if origin is Literal:
         return set(map(repr, parts))
@@ -27,36 +27,40 @@ def members_of(kind: Any) -> set[str]:
         return members_of(parts[0])
     if origin in (Union, UnionType):
         return {member for part in parts for member in members_of(part)}
-    if hasattr(type(kind), "__value__"):  # type Command = Renew | Cancel
+    if hasattr(type(kind), "__value__"):  # # An alias, such as `type Command = Renew | Cancel`.
         with suppress(NameError):
             return members_of(kind.__value__)
     return {codec_of(kind).wanted}
 
 
 def checksum_of(function: Callable[..., Any]) -> int:
-    """A checksum of the names, texts and unions that a function uses, itself or through other functions of its package."""
+    """Return a checksum of the names, constants and union types that a function uses.
+
+    The functions of the same package that it refers to are included.
+    """
     return crc32(ascii(sorted(set(_used(inspect.unwrap(function), set())))).encode())
 
 
 def fingerprint_of(function: Callable[..., Any], known: dict[int, Any]) -> str:
-    """A checksum of the application's code that a function reaches through its globals and closures. Values of variables do not count.
+    """Return a checksum of the application code that a function reaches through its globals and closures.
 
-    Unlike `checksum_of`, whose formula released stores rely on, it follows classes and other packages, and notices moved calls.
-    `known` is a cache for calls that follow each other at once.
+    The values of variables do not count. Unlike `checksum_of`, whose formula existing stores rely on, this
+    follows classes and other packages, and detects reordered calls. `known` is a cache that consecutive calls
+    may share.
     """
-    from dura.app.declaring.own_code import is_library  # Takes long to load.
+    from dura.app.declaring.own_code import is_library  # # Imported here because it is slow to load.
 
     package = str(getattr(function, "__module__", "")).partition(".")[0]
     checksums, seen, left = set(), {id(function)}, [function]
     while left:
         value = left.pop()
-        # The application may be an installed package itself.
+        # # Skip library functions, except in the task's own package, which may itself be installed.
         if (
             type(value) is FunctionType
             and is_library(value.__code__.co_filename)
             and _package(value) != package
         ):
-            reached = enclosed(value)  # A library's decorator leads back to the application.
+            reached = enclosed(value)  # # A library's decorator may wrap application code.
         else:
             if id(value) not in known:
                 known[id(value)] = (value, _checksum(value), _reached_from(value))
@@ -90,10 +94,10 @@ def through_modules(values: Iterable[Any], names: Collection[str]) -> list[Any]:
 
     Nested modules are searched too, so that `package.module.function` is found.
     """
-    from dura.app.declaring.lazy_imports import eager_values  # A spawn does not need it.
+    from dura.app.declaring.lazy_imports import eager_values  # # Imported here to keep spawning light.
 
     found, modules = list(values), set()
-    for each in found:  # The list grows.
+    for each in found:  # # The loop also visits the values that it appends.
         if type(each) is ModuleType and each not in modules:
             modules.add(each)
             found += eager_values(vars(each), names)
@@ -101,7 +105,7 @@ def through_modules(values: Iterable[Any], names: Collection[str]) -> list[Any]:
 
 
 def _checksum(value: Any) -> int:
-    """That of a function's instructions, without its file and its lines; 0 for any other value."""
+    """Return a checksum of a function's bytecode, ignoring file and line numbers, or 0 for a non-function."""
     if type(value) is not FunctionType:
         return 0
     parts = [
@@ -112,8 +116,8 @@ def _checksum(value: Any) -> int:
 
 
 def _reached_from(value: Any) -> list[Any]:
-    """The values through which a call of this one may get to more code. No code of the application runs for that."""
-    from dura.app.declaring.lazy_imports import eager_values  # A spawn does not need it.
+    """Return the objects through which calling `value` may reach more code, without running application code."""
+    from dura.app.declaring.lazy_imports import eager_values  # # Imported here to keep spawning light.
 
     kind = type(value)
     if kind is FunctionType:
@@ -131,7 +135,7 @@ def _reached_from(value: Any) -> list[Any]:
 
 
 def _used(function: Any, seen: set[Any]) -> Iterator[str]:
-    # `isinstance` would evaluate a lazy object of the application.
+    # # Compare types directly, because `isinstance` would evaluate an application's lazy proxy.
     if type(function) is not FunctionType or function in seen:
         return
     seen.add(function)
@@ -144,7 +148,7 @@ def _used(function: Any, seen: set[Any]) -> Iterator[str]:
         if type(value) is FunctionType and _package(value) == _package(function):
             yield from _used(value, seen)
         elif type(value) is UnionType or type(value).__module__ == "typing":
-            with suppress(InvalidValue):  # No message has this type.
+            with suppress(InvalidValue):  # # A type that dura cannot store is irrelevant to messages.
                 yield repr(sorted(members_of(value)))
 
 

@@ -1,7 +1,8 @@
-"""Keeps the lazy imports of Python 3.15 out of checksums, like the imports inside a function.
+"""Keeps names imported lazily (Python 3.15) out of code checksums, like imports inside a function.
 
-The first use of such a name replaces its placeholder, so following it would make a checksum depend on what the process has done.
-Afterwards, only the module's source tells that the import was lazy.
+The first use of a lazily imported name replaces its proxy with the real object. Following such names would
+therefore make a checksum depend on what the process has done so far. After that first use, only the module's
+source shows that the import was lazy, so this module parses the source.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ def eager_values(namespace: Mapping[str, Any], names: Iterable[str]) -> list[Any
     file, lazy = namespace.get("__file__"), frozenset[str]()
     if sys.version_info >= (3, 15) and type(file) is str and file.endswith(".py"):
         listed = namespace.get("__lazy_modules__", ())
-        is_list = type(listed) in (list, tuple, set, frozenset)  # Any other container may hold every name.
+        is_list = type(listed) in (list, tuple, set, frozenset)  # # Other containers may match any name.
         modules = frozenset(listed) if is_list and not are_all_lazy() else None
         lazy = _lazy_names(file, getattr(namespace.get("__spec__"), "parent", None), modules)
     return [namespace.get(name) for name in names if name not in lazy]
@@ -35,7 +36,10 @@ def are_all_lazy() -> bool:
 
 @lru_cache(maxsize=4096)
 def _lazy_names(file: str, package: str | None, modules: frozenset[str] | None) -> frozenset[str]:
-    """`modules` are imported lazily even without the keyword. None stands for all."""
+    """Return the global names that a source file imports lazily.
+
+    `modules` lists the modules that are imported lazily even without the `lazy` keyword; None means all.
+    """
     try:
         with open(file, "rb") as opened:
             source = opened.read()
@@ -59,7 +63,7 @@ def _imports(node: ast.AST, package: str | None) -> Iterator[tuple[str, str, boo
             yield each.asname or each.name.partition(".")[0], each.name, has_keyword
     elif isinstance(node, ast.ImportFrom):
         module = "." * node.level + (node.module or "")
-        with suppress(ImportError):  # A script has no package.
+        with suppress(ImportError):  # # A script has no package to resolve against.
             module = resolve_name(module, package)
         for each in node.names:
             yield each.asname or each.name, module, has_keyword

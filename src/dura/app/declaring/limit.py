@@ -1,4 +1,4 @@
-"""What tasks and steps with the same key share: a limit, a rate, or one start."""
+"""The options `Limit`, `Rate` and `Debounce`, which apply across all tasks or steps that share a key."""
 
 from __future__ import annotations
 
@@ -14,13 +14,17 @@ from dura.text.durations import Duration, is_unit
 _LONGEST_SECONDS: Final = 366 * 86_400.0
 
 _MOST_CALLS: Final = 10**12
-"""In one period. The sum of all costs has to fit into 64 bits."""
+"""Maximum `count` of a `Rate`. It is bounded because the running sum of all costs must fit into 64 bits."""
 
 _LONGEST_KEY: Final = 400
-"""Characters. PostgreSQL cannot index every key, and a rate's key is only stored when the task runs, too late to refuse it."""
+"""Maximum characters of a rate key that is stored unchanged. A longer key is shortened with a hash.
+
+PostgreSQL cannot index very long keys, and a rate's key is only stored when the task runs, which is too late
+to reject it.
+"""
 
 _QUIET_PERIODS: Final = 10
-"""How many of its quiet periods a debounced task waits at most, by default."""
+"""The default of `Debounce.at_most`, as a multiple of `quiet`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,9 +101,9 @@ class Rate:
         _check_period(self._period(), "per")
 
     def demand(self, key: str, cost: int = 1) -> Demand:
-        """What a call with this key needs of the store."""
+        """Return the request that one call with this filled-in key and cost makes to the store's rate limiter."""
         if len(key) > _LONGEST_KEY or "\0" in key:
-            from hashlib import sha256  # Takes long to load.
+            from hashlib import sha256  # # Imported here because it is slow to load.
 
             key = key[:100].replace("\0", "") + "…" + sha256(key.encode()).hexdigest()
         return Demand(key, self.count, seconds_of(self._period(), "per"), cost)

@@ -1,4 +1,4 @@
-"""Metadata: a few short texts that a task carries beside its arguments, and that its children inherit."""
+"""Validates and encodes task metadata: short strings that a task carries and its children inherit."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _LONGEST_VALUE: Final = 2_000
 
 
 def check_meta(meta: Mapping[str, str]) -> None:
-    """Refuse what an application may not store as metadata."""
+    """Raise `InvalidValue` unless `meta` maps strings to strings, within the size limits and without reserved keys."""
     if not isinstance(meta, Mapping):
         raise InvalidValue(f"meta must be a dict of strings, not {type(meta).__name__}")
     advice = "Pass larger data as an argument of the task."
@@ -34,7 +34,7 @@ def check_meta(meta: Mapping[str, str]) -> None:
 
 
 def meta_in(stored: str | None) -> dict[str, str]:
-    """The metadata in a column. A task whose metadata is damaged runs without it."""
+    """Decode a task's stored metadata. Return an empty dict if it is damaged, so that the task can still run."""
     try:
         found = decode(stored or None)
     except raised_by_dura(*UNREADABLE):
@@ -43,7 +43,11 @@ def meta_in(stored: str | None) -> dict[str, str]:
 
 
 def stored_meta(meta: Mapping[str, str], inherited: Mapping[str, str]) -> str | None:
-    """Metadata as it is stored. The descendants of a notice keep its mark, whatever a hook has done."""
+    """Validate metadata and return it as JSON for the store, or None if it is empty.
+
+    The key `NOTICE_OF`, which marks a notification task and its descendants, is always taken from
+    `inherited`, so that a hook cannot add or remove it.
+    """
     own = {key: value for key, value in meta.items() if key != NOTICE_OF}
     check_meta(own)
     if NOTICE_OF in inherited:

@@ -1,4 +1,4 @@
-"""Tells the application's own code from dura's and from that of libraries, to name a line that the user has written."""
+"""Distinguishes the application's code from dura and libraries, so that messages can cite the user's line."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from typing import Any, Final
 
 _LIBRARIES: Final = (
     "<",
-    # In a frozen program, the paths in code are relative, unlike `__file__`.
+    # # Find dura's folder through `co_filename`, which unlike `__file__` is relative in a frozen program.
     os.path.normcase(f"{Path((lambda: None).__code__.co_filename).parents[2]}{os.sep}"),
     *(os.path.normcase(sysconfig.get_path(each)) for each in ("stdlib", "purelib", "platlib")),
 )
 
 _INSTALLED: Final = re.compile(r".*[\\/](?:site|dist)-packages[\\/][^\\/]+")
-"""Matches the path of an installed package. Python also finds packages outside its own folders, as under `uv run --with`."""
+"""Matches the folder of an installed package, even outside Python's own folders, as under `uv run --with`."""
 
 
 def is_library(file: str, own_file: str = "") -> bool:
@@ -38,7 +38,7 @@ def is_library(file: str, own_file: str = "") -> bool:
 
 
 class OwnCode:
-    """Recognises the frames of the application that a task's function belongs to. It may be an installed package itself."""
+    """Recognises the stack frames of the application that defines a task, even if it is an installed package."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
         function = unwrap(function)

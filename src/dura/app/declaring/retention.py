@@ -1,4 +1,4 @@
-"""How long an application and its tasks say that ended tasks are kept."""
+"""Validates retention options, which say how long ended tasks are kept in the store."""
 
 from __future__ import annotations
 
@@ -11,13 +11,19 @@ from dura.errors import InvalidValue, shown
 from dura.text.durations import Duration
 
 _LEAST_BARE_SECONDS: Final = 3600
-"""A smaller number without a unit was probably meant as days, and would remove what should have been kept."""
+"""Smallest retention in seconds that is accepted without a unit. A smaller number was probably meant as days."""
 
 LONGEST: Final = timedelta(days=365_000)
 
 
 def checked_retention(retention: Duration | None, what: str, without: str) -> timedelta | None:
-    """Check the option `what`. `without` says what None means for it."""
+    """Validate a retention and return it as a `timedelta`, or None if it is not set.
+
+    Args:
+        retention: The value that the user gave.
+        what: The option's name, for error messages.
+        without: A phrase for error messages that says what None does for this option.
+    """
     if retention is None:
         return None
     seconds = seconds_of(retention, what)
