@@ -1,1 +1,1 @@
-"""The periodic jobs that an application adds to its pools: schedules, rates and cleanup."""
+"""The periodic jobs of an application's pools: spawning scheduled tasks, pacing rate limits, and cleanup."""
