@@ -1,7 +1,8 @@
-"""For `check_replay`: recognises where the application's code asks for the present time, directly or through a library.
+"""Detects, for `check_replay`, where the application reads the current time, directly or through a library.
 
-Libraries read the clock for many purposes of their own, such as the stamp of a log record, which never reach the task. So a read
-inside a library counts only if the application has called a function whose name says that it returns the time.
+Libraries also read the clock for purposes that never affect the task, such as the timestamp of a log record.
+So a read inside a library counts only if the application called a function whose name says that it returns
+the time.
 """
 
 from __future__ import annotations
@@ -18,27 +19,30 @@ from dura.system.interpreter import is_known_python
 _MOST_ARGUMENTS: Final = {
     "time": 0, "time_ns": 0, "localtime": 0, "gmtime": 0, "ctime": 0, "asctime": 0, "strftime": 1,
 }  # fmt: skip
-"""The functions of `time` that read the wall clock. With one more argument, they convert the time that they are given."""
+"""The functions of `time` that read the wall clock, each with the most arguments with which it does so.
+
+With one more argument, such a function converts the time that it is given.
+"""
 
 _OF_DATES: Final = ("now", "utcnow", "today")
 
 _OF_LIBRARIES: Final = frozenset(
     {*_OF_DATES, "localdate", "localtime", *(f"fake_{name}" for name in _MOST_ARGUMENTS)}
 )
-"""As Django, Arrow, Pendulum and freezegun name them."""
+"""Names of the functions that return the current time in Django, Arrow, Pendulum and freezegun."""
 
 
 def reader_of_clock(
     frame: FrameType, event: str, called: Any, is_own: Callable[[str], bool]
 ) -> FrameType | None:
-    """Takes an event of `sys.setprofile`. Returns the application's frame if it asks for the present time."""
+    """Return the application's frame if this `sys.setprofile` event shows it reading the clock, else None."""
     if not (_is_clock(called, frame) if event == "c_call" else event == "call" and _is_frozen_clock(frame)):
         return None
     stack = [frame]
     while (caller := stack[-1].f_back) is not None:
         stack.append(caller)
     if any(each.f_globals.get("__name__") == "logging" for each in stack):
-        return None  # A formatter or a filter may be the application's own.
+        return None  # # Ignore reads during logging, even in the application's own formatter.
     for inner, each in zip([None, *stack], stack, strict=False):
         if is_own(each.f_code.co_filename):
             is_asked = inner is None or inner.f_code.co_name in _OF_LIBRARIES
@@ -60,7 +64,10 @@ def _is_frozen_clock(frame: FrameType) -> bool:
 
 
 def _arguments(frame: FrameType) -> int | None:
-    """How many arguments the frame's present call has; None if that is unknown. A profiler is not given them."""
+    """Return the number of arguments of the call that the frame is making, or None if that is unknown.
+
+    The number is read from the bytecode, because a profiler is not given the arguments.
+    """
     if not is_known_python():
         return None
     instruction, argument = frame.f_code.co_code[frame.f_lasti : frame.f_lasti + 2]

@@ -1,8 +1,8 @@
-"""Reports the commits of Django and SQLAlchemy to the sandbox in immediate mode.
+"""Reports the commits of Django and SQLAlchemy to the sandbox, so that immediate mode can run due tasks.
 
-dura's own calls report their writes in the same way. A call of the store cannot know whether the
-application's transaction, with its hooks and signals, is over. So when calls that write or commit are nested,
-only the outermost call is reported, just before it returns.
+dura's own calls report their writes in the same way. An inner call cannot know whether the application's
+transaction, with its hooks and signals, is over. So when calls that write or commit are nested, only the
+outermost call is reported, just before it returns.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ _COMMITS: Final = (
     ("sqlalchemy.engine", "Transaction", "commit"),
     ("sqlalchemy.orm", "SessionTransaction", "commit"),
 )
-"""Module, class and method. They are not imported: a program that has not loaded one has no such transaction."""
+"""The module, class and name of each commit method to wrap. Modules that are not loaded yet are skipped."""
 
 
 def watch_commits(stack: ExitStack) -> None:
-    """Wrap the methods that commit, until the stack is closed."""
+    """Patch the commit methods of Django and SQLAlchemy to notify the sandbox, until `stack` is closed."""
     for module, cls, name in _COMMITS:
         if (owner := getattr(sys.modules.get(module), cls, None)) is None:
             continue

@@ -1,6 +1,7 @@
-"""For `check_replay`: recognises state that code makes when it is missing, such as the token of a client that logs in at its first use.
+"""Recognises lazily initialized state, so that `check_replay` does not report it as a lost change.
 
-A replay lacks such state too, but the next step that needs it makes it again.
+An example is the token of a client that logs in on first use. A replay lacks such state too, but that is
+harmless, because the next step that needs the state creates it again.
 """
 
 from __future__ import annotations
@@ -17,24 +18,25 @@ from dura.testing.object_graph import UNSET, Parts, Reached
 
 
 class _Uses(NamedTuple):
-    """The names of attributes and closure variables in one function."""
+    """The names of the attributes and closure variables that one function reads, tests and assigns."""
 
     read: frozenset[str]
     tested: frozenset[str]
     assigned: frozenset[str]
-    """Without those that it updates, as with `+=`."""
+    """The names that the function assigns, excluding those that it only updates, as with `+=`."""
 
 
 def lazily_filled(reached: Reached, now: Parts, around: Iterable[Reached]) -> set[str]:
-    """The labels of an object's parts that a step has filled at their first use, or along with such a part.
+    """Return the labels of the attributes or closure variables that a step initialized lazily on an object.
 
-    A part is lazy if it was empty, and a function tests it and then assigns it, itself or through a method that it calls. The
-    dicts which that code uses count too, since a login often adds a header.
+    An attribute counts as lazy if it was empty, and some function tests it and then assigns it, directly or
+    through a method that it calls. Other attributes that this code fills, and the dicts that it uses, count
+    too, since a login often adds a header.
 
     Args:
-        reached: The object, with the parts that it had before the step.
-        now: Its parts after the step.
-        around: All that the step can reach.
+        reached: The object, with its contents from before the step.
+        now: The object's contents after the step.
+        around: All objects that the step can reach.
     """
     before, kind = reached.parts, type(reached.value)
     if kind is CellType:
@@ -53,7 +55,7 @@ def lazily_filled(reached: Reached, now: Parts, around: Iterable[Reached]) -> se
         name for name, label in labels.items() if type(now[label]) is dict and now[label] is before.get(label)
     }
     if not is_known_python():
-        return {labels[name] for name in filled | dicts}  # Any of them may be lazy.
+        return {labels[name] for name in filled | dicts}  # # Unknown bytecode: assume that all are lazy.
     functions = [*_methods(kind), *(each.value for each in around)]
     uses = [(each.__name__, _uses(each.__code__)) for each in functions if type(each) is FunctionType]
     for _, tester in uses:
@@ -86,11 +88,11 @@ def _uses(code: CodeType) -> _Uses:
     tested: set[str] = set()
     assigned: set[str] = set()
     pending: set[str] = set()
-    """What the present statement has read."""
+    """The names that the current statement has read so far."""
     is_update = False
     for each in dis.get_instructions(code):
         if each.opname in ("LOAD_ATTR", "LOAD_METHOD", "LOAD_DEREF") or (
-            each.opname == "LOAD_CONST" and type(each.argval) is str  # For `hasattr`.
+            each.opname == "LOAD_CONST" and type(each.argval) is str  # # A name passed to `hasattr`.
         ):
             read.add(each.argval)
             pending.add(each.argval)

@@ -1,4 +1,4 @@
-"""For the sandbox: lets a mock stand for a step's function, and for a result that nobody reads."""
+"""Lets tests in a sandbox use a mock as a step's function, or as a result that may be stored as None."""
 
 from __future__ import annotations
 
@@ -59,14 +59,14 @@ class _Kept(Codec):
             stored = None if _is_mock(value) else as_json(value)
             self._kept.append(_copy(value))
             return stored
-        return super().dump(value, where, what)  # It raises the usual error.
+        return super().dump(value, where, what)  # # This raises the usual error for an unstorable value.
 
     def load(self, stored: Any, where: str = "", what: str = "result") -> Any:
         return _copy(self._kept[0]) if self._kept else super().load(stored, where, what)
 
 
 def _copy(value: Any) -> Any:
-    """Return a copy, so that a replay does not see what the function has changed. A mock keeps its identity."""
+    """Return a deep copy, so that a replay does not see the task's later changes. A mock is not copied."""
     return value if _is_mock(value) else deepcopy(value)
 
 

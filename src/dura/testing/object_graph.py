@@ -1,6 +1,7 @@
-"""For `check_replay`: looks into containers, closures and the application's objects, without running their code.
+"""Inspects containers, closures and application objects for `check_replay`, without running their code.
 
-An object of a library, such as a client, counts only by its type, since its inner state is no concern of the application.
+An object's "parts" are the items, attributes or closure variables that it refers to. An object of a library,
+such as a client, is compared only by its type, since its internal state is not the application's concern.
 """
 
 from __future__ import annotations
@@ -32,14 +33,14 @@ from uuid import UUID
 from dura.app.declaring.steps import StepCall
 
 Parts = dict[str, object]
-"""What an object refers to, by labels such as `[0]` and `.total`."""
+"""The objects that one object refers to, keyed by labels such as `[0]` and `.total`."""
 
 UNSET: Final = object()
 
 _SCALARS: Final = (NoneType, str, bytes, Number, date, time, timedelta, Enum, UUID, PurePath)
 
 _MOST_PARTS: Final = 1000
-"""Of one container."""
+"""Maximum number of items that are inspected in one container."""
 
 _MOST_OBJECTS: Final = 10_000
 
@@ -47,7 +48,7 @@ _DEEPEST: Final = 20
 
 
 class Reached(NamedTuple):
-    """An object, and the shortest way to it."""
+    """An object found by `ObjectGraph.walk`, with the shortest path of labels from a root to it."""
 
     root: Any
     labels: tuple[str, ...]
@@ -56,13 +57,13 @@ class Reached(NamedTuple):
 
 
 class ObjectGraph:
-    """Reads objects. `is_own` says whether a file belongs to the application."""
+    """Traverses and describes Python objects. `is_own` returns whether a source file belongs to the application."""
 
     def __init__(self, is_own: Callable[[str], bool]) -> None:
         self._is_own = is_own
 
     def walk(self, roots: Mapping[Any, object]) -> dict[int, Reached]:
-        """The objects that can be reached from these values and have parts, by their ids."""
+        """Return the containers and other inspectable objects that are reachable from `roots`, keyed by `id`."""
         found: dict[int, Reached] = {}
         queue: deque[tuple[Any, tuple[str, ...], object]]
         queue = deque((root, (), value) for root, value in roots.items())
@@ -74,15 +75,15 @@ class ObjectGraph:
         return found
 
     def follow(self, value: object, labels: tuple[str, ...]) -> list[object]:
-        """The objects on a way, from `value` on. The last one is UNSET if the way no longer exists."""
+        """Return `value` and each object along the path `labels`. The last is `UNSET` if the path no longer exists."""
         way = [value]
         for label in labels:
             way.append((self.parts(way[-1]) or {}).get(label, UNSET))
         return way
 
     def parts(self, value: Any) -> Parts | None:
-        """What an object refers to; None for a scalar and for an object of a library."""
-        kind = type(value)  # Not `isinstance`, which makes a lazy proxy load its object.
+        """Return an object's items or attributes by label, or None for a scalar or an object of a library."""
+        kind = type(value)  # # Avoid `isinstance`, which makes a lazy proxy load its object.
         if issubclass(kind, _SCALARS) or issubclass(kind, type):
             return None
         if issubclass(kind, dict):
@@ -101,7 +102,7 @@ class ObjectGraph:
         return _attributes(value) if is_own or kind is SimpleNamespace else None
 
     def text(self, value: object, parts: Parts | None = None) -> str:
-        """The state of an object, for comparing and for showing. `parts` stand in for its present ones."""
+        """Return an object's state as text, to compare and to show. If given, `parts` replaces its current contents."""
         seen: set[int] = set()
 
         def describe(value: object, parts: Parts | None, depth: int) -> str:
@@ -136,7 +137,7 @@ def _name_of(value: Any) -> str:
     if value is UNSET:
         return "not set"
     if issubclass(type(value), int) and value.bit_length() > 10_000:
-        return hex(value)  # `repr` refuses so many digits.
+        return hex(value)  # # `repr` raises for an integer with very many digits.
     return repr(value) if issubclass(type(value), _SCALARS) else f"<{type(value).__name__}>"
 
 
@@ -155,7 +156,7 @@ def _parts_of_known(value: Any) -> Parts | None:
         return {".__self__": value.__self__, ".__func__": getattr(value, "__func__", None)}
     if kind is partial:
         return {".func": value.func, ".args": value.args, ".keywords": value.keywords}
-    if kind is StepCall:  # The function of `ctx.transaction` is inside one.
+    if kind is StepCall:  # # `ctx.transaction` wraps the user's function in a `StepCall`.
         return {".fn": value.fn, ".args": value.args, ".kwargs": value.kwargs}
     if kind is bytearray:
         return {".value": bytes(value)}

@@ -1,4 +1,7 @@
-"""For `check_replay`: follows lines without hiding them from coverage.py or a debugger. A thread has only one `sys.settrace`."""
+"""Traces executed lines for `check_replay` without hiding them from coverage.py or a debugger.
+
+A thread has only one `sys.settrace` function, so events must be forwarded to the previous one.
+"""
 
 from __future__ import annotations
 
@@ -10,17 +13,17 @@ from typing import Any
 
 
 class SharedTracer:
-    """A context manager that traces the calling thread, and passes all events on to the tracer that the thread had.
+    """A context manager that traces the calling thread, and forwards all events to its previous trace function.
 
     Args:
-        follows: Says whether the lines of a frame that begins are wanted.
-        note_line: Is called for each of those lines.
+        follows: Called for each new frame; returns whether to report the frame's lines.
+        note_line: Called with the frame for each line that such a frame executes.
     """
 
     def __init__(self, follows: Callable[[FrameType], bool], note_line: Callable[[FrameType], None]) -> None:
         self._follows, self._note_line = follows, note_line
         self._own = self._begin
-        """One bound method, so that `is` recognises it."""
+        """Our trace function. The bound method is stored once, so that it can be compared with `is`."""
         self._other: Any = None
 
     def __enter__(self) -> None:
@@ -28,7 +31,7 @@ class SharedTracer:
         sys.settrace(self._own)
 
     def __exit__(self, *_: object) -> None:
-        if sys.gettrace() is self._own:  # Otherwise `breakpoint()` has started a debugger, which stays.
+        if sys.gettrace() is self._own:  # # Otherwise keep the debugger that `breakpoint()` installed.
             sys.settrace(self._other)
 
     def _begin(self, frame: FrameType, event: str, argument: Any) -> Any:
