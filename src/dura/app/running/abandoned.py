@@ -1,8 +1,11 @@
-"""Calls of steps that go on although nobody waits for them.
+"""Tracks step calls that are still executing although their run no longer waits for them.
 
-Nothing can interrupt a thread. So a call that overruns its timeout or the task's deadline is abandoned: the store records that it still
-executes, and when it has returned. Undo steps wait for that, for some time. If its process has a supervisor, the call ends with that
-process at the latest, so they wait until it is over, and so does the step's next attempt.
+Python cannot interrupt a thread. So a call that overruns its timeout or the task's deadline is "abandoned":
+the store records that the call is still executing, and later that it has returned. Undo steps wait a limited
+time for that return.
+
+A "supervised" process is a worker process that a supervisor can kill. An abandoned call ends with that
+process at the latest, so undo steps and the step's next attempt wait until the call has really ended.
 """
 
 from __future__ import annotations
@@ -26,10 +29,10 @@ from dura.store.operations.steps import attempts
 logger = logger_of("dura.app")
 
 ABANDONED_SECONDS: Final = 10.0
-"""How long undo steps and the step of an `on_exit` wait for an abandoned step, from when it has overrun its time."""
+"""Seconds for which undo steps and `on_exit` steps wait for an abandoned call, counted from its abandonment."""
 
 _ASK_AGAIN_SECONDS: Final = 1.0
-"""How long a task sleeps that waits for an abandoned step."""
+"""Seconds that a task sleeps before it checks again whether an abandoned call has ended."""
 
 _LOOK_SECONDS: Final = 0.05
 
@@ -38,7 +41,7 @@ _PROGRAMS_SECONDS: Final = 2.0
 
 
 class Abandoned:
-    """The abandoned calls of one task, as one of its runs sees them. Any thread may call it."""
+    """Records and queries the abandoned step calls of one task, on behalf of one run. It is thread-safe."""
 
     def __init__(self, store: ClaimedStore) -> None:
         self._store = store
@@ -47,7 +50,7 @@ class Abandoned:
         """Whether this run has abandoned a call."""
 
     def add(self, step: str) -> None:
-        """Record that a call of a step goes on although nobody waits for it. An error is only logged."""
+        """Record that a call of the step was abandoned and is still executing. A store error is only logged."""
         self.in_this_run, holder, seconds = True, self._store.holder, None
         if self._supervision is not None:
             self._supervision.note_abandoned((holder, step), self._store.claim.task, step)
@@ -67,7 +70,7 @@ class Abandoned:
         if supervision is not None:
             supervision.note_return((store.holder, step))
         if not self._record(step, note) and supervision is not None:
-            # Without the record, only the end of the process lets the task go on.
+            # The return was not recorded, so the task stays blocked until the supervisor ends this process.
             supervision.note_abandoned((store.holder, step), store.claim.task, step)
 
     def may_hold_back(self, step: StepCall) -> bool:
@@ -75,27 +78,41 @@ class Abandoned:
         return self._may_be_supervised(step) or (step.is_exit and self._may_exist())
 
     def held_back_until(self, step: StepCall | None, known: History | None = None) -> str | None:
-        """When to ask again, if a step must wait for an abandoned call in a supervised process: in this history, or else now.
+        """Return the time to check again if `step` must wait for an abandoned call in a supervised process.
 
-        A step waits for its own earlier call. One that cleans up waits for any call of its task, and so does `None`.
+        Returns None if the step need not wait. An ordinary step waits only for its own earlier call. An undo
+        step or `on_exit` step waits for any abandoned call of its task.
+
+        Args:
+            step: The step that is about to be called, or None to wait for any abandoned call of the task.
+            known: The task's history. By default, it is read from the store.
         """
         return self._store.guarded(self._until, step, known) if self._may_be_supervised(step) else None
 
     def executing(self, known: History | None = None) -> dict[str, str]:
-        """The abandoned steps that may still have an effect, and when they were abandoned: in this history, or else now.
+        """Return the names of abandoned steps that may still be executing, each with the time of abandonment.
 
-        Those of supervised processes are left to `held_back_until`.
+        Calls in supervised processes are left out, because `held_back_until` handles them. `known` is the
+        task's history, which is read from the store by default.
         """
         return self._store.guarded(self._unsupervised, known)
 
     def undoing_waits_until(self, executing: Mapping[str, str]) -> str | None:
-        """When to ask again about the steps that `executing` has returned, or None if they have had their time."""
+        """Return the time at which a task that wants to run its undo steps checks its abandoned calls again.
+
+        The argument is the result of the method `executing`. Returns None once `ABANDONED_SECONDS` have
+        passed since the latest call was abandoned.
+        """
         now = self._store.engine.database.now()
         has_time = now < add_seconds(max(executing.values()), ABANDONED_SECONDS)
         return add_seconds(now, _ASK_AGAIN_SECONDS) if has_time else None
 
     def wait_before(self, step: StepCall) -> None:
-        """Let a step that has timed out end before its block is cleaned up. The store's clock need not be the real one."""
+        """Before an `on_exit` step, block until the task's abandoned calls end, for up to `ABANDONED_SECONDS`.
+
+        This keeps the cleanup from running beside a step that has timed out. The wait is also bounded by the
+        monotonic clock, because the store's clock may be a fake one.
+        """
         if not (step.is_exit and self._may_exist()):
             return
         latest = monotonic() + ABANDONED_SECONDS
@@ -145,7 +162,7 @@ class Abandoned:
         return found
 
     def _lives(self, counted: Attempts) -> bool | None:
-        """Whether the pool lives that has abandoned a call, or None if that is unknown."""
+        """Whether the pool that abandoned a call is still alive, or None if that is unknown."""
         pool = pool_number(counted.abandoned_by or "")
         return None if pool is None else self._store.engine.database.living([pool]).get(pool)
 

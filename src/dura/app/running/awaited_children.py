@@ -1,4 +1,8 @@
-"""What becomes of the children of a failed task before its undo steps run: `undo_cancels_children`, and the warning."""
+"""Deals with the child tasks of a failed or cancelled task before its undo steps run.
+
+The parent's undo steps do not undo the work of its children. With `undo_cancels_children=True`, the children
+that the parent waited for are cancelled. A warning names the children whose work remains.
+"""
 
 from __future__ import annotations
 
@@ -61,28 +65,32 @@ _TOO_LATE: Final = (
 
 
 def times_out_beside_children(run: TaskRun, raised: BaseException) -> bool:
-    """Whether further attempts would only replay a timeout, while the children that are to be cancelled do their work."""
+    """Whether a task should fail now, without retries, so that `undo_cancels_children` can stop its children.
+
+    Further attempts would only replay the stored timeout, while the children kept working.
+    """
     cancels = run.definition.undo_cancels_children and run.replay.takes_back_steps() and not _is_dry(run)
     return cancels and is_for_good(raised, ()) and any(each.may_be_cancelled for each in _children(run))
 
 
 def stop_children(run: TaskRun, ending: Ending, undos: Sequence[Undo]) -> None:
-    """Cancel the children that a task has waited for, as far as it may, and warn once of the work that stays.
+    """Cancel the awaited children if `undo_cancels_children` allows it, and warn once about the other children.
 
-    Each run that undoes steps calls this, so the next one finishes what a crash has interrupted.
+    Each run that undoes steps calls this, so the next run finishes what a crash has interrupted.
     """
     if _is_dry(run) or all(run.replay.is_exit(undo.step) for undo in undos):
         return
     store, cancels = run.store, run.definition.undo_cancels_children
     unwanted: list[str] = []
     left: defaultdict[str, list[str]] = defaultdict(list)
-    # The report names only one child. A successor does work that the task had waited for, so it comes first.
+    # The discrepancy names only one child. A successor does work that the task waited for, so it is sorted
+    # first.
     for child in sorted(_children(run), key=lambda each: not each.is_successor):
         has_escaped = child.is_completed or child.is_orphan or child.is_successor
         if ending.is_cancelled and not (
             has_escaped or store.read(partial(was_revived, task_id=child.task_id))
         ):
-            continue  # The cancellation has decided about it.
+            continue  # The parent's cancellation has already dealt with this child.
         if cancels and child.may_be_cancelled and not ending.is_cancelled:
             unwanted.append(child.task_id)
         elif cancels or child.is_awaited or child.is_successor:

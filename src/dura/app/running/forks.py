@@ -26,7 +26,7 @@ _PARENT_HAS_CALLED: Final = 1
 
 
 class Forks:
-    """What a run that has forked knows about its forks. Each process has its own copy."""
+    """The state that a run keeps once its function has forked. Each process has its own copy."""
 
     def __init__(self, definition: Definition) -> None:
         self._definition = definition
@@ -67,13 +67,19 @@ class Forks:
         self._flags[_FORK_HAS_CALLED if self.is_in_fork else _PARENT_HAS_CALLED] = 1
 
     def describe_spawn(self, params: str, now: float) -> ForkedCall:
-        """Note a spawn without a key in this fork, and return what identifies it. `now` is in Unix time."""
+        """Record that this fork spawns a task without a key, and return the data that identifies the spawn.
+
+        `now` is the current Unix time.
+        """
         self.note_call()
         pattern = Pattern.of(params, now, only_times=True)
         return ForkedCall(f" {self.name} {pattern.fixed}", pattern, now, is_of_first_fork=self.is_first)
 
     def warn(self) -> None:
-        """Advise keys if a fork has made a call without one. Only the worker's process can do so just once."""
+        """Log a warning if a fork has spawned or sent without a key.
+
+        Only the worker's process logs it, because a fork cannot know whether it was already logged.
+        """
         if self.is_in_fork or not self._flags[_FORK_HAS_CALLED]:
             return
         if self._definition.warnings.is_first("call from a fork"):

@@ -1,7 +1,8 @@
-"""What runs publish. Items wait in memory, and one thread writes those of all runs together.
+"""Buffers the stream items that runs publish, and writes them to the store in batches.
 
-The first item is written at once, and later ones after short pauses, so a token costs no commit of its own. A run writes its items before
-any outcome, so a step that has finished has all of them.
+One background thread per store writes the items of all runs together. The first item is written at once, and
+later items after short pauses, so that streaming many small items does not cost one commit each. A run writes
+its buffered items before it stores any outcome, so all items of a finished step are in the store.
 """
 
 from __future__ import annotations
@@ -25,26 +26,29 @@ from dura.store.operations.steps.streams import Appending, Batch, NewItem
 from dura.system.forks import at_fork
 
 _PAUSE: Final = 0.02
-"""Seconds between two writes, which leaves the write lock to others."""
+"""Seconds that the writer thread sleeps between two writes, so that others can take the write lock."""
 
 _ERROR_PAUSE: Final = 0.5
 
 _POOL_END_SECONDS: Final = 5.0
 _EXIT_SECONDS: Final = 1.0
-"""How long the end of a pool, and that of the process, wait for the thread."""
+"""Seconds to wait for the writer thread when the process exits. `_POOL_END_SECONDS` applies when a pool stops."""
 
 _MOST_WAITING: Final = 10_000
-"""Items of one run. Beyond that, `publish` waits for the store."""
+"""Maximum number of buffered items per run. At this number, `publish` blocks until they are written."""
 
 
 class Outbox:
-    """The items of one run. Any thread may call it. Unless a method says otherwise, errors have the effect of `ClaimedStore.write`."""
+    """Buffers the stream items that one run publishes. It is thread-safe.
+
+    Unless a method says otherwise, a store error or a lost claim ends the run and raises `Stop`.
+    """
 
     def __init__(self, store: ClaimedStore) -> None:
         self.holder = store.holder
         self.waiting: list[NewItem] = []
         self.after: int | None = None
-        """The number before the first waiting item, if a write of it may have been committed."""
+        """The sequence number before the first buffered item, if it is unknown whether its write was committed."""
         self.is_lost = False
         """Whether items were dropped, because the claim had ended."""
         self._store, self._database = store, store.engine.database
@@ -54,7 +58,7 @@ class Outbox:
         self._writer = _writer_for(self._database)
 
     def publish(self, item: NewItem) -> None:
-        """Publish an item soon. It only waits for the store if very many do."""
+        """Buffer an item for the writer thread. This only blocks if `_MOST_WAITING` items are buffered."""
         self._steps.add(item.step)
         self.waiting.append(item)
         self._writer.notify(self, self._database)
@@ -62,10 +66,11 @@ class Outbox:
             self._store.guarded(self.write)
 
     def write(self) -> None:
-        """Write the waiting items. Errors are raised as they are.
+        """Write the buffered items now. An error is raised without ending the run.
 
         Raises:
-            LeaseLost: Some were dropped. A step's result must not be stored then, or nobody would publish them again.
+            LeaseLost: Items were dropped because the claim had ended. The step's result must not be stored
+                then, or no run would publish those items again.
         """
         if self.waiting:
             self._writer.write(self._database, self)
@@ -76,24 +81,27 @@ class Outbox:
             )
 
     def flush(self) -> None:
-        """Write the waiting items, insisting."""
+        """Write the buffered items now, and retry while the store is temporarily failing."""
         self._store.guarded(self._store.insisting, streams.BETWEEN_STEPS, self.write)
 
     def try_to_flush(self) -> None:
-        """Write the waiting items once, ignoring errors. If the task goes on, its replay publishes them."""
+        """Try once to write the buffered items, and ignore errors. If the task resumes, its replay publishes them."""
         with suppress(EngineError):
             self.write()
 
     def may_have(self, step: str) -> bool:
-        """Whether a step may have items, without asking the store."""
+        """Whether the step may have published stream items, judged without reading the store."""
         return self._had_items or step in self._steps
 
     def withdraw(self, step: str) -> None:
-        """Withdraw what a step has published."""
+        """Withdraw the stream items that a step has published, so that readers discard them."""
         self._store.guarded(self._withdraw, step)
 
     def withdraw_failed(self, *, everything: bool) -> None:
-        """Withdraw what a function that has failed has published between its steps, or only since the last outcome. Errors are ignored."""
+        """Withdraw stream items that a failed function published between its steps, and ignore errors.
+
+        If `everything` is false, only the items since the last stored outcome are withdrawn.
+        """
         if self.may_have(streams.BETWEEN_STEPS):
             with suppress(EngineError):
                 if everything:
@@ -119,7 +127,10 @@ class Outbox:
 
 
 class _Writer:
-    """Writes the items of all runs on one store. It does not keep the store from being freed while it is idle."""
+    """Writes the buffered stream items of all runs on one store, on a background thread.
+
+    While it is idle, it holds no reference to the store, so the store can be garbage-collected.
+    """
 
     def __init__(self) -> None:
         self._due: dict[Outbox, None] = {}
@@ -146,7 +157,11 @@ class _Writer:
             thread.join(seconds)
 
     def write(self, database: Backend, needed: Outbox | None = None) -> None:
-        """Write all waiting items. Those of tasks that another transaction has locked stay, unless they are `needed`."""
+        """Write the buffered items of all runs.
+
+        Items of a task that another transaction has locked stay buffered, unless they are in the outbox
+        `needed`.
+        """
         with self._writing:
             if needed is None or needed.waiting:
                 self._write(database, needed)
@@ -188,7 +203,8 @@ class _Writer:
                 try:
                     self.write(database)
                 except StoreError:
-                    # The runs meet the error before their next outcomes, and deal with it. Their next items bring them back.
+                    # Each run gets this error itself before it stores its next outcome, and handles it there.
+                    # Its outbox becomes due again when it publishes another item.
                     with self._starting:
                         self._due = {}
                     time.sleep(_ERROR_PAUSE)
@@ -199,7 +215,7 @@ class _Writer:
             raise
 
     def _is_wanted(self, database: Backend) -> bool:
-        """Whether items wait. If not, the thread ends."""
+        """Whether any items are still buffered. If not, the writer thread's connection is closed and it must end."""
         if not self._due:
             database.close()
         with self._starting:
@@ -221,6 +237,6 @@ def _writer_for(database: Backend) -> _Writer:
 
 @atexit.register
 def _wait_at_exit() -> None:
-    """A thread that is still writing would keep its store open, whose log would stay behind."""
+    """Wait briefly for the writer threads at exit, so that they close the store and leave no WAL file behind."""
     for writer in list(_writers.values()):
         writer.wait(_EXIT_SECONDS)

@@ -1,4 +1,7 @@
-"""How a run differs from a worker's: in a test of `dura.testing`, or in a dry run. A worker's claim has no policy."""
+"""The extension point through which `dura.testing` and dry runs observe and alter a run.
+
+A claim of a real worker has no policy.
+"""
 
 from __future__ import annotations
 
@@ -17,25 +20,28 @@ class Policy:
     """Watches one run, and may change what it does. Subclasses override what they need."""
 
     is_dry: ClassVar[bool] = False
-    """Whether the run only pretends, so that no hook is called and dura logs nothing."""
+    """Whether this is a dry run, in which no hook is called and dura logs nothing."""
 
     def open_store(
         self, engine: DurableEngine, claim: CurrentClaim, owner: Callable[[], Owner | None]
     ) -> RunStore:
-        """The run's way to the store."""
+        """Return the `RunStore` through which the run reads and writes the store."""
         return RunStore(engine, claim, owner)
 
     def note_run(self, run: object) -> None:
-        """Note the `TaskRun` that this policy watches, before its function is called."""
+        """Receive the `TaskRun` that this policy watches, before the task's function is called."""
 
     def note_call(self, name: str, what: str, arguments: object) -> None:
-        """Note that the function makes a call. `what` is its kind, as messages name it: `step`, `sleep`, `task` and so on."""
+        """Observe a call that the task's function makes through dura.
+
+        `what` is the kind of call as error messages name it, such as `step`, `sleep` or `task`.
+        """
 
     def note_failure(self, step: str | None, error: BaseException) -> None:
         """Note that an attempt has failed. `step` is None if it has failed between the steps."""
 
     def placeholder(self, used: Callable[[], NoReturn]) -> Placeholder:
-        """What a skipped call returns."""
+        """Return the placeholder for the result of a skipped call. It calls `used` if the function uses it."""
         return Placeholder(used)
 
     def note_need(self, name: str) -> None:
@@ -48,11 +54,11 @@ class Policy:
         """Note that the run ends because a stored value does not fit the code."""
 
     def is_free(self, step: str) -> bool:  # noqa: ARG002
-        """Whether a step, or with `RATE_STEP` the task, need not pay under its rate."""
+        """Whether a step is exempt from its rate limit. The name `RATE_STEP` means the task's own rate limit."""
         return False
 
     def stopwatch(self) -> float:
-        """The seconds by which an async run measures how long it has waited for the function."""
+        """Return the monotonic time, in seconds, with which an async run measures its waits for the function."""
         return monotonic()
 
     def may_await_input(self) -> bool:
