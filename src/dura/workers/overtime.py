@@ -1,4 +1,4 @@
-""" "Overtime" is extra time, after the grace period, for a process that is replaced for its memory use.
+"""Gives a process that is replaced for its memory use extra time after the grace period: its "overtime".
 
 The process may use it to finish its running steps. The memory was often leaked by tasks that have already
 ended, and an innocent long step would otherwise start over in each new process. Waiting does no harm as long

@@ -1,7 +1,8 @@
-"""The runs that a sandbox has put back because a `serving` hook cannot open.
+"""Schedules the retries of runs that a test sandbox has put back because a `serving` hook failed to start.
 
-A sandbox has no other pool to leave them to, and no real time in which to try the hook again. So the runs try it: a few times at once, then
-at each `drain`, and after pauses that double, so that a test can move the clock by years.
+A sandbox has no other pool to leave the runs to, and no real time in which to retry the hook. So each run
+retries the hook: a few times at once, then at each `drain`, and after delays that double, so that a test can
+advance the clock by years.
 """
 
 from __future__ import annotations
@@ -26,15 +27,15 @@ _LONGEST_PAUSE: Final = 7 * 86_400.0
 
 
 class LeftRuns:
-    """Those of one sandbox."""
+    """The runs that one sandbox has put back because a `serving` hook failed to start."""
 
     def __init__(self) -> None:
         self._failures: dict[str, tuple[int, str]] = {}
-        """By run: how often the hook has failed for it, and when it first did."""
+        """The number of hook failures and the time of the first one, by run id."""
         self._sleeping: list[tuple[DurableEngine, ClaimedTask]] = []
 
     def add(self, engine: DurableEngine, task: ClaimedTask) -> float | None:
-        """Note a run that is being put back. Returns for how many seconds; None if it is due at once."""
+        """Record that a run is being put back. Return its delay in seconds, or None if it is due at once."""
         now = engine.database.now()
         failures, since = self._failures.get(task.run_id, (0, now))
         self._failures[task.run_id] = failures + 1, since

@@ -1,8 +1,8 @@
-"""The `serving` hooks of one event loop: each opens before the first run that needs it, and closes before the loop ends.
+"""Opens an event loop's `serving` hooks before the first run that needs them, and closes them at its end.
 
-A hook has an asyncio task of its own from its start to its end, since task groups and cancel scopes must be left where they were entered.
-
-If a hook fails on the loop of a pool, an outage begins (`hook_outage`). The loop then tries again by itself, so no run has to wait for that.
+Each hook has its own asyncio task from start to end, since task groups and cancel scopes must be exited in
+the task that entered them. If a hook fails on a pool's loop, an outage begins (`hook_outage`). The hook is
+then retried in the background, so no run has to wait for that.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ OPEN_SECONDS: Final = 60.0
 """How long a hook may take to reach its `yield`."""
 
 CLOSE_SECONDS: Final = 3.0
-"""How long the hooks may take together to close. A pool's parent kills a process soon after the grace period."""
+"""Total seconds that the hooks may take to close. A supervisor kills a process soon after the grace period."""
 
 
 class ServingHooks:
-    """The hooks that are open on a loop. Only its thread uses them."""
+    """The `serving` hooks that are open on one event loop. Only the loop's thread may use this object."""
 
     def __init__(self) -> None:
         self.are_skipped = False
-        """Whether `open` does nothing, because they are open on another loop."""
+        """Whether `open` does nothing, because the hooks are already open on another loop."""
         self.outage: HookOutage | None = None
-        """That of the loop's pool; None if the loop has no pool."""
+        """The object that tracks hook failures for the loop's pool, or None if the loop has no pool."""
         self._hooks: dict[Callable[..., Any], _Hook] = {}
         self._retrying: asyncio.Task[None] | None = None
         self._is_closing = False
@@ -46,10 +46,10 @@ class ServingHooks:
         return bool(self._hooks)
 
     async def open(self, methods: Sequence[Callable[..., Any]]) -> None:
-        """Open the hooks that are not open. Callers at the same time share one try.
+        """Open the hooks that are not open yet. Concurrent callers share one attempt.
 
         Raises:
-            PoolFailed: One has failed, or takes too long. The next call tries again.
+            PoolFailed: A hook has failed, or takes too long. The next call tries again.
         """
         for method in () if self.are_skipped else methods:
             hook = self._hooks.get(method)
@@ -87,7 +87,8 @@ class ServingHooks:
             )
         if outage.error is None:
             if self._retrying is not None:
-                self._retrying.cancel()  # An undo run has ended the last outage before it.
+                # An undo run ended the previous outage, so its retry task may still be waiting.
+                self._retrying.cancel()
             self._retrying = Context().run(asyncio.create_task, self._retry(methods))
         outage.note_failure(message)
 
@@ -106,9 +107,10 @@ class _Hook:
         loop = asyncio.get_running_loop()
         self.name = getattr(method, "__qualname__", None) or shown(method)
         self.opened: asyncio.Future[BaseException | None] = loop.create_future()
-        """Gets None when it is open, or else why it is not."""
+        """A future that resolves to None when the hook is open, or to the exception that kept it from opening."""
         self._closing = asyncio.Event()
-        # Without the variables of the run that happens to be the first.
+        # Use an empty context, so that the hook does not inherit the variables of whichever run needs it
+        # first.
         self.task = Context().run(loop.create_task, self._serve(method))
         self._timer = Context().run(loop.call_later, OPEN_SECONDS, self._give_up)
 

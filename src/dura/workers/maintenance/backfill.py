@@ -1,4 +1,4 @@
-"""Writes a past that no recorder has seen: the series of task names, and pools that have stopped. The demo and tests need that."""
+"""Writes invented history for the demo and for tests: statistics of task names, and stopped pools."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _ALL_ROWS: Final = 1_000_000
 
 
 def change_series(engine: DurableEngine, name: str, change: Callable[[list[Period]], list[Period]]) -> None:
-    """Replace the periods of a name, the oldest first, with what `change` makes of them."""
+    """Replace the recorded statistics of a task name with `change(periods)`. Periods are ordered oldest first."""
     values = (name, "", _ALL_ROWS)
     before = periods_of(engine.database.read(lambda db: db.execute(LATEST, values).fetchall()))
     after = change(before)
@@ -30,7 +30,10 @@ def change_series(engine: DurableEngine, name: str, change: Callable[[list[Perio
 
 
 def learn_anew(engine: DurableEngine) -> None:
-    """Forget the symptoms and the usual of each name. The recorder finds them in the changed series in its next minutes."""
+    """Discard each task name's symptoms and baseline, so that the recorder derives them from the changed series.
+
+    The recorder does so over the following minutes.
+    """
 
     def forget(tx: Transaction) -> None:
         state.lock_key(tx, StateNamespace.RECORDING)
@@ -44,7 +47,10 @@ def learn_anew(engine: DurableEngine) -> None:
 def add_stopped_pool(
     engine: DurableEngine, host: str, pid: int, names: Sequence[str], *, started: float, stopped: float
 ) -> None:
-    """Note that a pool had the tasks of these names between two times, in seconds since 1970. Add the oldest pool first."""
+    """Record a stopped pool that served these task names from `started` to `stopped`, both in Unix seconds.
+
+    Add the oldest pool first.
+    """
     pool = pools.PoolFacts(
         pool_id=new_id(),
         host=host,

@@ -23,7 +23,10 @@ _POOL_END_SECONDS: Final = 3.0
 
 
 class HookThreads:
-    """A queue of calls, and threads that exist while it has any. A call that hangs holds up neither the pool nor the other calls."""
+    """A queue of hook calls, served by threads that are started on demand and end when it is empty.
+
+    A call that hangs blocks neither the pool nor the other calls.
+    """
 
     def __init__(self, engine: DurableEngine) -> None:
         self._engine = engine

@@ -24,11 +24,11 @@ class JobReport:
     def __init__(self, database: Backend) -> None:
         self._database, self._key = database, new_id()
         self._stored: list[tuple[str, bool]] = []
-        """The jobs in the entry, and whether each has an error."""
+        """The failing jobs in the stored report, as (name, whether it raised an error instead of hanging)."""
         self._stored_at = 0.0
 
     def renew(self, troubles: Sequence[JobTrouble]) -> None:
-        """Write the entry if the list of jobs in trouble has changed, or if the entry's heartbeat is due."""
+        """Store the report if the list of failing jobs has changed, or if the report's heartbeat is due."""
         database, jobs = self._database, [(each.name, each.error is not None) for each in troubles]
         is_due = bool(jobs) and abs(database.stopwatch() - self._stored_at) >= HEARTBEAT_SECONDS
         if is_due or jobs != self._stored:
@@ -39,6 +39,6 @@ class JobReport:
             self._stored, self._stored_at = jobs, database.stopwatch()
 
     def withdraw(self) -> None:
-        """Remove the entry, if that is possible at once. Otherwise it expires."""
+        """Remove the stored report, if that is possible at once. Otherwise the report expires by itself."""
         with suppress(EngineError), self._database.reconnecting_until(lambda: True):
             self.renew(())

@@ -1,4 +1,8 @@
-"""Lets a pool wake the tasks that have set messages aside, in case its code or that of another pool can read them."""
+"""A periodic job that wakes tasks so that changed code can retry messages which they could not read.
+
+A task sets a message aside if it does not have the expected type. The message is then "on offer": a pool with
+newer code may still receive it.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,10 @@ _LOOK_SECONDS: Final = 5.0
 
 
 class Offering:
-    """Wakes such tasks for a pool that has just started, and runs tasks with these names. It only writes if there are any."""
+    """Wakes the tasks that have unreadable messages set aside, at the pool's start and when a retry is due.
+
+    At the start, only tasks named in `names` are woken. Nothing is written if there are no such tasks.
+    """
 
     def __init__(self, engine: DurableEngine, names: Container[str]) -> None:
         self._database, self._names = engine.database, names
@@ -25,10 +32,10 @@ class Offering:
         self._looked_at: str | None = None
         self._sweep = Sweep()
         self._left: list[offers.Key] = []
-        """The messages whose tasks could not be woken for the start of this pool."""
+        """Messages whose tasks could not be woken when this pool started, and are tried again later."""
 
     def turn(self) -> None:
-        """Do a batch of what is due; call it about once a second."""
+        """Wake one batch of the tasks whose set-aside messages are due for a retry. Call this about once a second."""
         now = self._database.now()
         self.wake_for_start()
         if self._looked_at is not None and 0 <= seconds_between(self._looked_at, now) < _LOOK_SECONDS:
@@ -42,7 +49,10 @@ class Offering:
             self._sweep.finish()
 
     def wake_for_start(self) -> bool:
-        """Wake a batch of the tasks that had messages on offer when the pool started. Returns whether there may be more."""
+        """Wake a batch of the tasks that had messages set aside when the pool started.
+
+        Return whether more may remain.
+        """
         if not self._has_started:
             after = self._cursor or offers.Cursor(self._database.now())
             found, cursor = self._database.read(partial(offers.of_names, names=self._names, after=after))
@@ -52,7 +62,7 @@ class Offering:
         return not self._has_started
 
     def _wake(self, messages: list[offers.Key], *, anew: bool) -> list[offers.Key]:
-        """Returns the messages that are left for later."""
+        """Wake the tasks of these messages, and return the messages whose tasks could not be woken now."""
 
         def wake(some: list[offers.Key]) -> list[offers.Key]:
             return self._database.write(partial(offers.wake, messages=some, anew=anew), patience=PATIENCE)

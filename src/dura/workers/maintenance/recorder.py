@@ -1,4 +1,7 @@
-"""Records the history of each task name, once a minute. Every pool has a recorder; the first that comes writes the minute."""
+"""A periodic job that records the statistics of each task name once a minute.
+
+Every pool runs it, and whichever comes first writes that minute's rows.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ _RETRY_SECONDS: Final = 5.0
 
 
 class Recorder:
-    """Keeps the series of a store, and the symptoms that they show. The pool never depends on it."""
+    """Records a store's per-minute statistics and the symptoms that they show. The pool does not depend on it."""
 
     def __init__(self, engine: DurableEngine) -> None:
         self._database = engine.database
@@ -23,11 +26,12 @@ class Recorder:
         self._pause, self._idle_until = 0.0, ""
 
     def turn(self) -> None:
-        """Record, if a minute has passed by the engine's clock; call it about once a second."""
+        """Record the statistics if a minute has passed by the engine's clock. Call this about once a second."""
         database, now = self._database, self._database.now()
         if self._looked_at is not None and 0 <= seconds_between(self._looked_at, now) < self._pause:
             return
         pause = _RETRY_SECONDS
-        with suppress(StoreBusy):  # Its reads are too costly to repeat every second.
+        # If the store is locked, wait `_RETRY_SECONDS`: the reads are too costly to repeat every second.
+        with suppress(StoreBusy):
             pause, self._idle_until = record(database, PATIENCE, idle_until=self._idle_until)
         self._looked_at, self._pause = now, pause

@@ -1,7 +1,7 @@
-"""A pool's row in the store, from which the monitor knows who serves which tasks, also while nothing happens.
+"""Maintains a pool's row in the store, which tells the monitor which tasks the pool serves, even when idle.
 
-The pool never depends on it: a write that fails is tried again later, and none waits for long. While its writes fail, the
-pool tells the monitor so through a lock (`FaultReport`).
+The pool never depends on the row: a failed write is retried later, and no write waits for long. While the
+pool's writes fail, it tells the monitor so by holding a lock (`FaultReport`).
 """
 
 from __future__ import annotations
@@ -33,17 +33,21 @@ from dura.workers.worker import WorkerOptions
 logger = logger_of("dura.workers")
 
 DURA_VERSION: Final = "2.10.0"
-"""A test compares it with the package's metadata, which take as long to read as a pool to start."""
+"""dura's version.
+
+It is hard-coded because reading the package metadata takes as long as starting a pool. A test checks that the
+two agree.
+"""
 
 STOP_SECONDS: Final = 1.0
-"""How long a pool waits for a locked store to note its stop. Otherwise it looks like a dead one."""
+"""Seconds that a pool waits for a locked store to record its stop. Without that record, it appears to have died."""
 
 _SHOWN_SECONDS: Final = 30.0
-"""A failure of the disk is reported for this long before a write tests whether it lasts."""
+"""Seconds for which a disk failure is reported before a test write checks whether it persists."""
 
 
 class Registration:
-    """Keeps a pool's row. `lock_suffix`: see `PoolLock`."""
+    """Writes and refreshes one pool's row in the store. `lock_suffix` is the `suffix` of its `PoolLock`."""
 
     def __init__(self, options: WorkerOptions, worker_ids: Sequence[str], lock_suffix: str) -> None:
         self._database = database = options.engine.database
@@ -68,19 +72,26 @@ class Registration:
             fingerprints=json.dumps(_fingerprints(options)),
         )
         self._seen_at: str | None = None
-        """When the row was last known to be right; None if it has to be written."""
+        """The store's time when the row was last known to be current, or None if it has to be written."""
         self._has_pruned = False
-        """The pruning in `_begin` does not count, since only this pool's row makes the rows of its predecessors outdated."""
+        """Whether `_renew` has pruned the rows of old pools.
+
+        The pruning in `_begin` does not count, because the rows of this pool's predecessors become outdated
+        only once its own row exists.
+        """
         self._faults = FaultReport(database, self._test_writing)
         self._failures = self._pause = 0
-        """Writes that have failed in a row, and how many calls of `renew` to let pass before the next."""
+        """The number of consecutive failed writes, and how many calls of `renew` to skip before the next try."""
 
     def start(self) -> None:
         """Write the row, if the store can be written at once."""
         self._briefly(self._begin, PATIENCE)
 
     def renew(self, blocked: str | None = None) -> None:
-        """Write what is due; call it about once a second. `blocked`: what blocks the pool's event loop, as JSON."""
+        """Update the pool's row if it has changed or a heartbeat is due. Call this about once a second.
+
+        `blocked` is JSON that describes what blocks the pool's event loop, if anything does.
+        """
         facts = self._facts._replace(blocked=blocked, schedules=json.dumps(sorted(self._schedules)))
         facts = facts._replace(serving_failure=self._outage.stored())
         if facts.draining_at is None and self._is_draining():
@@ -98,7 +109,7 @@ class Registration:
             self._try(self._renew)
 
     def stop(self, patience: float = STOP_SECONDS) -> None:
-        """Note a clean stop, if that is possible within `patience` seconds."""
+        """Record that the pool has stopped cleanly, if that is possible within `patience` seconds."""
         self._faults.stop()
         self._facts = self._facts._replace(blocked=None)
         self._briefly(partial(self._write, patience, stopped=True), patience)
@@ -110,7 +121,7 @@ class Registration:
         self._write()
 
     def _test_writing(self) -> None:
-        # The workers log their own errors.
+        # Ignore the error here, since the workers log their own failed writes.
         with suppress(EngineError):
             self._write()
 
@@ -123,7 +134,7 @@ class Registration:
         try:
             write()
         except EngineError as error:
-            # The workers report a store that is locked or away.
+            # Warn only once, and not about a locked or unreachable store, which the workers report.
             if not (self._failures or isinstance(error, StoreBusy) or self._database.was_unavailable(error)):
                 logger.warning(
                     "this pool is running, but could not register itself in the store, so the monitor may "
@@ -161,24 +172,26 @@ class Registration:
 
 
 class FaultReport:
-    """The report holds a `Backend.fault_lock` while the writes of this process fail. It does nothing until a write has failed.
+    """Tells the monitor that this process cannot write to the store, by holding a `Backend.fault_lock`.
+
+    It does nothing until a write has failed.
 
     Args:
         database: The store.
-        write: A function that makes a small write, and raises no error of the store.
+        write: A function that makes a small test write, and raises no store errors.
     """
 
     def __init__(self, database: Backend, write: Callable[[], None]) -> None:
         self._database, self._write = database, write
         self._cleared = database.failed_write
-        """This is the last failure that is known to be over."""
+        """The last failed write whose cause is known to be over."""
         self._locked: tuple[int, float] | None = None
-        """While writes meet a lock, this holds the store's `data_version` and the time at which that was first seen."""
+        """While the store is locked: its `data_version`, and the monotonic time at which that value was first seen."""
         self._cause: WriteCause | None = None
         self._lock: PoolLock | None = None
 
     def renew(self) -> None:
-        """Begin, change or end the report, as the latest write requires. Call this about once a second."""
+        """Take, change or release the fault lock, according to the latest write. Call this about once a second."""
         failed = self._database.failed_write
         if failed is None or failed is self._cleared:
             return
@@ -196,13 +209,16 @@ class FaultReport:
             self._cause, self._lock = cause, self._database.fault_lock(cause)
 
     def stop(self) -> None:
-        """End the report."""
+        """Release the fault lock, so that the monitor no longer shows a write failure."""
         lock, self._lock, self._cause = self._lock, None, None
         if lock is not None:
             lock.release()
 
     def _has_stood_still(self) -> bool:
-        """Return whether nothing has been committed for long. Writers that take turns may keep a short wait from ever succeeding."""
+        """Whether no process has committed for a long time, which means that the write lock is stuck.
+
+        A timeout alone does not prove that, since a short wait can keep losing to other busy writers.
+        """
         version = self._database.data_version()
         if self._locked is None or self._locked[0] != version:
             self._locked = version, monotonic()
@@ -221,7 +237,7 @@ def register_stop(database: Backend, pids: Sequence[int]) -> bool:
 
 
 def _fingerprints(options: WorkerOptions) -> dict[str, str]:
-    """Those of the code of the tasks that can have patches, also by their former names."""
+    """Return the code fingerprint of each task that can have patches, by task name, including former names."""
     known: dict[int, Any] = {}
     return {
         name: fingerprint(known)
@@ -231,7 +247,7 @@ def _fingerprints(options: WorkerOptions) -> dict[str, str]:
 
 
 def _definition(name: str, handler: TaskHandler, queues: Sequence[str] | None) -> dict[str, Any] | None:
-    """What is needed to spawn a task by this name; None for a former name."""
+    """Return the definition that others need to spawn the task by this name, or None for a former name."""
     if handler.describe is not None:
         return handler.describe(name)
     queue = "default" if queues is None or "default" in queues else queues[0]

@@ -1,6 +1,7 @@
-"""Tells the monitor which worker threads still execute a run that they no longer hold, and when they have left it.
+"""Tells the monitor which worker threads still execute a run whose claim they lost, and when they finish.
 
-Nothing can interrupt a thread, and its run's row belongs to the next holder by then. While no claim is lost, nothing is written.
+Nothing can interrupt such a "stale" thread, and the run's row belongs to the next holder by then, so the
+thread is reported separately. Nothing is written as long as no claim is lost.
 """
 
 from __future__ import annotations
@@ -16,21 +17,21 @@ from dura.workers.worker import WorkerOptions
 
 
 class StaleWatch:
-    """Watches the threads of one pool."""
+    """Finds and reports the worker threads of one pool that still execute a run after losing its claim."""
 
     def __init__(self, options: WorkerOptions) -> None:
         self._options = options
         self._database = options.engine.database
         self._seen: set[CurrentClaim] = set()
         self._slow: dict[CurrentClaim, str] = {}
-        """The claims that were executing at both of the last two looks, with their workers."""
+        """The worker id of each claim that was executing at both of the last two calls of `look`."""
         self._reported: set[CurrentClaim] = set()
 
     def look(self) -> None:
-        """Store what has changed since the last call.
+        """Record the threads that have lost their claims, or have since left those runs, since the last call.
 
         Raises:
-            StoreError: The store cannot be read or written. The next call makes up for it.
+            StoreError: The store cannot be read or written. The next call catches up.
         """
         workers = {id(worker.task): worker.worker_id for worker in self._options.workers.copy()}
         executing = {claim for claim in self._options.executing.copy() if id(claim.task) in workers}

@@ -1,4 +1,7 @@
-"""Takes a periodic job past the rows that it cannot change, because they are locked, damaged or refused by the server."""
+"""Lets a periodic job skip rows that it cannot change, because they are locked, damaged or refused.
+
+Otherwise such rows would fill every batch, and the job would never reach the rows behind them.
+"""
 
 from __future__ import annotations
 
@@ -15,15 +18,15 @@ ROW_ERRORS: Final = (DamagedValue, NotStorable, RefusedError)
 
 
 class Sweep:
-    """One pass over the rows that are due, in batches. It may take several turns of its job."""
+    """One pass of a periodic job over its due rows, in batches. A pass may span several calls of the job."""
 
     def __init__(self) -> None:
         self.offset = 0
-        """How many rows were left as they are. The next batch begins behind them, since they could fill it."""
+        """The number of rows skipped so far. The next batch starts after them, since they could otherwise fill it."""
         self._error: EngineError | None = None
 
     def each_alone(self, rows: Iterable[Row], change: Callable[[Row], object]) -> list[Row]:
-        """Repeat a batch that has failed, row by row. Returns the rows for which `change` fails or returns false."""
+        """Retry a failed batch row by row. Return the rows for which `change` raises or returns a false value."""
         left = []
         for row in rows:
             try:
@@ -35,7 +38,10 @@ class Sweep:
         return left
 
     def finish(self) -> None:
-        """Let the next batch begin at the front. Raises the first error of a row, so that the pool reports it."""
+        """End the pass, so that the next batch starts at the first row.
+
+        Raise the first row error for the pool to log.
+        """
         error, self._error, self.offset = self._error, None, 0
         if error is not None:
             raise error
