@@ -42,7 +42,7 @@ def reader_of_clock(
     while (caller := stack[-1].f_back) is not None:
         stack.append(caller)
     if any(each.f_globals.get("__name__") == "logging" for each in stack):
-        return None  # # Ignore reads during logging, even in the application's own formatter.
+        return None  # Ignore reads during logging, even in the application's own formatter.
     for inner, each in zip([None, *stack], stack, strict=False):
         if is_own(each.f_code.co_filename):
             is_asked = inner is None or inner.f_code.co_name in _OF_LIBRARIES

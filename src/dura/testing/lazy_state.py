@@ -55,7 +55,7 @@ def lazily_filled(reached: Reached, now: Parts, around: Iterable[Reached]) -> se
         name for name, label in labels.items() if type(now[label]) is dict and now[label] is before.get(label)
     }
     if not is_known_python():
-        return {labels[name] for name in filled | dicts}  # # Unknown bytecode: assume that all are lazy.
+        return {labels[name] for name in filled | dicts}  # Unknown bytecode: assume that all are lazy.
     functions = [*_methods(kind), *(each.value for each in around)]
     uses = [(each.__name__, _uses(each.__code__)) for each in functions if type(each) is FunctionType]
     for _, tester in uses:
@@ -92,7 +92,7 @@ def _uses(code: CodeType) -> _Uses:
     is_update = False
     for each in dis.get_instructions(code):
         if each.opname in ("LOAD_ATTR", "LOAD_METHOD", "LOAD_DEREF") or (
-            each.opname == "LOAD_CONST" and type(each.argval) is str  # # A name passed to `hasattr`.
+            each.opname == "LOAD_CONST" and type(each.argval) is str  # A name passed to `hasattr`.
         ):
             read.add(each.argval)
             pending.add(each.argval)

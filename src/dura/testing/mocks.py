@@ -59,7 +59,7 @@ class _Kept(Codec):
             stored = None if _is_mock(value) else as_json(value)
             self._kept.append(_copy(value))
             return stored
-        return super().dump(value, where, what)  # # This raises the usual error for an unstorable value.
+        return super().dump(value, where, what)  # This raises the usual error for an unstorable value.
 
     def load(self, stored: Any, where: str = "", what: str = "result") -> Any:
         return _copy(self._kept[0]) if self._kept else super().load(stored, where, what)

@@ -83,7 +83,7 @@ class ObjectGraph:
 
     def parts(self, value: Any) -> Parts | None:
         """Return an object's items or attributes by label, or None for a scalar or an object of a library."""
-        kind = type(value)  # # Avoid `isinstance`, which makes a lazy proxy load its object.
+        kind = type(value)  # Avoid `isinstance`, which makes a lazy proxy load its object.
         if issubclass(kind, _SCALARS) or issubclass(kind, type):
             return None
         if issubclass(kind, dict):
@@ -137,7 +137,7 @@ def _name_of(value: Any) -> str:
     if value is UNSET:
         return "not set"
     if issubclass(type(value), int) and value.bit_length() > 10_000:
-        return hex(value)  # # `repr` raises for an integer with very many digits.
+        return hex(value)  # `repr` raises for an integer with very many digits.
     return repr(value) if issubclass(type(value), _SCALARS) else f"<{type(value).__name__}>"
 
 
@@ -156,7 +156,7 @@ def _parts_of_known(value: Any) -> Parts | None:
         return {".__self__": value.__self__, ".__func__": getattr(value, "__func__", None)}
     if kind is partial:
         return {".func": value.func, ".args": value.args, ".keywords": value.keywords}
-    if kind is StepCall:  # # `ctx.transaction` wraps the user's function in a `StepCall`.
+    if kind is StepCall:  # `ctx.transaction` wraps the user's function in a `StepCall`.
         return {".fn": value.fn, ".args": value.args, ".kwargs": value.kwargs}
     if kind is bytearray:
         return {".value": bytes(value)}

@@ -31,7 +31,7 @@ class SharedTracer:
         sys.settrace(self._own)
 
     def __exit__(self, *_: object) -> None:
-        if sys.gettrace() is self._own:  # # Otherwise keep the debugger that `breakpoint()` installed.
+        if sys.gettrace() is self._own:  # Otherwise keep the debugger that `breakpoint()` installed.
             sys.settrace(self._other)
 
     def _begin(self, frame: FrameType, event: str, argument: Any) -> Any:

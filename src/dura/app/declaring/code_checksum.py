@@ -52,7 +52,7 @@ def _package(function: Callable[..., Any]) -> str:
 
 def _is_own(function: FunctionType, package: str) -> bool:
     """Return whether a function is part of the application, which may itself be an installed package."""
-    from dura.app.declaring.own_code import is_library  # # Imported here because it is slow to load.
+    from dura.app.declaring.own_code import is_library  # Imported here because it is slow to load.
 
     file = function.__code__.co_filename
     # Generated code, such as the `__hash__` that attrs writes, may differ from process to process.

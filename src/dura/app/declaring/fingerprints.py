@@ -27,7 +27,7 @@ def members_of(kind: Any) -> set[str]:
         return members_of(parts[0])
     if origin in (Union, UnionType):
         return {member for part in parts for member in members_of(part)}
-    if hasattr(type(kind), "__value__"):  # # An alias, such as `type Command = Renew | Cancel`.
+    if hasattr(type(kind), "__value__"):  # An alias, such as `type Command = Renew | Cancel`.
         with suppress(NameError):
             return members_of(kind.__value__)
     return {codec_of(kind).wanted}
@@ -48,19 +48,19 @@ def fingerprint_of(function: Callable[..., Any], known: dict[int, Any]) -> str:
     follows classes and other packages, and detects reordered calls. `known` is a cache that consecutive calls
     may share.
     """
-    from dura.app.declaring.own_code import is_library  # # Imported here because it is slow to load.
+    from dura.app.declaring.own_code import is_library  # Imported here because it is slow to load.
 
     package = str(getattr(function, "__module__", "")).partition(".")[0]
     checksums, seen, left = set(), {id(function)}, [function]
     while left:
         value = left.pop()
-        # # Skip library functions, except in the task's own package, which may itself be installed.
+        # Skip library functions, except in the task's own package, which may itself be installed.
         if (
             type(value) is FunctionType
             and is_library(value.__code__.co_filename)
             and _package(value) != package
         ):
-            reached = enclosed(value)  # # A library's decorator may wrap application code.
+            reached = enclosed(value)  # A library's decorator may wrap application code.
         else:
             if id(value) not in known:
                 known[id(value)] = (value, _checksum(value), _reached_from(value))
@@ -94,10 +94,10 @@ def through_modules(values: Iterable[Any], names: Collection[str]) -> list[Any]:
 
     Nested modules are searched too, so that `package.module.function` is found.
     """
-    from dura.app.declaring.lazy_imports import eager_values  # # Imported here to keep spawning light.
+    from dura.app.declaring.lazy_imports import eager_values  # Imported here to keep spawning light.
 
     found, modules = list(values), set()
-    for each in found:  # # The loop also visits the values that it appends.
+    for each in found:  # The loop also visits the values that it appends.
         if type(each) is ModuleType and each not in modules:
             modules.add(each)
             found += eager_values(vars(each), names)
@@ -117,7 +117,7 @@ def _checksum(value: Any) -> int:
 
 def _reached_from(value: Any) -> list[Any]:
     """Return the objects through which calling `value` may reach more code, without running application code."""
-    from dura.app.declaring.lazy_imports import eager_values  # # Imported here to keep spawning light.
+    from dura.app.declaring.lazy_imports import eager_values  # Imported here to keep spawning light.
 
     kind = type(value)
     if kind is FunctionType:
@@ -135,7 +135,7 @@ def _reached_from(value: Any) -> list[Any]:
 
 
 def _used(function: Any, seen: set[Any]) -> Iterator[str]:
-    # # Compare types directly, because `isinstance` would evaluate an application's lazy proxy.
+    # Compare types directly, because `isinstance` would evaluate an application's lazy proxy.
     if type(function) is not FunctionType or function in seen:
         return
     seen.add(function)
@@ -148,7 +148,7 @@ def _used(function: Any, seen: set[Any]) -> Iterator[str]:
         if type(value) is FunctionType and _package(value) == _package(function):
             yield from _used(value, seen)
         elif type(value) is UnionType or type(value).__module__ == "typing":
-            with suppress(InvalidValue):  # # A type that dura cannot store is irrelevant to messages.
+            with suppress(InvalidValue):  # A type that dura cannot store is irrelevant to messages.
                 yield repr(sorted(members_of(value)))
 
 

@@ -23,7 +23,7 @@ def eager_values(namespace: Mapping[str, Any], names: Iterable[str]) -> list[Any
     file, lazy = namespace.get("__file__"), frozenset[str]()
     if sys.version_info >= (3, 15) and type(file) is str and file.endswith(".py"):
         listed = namespace.get("__lazy_modules__", ())
-        is_list = type(listed) in (list, tuple, set, frozenset)  # # Other containers may match any name.
+        is_list = type(listed) in (list, tuple, set, frozenset)  # Other containers may match any name.
         modules = frozenset(listed) if is_list and not are_all_lazy() else None
         lazy = _lazy_names(file, getattr(namespace.get("__spec__"), "parent", None), modules)
     return [namespace.get(name) for name in names if name not in lazy]
@@ -63,7 +63,7 @@ def _imports(node: ast.AST, package: str | None) -> Iterator[tuple[str, str, boo
             yield each.asname or each.name.partition(".")[0], each.name, has_keyword
     elif isinstance(node, ast.ImportFrom):
         module = "." * node.level + (node.module or "")
-        with suppress(ImportError):  # # A script has no package to resolve against.
+        with suppress(ImportError):  # A script has no package to resolve against.
             module = resolve_name(module, package)
         for each in node.names:
             yield each.asname or each.name, module, has_keyword

@@ -103,7 +103,7 @@ class Rate:
     def demand(self, key: str, cost: int = 1) -> Demand:
         """Return the request that one call with this filled-in key and cost makes to the store's rate limiter."""
         if len(key) > _LONGEST_KEY or "\0" in key:
-            from hashlib import sha256  # # Imported here because it is slow to load.
+            from hashlib import sha256  # Imported here because it is slow to load.
 
             key = key[:100].replace("\0", "") + "…" + sha256(key.encode()).hexdigest()
         return Demand(key, self.count, seconds_of(self._period(), "per"), cost)

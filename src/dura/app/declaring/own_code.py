@@ -13,7 +13,7 @@ from typing import Any, Final
 
 _LIBRARIES: Final = (
     "<",
-    # # Find dura's folder through `co_filename`, which unlike `__file__` is relative in a frozen program.
+    # Find dura's folder through `co_filename`, which unlike `__file__` is relative in a frozen program.
     os.path.normcase(f"{Path((lambda: None).__code__.co_filename).parents[2]}{os.sep}"),
     *(os.path.normcase(sysconfig.get_path(each)) for each in ("stdlib", "purelib", "platlib")),
 )

@@ -40,7 +40,7 @@ class RemovedPatches:
         if position.started_at is None or not (history.outcomes or trace.open or position.executing):
             return
         for name, write in self._first_patches(position.name).items():
-            # # Task ids break the tie if the times are equal, as with a sandbox's fake clock.
+            # Task ids break the tie if the times are equal, as with a sandbox's fake clock.
             began_before = (position.started_at, position.task_id) < (write.at, write.task_id)
             if began_before and write.step not in history.writes and name not in trace.patches:
                 if write not in self._is_removed:
@@ -65,7 +65,7 @@ class RemovedPatches:
         """
         if (position := self._database.read(partial(read_position, task_id=task_id))) is None:
             return False
-        # # Replay without the task's history, so that the function stops at its first step or wait.
+        # Replay without the task's history, so that the function stops at its first step or wait.
         beginning = replace(
             position, history=History(writes=position.history.writes), ending="", waits={}, retrying=(),
             tried=frozenset(), executing=frozenset(), unread=(),

@@ -158,7 +158,7 @@ class Runner:
         if self._loop is None:
             selector = _Selector()
             self._loop = asyncio.Runner(loop_factory=lambda: EventLoop(selector)), selector
-            # # Do not log errors of asyncio tasks that a replayed function leaves running.
+            # Do not log errors of asyncio tasks that a replayed function leaves running.
             self._loop[0].get_loop().set_exception_handler(lambda *_: None)
         loop, policy.selector = self._loop
         loop.run(handler.run(self._engine, claim, call_at_once), context=copy_context())
