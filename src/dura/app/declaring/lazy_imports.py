@@ -31,7 +31,7 @@ def eager_values(namespace: Mapping[str, Any], names: Iterable[str]) -> list[Any
 
 def are_all_lazy() -> bool:
     """Whether ordinary imports are lazy too, as with `-X lazy_imports=all`."""
-    return getattr(sys, "get_lazy_imports", str)() == "all"
+    return getattr(sys, "get_lazy_imports", lambda: "")() == "all"
 
 
 @lru_cache(maxsize=4096)
