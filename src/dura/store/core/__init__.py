@@ -1,1 +1,1 @@
-"""What all operations stand on: connections, transactions, the write queue, and the rows that any of them may write."""
+"""The basis of all store operations: connections, transactions, the write queue, counters and the audit log."""

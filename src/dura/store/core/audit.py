@@ -1,7 +1,8 @@
-"""The audit: which operator did what to which task, when and why. Entries are written in the transaction of the action.
+"""The audit log, which records which operator did what to which task, when and why.
 
-An action on many targets (a bulk action) has one entry, which each of its transactions updates. So it says how far the action came,
-whatever stopped it. Its targets are listed in `dura.audit.targets`, up to 200 to a row.
+Entries are written in the transaction of the action. An action on many targets (a bulk action) has one entry,
+which each of its transactions updates. The entry therefore shows how far the action got, even after a crash.
+The targets are listed in the state namespace `dura.audit.targets`, up to 200 per row.
 """
 
 from __future__ import annotations
@@ -18,12 +19,12 @@ from dura.store.core.state import get, put
 from dura.store.core.transaction import Transaction
 
 _LISTED: Final = 200
-"""Targets in one row, which is rewritten for each."""
+"""Maximum number of targets per row. The row is rewritten whenever a target is added."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Actor:
-    """Who acts, and why. Programs have neither and leave no entry."""
+    """The operator who performs an action, and the reason. Calls by programs have neither, and are not audited."""
 
     actor: str | None = None
     reason: str | None = None
@@ -109,12 +110,12 @@ def record_whole_bulk(tx: Transaction, bulk: BulkAction, task_ids: Sequence[str]
 
 
 def _kind(action: str, *, on_task: bool) -> dict[str, bool]:
-    """The part of an entry that says that it is about tasks. Readers know that of the actions in `ON_TASKS`."""
+    """Return the `on_task` field of an entry. Actions in `ON_TASKS` need none, since they always target tasks."""
     return {"on_task": True} if on_task and action not in ON_TASKS else {}
 
 
 def _targets_key(bulk: BulkAction, place: int) -> str:
-    """The key of the row that lists the target at this place, counted from 0."""
+    """Return the key of the row that lists the bulk action's target with the zero-based index `place`."""
     return f"{bulk.entry}:{place // _LISTED:04}"
 
 

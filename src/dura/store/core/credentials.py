@@ -16,7 +16,7 @@ from dura.errors import InvalidValue
 Credentials = Callable[[], Mapping[str, Any]]
 
 _PLACE: Final = ("host", "hostaddr", "port", "dbname", "service", "options", "target_session_attrs")
-"""Parameters that only the address gives, so that an open store never becomes another one."""
+"""Connection parameters that a credentials function cannot override, so that it cannot switch stores."""
 
 _functions: Final[dict[str, Credentials]] = {}
 
@@ -48,11 +48,11 @@ def register_credentials(address: str | os.PathLike[str], function: Credentials)
 
 
 def registered_for(path: str) -> Credentials | None:
-    """The function for an address without its password."""
+    """Return the credentials function registered for `path`, the store's URL without its password."""
     return _functions.get(path)
 
 
 def current_credentials(path: str) -> dict[str, Any]:
-    """The parameters for a new connection to an address without its password. Raises whatever its function raises."""
+    """Call the credentials function for `path`, and return its connection parameters. Its errors propagate."""
     given = _functions.get(path, dict)()
     return {key: value for key, value in given.items() if key not in _PLACE and value is not None}

@@ -7,10 +7,13 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 _LETTER: Final = r"[^\x00-@\[-^`{-\x7f]"
-"""`A-Z`, `a-z`, `_` and everything beyond ASCII. Spelled as that range, each use would take milliseconds to compile."""
+"""Matches `A-Z`, `a-z`, `_` and all non-ASCII characters.
+
+The class is negated because the plain range takes milliseconds to compile at each use.
+"""
 _LETTER_OR_DIGIT: Final = r"[^\x00-/:-@\[-^`{-\x7f]"
 _IN_WORD: Final = r"[^\x00-\x23%-/:-@\[-^`{-\x7f]"
-"""Those, and `$`."""
+"""Matches a letter, a digit or `$`."""
 
 _ESCAPED: Final = r"'[^'\\]*(?:(?:\\.|''|'[ \t]*[\n\r]\s*')[^'\\]*)*'"
 """A string with backslash escapes. It may be continued on the next line."""
@@ -39,7 +42,10 @@ class Token(NamedTuple):
 
 
 def tokens(sql: str, *, backslashes: bool = False) -> Iterator[Token]:
-    """The tokens, without spaces and comments. `backslashes`: whether `standard_conforming_strings` is off."""
+    """Yield the tokens of `sql`, without whitespace and comments.
+
+    Set `backslashes` if the server's `standard_conforming_strings` is off.
+    """
     pattern, place = _WITH_BACKSLASHES if backslashes else _STANDARD, 0
     while found := pattern.match(sql, place):
         place = found.end()

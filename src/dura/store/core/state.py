@@ -33,7 +33,7 @@ def items(connection: Connection, namespace: str) -> list[tuple[str, str]]:
 
 
 def lock_key(tx: Transaction, namespace: str, key: str | None = None) -> None:
-    """Keep other transactions from changing a key, which need not exist; without one, all keys of the namespace."""
+    """Lock a key, which need not exist, against other writers. If `key` is None, lock the whole namespace."""
     tx.lock_name(f"{STATE_LOCK}{namespace}", shared=key is not None)
     if key is not None:
         tx.lock_name(f"{STATE_LOCK}{namespace}/{key}")

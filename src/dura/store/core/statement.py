@@ -11,30 +11,37 @@ from typing import Final, Self
 
 
 class Statement(str):
-    """A statement for each database. As a string it is SQLite's, so pass it on whole: a longer string made of it has lost the other."""
+    """An SQL statement with one text for SQLite and one for PostgreSQL.
+
+    Its string value is the SQLite text. Concatenating or formatting it loses the PostgreSQL text.
+    """
 
     __slots__ = ("postgres",)
 
     postgres: str
 
     def __new__(cls, *, sqlite: str, postgres: str) -> Self:
-        """Both take the same values."""
+        """Create the statement. Both texts must take the same parameters."""
         statement = super().__new__(cls, sqlite)
         statement.postgres = postgres
         return statement
 
 
 _FRAGMENTS: Final = {
-    # The condition of the index `tasks_live`. A server uses the index only for statements that spell it as the migration does.
+    # The condition of the partial index `tasks_live`. PostgreSQL uses the index only if a statement spells
+    # the condition as the migration does.
     "in_tasks_live": Statement(sqlite="terminal_at IS NULL", postgres="terminal_at || '' IS NULL"),
-    # For ORDER BY, when the rows are found by a key. A server might walk the whole table by rowid instead.
+    # Use this in ORDER BY when rows are found by a key. With a plain `rowid`, PostgreSQL might scan the whole
+    # table in rowid order.
     "sorted_rowid": Statement(sqlite="rowid", postgres="rowid + 0"),
-    # Ends a subquery of EXISTS. A server might hash the whole table instead.
+    # Put this at the end of an EXISTS subquery, to keep PostgreSQL from hashing the whole table.
     "for_each_row": Statement(sqlite="", postgres="OFFSET 0"),
-    # The waits `w` for one event, the oldest first. A server might walk all waits by rowid instead.
+    # These two select the waits `w` for one event, oldest first, and keep PostgreSQL from scanning all waits
+    # in rowid order.
     "of_event": Statement(sqlite="w.event_name = ?", postgres="w.event_name = ANY (ARRAY[?])"),
     "wait_order": Statement(sqlite="w.rowid", postgres="w.event_name, w.rowid"),
-    # Lock the tasks `t`, and leave out those that are locked. A server cannot do that in an outer join, which finds damage in a file.
+    # These two lock the tasks `t`, skipping locked ones. PostgreSQL cannot lock in an outer join, which
+    # SQLite uses to find damaged rows.
     "join_to_lock": Statement(sqlite="LEFT JOIN", postgres="JOIN"),
     "skip_locked": Statement(sqlite="", postgres="FOR UPDATE OF t SKIP LOCKED"),
     # A column that locks the task `t`. It is false if another transaction has locked the task, or has changed it during the statement.
@@ -42,7 +49,7 @@ _FRAGMENTS: Final = {
         sqlite="1",
         postgres="(SELECT 1 FROM tasks l WHERE l.task_id = t.task_id AND l.xmin = t.xmin FOR UPDATE SKIP LOCKED) IS NOT NULL",
     ),
-    # Text as bytes. In a file it may not be UTF-8.
+    # These two read text as bytes, because text in a SQLite file may not be valid UTF-8.
     "strategy_bytes": Statement(
         sqlite="CAST(retry_strategy AS BLOB)", postgres="convert_to(retry_strategy, 'UTF8')"
     ),
@@ -64,5 +71,5 @@ def with_fragments(sql: str) -> Statement:
 
 
 def for_postgres(sql: str) -> str:
-    """A `Statement`'s text for a server. Any other string is for both databases."""
+    """Return the PostgreSQL text of a `Statement`, or any other string unchanged."""
     return sql.postgres if isinstance(sql, Statement) else sql

@@ -12,10 +12,13 @@ from dura.store.core.interrupts import start_clean_up
 from dura.system.waits import slices
 
 _MARGIN_SECONDS: Final = 1.0
-"""How late the worker that looks on behalf of others may be before one of them looks itself."""
+"""Seconds that the worker which polls for the other idle workers may be late before another one polls."""
 
 _CHECK_SECONDS: Final = 3.0
-"""How often the others check that there is such a worker: it may have been woken, and hang since."""
+"""Seconds between an idle worker's checks that another worker still polls for it.
+
+That worker may have been woken and then hung.
+"""
 
 
 class _Waiter:
@@ -26,11 +29,11 @@ class _Waiter:
     def __init__(self, lane: int | None, until: float) -> None:
         self.lane = lane
         self.until = until
-        """When it looks for work without being woken, unless another worker of its lane does before."""
+        """The monotonic time at which this worker polls for work, unless another worker of its lane polls earlier."""
         self.looks = False
-        """Whether it looks for the other workers of its lane too."""
+        """Whether this worker polls the store on behalf of the other idle workers of its lane."""
         self.woken = Lock()
-        """Released to wake it."""
+        """Released to wake the worker."""
         self.woken.acquire()
 
     def is_woken_within(self, seconds: float) -> bool:
@@ -38,10 +41,11 @@ class _Waiter:
 
 
 class WorkSignal:
-    """What the idle workers of a pool wait for.
+    """The signal that a pool's idle workers wait on until there may be work.
 
-    A worker reads `version` before it looks for work, and passes it to `wait`, so that it does not miss work that comes in between.
-    Workers that may claim different runs wait in different lanes, so that a run wakes a worker that may claim it.
+    A worker reads `version` before it polls the store, and passes it to `wait`, so that it misses no work
+    that arrives in between. Workers that may claim different runs wait in different lanes, so that each run
+    wakes a worker that may claim it.
     """
 
     def __init__(self) -> None:
@@ -55,11 +59,12 @@ class WorkSignal:
         return len(self._waiting)
 
     def wait(self, lane: int | None, version: int, timeout: float) -> None:
-        """Wait until there may be work that was not there at `version`, for `timeout` seconds at most.
+        """Wait up to `timeout` seconds for a notification newer than `version`.
 
-        If another worker of the lane looks for work before the timeout, this one waits until it is woken: one that finds a run
-        calls `notify`. So an idle pool reads the store once per poll interval, not once per worker. If that worker hangs or has
-        ended, another one looks some seconds later.
+        If another worker of the lane will poll before the timeout, this worker instead waits until it is
+        woken, since a worker that finds a run calls `notify`. An idle pool thus reads the store once per poll
+        interval, not once per worker. If the polling worker hangs or has ended, another takes over some
+        seconds later.
         """
         waiter = _Waiter(lane, time.monotonic() + timeout)
         try:
@@ -78,7 +83,11 @@ class WorkSignal:
             raise
 
     def watch(self, version: int, timeout: float) -> None:
-        """`wait`, for a worker whose run stays at a wait. Every notification wakes it, in addition to the idle workers."""
+        """Wait up to `timeout` seconds for any notification newer than `version`.
+
+        This is for a worker that keeps its run while a step waits. Every notification wakes such a worker, in
+        addition to the idle workers.
+        """
         waiter = _Waiter(None, math.inf)
         with self._lock:
             if self.version != version:
@@ -90,7 +99,7 @@ class WorkSignal:
                     self._watching.remove(waiter)
 
     def notify(self, runs: int = 1) -> None:
-        """Wake up to `runs` idle workers of each lane, and all that `watch`."""
+        """Wake up to `runs` idle workers of each lane, and all workers that are blocked in `watch`."""
         with self._lock:
             self.version += 1
             self._wake(runs)
@@ -100,7 +109,7 @@ class WorkSignal:
         self.notify(sys.maxsize)
 
     def _seconds_to_wait(self, waiter: _Waiter) -> float:
-        """Find the worker that looks for this one, or let this one look."""
+        """Return how long `waiter` should sleep, and make it the polling worker if no other polls in time."""
         now = time.monotonic()
         for other in self._waiting:
             if (
