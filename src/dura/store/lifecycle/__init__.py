@@ -1,1 +1,1 @@
-"""How tasks and runs come to be and change their state. Operations are made of these changes."""
+"""The creation and state changes of tasks and runs, from which the store's operations are composed."""

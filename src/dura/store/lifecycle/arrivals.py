@@ -1,11 +1,13 @@
-"""Tasks that leave it to a worker to take the slots of their limits. That happens only on a server.
+"""Lets a task with a concurrency limit take its slot later, at a worker's claim. PostgreSQL only.
 
-A transaction of the application would keep the lock of a key until it commits, and every worker that ends a task of the key would wait
-for it. So a task that such a transaction spawns or wakes **arrives** instead: it is delayed by no time, and takes its slot when a claim
-makes it due. Until then, later spawns of the key arrive too, so that they keep their order. Programs are told the state that
-the claim will give a new task, since some take `sleeping` to mean that it has reached its first wait.
+Taking a slot locks the limit's key. An application's transaction would hold that lock until it commits, and
+block every worker that ends a task with the key. A task that such a transaction spawns or wakes therefore
+becomes an **arrival**: it sleeps with a delay of zero, and takes its slot when a claim makes it due. Until
+then, later spawns with the key become arrivals too, which keeps their order. Programs are told the state that
+the claim will give a new task, since some read `sleeping` as "has reached its first wait".
 
-A task whose key the server may refuse also arrives when it is woken. The refusal then cannot fail the emit or the job that woke it.
+A woken task also becomes an arrival if its key may be too long for PostgreSQL. A rejected key then cannot
+fail the emit or the job that woke the task.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ _SLEEPING: Final = """
     SELECT r.run_id, (SELECT limit_key FROM tasks WHERE task_id = r.task_id AND enqueue_at = r.available_at)
     FROM runs r INDEXED BY runs_sleeping WHERE r.state = 'sleeping' AND {} ORDER BY r.available_at, r.rowid
 """
-"""Sleeping runs, with the keys of those that were spawned without a delay."""
+"""Selects sleeping runs, each with its limit key if its task was spawned without a delay."""
 
 _FIRST_DUE: Final = _SLEEPING.format("r.available_at <= ?") + f"LIMIT {_MOST_DUE}"
 
@@ -38,7 +40,7 @@ _UP_TO_RUN: Final = _SLEEPING.format("""(r.available_at, r.rowid) <= (
 IS_NEW_ARRIVAL: Final = (
     "(r.sleep_cause = 'delay' AND t.limit_key IS NOT NULL AND r.available_at = t.enqueue_at)"
 )
-"""Whether the task `t` with the run `r` has arrived by its spawn, as SQL."""
+"""SQL for whether the task `t`, with the run `r`, was spawned as an arrival and has not taken its slot yet."""
 
 _WITH_FREE_SLOT: Final = f"""
     WITH asked AS MATERIALIZED (
@@ -62,11 +64,11 @@ _WITH_FREE_SLOT: Final = f"""
         SELECT count(*) FROM due d
         WHERE d.its_key = a.limit_key AND (d.available_at, d.run_row) < (a.available_at, a.run_row)) END
 """  # noqa: S608 - constants
-"""The given tasks whose keys have no waiting task, and more free slots than earlier arrivals."""
+"""Selects those of the given tasks whose limit key has no waiting task, and more free slots than earlier arrivals."""
 
 
 def state_of_new_arrival(connection: Connection, task_id: str) -> str:
-    """`pending` if a slot is free for the task after the earlier spawns of its key, and otherwise `sleeping`."""
+    """Return `pending` if a slot is left for the task after earlier spawns with its key, or else `sleeping`."""
     return states_of_new_arrivals(connection, [task_id])[task_id]
 
 
@@ -77,7 +79,10 @@ def states_of_new_arrivals(connection: Connection, ids: Sequence[str]) -> dict[s
 
 
 def arriving_keys(tx: Transaction, keys: Collection[str]) -> set[str]:
-    """Those of the keys whose new tasks arrive. Long keys are left out, so that the spawn learns of a refusal."""
+    """Return the limit keys whose new tasks must be spawned as arrivals, which take their slots later.
+
+    Overlong keys are left out, so that the spawn itself fails if PostgreSQL rejects the key.
+    """
     safe = set(filter(_is_safe, keys))
     if tx.stays_open or not safe:
         return safe
@@ -86,12 +91,12 @@ def arriving_keys(tx: Transaction, keys: Collection[str]) -> set[str]:
 
 
 def arrives_when_woken(tx: Transaction, key: str) -> bool:
-    """Whether a task of this key that becomes pending without a slot has to `arrive`."""
+    """Whether a woken task with this limit key must leave it to the next claim to take its slot."""
     return tx.stays_open or not _is_safe(key)
 
 
 def arrive(tx: Transaction, task_id: str, run_id: str, queue: str, name: str) -> None:
-    """Let a pending task sleep until the next claim."""
+    """Put a pending task to sleep until the next claim, which then takes the task's slot for it."""
     tx.execute(
         "UPDATE runs SET state = 'sleeping', sleep_cause = 'delay', available_at = min(available_at, ?) WHERE run_id = ?",
         (tx.now, run_id),
@@ -101,9 +106,9 @@ def arrive(tx: Transaction, task_id: str, run_id: str, queue: str, name: str) ->
 
 
 def overtaking(tx: Transaction, keys: Mapping[str, str]) -> set[str]:
-    """The due runs that would pass an earlier spawn of their key, which another transaction has locked.
+    """Return the due runs that would overtake an earlier run with their limit key that is locked elsewhere.
 
-    `keys` has the keys of the runs that the caller has locked, by the ids of the runs, the earliest first.
+    `keys` maps the id of each run that the caller has locked to its limit key, earliest run first.
     """
     found, blocked = set(), set()
     for run_id, key in tx.execute(_UP_TO_RUN, {"run": list(keys)[-1]}).fetchall():

@@ -1,10 +1,12 @@
-"""Decides who pays when a run loses its process: nobody, all tasks of the process, or one that is blamed.
+"""Decides which runs are charged with a crash when their worker process dies.
 
-A process that was asked to stop, as its row in `dura_pools` records, has not crashed. Every other loss is a crash.
-A process that is replaced gives its runs back, unless `excuse_blocking` finds that one has blocked it too often.
+A "death" is a run's loss of its process. It is excused if the process had been asked to stop, as its row in
+`dura_pools` records. Every other death is a crash. A process that is replaced returns its runs to the queue,
+unless `excuse_blocking` finds that a run has blocked its process too often.
 
-A run is a suspect once it has lost its process twice without storing an outcome in between. Pools keep suspects apart
-(`app/running/suspects.py`). So a death is blamed on a run that had begun as a suspect, or that was the only one in its process.
+A run is a "suspect" once it has had two deaths without storing an outcome in between. Pools run suspects
+apart from each other (`app/running/suspects.py`). A death is therefore blamed on a run that began as a
+suspect, or that was the only run in its process.
 """
 
 from __future__ import annotations
@@ -21,13 +23,16 @@ from dura.store.lifecycle.holders import pool_number
 from dura.store.lifecycle.transitions import require_held
 
 SUSPICIOUS: Final = 2
-"""Deaths in a row that make a run a suspect."""
+"""Number of consecutive process deaths after which a run is suspected of causing them."""
 
 MOST_EXCUSED: Final = 10
-"""How many kills during stops are excused in a row. The task may be why its process is stopped, as by a watchdog for memory."""
+"""Maximum consecutive kills during a shutdown that do not count as a run's crashes.
+
+There is a limit because the task may cause the shutdowns, for example by triggering a memory watchdog.
+"""
 
 MOST_BLOCKED: Final = 2
-"""How often in a row a run is given back at no cost although its call has blocked the event loop past a timeout."""
+"""Maximum consecutive times that a run may block the event loop past a timeout without being charged a crash."""
 
 _DEATHS: Final = """
     SELECT r.deaths, r.claim_token, r.shared_claim, t.restarts,
@@ -38,51 +43,58 @@ _DEATHS: Final = """
 _WAS_STOPPING: Final = """
     SELECT stop_asked_at <= ? FROM dura_pools WHERE instr(workers, ?) > 0 ORDER BY rowid DESC LIMIT 1
 """
-"""Whether a worker's pool was asked to stop before a lease ended. It returns no text, so a damaged row does no harm."""
+"""Selects whether a worker's pool was asked to stop before a lease ended.
+
+It returns no text, so a damaged row does no harm.
+"""
 
 
 class ExpiredLease(NamedTuple):
-    """The lease of a running run that is about to be taken back."""
+    """The expired lease of a running run that is about to be reclaimed."""
 
     run_id: str
     worker_id: str
     ended_at: str
     reclaims: int
-    """How often the run was taken back before."""
+    """How often the run was reclaimed before."""
 
 
 class Deaths(NamedTuple):
-    """The deaths that a run has seen."""
+    """Counts of how often a run has lost its worker process, as stored in `runs.deaths`."""
 
     in_a_row: int = 0
-    """Since its task last stored an outcome."""
+    """Number of crashes since the task last stored an outcome."""
     blamed: int = 0
     position: Sequence[int] = ()
-    """How far the task has come: its round, and the number of its outcomes."""
+    """The task's progress: its number of restarts and its number of stored outcomes."""
     trial: int | None = None
-    """The token of the present claim, if that has begun as a suspect and not come further."""
+    """The current claim's token, if the run began it as a suspect and has stored no outcome since."""
     excused: int = 0
-    """Kills during stops, which are in none of the counts above."""
+    """Number of kills during a requested shutdown. They are not included in the counts above."""
     excused_in_a_row: int = 0
     blocked: int = 0
-    """How many processes were replaced while its call ignored a timeout, since its task last stored an outcome."""
+    """Number of processes replaced because this run ignored a timeout, since its task last stored an outcome."""
 
 
 def deaths_of(connection: Connection, run_id: str) -> Deaths:
-    """The deaths of a run."""
+    """Return the counts of how often a run has lost its worker process."""
     return _read(connection, run_id)[0]
 
 
 def note_trial(tx: Transaction, run_id: str, token: int) -> None:
-    """Note that a suspect begins. One that is only claimed, and has to wait for another, is not blamed for that one."""
+    """Record that a run suspected of killing its process starts executing, so that a crash is blamed on it.
+
+    A suspect that is only claimed, and waits for another suspect, is not blamed for the other's crash.
+    """
     require_held(tx, run_id, token)
     _write(tx, run_id, _read(tx.connection, run_id)[0]._replace(trial=token))
 
 
 def excuse_blocking(tx: Transaction, run_id: str, token: int | None) -> bool:
-    """Count that a run's process is replaced while its call ignores a timeout. Returns whether the run may be given back.
+    """Count that a run's process is being replaced because the run ignores a timeout.
 
-    Otherwise it has to die with its process, which is a crash. Without that bound, it would block one event loop after another.
+    Return whether the run may go back to the queue. If not, it must die with its process, which counts as a
+    crash. Without this limit, the run would block one event loop after another.
     """
     require_held(tx, run_id, token)
     before = deaths_of(tx.connection, run_id)
@@ -91,7 +103,7 @@ def excuse_blocking(tx: Transaction, run_id: str, token: int | None) -> bool:
 
 
 def note_deaths(tx: Transaction, leases: Sequence[ExpiredLease]) -> dict[str, int]:
-    """Record what each of these losses costs. Returns the runs for which it is a crash, and how many crashes each has now had."""
+    """Record a lost process for each expired lease, and return the total crashes of each run not excused."""
     _note_neighbours(tx, [lease.run_id for lease in leases])
     crashes = {}
     for lease in leases:
@@ -107,7 +119,7 @@ def note_deaths(tx: Transaction, leases: Sequence[ExpiredLease]) -> dict[str, in
 
 
 def note_shared(tx: Transaction, run_ids: Sequence[str]) -> None:
-    """Note that the process of these running runs has had others too, so that they are not blamed as if they had been alone."""
+    """Record that these running runs shared their process with other runs, so none is blamed as the only one."""
     busy = tx.lock_free_runs(run_ids)
     tx.executemany(
         "UPDATE runs SET shared_claim = claim_token WHERE run_id = ?",
@@ -116,7 +128,10 @@ def note_shared(tx: Transaction, run_ids: Sequence[str]) -> None:
 
 
 def _note_neighbours(tx: Transaction, run_ids: Sequence[str]) -> None:
-    """Mark all runs of the processes that held these and others. Their leases end at different times, and the last would seem alone."""
+    """Mark all runs that share a process with one of `run_ids` as not having been alone.
+
+    The leases of a dead process expire at different times, so its last run would otherwise seem alone.
+    """
     running = tx.execute(
         """
         SELECT run_id, claimed_by, shared_claim = claim_token FROM runs INDEXED BY runs_running
@@ -137,7 +152,7 @@ def _was_stopping(connection: Connection, lease: ExpiredLease) -> bool:
 
 
 def _read(connection: Connection, run_id: str) -> tuple[Deaths, bool]:
-    """The deaths of a run, and whether its present claim is known to share its process."""
+    """Return a run's `Deaths`, and whether its current claim is known to share its process with other runs."""
     stored, token, shared, *position = connection.execute(_DEATHS, (run_id,)).fetchone() or (None, 0, None)
     try:
         found = json.loads(stored or "{}")
@@ -146,7 +161,7 @@ def _read(connection: Connection, run_id: str) -> tuple[Deaths, bool]:
             for key in ("in_a_row", "blamed", "excused", "excused_in_a_row", "blocked")
         }
     except raised_by_dura(ValueError, TypeError, AttributeError, OverflowError, RecursionError):
-        found, counts = {}, {}  # A damaged count must not keep the run from being taken back.
+        found, counts = {}, {}  # A damaged count must not prevent the run from being reclaimed.
     deaths = Deaths(position=position, trial=token if found.get("trial") == token else None, **counts)
     if found.get("position") != position:
         deaths = deaths._replace(in_a_row=0, excused_in_a_row=0, blocked=0, trial=None)

@@ -8,4 +8,8 @@ from dura.states import OutcomeKind
 from dura.store.lifecycle.outcomes import has_kind
 
 IS_NO_WRITE: Final = f"NOT {has_kind([OutcomeKind.WRITE])}"
-"""Whether an outcome shows how far a task has come. A write is neither work nor a wait, and a function that is failing may make one too."""
+"""SQL for whether a checkpoint shows a task's progress.
+
+A write between steps, such as an `emit`, does not: it is neither work nor a wait, and a failing function may
+make one too.
+"""

@@ -1,11 +1,13 @@
-"""Slots of a limit that are free, but cannot be passed on yet. That happens only on a server.
+"""Reserves free slots of a limit that cannot be given to the next task yet. PostgreSQL only.
 
-A transaction of the application must not lock a key when it cancels a task (see `arrivals`). And a worker must not wait for the next
-task in a line, which such a transaction may have locked. Both reserve the slot instead, and the next filling of the key takes it back.
+An application's transaction must not lock a limit key when it cancels a task (see `arrivals`). And a worker
+must not wait for the lock of the next waiting task, which such a transaction may hold. Both reserve the slot
+instead, and the next `fill_slots` for the key releases the reservation.
 
-A reservation is stored as two rows that workers of 2.4.0 know. A held slot without a worker (see `held_slots`) keeps the slot taken. Its
-time is over, so a pool of any release passes it on within a second. A note in `dura.cancels` makes the next claim do so sooner. The note
-names no task, so an earlier release only deletes it.
+A reservation is stored as two rows that workers of 2.4.0 understand. The first is a held slot without a
+worker (see `held_slots`), which keeps the slot taken. It is already expired, so a pool of any release passes
+it on within a second. The second is a "note" in `dura.cancels`, which makes the next claim do so sooner. The
+note names no task, so an earlier release only deletes it.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from dura.reserved import StateNamespace
 from dura.store.core.transaction import Transaction
 
 NOTE: Final = '"slot"'
-"""The value of a reservation's note."""
+"""The value of a row in `dura.cancels` that announces a reserved slot."""
 
 _LONG_AGO: Final = "2000-01-01T00:00:00.000000+00:00"
 
@@ -28,11 +30,18 @@ _INSERT: Final = """
     INSERT INTO state (namespace, key, value, updated_at)
     VALUES (?, COALESCE(?, CAST(pg_current_xact_id() AS text) || ' ' || md5(?)), ?, ?) ON CONFLICT DO NOTHING
 """
-"""Without a run, a transaction has one reservation for a key, however many of the key's tasks it cancels."""
+"""Inserts one row of a reservation.
+
+Without a run id, a transaction gets one reservation per limit key, however many of the key's tasks it
+cancels.
+"""
 
 
 def reserve(tx: Transaction, key: str, run_id: str | None = None) -> None:
-    """Keep a slot of the key taken until the key is filled again. `run_id` is the locked run that is next in the line."""
+    """Keep a slot of a limit key taken until the next `fill_slots` for that key.
+
+    `run_id` is the next waiting run, if another transaction has locked it.
+    """
     slot = json.dumps({"limit_key": key, "task_id": "", "worker": "", "token": 0}, ensure_ascii=False)
     tx.execute(_INSERT, (StateNamespace.SLOTS, run_id, key, slot, _LONG_AGO))
     tx.execute(_INSERT, (StateNamespace.CANCELS, run_id, key, NOTE, tx.now))
@@ -48,7 +57,7 @@ def take_back(tx: Transaction, key: str) -> None:
 
 
 def key_of(tx: Transaction, note: str) -> str | None:
-    """The limit's key of the reservation that a note names; None if it has been taken back."""
+    """Return the limit key of the reservation whose row has the key `note`, or None if it was released."""
     row = tx.execute(
         f"SELECT {_RESERVED_KEY} FROM state WHERE namespace = ? AND key = ?",  # noqa: S608 - a constant
         (StateNamespace.SLOTS, note),

@@ -14,15 +14,18 @@ _TASKS: Final = """
     SELECT t.task_id, CASE WHEN t.spawned_by_undo IS NULL THEN t.parent_id END, t.ending
     FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value
 """
-"""A task that an undo step has spawned is a part of the undoing, so its parent does not count."""
+"""Selects each task's parent and `ending`.
+
+A task that an undo step spawned is part of the undoing, so its parent is ignored.
+"""
 
 
 def undone_parents(
     rows: Callable[[str, Sequence[Any]], Iterable[Any]], task_ids: Iterable[str]
 ) -> dict[str, str]:
-    """Map each of these tasks to its nearest ancestor that has begun its steps of `on_failure`, if it has one.
+    """Map each of these tasks to its nearest ancestor that has begun its `on_failure` steps, if there is one.
 
-    `rows` runs a query.
+    `rows` is a function that runs a query and returns its rows.
     """
     found: dict[str, str] = {}
     reached = {task_id: task_id for task_id in task_ids}
