@@ -85,10 +85,12 @@ def record_bulk(
     if ended is not None:
         on_task = "on_task" in json.loads(get(tx.connection, StateNamespace.AUDIT, bulk.entry) or "{}")
     counts = [f"changed {bulk.changed} of {bulk.total}"]
-    counts += [f"skipped {bulk.skipped}"] * bool(bulk.skipped) + [f"refused {bulk.refused}"] * bool(
-        bulk.refused
-    )
-    counts += [ended or "not finished"] * (ended != "done")
+    if bulk.skipped:
+        counts.append(f"skipped {bulk.skipped}")
+    if bulk.refused:
+        counts.append(f"refused {bulk.refused}")
+    if ended != "done":
+        counts.append(ended or "not finished")
     entry = {
         "at": tx.now, "actor": bulk.actor, "action": action, "target": bulk.about, "run_id": None, "before": None,
         "after": ", ".join(counts), "reason": bulk.reason, "total": bulk.total, "changed": bulk.changed,
