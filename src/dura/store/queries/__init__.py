@@ -1,5 +1,5 @@
-"""What the monitor shows: each module has functions of a `ReadTransaction` that return records.
+"""The queries behind the monitor. Their functions take a `ReadTransaction` and return records.
 
-No query costs more the more the store holds. Each reads a range of an index up to a LIMIT, or has a time limit and reports
-when it was cut short.
+No query may get slower as the store grows. Each query either reads a range of an index up to a LIMIT, or has
+a time limit and reports when it was cut short.
 """

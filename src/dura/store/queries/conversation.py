@@ -1,4 +1,8 @@
-"""The end of a task's messages and streams. However long they are, only so much is read."""
+"""Reads a task's latest messages and stream items, up to a fixed amount, for the monitor.
+
+A "passage" is shown as one block. It is either a sequence of string items joined into one text, such as the
+tokens that one step has published, or a single item of another type.
+"""
 
 from __future__ import annotations
 
@@ -26,10 +30,10 @@ _LONGEST_MESSAGE: Final = 20_000
 _MOST_ITEMS: Final = 4_000
 _MOST_CHARACTERS: Final = 120_000
 _LINE_COST: Final = 100
-"""What an item that begins a passage counts besides its characters."""
+"""Extra characters that an item counts towards `_MOST_CHARACTERS` if it begins a new passage."""
 
 _PAGE: Final = 250
-"""Items in one query, since a server sends all of them, and each may be large."""
+"""Number of items read per query. A server sends a query's whole result, and each item may be large."""
 
 _ITEMS: Final = """
     SELECT number, stream, restarts, step_name, published_at, value FROM dura_items
@@ -43,12 +47,12 @@ _EARLIER: Final = """
 
 
 def has_conversations(tx: ReadTransaction) -> bool:
-    """Whether the store has the tables; older files lack them."""
+    """Whether the store has the tables for messages and streams, which older files lack."""
     return "dura_messages_unread" in tx.indexes
 
 
 def conversation(tx: ReadTransaction, task: TaskRow, finished_steps: Collection[str]) -> Conversation | None:
-    """Return the latest messages and items of a task; None if it has had neither."""
+    """Return the latest messages and stream items of a task, or None if it has neither."""
     if not has_conversations(tx):
         return None
     messages = _messages(tx, task)
@@ -65,7 +69,7 @@ def conversation(tx: ReadTransaction, task: TaskRow, finished_steps: Collection[
 
 
 def unread_by_topic(tx: ReadTransaction, task_id: str) -> dict[str, int]:
-    """Return how many unread messages a task has on each topic, the most first."""
+    """Return a task's number of unread messages per topic, in descending order of that number."""
     rows = tx.rows(
         "SELECT topic, count(*) AS unread FROM dura_messages WHERE task_id = ? AND read_at IS NULL "
         "GROUP BY topic ORDER BY unread DESC, topic",
@@ -95,7 +99,10 @@ def _state(message: Row, task: TaskRow) -> MessageState:
 
 
 def _items(tx: ReadTransaction, task_id: str) -> tuple[list[Row], int]:
-    """Return the latest items without the resets, the oldest first, and `Conversation.items_from`."""
+    """Return a task's latest stream items, oldest first, and the value for `Conversation.items_from`.
+
+    Resets, which are the items without a value, are left out.
+    """
     found: list[Row] = []
     steps = set()
     before, left = LAST_ROWID, _MOST_CHARACTERS
@@ -157,13 +164,19 @@ def _passages(
 
 
 def _grouped(items: Sequence[Row], messages: Sequence[MessageRow]) -> tuple[list[list[Row]], set[int]]:
-    """Return the items of each passage, and the first numbers of those that a further string would join."""
+    """Group stream items into passages.
+
+    Returns:
+        The items of each passage, and the numbers of the first items of the passages that are still open,
+            which means that another string would be appended to them.
+    """
     reads = sorted(message.read_at for message in messages if message.read_at is not None)
     groups: list[list[Row]] = []
     growing: dict[tuple[str, object], list[Row]] = {}
     for item in items:
         stream, step = item["stream"], _step_of(item)
-        # Text outside of steps ends with the next step that publishes, and with the next message.
+        # Text that was published outside of steps ends when a step publishes, or when the task reads a
+        # message.
         if step[1]:
             growing.pop((stream, None), None)
         key = stream, step if step[1] else None

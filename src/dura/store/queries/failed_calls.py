@@ -1,4 +1,8 @@
-"""The failed calls of a task's steps."""
+"""Reads the failed calls of a task's steps, for the task's details.
+
+They are recorded in `dura_failed_calls`. For runs that an older dura executed, they are derived from the
+runs' failure reasons.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,10 @@ from dura.store.queries.read_transaction import ReadTransaction, json_of, record
 
 
 def failed_calls(tx: ReadTransaction, task_id: str, attempts: Sequence[AttemptRow]) -> tuple[FailedCall, ...]:
-    """Return the failed calls of a task's current round, oldest first, under the names that its finished steps have."""
+    """Return the failed step calls since the task's last restart, oldest first.
+
+    If a finished step was renamed, its calls get the new name.
+    """
     recorded = _recorded(tx, task_id)
     calls = [*_known_to_runs(_runs_before(recorded, attempts)), *recorded][-MOST_OF_TASK:]
     if not calls:
@@ -38,7 +45,10 @@ def _recorded(tx: ReadTransaction, task_id: str) -> list[FailedCall]:
 
 
 def _runs_before(recorded: Sequence[FailedCall], attempts: Sequence[AttemptRow]) -> list[AttemptRow]:
-    """Return the runs of the current round that came before the first recorded call, as those of an older dura do."""
+    """Return the runs since the task's last restart that came before the first recorded failed call.
+
+    An older dura, which did not record failed calls, may have executed these runs.
+    """
     runs = [attempt for attempt in attempts if attempt.round == attempts[-1].round]
     if not recorded:
         return runs
@@ -54,7 +64,8 @@ def _known_to_runs(runs: Sequence[AttemptRow]) -> Iterator[FailedCall]:
         reason = json_of(run.failure_reason)
         if (step := step_in(reason)) is None:
             continue
-        # The run that undoes a task's steps ends with the reason of the run before it, or names that as its cause.
+        # Do not count a failure twice. The run that executes a task's undo steps ends with the same reason as
+        # the run before it, or names that reason as its cause.
         if not is_failed_undoing(reason) and not (
             is_final(reason) and reason == previous and counts.total() == 0
         ):

@@ -1,8 +1,10 @@
-"""Failed attempts in groups: by the type of their error, or by the step that they failed in.
+"""Groups failed attempts by the type of their error, or by the step in which they failed.
 
-By error, the store has counters (see `counts`), so the numbers are exact however many attempts there are; only the messages
-and the retries come from the latest attempts. For anything else, and for a file without these counters, attempts are read: up to 5,000,
-the latest first. If there are more, the tasks that are failed now are read separately, so that tasks with many attempts do not hide others.
+For an unfiltered grouping by error, the store has counters (see `counts`), so the numbers are exact however
+many attempts there are. Only the messages and the retries come from the latest attempts.
+
+Otherwise, and in a file without these counters, the latest 5,000 attempts are read. If there are more, the
+tasks that are currently failed are read separately, so that tasks with many attempts do not hide other tasks.
 """
 
 from __future__ import annotations
@@ -38,20 +40,20 @@ _DESCRIBED: Final = 500
 """How many attempts or failed tasks are read at once to describe groups whose numbers come from the counters."""
 
 _MOST_SEARCHES: Final = 5
-"""For how many of those groups the failed tasks are searched separately."""
+"""Maximum number of error types for which an extra query searches for failed tasks."""
 
 _MOST_COUNTERS: Final = 2_000
 """Maximum number of pairs of an error and a task name whose counters are read."""
 
 _BURST_SECONDS: Final = 300.0
-"""Longest time between two attempts of a burst."""
+"""Maximum gap between two failed attempts that count as part of the same burst, in seconds."""
 
 _HOUR_SECONDS: Final = 300.0
 _DAY_SECONDS: Final = 3600.0
 
 
 class _Part(NamedTuple):
-    """Failed attempts of a group: those of one task name, or of the same five minutes."""
+    """Totals of a group's failed attempts, for one task name or one five-minute period, which `of` names."""
 
     of: str
     tasks: int
@@ -59,7 +61,7 @@ class _Part(NamedTuple):
     first_at: str
     last_at: str
     message: str | None
-    """None if not all have the same."""
+    """The error message that all these attempts share, or None if their messages differ."""
 
 
 def failure_groups(tx: ReadTransaction, by: str, where: Sequence[Condition] = ()) -> FailureGroups:
@@ -84,7 +86,10 @@ def failure_groups(tx: ReadTransaction, by: str, where: Sequence[Condition] = ()
 
 
 def _counted(tx: ReadTransaction, asking: Sequence[Row], *, describes: bool) -> FailureGroups | None:
-    """Group all attempts by error. Returns None if there are too many counters."""
+    """Group all failed attempts by error, using the store's counters.
+
+    Return None if there are too many counters, or if reading them took too long.
+    """
     totals = tx.rows(
         "SELECT error, last_run, task_name, tasks, attempts, first_at, last_at, message FROM failure_counts "
         "WHERE period = '' AND attempts > 0 LIMIT ?",
@@ -112,7 +117,7 @@ def _counted(tx: ReadTransaction, asking: Sequence[Row], *, describes: bool) -> 
         periods[error].append(_Part(*part))
     groups = []
     for error, parts in names.items():
-        # Cleanup may have removed the latest attempt, and left others.
+        # The run may be missing, because cleanup can remove the latest attempt and leave earlier ones.
         run = tx.first(f"SELECT r.task_id, {MESSAGE} FROM runs r WHERE r.run_id = ?", latest[error][1:])  # noqa: S608 - a constant
         task_id, message = run or ("", "")
         groups.append(_group(tx, "error", error or NO_TYPE, parts, periods[error], task_id, (error, message)))
@@ -124,7 +129,7 @@ def _counted(tx: ReadTransaction, asking: Sequence[Row], *, describes: bool) -> 
 
 
 def _latest_of_each(tx: ReadTransaction, names: Mapping[str, Sequence[_Part]]) -> list[Row]:
-    """Read the latest attempts, and failed tasks of the errors that have more than those attempts show."""
+    """Return the latest failed attempts, plus more failed tasks for the errors that these attempts underrepresent."""
     was_truncated = tx.truncated
     rows = latest_attempts(tx, _DESCRIBED)
     found = Counter(row["type"] for row in rows if row["is_last"])
@@ -132,14 +137,18 @@ def _latest_of_each(tx: ReadTransaction, names: Mapping[str, Sequence[_Part]]) -
     for error, _ in (failed - found).most_common(_MOST_SEARCHES):
         until = max(part.last_at for part in names[error] if part.tasks)
         rows += last_attempts(tx, _DESCRIBED, until, rows)
-    tx.truncated = was_truncated  # The numbers are whole, and each group says how much of it was read.
+    # The totals are exact even if these queries were cut short, and each group says how much of it was read.
+    tx.truncated = was_truncated
     return rows
 
 
 def _sampled(
     tx: ReadTransaction, by: str, where: Sequence[Condition], asking: Sequence[Row]
 ) -> FailureGroups:
-    """Group the latest failed attempts, together with the attempts that made a task ask before undo."""
+    """Group the latest failed attempts, plus the attempts in `asking`, without using the counters.
+
+    `asking` has the attempts whose tasks now wait for an operator to choose between resuming and undoing.
+    """
     attempts = list(attempts_with_tasks(tx, by, where, _SAMPLE))
     capped = len(attempts) == _SAMPLE or tx.truncated
     since = attempts[-1]["failed_at"] if attempts else None
@@ -190,7 +199,7 @@ def _by_group(by: str, rows: Iterable[Row]) -> defaultdict[str, list[Row]]:
 def _described(
     group: FailureGroup, rows: Sequence[Row], asking: Sequence[Row], *, capped: bool
 ) -> FailureGroup:
-    """Add what these attempts of the group tell about its tasks."""
+    """Return the group with its retry count, commonest errors and example task filled in from `rows`."""
     rows = sorted(rows, key=lambda row: (str(row["failed_at"]), str(row["run_id"])), reverse=True)
     capped = capped or len(rows) < group.attempts
     retried = [row for row in rows if row["is_retried"]]
@@ -245,7 +254,10 @@ def _group(
     latest_error: tuple[str | None, str | None],
     complete_since: str | None = None,
 ) -> FailureGroup:
-    """Summarise a group. If not all attempts were read, those after `complete_since` were."""
+    """Build a `FailureGroup` from its totals per task name (`names`) and per five minutes (`periods`).
+
+    If not all attempts were read, `complete_since` is the time after which none is missing.
+    """
     since = complete_since or ""
     hour, day = _starts_of_periods(tx.now)
     return FailureGroup(
@@ -265,18 +277,24 @@ def _group(
 
 @lru_cache(maxsize=1)
 def _starts_of_periods(now: str) -> tuple[list[str], list[str]]:
-    """The last 12 periods of five minutes, and the last 24 hours: the same for all groups."""
+    """Return the starts of the last 12 five-minute periods and of the last 24 hours, newest first.
+
+    The result is cached, because every group needs the same one.
+    """
     hour = [_five_minutes(add_seconds(now, -_HOUR_SECONDS * back)) for back in range(12)]
     return hour, [add_seconds(now, -_DAY_SECONDS * back)[:13] for back in range(24)]
 
 
 def _five_minutes(moment: str) -> str:
-    """The period as `failure_counts` has it."""
+    """Round a stored time down to five minutes, in the format of `failure_counts.period`."""
     return f"{moment[:14]}{int(moment[14:16]) // 5 * 5:02}"
 
 
 def _bars(periods: list[_Part], starts: list[str], complete_since: str) -> tuple[int | None, ...]:
-    """Count the attempts in each of the periods that begin at `starts`, which are in reverse; None if they are not known."""
+    """Return the number of attempts per bar of a chart, oldest first, with None for an unknown number.
+
+    `starts` has the start time of each bar, newest first.
+    """
     counts: Counter[str] = Counter()
     for part in periods:
         counts[part.of[: len(starts[0])]] += part.attempts
@@ -284,7 +302,7 @@ def _bars(periods: list[_Part], starts: list[str], complete_since: str) -> tuple
 
 
 def _burst(names: list[_Part], periods: list[_Part], complete_since: str | None) -> FailureBurst:
-    """Summarise the latest attempts of a group, each less than five minutes after the one before."""
+    """Summarise a group's latest burst: its latest failed attempts, back to a gap of over five minutes."""
     since, found = None, []
     for part in sorted(periods, reverse=True):
         first, last = moment_of(part.first_at), moment_of(part.last_at)

@@ -1,4 +1,4 @@
-"""The oldest unfinished task of each name, for the verdict's first line."""
+"""Finds the oldest unfinished task of each name, for the first line of the monitor's list of problems."""
 
 from __future__ import annotations
 

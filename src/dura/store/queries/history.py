@@ -1,4 +1,7 @@
-"""The history of a task name: the rows of its series, divided among points of equal length."""
+"""Turns a task name's recorded statistics into the evenly spaced points of a chart.
+
+The rows of `dura_series` cover periods of different lengths, so a row may be divided among several points.
+"""
 
 from __future__ import annotations
 
@@ -29,23 +32,23 @@ _LENGTHS: Final[dict[HistoryPeriod, tuple[float, tuple[float, ...]]]] = {
     "24h": (DAY, (HOUR, 2 * HOUR)),
     "7d": (7 * DAY, (HOUR, 2 * HOUR, 3 * HOUR, 6 * HOUR, 14 * HOUR)),
 }
-"""By period: its seconds, and those that a point can have."""
+"""For each period of a chart, its length and the lengths that one point may cover, all in seconds."""
 
 _MOST_ROWS: Final = 2_000
-"""More than a name has."""
+"""Maximum number of rows read from `dura_series`, which is more than one task name ever has."""
 
 _DELAY: Final = 2 * MINUTE
-"""How much later a pool may record what has happened."""
+"""Seconds that may pass before a pool records what has happened."""
 
 _LONG: Final = 1.5
-"""A row that is so many times as long as a point says nothing about that point in particular."""
+"""A row that covers more than this many times a point's length gives only an average for that point."""
 
 _WEIGHT: Final = 1_000
-"""A histogram holds whole numbers, so a task counts this much when its row is divided."""
+"""The weight of one task in a point's histogram. Counts are integers, so they are scaled up before dividing."""
 
 
 def history(tx: ReadTransaction, query: HistoryQuery) -> History:
-    """Return the history of a name. Where it has no row, nothing happened."""
+    """Return the chart points for a task name. A time without a recorded row counts as idle."""
     length, steps = _LENGTHS[query.period]
     step = next((each for each in steps if length / each <= query.most_points), steps[-1])
     now = tx.moment.timestamp()
@@ -54,7 +57,7 @@ def history(tx: ReadTransaction, query: HistoryQuery) -> History:
     rows = [row for row in rows if row.began < row.ended <= now + _DELAY]
     until = _known_until(tx, rows, now)
     edge = until if living(pools(tx)) and until >= now - _DELAY else now
-    # A point that has only just begun would show a rate of next to nothing.
+    # Leave out a point that has only just begun, because it would show a rate of almost zero.
     end = math.ceil((edge - MINUTE / 2) / step) * step
     starts = [end - length + place * step for place in range(round(length / step))]
     return History(
@@ -67,24 +70,25 @@ def history(tx: ReadTransaction, query: HistoryQuery) -> History:
 
 
 def _is_unfinished(row: Period) -> bool:
-    """Whether another row must follow a minute later, if a pool runs."""
+    """Whether work was waiting or running in this period, so that a running pool must record another row."""
     return bool(row.owed or row.running)
 
 
 def _known_until(tx: ReadTransaction, rows: Sequence[Period], now: float) -> float:
-    """The time up to which a missing row means that nothing happened."""
+    """Return the Unix time up to which a missing row means that nothing happened, and not that data is missing."""
     last, of_store = rows[-1] if rows else Period(0, 0), recorded_until(tx)
     until = max(last.ended, min(of_store.timestamp(), now) if of_store else 0.0)
     if (until == last.ended and _is_unfinished(last)) or not living(pools(tx)):
         return until
-    return max(until, now - _DELAY)  # An idle pool writes nothing.
+    return max(until, now - _DELAY)  # A running pool records nothing while it is idle.
 
 
 def _point(rows: Sequence[Period], start: float, end: float, until: float) -> HistoryPoint:
     inside = [row for row in rows if row.began < end and row.ended > start]
     longest = _LONG * (end - start)
     long = [row for row in inside if row.ended - row.began > longest]
-    # A row has the backlog at its end. One of an hour has the most of that hour, so it counts where most of it lies.
+    # A row holds the backlog at its end, but an hourly row holds the hour's maximum. So assign a row to the
+    # point that contains its middle, or its end if the row is much longer than a point.
     seen = [row for row in inside if start < (row.ended if row in long else _middle(row)) <= end]
     seen = seen or [row for row in inside if row not in long]
     recorded = max(min(end, until) - start, 0.0)
@@ -94,7 +98,8 @@ def _point(rows: Sequence[Period], start: float, end: float, until: float) -> Hi
 
     ran = Durations()
     for row in inside:
-        timed = row.ran or row.took  # A task that was parked is only measured by its steps.
+        # Fall back to `took`, because the execution time of a parked task is only known from its steps.
+        timed = row.ran or row.took
         if (completed := _share(row.completed, row, start, end)) and timed.total():
             for bucket, tasks in timed.items():
                 ran[bucket] += math.ceil(_WEIGHT * tasks * completed / timed.total())
@@ -121,7 +126,10 @@ def _middle(row: Period) -> float:
 
 
 def _share(count: int, row: Period, start: float, end: float) -> int:
-    """The part of a row's count that falls between two times. The parts of all points add up to the count."""
+    """Return the part of a row's `count` that falls between `start` and `end`.
+
+    The rounding ensures that the parts of all points add up to `count`.
+    """
 
     def until(moment: float) -> int:
         return round(count * min(max((moment - row.began) / (row.ended - row.began), 0.0), 1.0))

@@ -1,4 +1,4 @@
-"""The limit that a task shares with others, and which tasks have its places."""
+"""Reads a task's concurrency limit: which tasks hold its slots, and how many wait ahead of the task."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _AHEAD: Final = with_fragments("""
 
 
 def key_limit(tx: ReadTransaction, task_id: str) -> KeyLimit | None:
-    """Return the limit of a task that has one; None if the time is over."""
+    """Return the state of a task's concurrency limit, or None if the query timed out. The task must have a limit."""
     row = tx.first(
         """
         SELECT t.limit_key AS key, t.limit_count AS count, w.rowid AS wait, COALESCE(w.line_priority, 0) AS priority
@@ -52,7 +52,10 @@ def key_limit(tx: ReadTransaction, task_id: str) -> KeyLimit | None:
 
 
 def cancelled_holders(tx: ReadTransaction, key: str) -> list[str]:
-    """Some of the cancelled tasks whose functions still hold slots of a key. A reserved slot gives an empty id."""
+    """Return the ids of up to ten cancelled tasks whose functions still hold slots of a limit's key.
+
+    A slot that is reserved for the next task appears as an empty id.
+    """
     rows = tx.rows(
         f"SELECT json_extract(value, '$.task_id') FROM state WHERE {HELD_FOR_KEY} = ? LIMIT ?",  # noqa: S608 - a constant
         (key, _MOST_HOLDERS),

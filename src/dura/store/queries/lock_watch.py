@@ -1,7 +1,7 @@
-"""Decides whether a lock has blocked writes for too long.
+"""Decides whether a database lock has blocked writes for too long.
 
-Neither database says when a lock was taken. So a lock is a fault once the monitor has seen it for a long time, or for a few seconds if
-the store suggests that it is old.
+Neither SQLite nor PostgreSQL says when a lock was taken. So a lock is reported once the monitor has seen it
+for a long time, or for a few seconds if the store suggests that the lock is old.
 """
 
 from __future__ import annotations
@@ -13,24 +13,24 @@ from typing import Final
 from dura.records import WriteFault, write_faults
 
 CONFIRM_SECONDS: Final = 6.0
-"""How long a lock that seems old is watched."""
+"""Seconds for which the monitor must see a lock that seems old before it confirms the fault."""
 
 _HIDDEN_AGE: Final = 3_600.0
 """The age that is assumed if a server does not show when another user's transaction began."""
 
 
 class LockWatch:
-    """Follows one lock from snapshot to snapshot."""
+    """Tracks how long the same write lock has been seen, from one monitor snapshot to the next."""
 
     def __init__(self) -> None:
         self._since = 0.0
 
     def judge(self, lock: WriteFault, *, is_same: bool) -> WriteFault | None:
-        """Return the fault that a lock is or may be; None if it is young.
+        """Return a confirmed or suspected fault if the lock has been held for too long, and otherwise None.
 
         Args:
-            lock: Its `seconds` are the longest that it can have been held; None if that is not known.
-            is_same: Whether the same transaction held it at the last call.
+            lock: The lock. Its `seconds` are the longest that it can have been held, or None if unknown.
+            is_same: Whether the same transaction held the lock at the previous call.
         """
         now, long = monotonic(), write_faults.LONG_LOCK_SECONDS
         if not is_same:

@@ -1,4 +1,4 @@
-"""Waits for rate limits, and tasks that are debounced."""
+"""Reads how a rate limit or debouncing delays a task."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dura.store.queries.read_transaction import ReadTransaction, json_of, moment
 
 _MOST_COUNTED: Final = 10_000
 _LONGEST_PERIOD: Final = 1e15
-"""A longer one is damaged. NaN is not shorter either."""
+"""Upper bound for a stored rate period, in seconds. A longer period, or NaN, is treated as damaged."""
 
 RATE: Final = """
     w.rate, w.timeout_at AS turn_at,
@@ -28,7 +28,7 @@ DEBOUNCE: Final = """
 
 
 def rate_in(row: Row) -> RateWait | None:
-    """Return the rate that a wait is for; None if it is for something else."""
+    """Return the details of a wait for a rate limit, or None if the row is another kind of wait."""
     kind, key = wait_target(str(row["event_name"]))
     if kind is not WaitKind.RATE:
         return None
@@ -48,7 +48,7 @@ def rate_in(row: Row) -> RateWait | None:
 
 
 def with_line(tx: ReadTransaction, rate: RateWait) -> RateWait:
-    """Add how many wait under the same key."""
+    """Return `rate` with the number of waits for the same rate key filled in."""
     waiting = tx.count(
         "SELECT count(*) FROM (SELECT 1 FROM waits WHERE event_name = ? LIMIT ?) w",
         (f"{RATE_EVENT}{rate.key}", _MOST_COUNTED),
@@ -57,7 +57,7 @@ def with_line(tx: ReadTransaction, rate: RateWait) -> RateWait:
 
 
 def debounce_in(row: Row) -> Debouncing | None:
-    """Return how a task has gathered spawns; None if it is not debounced."""
+    """Return a task's debounce key, number of merged spawns and latest start, or None if it is not debounced."""
     if (spawns := _whole(row["debounce_spawns"])) is None:
         return None
     key = None if row["debounce_key"] is None else str(row["debounce_key"])

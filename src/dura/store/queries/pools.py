@@ -1,6 +1,6 @@
-"""The pools that have registered, and what they say about the steps that they execute.
+"""Reads the registered worker pools, the tasks that they define, and the steps that they are executing.
 
-`dura check` does not read these values, so each is taken as far as it can be read.
+`dura check` does not validate these values, so the functions here use whatever part of a value is readable.
 """
 
 from __future__ import annotations
@@ -21,7 +21,11 @@ from dura.system import lock_files
 from dura.system.processes import process_presence
 
 _read: Final[WeakKeyDictionary[ReadTransaction, tuple[PoolRow, ...]]] = WeakKeyDictionary()
-"""Locks can change during a transaction, but all parts of a snapshot must agree on which pools are alive."""
+"""The cached result of `pools` for each transaction.
+
+A pool's lock can change during a transaction, but all parts of a snapshot must agree on which pools are
+alive.
+"""
 
 
 def pools(tx: ReadTransaction) -> tuple[PoolRow, ...]:
@@ -47,10 +51,10 @@ def pools(tx: ReadTransaction) -> tuple[PoolRow, ...]:
 
 
 def registered_tasks(tx: ReadTransaction) -> tuple[RegisteredTask, ...]:
-    """Return the tasks that pools know, by name."""
+    """Return the task definitions that pools have registered, sorted by name."""
     found: dict[str, RegisteredTask] = {}
     known: set[str] = set()
-    # After a rollback, the newest pool is not the one whose code runs.
+    # Prefer living pools, because after a deployment is rolled back, the newest pool's code no longer runs.
     for pool in sorted(pools(tx), key=lambda pool: pool.presence != "alive"):
         if names := set(pool.task_names) - known:
             known |= names
@@ -61,7 +65,10 @@ def registered_tasks(tx: ReadTransaction) -> tuple[RegisteredTask, ...]:
 
 
 def allowed_attempts(tx: ReadTransaction, names: Set[str]) -> dict[str, int]:
-    """Return the `attempts` with which pools have defined these tasks. Pools of 2.5.0 and older do not register them."""
+    """Return the `attempts` option with which pools have defined each of these task names.
+
+    Pools of 2.5.0 and older do not register it, so names can be missing from the result.
+    """
     found: dict[str, int | None] = {}
     for pool in sorted(pools(tx), key=lambda pool: pool.presence != "alive"):
         if missing := set(pool.task_names).intersection(names) - found.keys():
@@ -80,7 +87,7 @@ def task_origins(stored: str | None) -> dict[str, tuple[str, dict[str, Any]]]:
 
 
 def renewing_workers(tx: ReadTransaction, worker_ids: Set[str]) -> set[str]:
-    """Return those of these workers whose pools renew their leases in the background."""
+    """Return the ids among `worker_ids` whose pools renew their leases in the background."""
     if not worker_ids:
         return set()
     return {
@@ -97,7 +104,10 @@ def is_renewed(tx: ReadTransaction, worker_id: str, expires_at: str, renewing: S
 
 
 def steps_in_progress(activity: str | None, claim_token: int) -> tuple[StepInProgress, ...]:
-    """Read `runs.activity`, the step that began first at the top. It is empty if an earlier claim wrote it."""
+    """Parse `runs.activity` into the steps that a run is executing, the earliest first.
+
+    The result is empty if the value was written under an earlier claim than `claim_token`.
+    """
     stored = _object(json_of(activity))
     if stored.get("claim") != claim_token:
         return ()
@@ -124,16 +134,20 @@ def _definitions(tx: ReadTransaction, pool: PoolRow) -> dict[str, Any]:
 def _presence(tx: ReadTransaction, row: Row, has_lock: bool | None) -> str:
     if row["stopped_at"] is not None:
         return "stopped"
-    # Locks are on the folder, which a backup may share with the store that the pool serves.
+    # Lock files belong to a folder, so a backup in the same folder would see the locks of the original
+    # store's pools. Compare the file names to rule that out.
     if row["file"] is not None and row["file"] != file_name(tx.path):
         return "gone"
     if has_lock is not None:
         return "alive" if has_lock else "gone"
     if row["file"] is not None and row["lock_number"] is not None:
         if row["missed_at"] is not None:
-            return "gone"  # Its lock file is removed, and another process may have its id by now.
+            # The pool's lock file was removed, and another process may have its process id by now.
+            return "gone"
         if lock_kind(str(row["lock_number"])) != lock_files.KIND:
-            return "unknown"  # Another system has other process ids, even if it has this host's name.
+            # The pool ran on another operating system, whose process ids mean nothing here even if the host
+            # name is the same.
+            return "unknown"
     process = process_presence(str(row["host"]), _integer(row["pid"]) or 0)
     if row["lock_number"] is not None or process == "gone":
         return process
@@ -186,14 +200,14 @@ def _registered(name: str, stored: dict[str, Any], *, served: bool) -> Registere
 
 
 def stack_in(stored: Any) -> tuple[StackFrame, ...]:
-    """Read a stored stack."""
+    """Convert a stored stack trace to `StackFrame` records, skipping damaged frames."""
     frames = []
     for frame in _list(stored):
         match frame:
             case [str(path), int(line), str(function), str(code), bool(own)]:
                 frames.append(StackFrame(path=path, line=line, function=function, code=code, own=own))
             case _:
-                pass  # It is damaged.
+                pass  # The frame is damaged, so skip it.
     return tuple(frames)
 
 

@@ -1,4 +1,4 @@
-"""Whether the processes of workers are there."""
+"""Finds out whether the process of a worker is still alive."""
 
 from __future__ import annotations
 
@@ -10,15 +10,16 @@ from dura.store.queries.read_transaction import ReadTransaction
 
 
 def presences(tx: ReadTransaction, worker_ids: Collection[str]) -> dict[str, str]:
-    """Return for each worker of a store `alive`, `gone` or `unknown`."""
+    """Return `alive`, `gone` or `unknown` for the process of each worker, by worker id."""
     if not worker_ids:
         return {}
     registered: dict[str, str] = {}
-    # An id that the application has chosen may be that of several pools. One that lives counts, else the newest.
+    # Several pools may share a worker id that the application chose. Prefer a living pool, then the newest.
     for pool in sorted(pools(tx), key=lambda pool: pool.presence != "alive"):
         registered = dict.fromkeys(pool.worker_ids, pool.presence) | registered
     found = {each: registered[each] for each in worker_ids if registered.get(each) in ("alive", "gone")}
-    # A stopped pool keeps its lock while steps go on that it could not wait for.
+    # Check the locks of the remaining workers, because a stopped pool keeps its lock while steps that it
+    # could not wait for are still running.
     numbers = {each: pool_number(each) for each in worker_ids if each not in found}
     locks = tx.living({number for number in numbers.values() if number is not None})
     for worker_id, number in numbers.items():

@@ -26,7 +26,7 @@ while the other processes have completed at least `_TASKS` tasks."""
 
 
 def failing_jobs(tx: ReadTransaction) -> tuple[FailingJob, ...]:
-    """Return what living processes report about their jobs."""
+    """Return the periodic jobs that living processes report as failing."""
     found = []
     recent = "SELECT value FROM state WHERE namespace = ? AND updated_at >= ? ORDER BY key"
     for (value,) in tx.rows(recent, (StateNamespace.JOBS, add_seconds(tx.now, -SILENT_SECONDS))):
@@ -43,7 +43,10 @@ def failing_jobs(tx: ReadTransaction) -> tuple[FailingJob, ...]:
 def failing_processes(
     tx: ReadTransaction, pools: Sequence[PoolRow], workers: Sequence[WorkerRow]
 ) -> tuple[FailingProcess, ...]:
-    """Compare the latest attempts of the living processes. Without recent failures, nothing is read."""
+    """Return the living processes in which nearly every attempt fails while others complete the same work.
+
+    No query runs unless there are several pools and enough recent failures.
+    """
     pool_of: dict[str, PoolRow | None] = {}
     for each in living(pools):
         # If the application has given one worker id to several pools, the id does not identify a process.

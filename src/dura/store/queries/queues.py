@@ -1,7 +1,7 @@
-"""How many tasks there are by queue, name and state, how much work is ready, and how fast tasks come and go.
+"""Counts tasks by queue, name and state, and measures each queue's ready work and throughput.
 
-Counters make this cost the same at any size. A file of dura 1.3.0 has none: its tasks are counted state by state, and what is
-counted when the time is over is a lower bound.
+The store's counters make this equally cheap at any size. A file of dura 1.3.0 has no counters, so its tasks
+are counted state by state. If that hits the time limit, the counts are lower bounds.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from dura.store.queries.read_transaction import (
 from dura.store.queries.recent import RATE_SECONDS, rate_of, rate_period, tasks_ended_by
 
 _BATCH: Final = 20_000
-"""Tasks counted by one statement in a file without counters, so that little is lost when the time is over."""
+"""Number of tasks that one query counts in a file without counters, so that a timeout loses little work."""
 
 _COUNTING_ORDER: Final = (*LIVE, State.FAILED, State.CANCELLED, State.COMPLETED)
 """The most important states, which also have the fewest tasks, come first."""
@@ -43,7 +43,7 @@ _MOST_PRIORITIES: Final = 1_000
 """Maximum number of priorities, over all queues, whose oldest pending run is looked up."""
 
 _SAMPLE: Final = 2_000
-"""Maximum number of new tasks, ended tasks of each state, and due sleepers that are read."""
+"""Maximum number of rows read of each kind: new tasks, ended tasks of one state, and due sleeping runs."""
 
 
 def counts(tx: ReadTransaction) -> tuple[CountRow, ...]:
@@ -90,7 +90,10 @@ def _counted(tx: ReadTransaction) -> Counter[tuple[str, str, str]]:
 
 
 def ready(tx: ReadTransaction, known: tuple[CountRow, ...]) -> int:
-    """Count runs that can be claimed now: pending ones, and sleepers that are due. `known` is the result of `counts`."""
+    """Count the runs that can be claimed now, which are the pending runs and the sleeping runs that are due.
+
+    `known` is the result of `counts`.
+    """
     if tx.has_counters:
         pending = sum(row.count for row in known if row.state == State.PENDING)
     else:
@@ -107,7 +110,7 @@ def oldest_due(tx: ReadTransaction) -> datetime | None:
 
 
 def _oldest_pending(tx: ReadTransaction) -> list[tuple[str, datetime | None]]:
-    """Return queue and waiting time of the oldest pending run of each priority."""
+    """Return the queue and due time of the oldest pending run for each combination of queue and priority."""
     if "runs_pending" not in tx.indexes:
         row = tx.first("SELECT MIN(available_at) FROM runs WHERE state = 'pending'")
         return [("default", moment_of(row[0]))] if row else []
@@ -128,7 +131,7 @@ def _oldest_pending(tx: ReadTransaction) -> list[tuple[str, datetime | None]]:
 
 
 def _due_sleepers(tx: ReadTransaction, limit: int) -> list[tuple[str, datetime | None]]:
-    """Return queue and due time of the sleepers that have been due for longest."""
+    """Return the queue and due time of the sleeping runs that have been due for longest."""
     rows = tx.rows(
         "SELECT queue, available_at FROM runs WHERE state = 'sleeping' AND available_at <= ? "
         "ORDER BY available_at LIMIT ?",
@@ -140,7 +143,7 @@ def _due_sleepers(tx: ReadTransaction, limit: int) -> list[tuple[str, datetime |
 def queues(
     tx: ReadTransaction, known: tuple[CountRow, ...], pools: Sequence[PoolRow], workers: Sequence[WorkerRow]
 ) -> tuple[QueueRow, ...]:
-    """Return queues by name. `known` is the result of `counts`."""
+    """Return a summary of each queue, sorted by name. `known` is the result of `counts`."""
     tasks: defaultdict[str, Counter[str]] = defaultdict(Counter)
     for row in known:
         tasks[row.queue][row.state] += row.count
@@ -193,7 +196,12 @@ def _unserved(
 
 
 def restrictions(tx: ReadTransaction) -> tuple[tuple[PausedQueue, ...], tuple[QueueLimit, ...], Mark | None]:
-    """Return what keeps workers from tasks: the paused queues and those with a limit, by name, and the mark of a copy."""
+    """Return the settings that keep workers from claiming tasks.
+
+    Returns:
+        The paused queues and the queues with a concurrency limit, both sorted by name, and the `Mark` that
+            copying the store has left, if any.
+    """
     rows = tx.rows(
         f"""
         SELECT namespace, key, value, updated_at FROM state WHERE namespace IN ('{StateNamespace.CONCURRENCY}', '{StateNamespace.COPY}', '{StateNamespace.PAUSED}')

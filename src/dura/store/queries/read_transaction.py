@@ -1,9 +1,12 @@
-"""The read transaction that the monitor's queries run in, and how rows become records.
+"""The read transaction that the monitor's queries run in, and the conversion of rows to records.
 
-Each part of a snapshot has a time limit. A query that exceeds it ends early and keeps the rows found so far, and the part is
-listed in `truncated_parts`. So a large store makes a list shorter, never the monitor slow.
+A snapshot is what the monitor reads in one refresh. It consists of "parts", such as the counts or the task
+list, and each part has a time limit. A query that exceeds the limit ends early and keeps the rows found so
+far, and the part is listed in `truncated_parts`. So a large store shortens a list, but never slows down the
+monitor.
 
-A read that feeds an action or an export must not be shorter. Inside `completely`, a query returns all of its rows, or raises.
+A read for an action or an export must not be cut short. Inside `completely`, a query either returns all of
+its rows or raises.
 """
 
 from __future__ import annotations
@@ -26,16 +29,20 @@ from dura.store.core.connection import Row, Values
 from dura.stored_json.bounds import with_deep_stack
 
 PART_SECONDS: Final = 0.5
-"""Time limit for all queries of one part together."""
+"""Time limit in seconds for all queries that read one part of a snapshot, such as the task list."""
 
 COMPLETE_SECONDS: Final = 600.0
-"""How long a part may take that has to be complete. Then the read fails."""
+"""Time limit in seconds for reads inside `completely`. Exceeding it raises `StoreError`."""
 
 LIST_VALUE_LIMIT: Final = 64 * 1024
 """Maximum length of a stored value in a list, in characters."""
 
 LAST_ROWID: Final = 2**63 - 1
-"""For queries that read the newest rows: `rowid < ?` shows in the query plan that they are not a full table scan."""
+"""The largest possible rowid.
+
+Queries for the newest rows add `rowid < LAST_ROWID`, so that their query plan does not show a full table
+scan.
+"""
 
 LAST_CHARACTER: Final = chr(0x10FFFF)
 """A prefix followed by this character is the upper bound of all names that begin with the prefix."""
@@ -45,7 +52,7 @@ Text = TypeVar("Text", str, str | None)
 
 
 class OutOfTimeError(Exception):
-    """A query exceeded the time limit of its part."""
+    """A query exceeded the time limit for the part of the snapshot that it was reading."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -53,7 +60,7 @@ class ReadStatus:
     """How a store was read, and how large it is."""
 
     reading: str
-    """`live`, `still` or `copy`."""
+    """The mode in which the store was read: `live`, `still` or `copy`."""
     size: int
     """Size of the database file in bytes."""
     wal_size: int
@@ -62,22 +69,22 @@ class ReadStatus:
 
 
 class ReadTransaction(ABC):
-    """An open read transaction on a store, with a time limit for each part."""
+    """An open read transaction on a store, with a time limit for each group of queries (see `part`)."""
 
-    # These differ for older files.
+    # These defaults describe a store in the current format. They are overridden for older files.
     origin = "dura"
     has_counters = True
     counts_failures = True
     """Whether the table `failure_counts` is kept."""
     indexes: frozenset[str]
     records_steps = True
-    """Whether the store has the kinds of outcomes, the tasks that they have spawned, and the attempts of steps."""
+    """Whether the store records the kind of each outcome, the task that it spawned, and the attempts of steps."""
     records_pools = True
-    """Whether it has pools, and their steps in progress."""
+    """Whether the store records pools and the steps that they are executing."""
     records_series = True
-    """Whether it has the series of task names."""
+    """Whether the store records statistics for each task name, in `dura_series`."""
     outcome_kind = "kind"
-    """The kind of a row of `checkpoints`, as SQL."""
+    """SQL for the kind of outcome that a row of `checkpoints` holds."""
 
     redaction: Redaction | None = None
     """The rules by which the reader hides secrets. A filter on a parameter cannot test what they hide."""
@@ -88,18 +95,21 @@ class ReadTransaction(ABC):
         self.now = to_text(moment)
         """`moment` in the store's format."""
         self.truncated = False
-        """Whether the current part holds less than there is."""
+        """Whether the results of the current part are incomplete, because of a time limit or a row limit."""
         self.truncated_parts: list[str] = []
         self.complete = False
-        """Whether it is inside `completely`."""
+        """Whether a `completely` block is active, in which queries must not be cut short."""
         self.leases: tuple[Lease, ...] | None = None
-        """What `all_leases` has read."""
+        """The cached result of `all_leases`, or None if there is none yet."""
         self._part_seconds = part_seconds
         self._deadline = time.monotonic() + part_seconds
 
     @contextmanager
     def part(self, name: str) -> Iterator[None]:
-        """Start a part with a new time limit; add it to `truncated_parts` if it holds less than there is."""
+        """Run a block of queries as one named part of a snapshot, with a new time limit.
+
+        If the block's results are incomplete, `name` is added to `truncated_parts`.
+        """
         self.truncated = False
         self.restart_clock()
         yield
@@ -107,12 +117,12 @@ class ReadTransaction(ABC):
             self.truncated_parts.append(name)
 
     def restart_clock(self) -> None:
-        """Give the current part its full time again, for example to read the rows that a search has found."""
+        """Reset the time limit for the current queries, for example to read the rows that a slow search found."""
         self._deadline = time.monotonic() + self._part_seconds
 
     @contextmanager
     def completely(self) -> Iterator[None]:
-        """Inside the block, no query ends early: one that cannot be finished raises `StoreError`."""
+        """Require complete results inside the block: a query that cannot finish raises `StoreError`."""
         before = self.complete, self._part_seconds, self._deadline
         self.complete, self._part_seconds = True, COMPLETE_SECONDS
         self.restart_clock()
@@ -122,7 +132,10 @@ class ReadTransaction(ABC):
             self.complete, self._part_seconds, self._deadline = before
 
     def at_most(self, rows: int) -> int:
-        """Return a limit of rows that only keeps the monitor quick; inside `completely`, one that no store reaches."""
+        """Return `rows` as the LIMIT for a query, or a practically infinite limit inside `completely`.
+
+        Use this for limits whose only purpose is to keep the monitor fast.
+        """
         return LAST_ROWID if self.complete else rows
 
     def age(self, moment: datetime | None) -> float:
@@ -131,14 +144,14 @@ class ReadTransaction(ABC):
 
     @abstractmethod
     def stream(self, sql: str, values: Values = ()) -> Generator[Row]:
-        """Yield rows one by one; closing the generator ends the query.
+        """Run a query and yield its rows one by one. Closing the generator ends the query.
 
         Raises:
-            OutOfTimeError: The part's time is over.
+            OutOfTimeError: The time limit was exceeded.
         """
 
     def rows(self, sql: str, values: Values = ()) -> list[Row]:
-        """Return all rows, or those found before the part's time was over."""
+        """Return all rows of a query, or the rows found so far if the time limit is exceeded."""
         found: list[Row] = []
         try:
             for row in self.stream(sql, values):
@@ -148,7 +161,7 @@ class ReadTransaction(ABC):
         return found
 
     def first(self, sql: str, values: Values = ()) -> Row | None:
-        """Return the first row; None if there is none or the time is over."""
+        """Return the first row of a query, or None if there is none or the time limit is exceeded."""
         with closing(self.stream(sql, values)) as stream:
             try:
                 return next(stream, None)
@@ -156,16 +169,16 @@ class ReadTransaction(ABC):
                 return None
 
     def count(self, sql: str, values: Values = ()) -> int:
-        """Return the number that a `SELECT COUNT(*)` finds; 0 if the time is over."""
+        """Return the result of a `SELECT COUNT(*)`, or 0 if the time limit is exceeded."""
         row = self.first(sql, values)
         return int(row[0]) if row else 0
 
     def rows_for_each(self, sql: str, each: Sequence[Sequence[Any]]) -> list[Row]:
-        """Return the rows that a query finds with each set of values. A server is asked for many at once."""
+        """Run a query once for each set of values, and return all rows. On PostgreSQL, the queries are batched."""
         return [row for values in each for row in self.rows(sql, values)]
 
     def counts(self, sql: str, each: Sequence[Sequence[Any]]) -> list[int | None]:
-        """Return what a `SELECT COUNT(*)` finds for each set of values; None where the time was over."""
+        """Run a `SELECT COUNT(*)` for each set of values, and return the counts, with None for a timeout."""
         return [row[0] if (row := self.first(sql, values)) else None for values in each]
 
     @abstractmethod
@@ -187,10 +200,10 @@ class ReadTransaction(ABC):
 
 
 def distinct(tx: ReadTransaction, column: str, table: str, limit: int) -> list[str]:
-    """Return the distinct texts of a column in order, jumping along its index from one to the next.
+    """Return the distinct values of a text column in order, using a skip scan along its index.
 
-    `table` includes a WHERE clause. It is one statement, since text that is not UTF-8 changes when Python reads it, and could not
-    be compared with the column again.
+    `table` must include a WHERE clause. The scan is a single statement, because text that is not UTF-8
+    changes when Python reads it, and could not be compared with the column again.
     """
     rows = tx.rows(
         f"""
@@ -209,12 +222,13 @@ def distinct(tx: ReadTransaction, column: str, table: str, limit: int) -> list[s
 
 
 def record(kind: type[R], row: Row, **others: Any) -> R:
-    """Build a record from the columns that are named like its fields; stored times become datetimes.
+    """Build a record of the class `kind` from the row's columns that are named like its fields.
 
-    Each value gets the type of its field, also if the store is damaged. `others` are fields that are not columns, or that replace
-    one.
+    Each value is converted to the type of its field, even if the store is damaged, and stored times become
+    datetimes. `others` sets fields that are not columns, or overrides columns.
     """
-    # One flipped bit in the schema turns `run_id` into `Run_id`, which SQLite takes for the same name.
+    # Ignore the case of column names. One flipped bit in the schema turns `run_id` into `Run_id`, which
+    # SQLite treats as the same name.
     columns = dict(zip(map(str.lower, row.keys()), row, strict=True))
     record_type: type = kind
     found = {
@@ -223,13 +237,13 @@ def record(kind: type[R], row: Row, **others: Any) -> R:
     try:
         return kind(**found | others)
     except TypeError as error:
-        # Not a damaged store: a mistake in the program.
+        # This is a bug in dura, so do not raise an error that suggests a damaged store.
         raise RuntimeError(f"the query does not have the fields of {kind.__name__}: {error}") from error
 
 
 @cache
 def _conversions(kind: type) -> dict[str, Callable[[Any], Any]]:
-    """By field: how a column's value is converted."""
+    """Return, for each field of a record class, the function that converts a column's value to its type."""
     by_type: dict[Any, Callable[[Any], Any]] = {
         datetime | None: moment_of,
         bool: bool,
@@ -243,7 +257,7 @@ def _conversions(kind: type) -> dict[str, Callable[[Any], Any]]:
 
 
 def name_of(value: object) -> str:
-    """Return a value that has to be text, also if the store is damaged."""
+    """Return a stored value as a string, or `(missing)` if it is NULL because the store is damaged."""
     return "(missing)" if value is None else str(value)
 
 

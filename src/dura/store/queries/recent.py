@@ -1,6 +1,7 @@
-"""Tasks that ended lately, attempts that failed lately, and how many a minute.
+"""Reads recently ended tasks and failed attempts, and computes rates, throughput and durations.
 
-A store of dura 1.3.0 has no indexes on these times. There, the newest tasks and the attempts that were due last are sampled.
+A store of dura 1.3.0 has no indexes on the times of ends and failures. In such a store, the newest tasks and
+the attempts that were due last are sampled instead.
 """
 
 from __future__ import annotations
@@ -27,10 +28,10 @@ RATE_SECONDS: Final = 300.0
 """The longest period over which a rate is measured."""
 
 _FEW: Final = 10
-"""If `RATE_SECONDS` hold no more tasks than this, a single minute says too little about their rate."""
+"""With at most this many tasks in `RATE_SECONDS`, a rate is averaged over that time instead of one minute."""
 
 _BUCKETS: Final[dict[Period, tuple[int, float]]] = {"10m": (60, 10.0), "1h": (60, 60.0), "24h": (24, HOUR)}
-"""By period: how many equal parts it has, and how many seconds each lasts."""
+"""For each period of the throughput chart, the number of buckets and the length of a bucket in seconds."""
 
 _SAMPLE: Final = 5_000
 """Rows of each kind that `throughput` reads from a file without the indexes."""
@@ -42,7 +43,7 @@ _FAILED: Final = "SELECT COUNT(*) FROM runs WHERE state = 'failed' AND failed_at
 
 
 def ended_tasks(tx: ReadTransaction, columns: str, state: State, *, since: str = "", limit: int) -> list[Row]:
-    """Return `columns` of tasks `t` that ended in a state, and `terminal_at`, the latest end first."""
+    """Return `columns` and `terminal_at` of the tasks (alias `t`) that ended in `state`, latest first."""
     rows = tx.rows(
         latest_tasks(tx, f"{columns}, t.terminal_at"), {"state": state.value, "since": since, "limit": limit}
     )
@@ -50,7 +51,10 @@ def ended_tasks(tx: ReadTransaction, columns: str, state: State, *, since: str =
 
 
 def latest_tasks(tx: ReadTransaction, columns: str) -> str:
-    """The query for `columns` of the latest `:limit` tasks `t` that ended in a `:state`, if possible only `:since` a time."""
+    """Return SQL that selects `columns` of the latest `:limit` tasks (alias `t`) that ended in `:state`.
+
+    Tasks that ended before `:since` are left out only if the store has an index for that.
+    """
     if "tasks_terminal" in tx.indexes:
         order = "t.terminal_at >= :since ORDER BY t.terminal_at"
     else:
@@ -72,7 +76,10 @@ def failed_attempts(
 
 
 def latest_failures(tx: ReadTransaction, columns: str) -> str:
-    """The query for `columns` of the latest `:limit` runs `r` that failed, if possible only `:since` a time."""
+    """Return SQL that selects `columns` of the latest `:limit` failed runs (alias `r`).
+
+    Runs that failed before `:since` are left out only if the store has an index for that.
+    """
     if "runs_failed" in tx.indexes:
         order = "r.failed_at >= :since ORDER BY r.failed_at"
     else:
@@ -87,7 +94,7 @@ def error_of(tx: ReadTransaction, run: str, *values: object) -> str:
 
 
 class Ended(NamedTuple):
-    """How many tasks ended, or attempts failed, of the same queue or by the same worker."""
+    """The number and rate of ended tasks or failed attempts for one `key`, such as a queue or a worker."""
 
     key: str | None
     total: int
@@ -99,13 +106,19 @@ class Ended(NamedTuple):
 def tasks_ended_by(
     tx: ReadTransaction, key: str, state: State, *, since: str, limit: int
 ) -> tuple[list[Ended], bool]:
-    """Count the latest tasks `t` that ended in a state, by `key`, which is SQL. Returns also whether there may be more."""
+    """Count the latest tasks that ended in `state`, grouped by the SQL expression `key` on the task `t`.
+
+    Also return whether `limit` was reached, so that there may be more.
+    """
     latest = latest_tasks(tx, f"{key} AS key, t.terminal_at AS at")
     return _ended_by(tx, latest, {"state": state.value, "since": since, "limit": limit})
 
 
 def attempts_failed_by(tx: ReadTransaction, key: str, *, since: str, limit: int) -> tuple[list[Ended], bool]:
-    """Count the latest attempts `r` that failed, by `key`, which is SQL. Returns also whether there may be more."""
+    """Count the latest failed attempts, grouped by the SQL expression `key` on the run `r`.
+
+    Also return whether `limit` was reached, so that there may be more.
+    """
     latest = latest_failures(tx, f"{key} AS key, r.failed_at AS at")
     return _ended_by(tx, latest, {"since": since, "limit": limit})
 
@@ -129,28 +142,33 @@ def _ended_by(tx: ReadTransaction, latest: str, values: dict[str, str | int]) ->
 
 
 def rate_of(count: int, seconds: float, last_minute: int) -> float:
-    """Return a rate per minute from the `count` of the last `seconds`, and the part of it that fell into the last minute.
+    """Return a rate per minute, given `count` events in the last `seconds` and `last_minute` in the last 60.
 
-    The last minute counts alone if it can, because a longer average still shows a burst or a pause that has ended.
+    If there are enough events, only the last minute is used, because a longer average would still show a
+    burst or a pause that has ended.
     """
     return float(last_minute) if count > _FEW and seconds >= 60 else count * 60 / seconds
 
 
 def rate_period(tx: ReadTransaction, first_at: str, *, sampled: bool) -> float:
-    """The seconds over which a rate is measured: less than `RATE_SECONDS` if only the latest rows were read, since `first_at`."""
+    """Return the number of seconds over which to measure a rate, which is at most `RATE_SECONDS`.
+
+    If only the latest rows were read (`sampled`), it is the time since the oldest of them, `first_at`.
+    """
     first = moment_of(first_at) if sampled else None
     return RATE_SECONDS if first is None else min(max((tx.moment - first).total_seconds(), 1.0), RATE_SECONDS)
 
 
 def throughput(tx: ReadTransaction, period: Period = "10m") -> Throughput:
-    """Count completed tasks and failed attempts in equal periods that end now, including those that cleanup has removed.
+    """Count the completed tasks and failed attempts in equal time buckets that end now.
 
-    Attempts are counted, not failed tasks: a task that is requeued is no longer failed, but its failure still happened.
+    The counts include what cleanup has removed. Attempts are counted instead of failed tasks, because a
+    requeued task is no longer failed, but its failure still happened.
     """
     buckets, seconds = _BUCKETS[period]
     edges = [add_seconds(tx.now, -seconds * number) for number in range(buckets + 1)]
     if seconds == HOUR:
-        # Whole hours, as the numbers of removed tasks are kept.
+        # Align the buckets to whole hours, because the counts of removed tasks are stored by the hour.
         edges[1:] = [f"{edge[:13]}:00:00.000000{edge[26:]}" for edge in edges[:-1]]
     if {"tasks_terminal", "runs_failed"} <= tx.indexes:
         completed, failed = _counted(tx, _COMPLETED, edges), _counted(tx, _FAILED, edges)
@@ -195,7 +213,10 @@ def _removed_lately(tx: ReadTransaction, edges: list[str]) -> list[tuple[int, st
 
 
 def task_times(tx: ReadTransaction, period: Period) -> tuple[TaskTimes, ...]:
-    """How long completed tasks waited and ran, by name, those that took the most time first. The latest are read."""
+    """Return statistics on how long the latest completed tasks waited and ran, for each task name.
+
+    The names that used the most time in total come first.
+    """
     buckets, seconds = _BUCKETS[period]
     since = add_seconds(tx.now, -buckets * seconds)
     tasks = timed_tasks(tx, since, _SAMPLE)
@@ -225,20 +246,24 @@ class TimedTask(NamedTuple):
     name: str
     ended_at: str
     waited: float
-    """For the start of its last attempt, if that is still known."""
+    """Seconds that the task's last attempt waited for a worker, or 0 if that is no longer known."""
     ran: float
-    """Without the time in which it was parked."""
+    """Seconds that the task executed, excluding the time in which it was parked."""
     is_measured: bool
-    """If not, `ran` includes a wait for a worker, and lacks what the task did before it was parked."""
+    """Whether `ran` is accurate. If not, it includes a wait for a worker and lacks the work before parking."""
     took: float
-    """With its waits for workers, keys and rates, and with its retries, as far as they can be told from waits for other things."""
+    """Seconds that the task took, including its retries and its waits for workers, limits and rates.
+
+    Other waits are excluded, as far as they can be told apart.
+    """
     life: float
 
 
 def timed_tasks(tx: ReadTransaction, since: str, limit: int) -> list[TimedTask]:
-    """Return the latest tasks that have completed since a time.
+    """Return the durations of the latest tasks that completed since `since`.
 
-    A run that was parked is due again after its start. It has run for as long as its steps, or without those, since it was last due.
+    A run was parked if its due time is after its start. Its execution time is then the sum of its steps'
+    durations or, if it has none, the time since it was last due.
     """
     columns = "t.task_id, t.task_name, t.last_attempt_run, t.terminal_at, t.enqueue_at, t.first_started_at, t.limit_key"
     of_task = f"FROM checkpoints c WHERE c.task_id = t.task_id AND {IS_NO_WRITE}"
@@ -260,7 +285,7 @@ def timed_tasks(tx: ReadTransaction, since: str, limit: int) -> list[TimedTask]:
             ]
             ran = min(due, started) if microseconds is None else int(microseconds) / 1e6
         except (ValueError, TypeError, OverflowError):
-            continue  # Not a time, or missing: the store is damaged.
+            continue  # A time is missing or invalid, so the row is damaged.
         is_measured = microseconds is not None or due >= started
         took = max(ran, due) if waits else max(first, due) if key is None else life
         found.append(TimedTask(str(name), ended_at, max(due - started, 0.0), ran, is_measured, took, life))
@@ -268,17 +293,17 @@ def timed_tasks(tx: ReadTransaction, since: str, limit: int) -> list[TimedTask]:
 
 
 def _part(values: list[float], part: float) -> float:
-    """The value below which a part of the values lies."""
+    """Return the quantile `part` of the values, such as the median for 0.5."""
     return sorted(values)[min(int(part * len(values)), len(values) - 1)]
 
 
 def _counted(tx: ReadTransaction, sql: str, edges: list[str]) -> list[int | None]:
-    """Count along an index, the latest period first; None where the time was over."""
+    """Run a counting query for each bucket between `edges`, latest first. A count is None after a timeout."""
     return tx.counts(sql, [(start, end) for end, start in pairwise(edges)])
 
 
 def _sampled(tx: ReadTransaction, ends: list[str], edges: list[str]) -> list[int | None]:
-    """Count a sample; None for periods that it does not cover."""
+    """Count the sampled times in each bucket between `edges`, with None for buckets that the sample misses."""
     ends = sorted(ends)
     first = min(ends, default=edges[0]) if tx.truncated or len(ends) == _SAMPLE else ""
     return [

@@ -1,4 +1,4 @@
-"""Where running tasks are: the steps that they execute, or else the step that they have finished last."""
+"""Finds the current step of running tasks: the steps in progress, or else the next or the latest step."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ _MOST_OWN: Final = 500
 """How many steps of one task `latest_steps` reads."""
 
 _MOST_RECENT: Final = 2_000
-"""How many of the store's newest outcomes it reads for the tasks that have more steps."""
+"""How many of the store's newest checkpoints `latest_steps` searches for tasks with too many steps."""
 
 
 def unfinished_steps(tx: ReadTransaction, runs: Sequence[Row]) -> dict[str, tuple[StepInProgress, ...]]:
-    """Return by run the steps that its pool reports as running, without those that have finished.
+    """Return the steps that each run's pool reports as running, by run id, without those that have finished.
 
     Pools report only once a second, so their last report may name a step that has finished since.
     """
@@ -39,7 +39,7 @@ def unfinished_steps(tx: ReadTransaction, runs: Sequence[Row]) -> dict[str, tupl
 
 
 def next_declared_steps(tx: ReadTransaction, tasks: Sequence[Row]) -> dict[str, str]:
-    """Return by task the first of its declared steps that has not finished."""
+    """Return the name of each task's first declared step that has not finished, by task id."""
     declared = {task["task_id"]: steps for task in tasks if (steps := declared_steps(task["steps"]))}
     rows = tx.rows_for_each(
         f"""
@@ -57,10 +57,10 @@ def next_declared_steps(tx: ReadTransaction, tasks: Sequence[Row]) -> dict[str, 
 
 
 def latest_steps(tx: ReadTransaction, tasks: Sequence[Row]) -> dict[str, str]:
-    """Return by task the step that it has finished last.
+    """Return the name of the step that each task finished last, by task id.
 
-    No index has a task's steps in their order. So a task with very many steps is looked for among the
-    store's newest outcomes, and is left out if it has none of them.
+    No index has a task's steps in order. So for a task with very many steps, only the store's newest
+    checkpoints are searched, and the task is left out if none of them is its own.
     """
     rows = tx.rows_for_each(
         f"""

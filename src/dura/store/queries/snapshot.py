@@ -1,4 +1,7 @@
-"""A snapshot: the parts that were asked for, all read in one transaction."""
+"""Builds a `Snapshot`, which is all the data for one refresh of the monitor, in one transaction.
+
+A `Want` says which fields to read. Each is read as a "part" with its own time limit (see `read_transaction`).
+"""
 
 from __future__ import annotations
 
@@ -45,17 +48,17 @@ from dura.store.queries.workers import workers
 P = ParamSpec("P")
 
 _NAMED_LOST: Final = 5
-"""How many of the runs that a worker has lost get their keys and parameters."""
+"""Number of each worker's lost runs for which the task's key and parameters are read."""
 
 
 def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, caches: Caches) -> Snapshot:
-    """Return everything wanted, and what every snapshot has: the file, the counts, and how much work is ready.
+    """Read the data that `want` asks for, plus the file's details, the task counts and the ready work.
 
     Raises:
-        InvalidValue: Something in `want` cannot be asked.
+        InvalidValue: `want` has an invalid filter, sort order or other value.
     """
     parts = _Parts(tx, caches)
-    # Later subjects use the parts of earlier ones.
+    # The order matters, because later functions use what earlier ones have stored in `parts`.
     _read_totals(parts)
     _read_runs(parts, want)
     _read_waits(parts, want)
@@ -279,7 +282,7 @@ def _has_chain(parts: _Parts) -> bool:
 
 
 def _needs_reasons(parts: _Parts, want: Want) -> bool:
-    """Whether it is asked why tasks are not finished. That depends on the pools, the workers and the queues."""
+    """Whether the snapshot must explain why tasks are unfinished, which needs the pools, workers and queues."""
     return want.holdups or _has_chain(parts)
 
 

@@ -1,7 +1,8 @@
-"""The runs that living workers no longer hold, but may still be executing.
+"""Finds stale runs: runs that a living worker no longer holds, but may still be executing.
 
-A pool reports them itself. A frozen pool, one of an earlier release and a loop around `claim_task` do not. So a worker that has
-lost a run, and has done nothing since, counts as being in it for as long as that run is pending or running.
+A pool normally reports its stale runs. A frozen pool, a pool of an earlier release and a plain loop around
+`claim_task` do not. So if a worker has lost a run and has done nothing since, it is presumed to be executing
+that run for as long as the run is pending or running.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from dura.store.queries.read_transaction import ReadTransaction, json_of, moment
 
 
 def with_stale_runs(tx: ReadTransaction, workers: Sequence[WorkerRow]) -> tuple[WorkerRow, ...]:
-    """Return the workers, each with its `stale` run."""
+    """Return the workers with `stale` set to the run that each no longer holds but may still be executing."""
     rows = tx.rows("SELECT key, value, updated_at FROM state WHERE namespace = ?", (StateNamespace.STALE,))
     reports = {row["key"]: row for row in rows}
     pool_of = {worker: pool for pool in living(pools(tx)) for worker in pool.worker_ids}
@@ -36,7 +37,7 @@ def with_stale_runs(tx: ReadTransaction, workers: Sequence[WorkerRow]) -> tuple[
 def _stale_run(
     tx: ReadTransaction, worker: WorkerRow, pool: PoolRow | None, report: Row | None
 ) -> StaleRun | None:
-    # An id that the application has chosen may have belonged to an earlier process.
+    # Ignore a report from before the pool started, since an earlier process may have had the same worker id.
     if report and pool and tx.age(moment_of(report["updated_at"])) <= tx.age(pool.started_at):
         match json_of(report["value"]):
             case {
@@ -57,7 +58,7 @@ def _stale_run(
             case {"left": run_id} if worker.lost and worker.lost[0].run_id == run_id:
                 return None
             case _:
-                pass  # It is about an earlier run, or damaged.
+                pass  # The report is about an earlier run, or is damaged.
     return (
         _presumed(tx, worker, pool)
         if worker.lost and worker.presence == "alive" and not worker.leases

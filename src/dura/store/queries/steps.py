@@ -1,4 +1,4 @@
-"""Steps that wait for another attempt, and abandoned ones.
+"""Reads the steps that wait for a retry, and the steps that were abandoned after a timeout.
 
 A row of `step_attempts` stays after its step has finished, so it counts only while the step has no outcome.
 """
@@ -20,17 +20,20 @@ from dura.store.queries.read_transaction import ReadTransaction, json_of, record
 RESUMES_AT: Final = (
     "CASE WHEN r.sleep_cause = 'backoff' AND r.started_at IS NOT NULL THEN r.available_at END AS resumes_at"
 )
-"""When the run `r` goes on, if it has begun and sleeps in a backoff. A run that sleeps after a failed one has not begun."""
+"""SQL for when the run `r` resumes, if it has started and now sleeps in a backoff, and otherwise NULL.
+
+The new run that follows a failed run also sleeps in a backoff, but has not started.
+"""
 
 _MOST_SHOWN: Final = 200
-"""Maximum number of steps of either kind in the details of a task."""
+"""Maximum number of retrying steps, of abandoned steps and of result forms in the details of a task."""
 
 _MOST_SLEEPERS: Final = 1_000
-"""Sleeping runs that are read for `retrying_tasks`."""
+"""Maximum number of sleeping runs that `retrying_tasks` reads."""
 
 
 def next_retries(tx: ReadTransaction, runs: Sequence[Row]) -> dict[str, StepRetry]:
-    """Return by task the step that its run waits to call again. `runs` have `task_id` and `RESUMES_AT`."""
+    """Return the step that each run waits to retry, by task id. The rows need `task_id` and `RESUMES_AT`."""
     resumes = {run["task_id"]: str(run["resumes_at"]) for run in runs if run["resumes_at"] is not None}
     found = {}
     for task_id, rows in _unfinished(tx, list(resumes)).items():
@@ -43,20 +46,23 @@ def next_retries(tx: ReadTransaction, runs: Sequence[Row]) -> dict[str, StepRetr
 
 
 def failed_steps(tx: ReadTransaction, runs: Sequence[Row]) -> dict[str, StepRetry]:
-    """Return by task the step whose failure has begun the backoff of its run. `runs` have `task_id`, `cause` and `RESUMES_AT`."""
+    """Return the step whose failure caused each run's backoff, by task id.
+
+    The rows need the columns `task_id`, `cause` and `RESUMES_AT`.
+    """
     waiting = [
         run["task_id"] for run in runs if run["cause"] == SleepCause.BACKOFF and run["resumes_at"] is None
     ]
     found = {}
     for task_id, rows in _unfinished(tx, waiting).items():
-        # One that is due already is not what the run waits for.
+        # A step that is already due cannot be what the run waits for.
         if failed := [row for row in rows if row["failures"] and str(row["due_at"] or "") > tx.now]:
             found[task_id] = record(StepRetry, failed[0])
     return found
 
 
 def retrying_tasks(tx: ReadTransaction) -> tuple[RetryingTasks, ...]:
-    """Return the tasks that wait to call a step again, by name and step, the most first."""
+    """Return the number of tasks that wait to retry a step, per task name and step, the largest first."""
     if not tx.records_steps:
         return ()
     runs = tx.rows(
@@ -87,7 +93,8 @@ def retries_of(tx: ReadTransaction, task: TaskRow, waits: Sequence[Waiter]) -> t
     if task.state in TERMINAL:
         return ()
     retries = [record(StepRetry, row) for row in _unfinished(tx, [task.task_id])[task.task_id]]
-    # The code between the steps and polls go on without an outcome, so their rows count only until they are due.
+    # Polls, and the code between steps (the empty name), continue without storing an outcome. Their rows
+    # therefore count only until they are due.
     go_on = {"", *(wait.step_name for wait in waits)}
     return tuple(
         each
@@ -112,7 +119,7 @@ def abandoned_steps(tx: ReadTransaction, task_id: str) -> tuple[AbandonedStep, .
 
 
 def supervised_calls(tx: ReadTransaction, task_ids: Sequence[str]) -> dict[str, Row]:
-    """Return by task an abandoned call that may still execute in a supervised process."""
+    """Return an abandoned step call that may still be running in a supervised process, by task id."""
     if not task_ids or not tx.records_steps:
         return {}
     rows = tx.rows(
@@ -126,7 +133,10 @@ def supervised_calls(tx: ReadTransaction, task_ids: Sequence[str]) -> dict[str, 
 
 
 def result_forms(tx: ReadTransaction, task_id: str) -> tuple[ResultForm, ...]:
-    """Return the forms of a task's steps that have no result of their own."""
+    """Return the form (JSON schema) of the result of each step that has not produced a result itself.
+
+    This includes steps whose result an operator has supplied.
+    """
     if not tx.records_steps:
         return ()
     forms = "SELECT step_name, result_form FROM step_attempts WHERE task_id = ? AND result_form IS NOT NULL ORDER BY step_name"
@@ -147,7 +157,10 @@ def result_forms(tx: ReadTransaction, task_id: str) -> tuple[ResultForm, ...]:
 
 
 def unfit_payload(tx: ReadTransaction, task: TaskRow) -> ResultForm | None:
-    """Return the step whose payload holds a task up, if an operator may replace it."""
+    """Return the step and expected form of a payload that blocks the task because it has the wrong type.
+
+    Return None if there is no such payload that an operator may replace.
+    """
     is_waiting = task.state in (State.PENDING, State.SLEEPING) and task.ending is None
     row = tx.first(UNFIT_PAYLOAD_OF_RUN, (task.run_id,)) if is_waiting else None
     match json_of(row["unfit_payload"]) if row else None:
@@ -158,7 +171,7 @@ def unfit_payload(tx: ReadTransaction, task: TaskRow) -> ResultForm | None:
 
 
 def _unfinished(tx: ReadTransaction, task_ids: list[str]) -> defaultdict[str, list[Row]]:
-    """Return by task the postponed steps without an outcome, in the order in which they are due."""
+    """Return the `step_attempts` rows of steps that wait to be called again, by task id, in order of due time."""
     found: defaultdict[str, list[Row]] = defaultdict(list)
     if not task_ids or not tx.records_steps:
         return found
@@ -186,7 +199,10 @@ def _unfinished(tx: ReadTransaction, task_ids: list[str]) -> defaultdict[str, li
 
 
 def _undo_steps(tx: ReadTransaction, chosen: tuple[str]) -> dict[str, set[str]]:
-    """Return the undo steps of those tasks that are undoing, and therefore call no other steps."""
+    """Return the names of the undo steps, by task id, for the chosen tasks that are being undone.
+
+    Such tasks call no other steps. `chosen` holds one JSON array of task ids.
+    """
     undoing = "SELECT t.task_id, t.owed FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value WHERE t.ending IS NOT NULL"
     found = {}
     for row in tx.rows(undoing, chosen):

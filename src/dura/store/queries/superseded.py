@@ -1,4 +1,7 @@
-"""Finds the failed tasks of schedules whose work later tasks have done, such as a poll that failed once."""
+"""Finds failed tasks of schedules that are superseded, which means that later tasks have done their work.
+
+For example, a poll that failed once and has succeeded since should raise no alarm.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,10 @@ from dura.store.queries.read_transaction import ReadTransaction
 from dura.store.queries.schedules import schedules_named
 
 _LATER: Final = 2
-"""One is too few: the next night's report does not make up for the one that is missing."""
+"""The number of later tasks that must complete to supersede a failed task.
+
+One is too few, because the next night's report does not make up for a missing report.
+"""
 
 _COMPLETED_SINCE: Final = """
     SELECT f.task_id FROM json_each(?) pick CROSS JOIN tasks f ON f.task_id = pick.value
@@ -21,13 +27,18 @@ _COMPLETED_SINCE: Final = """
         SELECT count(*) FROM json_each(?) later CROSS JOIN tasks t ON t.task_id = later.value
         WHERE +t.state = 'completed' AND t.first_started_at > f.terminal_at AND t.task_name = f.task_name AND t.params = f.params) >= ?
 """
-"""A task with an `ending` has run undo steps, or may still owe some."""
+"""SQL for the ids of the failed tasks after which enough tasks with the same name and params completed.
+
+Tasks with an `ending` are excluded, because they have run undo steps or may still have to.
+"""
 
 
 def superseded(tx: ReadTransaction, tasks: Iterable[Row]) -> set[str]:
-    """Return the ids of the failed tasks that were superseded. Their rows have `task_id` and `schedule_key`, the key of a scheduled task.
+    """Return the ids of the failed tasks whose work later tasks of the same schedule have done.
 
-    Only a schedule says that tasks repeat one job. Two other tasks with equal arguments may be two payments.
+    Each row needs `task_id` and `schedule_key`, which is the idempotency key of a scheduled task. Only
+    scheduled tasks are known to repeat one job. Two other tasks with equal arguments may be two separate
+    payments.
     """
     failed = defaultdict(list)
     for row in tasks:

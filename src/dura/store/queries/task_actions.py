@@ -1,4 +1,7 @@
-"""What operators have done to one task. The audit has no index by task, so only its latest entries are searched."""
+"""Reads from the audit log what operators have done to one task.
+
+The audit log has no index by task, so only its latest entries are searched.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from dura.store.queries.read_transaction import ReadTransaction, json_of, record
 
 _MOST_ENTRIES: Final = 2_000
 _MOST_TARGET_ROWS: Final = 100
-"""Each of these rows lists up to 200 targets of one bulk action."""
+"""Maximum number of rows searched for targets of bulk actions. Each row lists up to 200 targets."""
 
 _MOST_ACTIONS: Final = 20
 

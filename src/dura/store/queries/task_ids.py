@@ -1,4 +1,4 @@
-"""The tasks that a dry run replays."""
+"""Builds the query that selects the tasks for a dry run (`dura replay`)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from dura.store.queries.read_transaction import ReadTransaction
 def ids_to_replay(
     tx: ReadTransaction, conditions: Sequence[Condition], redaction: Redaction | None = None
 ) -> tuple[Statement, dict[str, Any]]:
-    """A query for the ids of the tasks that match, and its values. Tasks that have ended count only if a condition asks for states."""
+    """Return a query for the ids of the tasks that match the conditions, and the values that it binds.
+
+    Tasks that have ended are included only if a condition explicitly selects states.
+    """
     tx.redaction = redaction
     matching, values = matches(tx, conditions)
     if any(condition.names_states and not condition.negated for condition in conditions):

@@ -1,4 +1,8 @@
-"""The workers of registered pools, and others that hold leases, or that settled or lost a run within the last hour."""
+"""Lists the store's workers with their recent activity.
+
+The list has the workers of registered pools, and any other worker that holds a lease or that completed,
+failed or lost a run in the last hour.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +49,8 @@ def workers(tx: ReadTransaction) -> tuple[WorkerRow, ...]:
     lost_by: defaultdict[str, list[LostRun]] = defaultdict(list)
     for run in lost:
         lost_by[run.loss.worker_id].append(run)
-        seen[run.loss.worker_id].append(None)  # It did something before that, at an unknown time.
+        # List this worker too. It was active before it lost the run, but the time is unknown.
+        seen[run.loss.worker_id].append(None)
     counts: list[dict[str, int]] = []
     rates: defaultdict[str, float] = defaultdict(float)
     for ended in (completed, failed):
@@ -83,7 +88,7 @@ def workers(tx: ReadTransaction) -> tuple[WorkerRow, ...]:
 
 
 def _current(registered: Sequence[PoolRow]) -> Iterator[PoolRow]:
-    """The pools that have not ended, and the last one for each choice of queues that none of those has."""
+    """Yield the living pools, and the newest ended pool for each set of queues that no living pool has."""
     running = living(registered)
     yield from running
     served = {pool.queues for pool in running}

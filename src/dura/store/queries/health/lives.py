@@ -1,7 +1,8 @@
-"""How long the tasks of a name live, from their first start to their end. The ages of its waiting tasks are compared with that.
+"""Learns how long the tasks of one name usually live, in order to spot tasks that wait for too long.
 
-The series has only the longest life of each period, so the histogram is kept with the name's judgement. The
-lives of stuck work and those with a timeout are left out, unless they have kept coming for days.
+A task's "life" is the time from its first start to its end. `dura_series` has only the longest life of each
+period, so a histogram of lives is stored in the name's `Judgement`. Tasks that ended while the name was stuck
+are left out, unless that has recurred for days. Tasks with a wait that timed out are also left out.
 """
 
 from __future__ import annotations
@@ -24,23 +25,23 @@ _MOST_LIVES: Final = 10_000
 
 
 class Lives(NamedTuple):
-    """The default is that of a name whose tasks have never ended."""
+    """The lifetimes learnt for the tasks of one name. The defaults mean that no task has ended yet."""
 
     usual: Durations = Durations()
     late_on: Sequence[float] = ()
     """One timestamp for each recent day on which a life was left out of the histogram."""
     known_at: float = 0.0
-    """When the first lives were known; 0 before that."""
+    """The Unix time at which the histogram first had `_FIRST_LIVES` entries, or 0 until then."""
     plans_timeouts: bool = False
     """Whether the name's waits have reached their timeouts from the beginning, or do so day after day. If so,
     these waits count as timers."""
 
     def late_after(self) -> float:
-        """The age from which a waiting task is late, in seconds."""
+        """Return the age in seconds from which a waiting task is late, or infinity if too few tasks have ended."""
         return patience(self.usual.percentile(0.5) or 0.0) if self.usual.total() >= TIMES else math.inf
 
     def is_early(self, began: float) -> bool:
-        """Whether a task that began at this time is one of the name's first."""
+        """Whether a task that began at this Unix time did so before the name's usual lifetimes were known."""
         return not self.known_at or began < self.known_at
 
     def learnt(self, ends: Sequence[tuple[float, bool]], now: float, *, is_stuck: bool) -> Lives:
@@ -59,7 +60,8 @@ class Lives(NamedTuple):
             if has_timed_out:
                 plans_timeouts |= len(late_on) >= _WEEK or self.is_early(now - life)
             elif len(late_on) >= _RECURRING or not is_stuck:
-                # A life of stuck work counts several times, to make up for the days that were left out.
+                # While the name is stuck, count each lifetime several times, to make up for the days that
+                # were left out.
                 usual.add(life, _RECURRING if is_stuck else 1)
         if usual.total() > _MOST_LIVES:
             usual = Durations({bucket: count // 2 for bucket, count in usual.items() if count > 1})

@@ -21,7 +21,7 @@ from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction
 from dura.store.upkeep.series import HOUR, MINUTE, Period, text_at
 
 SAMPLE: Final = 500
-"""Rows that each query reads."""
+"""Maximum number of rows that each query reads."""
 
 _FRESH_SECONDS: Final = 2.5 * MINUTE
 
@@ -41,7 +41,7 @@ only its start counts as a sign of life."""
 def symptoms(
     tx: ReadTransaction, counts: Sequence[CountRow], pools: Sequence[PoolRow], failing: Sequence[FailingTasks]
 ) -> tuple[Symptom, ...]:
-    """Return the symptoms of all names."""
+    """Return the current symptoms, such as stuck or failing, of all task names."""
     live = {row.name for row in counts if row.state in LIVE}
     until = recorded_until(tx)
     is_fresh = until is not None and abs((tx.moment - until).total_seconds()) < _FRESH_SECONDS
@@ -49,13 +49,16 @@ def symptoms(
         held = (
             each for found in judgements(tx, unwell_only=True).values() for each in found.symptoms.values()
         )
-        # There is no need to wait for the end of a symptom whose tasks have all ended.
+        # Hide a symptom at once if its tasks have all ended, without waiting for the next recording.
         return tuple(each.symptom for each in held if not each.symptom.tasks or each.symptom.name in live)
     return tuple(_unrecorded(tx, counts, failing)) if live else ()
 
 
 def recording_lags(tx: ReadTransaction, pools: Sequence[PoolRow]) -> bool:
-    """Whether the pools should long since have recorded a completed task, so that the absence of symptoms means nothing."""
+    """Whether a task completed over five minutes ago that the running pools have still not recorded.
+
+    If so, the statistics are out of date, and the absence of symptoms means nothing.
+    """
     if not (tx.records_series and living(pools)):
         return False
     now, until = tx.moment.timestamp(), recorded_until(tx)

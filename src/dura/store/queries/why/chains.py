@@ -1,7 +1,9 @@
-"""Follows what tasks wait for to its end, and finds circles.
+"""Follows the graph of which task waits for which, to find each task's root cause and any deadlock.
 
-A task may need all of several things (its children) or any of them (a slot of a key). So its chain leads to the worst of the
-former, and to the best of the latter. A task is in a deadlock, or behind one, if no choice leads out of a circle.
+A "chain" is the path of reasons from a task to that root cause. A task may need all of several tasks to
+finish (its children), or any one of them (the holders of a limit's slots). Its chain follows the worst-off
+task in the first case, and the best-off in the second, as `rank` orders them. A task is in a deadlock, or
+waits for one, if no choice leads out of a cycle.
 """
 
 from __future__ import annotations
@@ -29,13 +31,13 @@ TROUBLE: Final = (
     Cause.WORKER_DIED, Cause.PAUSED, Cause.LEASE_EXPIRED, Cause.CRASHES, Cause.HUNG, Cause.BLOCKED_LOOP, Cause.NOT_TAKEN,
     Cause.SERVING_FAILED, Cause.CANNOT_RUN, Cause.NO_POOL, Cause.DEADLOCK,
 )  # fmt: skip
-"""The ends that need an operator."""
+"""The root causes that need an operator's attention."""
 
 _RANKS: Final = {cause: rank for rank, cause in enumerate((*_MOVES, *_CAN_COME, *TROUBLE))}
 
 
 def rank(cause: Cause) -> int:
-    """How bad it is if a chain ends with this cause. One that leads to a task which was not read is like `UNKNOWN`."""
+    """Return how severe a root cause is, higher being worse. A cause that is not listed ranks as `UNKNOWN`."""
     return _RANKS.get(cause, _RANKS[Cause.UNKNOWN])
 
 
@@ -45,23 +47,26 @@ class Wait:
 
     reason: Reason
     others: Sequence[str] = ()
-    """The tasks that it leads to. An id that is not among the nodes stands for tasks that were not read."""
+    """The ids of the tasks that are waited for. An id without a node represents tasks that were not read."""
     needs_all: bool = False
 
 
 @dataclass(slots=True)
 class Node:
-    """A task, or many that wait alike."""
+    """A node of the wait-for graph: one task, or a group of tasks that wait for the same reason."""
 
     waits: Sequence[Wait]
     needs_all: bool = False
     rank: int = field(default=_RANKS[Cause.DEADLOCK], init=False)
     choice: tuple[Wait, str | None] | None = field(default=None, init=False)
-    """The wait that decides its rank, and the task that the chain continues with."""
+    """The wait that determines this node's rank, and the id of the next task in the chain, if any."""
 
 
 def decide(nodes: Mapping[str, Node]) -> None:
-    """Give each node its rank and its choice. All begin as deadlocked, and get better as ways out are found."""
+    """Set the `rank` and `choice` of every node, by iterating to a fixed point.
+
+    All nodes start as deadlocked. A node's rank improves when a path to a less severe cause is found.
+    """
     waiters: defaultdict[str, list[str]] = defaultdict(list)
     for name, node in nodes.items():
         node.rank, node.choice = _RANKS[Cause.DEADLOCK], None
@@ -75,7 +80,8 @@ def decide(nodes: Mapping[str, Node]) -> None:
         outlooks = [_outlook(nodes, wait) for wait in node.waits]
         found, wait, following = (max if node.needs_all else min)(outlooks, key=lambda outlook: outlook[0])
         improves = found < node.rank
-        # Of equally good ways, the first that was found stays: a later one may lead back to this task.
+        # Among equally good choices, keep the first one found, because a later one may lead back to this
+        # task.
         if improves or node.choice is None or _is_outdated(nodes, node):
             node.rank, node.choice = found, (wait, following)
         if improves:
@@ -89,13 +95,16 @@ def _outlook(nodes: Mapping[str, Node], wait: Wait) -> tuple[int, Wait, str | No
 
 
 def _is_outdated(nodes: Mapping[str, Node], node: Node) -> bool:
-    """Whether the task that it has chosen has turned out better than another one that it needs."""
+    """Whether the node's `choice` must be redone, because the chosen task no longer has the node's rank."""
     other = node.choice[1] if node.choice else None
     return other is not None and nodes[other].rank != node.rank
 
 
 def chain(nodes: Mapping[str, Node], first: str) -> tuple[Reason, ...]:
-    """The reasons from a node to their end, after `decide`. A circle ends with `DEADLOCK`, for the task that comes again."""
+    """Return the reasons from the node `first` to its root cause. `decide` must have been called.
+
+    If the path has a cycle, the last reason is a `DEADLOCK` for the first task that repeats.
+    """
     found: dict[str, Reason] = {}
     name: str | None = first
     while name is not None and name not in found:

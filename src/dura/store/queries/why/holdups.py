@@ -1,7 +1,11 @@
-"""The chain of one task, and the ends of all chains in groups.
+"""Explains why one task has not finished, and groups the store's delayed tasks by their root cause.
 
-A store may have a million live tasks, so not all are read. Those that are due are counted by queue and name, and the first in
-the line for a key stands for all of it. Other sleeping tasks are only read if `suspects` finds them, or a task that was read waits for them.
+A "chain" is the sequence of reasons from a task to its root cause, and a "holdup" is a group of chains with
+the same end. A "line" is the queue of tasks that wait for one key of a concurrency limit.
+
+A store may have a million live tasks, so not all are read. Due tasks are counted by queue and name, and the
+first task in a line represents the whole line. Other sleeping tasks are read only if `suspects` finds them,
+or if a task that was read waits for them.
 """
 
 from __future__ import annotations
@@ -30,13 +34,13 @@ _MOST_IN_LINE: Final = 10_000
 _MOST_IDS: Final = 20
 _MOST_SLEEPERS: Final = 1_000
 _MOST_WAITS: Final = 20_000
-"""For rate limits."""
+"""Maximum number of waits for rate limits that are read."""
 _MOST_LATE: Final = 1_000
 _MOST_MESSAGES: Final = 20_000
 
 _MANY_UNREAD: Final = 200
 _UNREAD_SECONDS: Final = 600.0
-"""How long a task has to get to the topic of `_MANY_UNREAD` messages."""
+"""Seconds for which `_MANY_UNREAD` messages may stay unread before their task is reported."""
 
 _CHILDREN_OF_ONE: Final = 200
 _CHILDREN_OF_EACH: Final = 4
@@ -49,7 +53,10 @@ _FIRST_IN_LINE: Final = with_fragments(
 
 
 def why(tx: ReadTransaction, task_id: str, around: Surroundings) -> tuple[Reason, ...]:
-    """Return the chain of a task; empty if it has ended."""
+    """Return the reasons why a task has not finished, from its own wait to the root cause.
+
+    The result is empty if the task has ended.
+    """
     live = LiveTasks(tx, around, _CHILDREN_OF_ONE)
     live.read([task_id])
     if task_id not in live.nodes:
@@ -61,10 +68,11 @@ def why(tx: ReadTransaction, task_id: str, around: Surroundings) -> tuple[Reason
 
 
 def holdups(tx: ReadTransaction, around: Surroundings) -> tuple[Holdup, ...]:
-    """Return the groups of tasks that are held up for the same reason.
+    """Return the groups of tasks that are delayed for the same reason.
 
-    They cover chains whose last reason needs an operator, other lines of waiting tasks, long steps, and tasks
-    that wait to retry, that leave many messages unread, or whose turn under a rate comes after their deadline.
+    There are groups for root causes that need an operator, for other backlogs and for long steps. There are
+    also groups for tasks that wait to retry, that leave many messages unread, or that a rate limit delays
+    beyond their deadline.
     """
     live = LiveTasks(tx, around, _CHILDREN_OF_EACH)
     due = dict(_add_due(live, around))
@@ -74,7 +82,8 @@ def holdups(tx: ReadTransaction, around: Surroundings) -> tuple[Holdup, ...]:
         reasons = chain(live.nodes, name)
         tasks = due.get(name) or lines.get(name) or int(not _is_counted_elsewhere(reasons))
         if (key := _group_of(reasons, is_line=name in due or name in lines)) is not None:
-            # Those that wait for the tasks of a whole queue or name are only counted as far as they were read.
+            # Mark the count as a lower bound if the line hit its limit, or if some of the tasks that may wait
+            # for this queue or name were not read.
             capped = (
                 tasks == _MOST_IN_LINE
                 if name in lines
@@ -90,7 +99,10 @@ def holdups(tx: ReadTransaction, around: Surroundings) -> tuple[Holdup, ...]:
 
 
 def _add_due(live: LiveTasks, around: Surroundings) -> Iterator[tuple[str, int]]:
-    """Add a node for the tasks of each queue and name that want a worker, or have none. Yields their names and sizes."""
+    """Add to `live` one node per queue and task name for the tasks that are due, or that no worker can run.
+
+    Yield each node's key and its number of tasks.
+    """
     pending: Counter[tuple[str, str]] = Counter()
     waiting: Counter[tuple[str, str]] = Counter()
     for row in around.counts:
@@ -98,7 +110,7 @@ def _add_due(live: LiveTasks, around: Surroundings) -> Iterator[tuple[str, int]]
             waiting[row.queue, row.name] += row.count
             pending[row.queue, row.name] += row.count if row.state == State.PENDING else 0
     oldest = {queue.queue: queue.oldest_due for queue in around.queues}
-    # The names of sleeping tasks that are due are not known.
+    # Sleeping tasks that are due are counted only per queue, so they get an empty task name.
     pending.update({(queue.queue, ""): queue.ready - queue.pending for queue in around.queues})
     unfit: dict[str, Reason | None] = {}
     for (queue, name), count in pending.items():
@@ -106,7 +118,8 @@ def _add_due(live: LiveTasks, around: Surroundings) -> Iterator[tuple[str, int]]
         if wait.reason.cause is not Cause.PAUSED and (unserved := live.ready.unserved(queue, name)):
             wait, count = Wait(unserved), waiting[queue, name]
         if wait.reason.cause is Cause.CANNOT_RUN:
-            unfit[name] = None  # They are counted with all others of the name.
+            # This node already counts all waiting tasks of the name, so add none for the deferred tasks.
+            unfit[name] = None
         elif waiting[queue, name]:
             unfit.setdefault(name, live.ready.deferred(queue, name))
         if count > 0:
@@ -119,14 +132,21 @@ def _add_due(live: LiveTasks, around: Surroundings) -> Iterator[tuple[str, int]]
 
 
 def _with_ids(tx: ReadTransaction, holdup: Holdup) -> Holdup:
-    """Say which tasks do not fit the code, since others of their name may."""
+    """Add the task ids to a small group of tasks whose stored data is incompatible with the workers' code.
+
+    The name alone would not identify them, because other tasks with that name may be compatible.
+    """
     if holdup.end.cause is not Cause.CANNOT_RUN or not holdup.end.note or holdup.tasks > _MOST_IDS:
         return holdup
     return replace(holdup, task_ids=deferred_ids(tx, holdup.end.name, _MOST_IDS))
 
 
 def _read_suspects(tx: ReadTransaction, live: LiveTasks) -> tuple[dict[str, int], bool]:
-    """Read what can be trouble, and if something is, what waits for it. Returns the lines, and whether all waiting tasks were read."""
+    """Read into `live` the tasks that may be blocked and, if any needs an operator, the tasks that wait for it.
+
+    Returns:
+        The result of `_lines` for the keys that were read, and whether all waiting tasks were read.
+    """
     events, has_all_keys = suspects.keys(tx)
     lines = _lines(tx, events)
     live.read([*lines, *suspects.waiting_for_strangers(tx)])
@@ -142,7 +162,10 @@ def _read_suspects(tx: ReadTransaction, live: LiveTasks) -> tuple[dict[str, int]
 
 
 def _lines(tx: ReadTransaction, keys: Sequence[str]) -> dict[str, int]:
-    """The first task in the line for each of the events of keys, and the length of the line."""
+    """For each limit key, map the id of the first waiting task to the number of tasks that wait for that key.
+
+    `keys` has the event names that the waits for these keys use.
+    """
     events = [(event,) for event in keys]
     length = "SELECT count(*) FROM (SELECT 1 FROM waits WHERE event_name = ? LIMIT ?) w"
     lengths = dict(zip(events, tx.counts(length, [(*each, _MOST_IN_LINE) for each in events]), strict=True))
@@ -152,7 +175,7 @@ def _lines(tx: ReadTransaction, keys: Sequence[str]) -> dict[str, int]:
 
 
 def _is_counted_elsewhere(reasons: Sequence[Reason]) -> bool:
-    """Whether a task is among those that a line, or the node of a queue and name, stands for."""
+    """Whether the task with these reasons is already counted in the total for its limit key or its queue."""
     in_line = (
         Cause.KEY,
         Cause.QUEUE_LIMIT,
@@ -168,7 +191,7 @@ def _is_counted_elsewhere(reasons: Sequence[Reason]) -> bool:
 
 
 def _group_of(reasons: Sequence[Reason], *, is_line: bool) -> object:
-    """What a chain has in common with the others of its holdup; None if it belongs to none."""
+    """Return the key by which a chain of reasons is grouped into a `Holdup`, or None if it is not reported."""
     first, end = reasons[0], reasons[-1]
     is_long = first.cause is Cause.RUNNING and bool(first.note)
     if end.cause not in TROUBLE and not is_long:
@@ -202,7 +225,7 @@ def _holdup(reasons: tuple[Reason, ...], tasks: int, *, capped: bool) -> Holdup:
 
 def _merged(one: Holdup, other: Holdup) -> Holdup:
     def telling(holdup: Holdup) -> tuple[bool, float, int]:
-        """The chain to show: that to the end which has lasted longest, and of those the longest."""
+        """Rank the chains to choose which to show: prefer the oldest root cause, and then the longest chain."""
         since = holdup.end.since
         return since is not None, -since.timestamp() if since else 0.0, len(holdup.chain)
 
@@ -216,7 +239,10 @@ def _merged(one: Holdup, other: Holdup) -> Holdup:
 
 
 def _has_grown(tx: ReadTransaction, reasons: Sequence[Reason]) -> bool:
-    """Whether a task has joined the line for a key since the holder that its chain leads to has started."""
+    """Whether the last task to queue for a limit's key was spawned after the key's holder started.
+
+    The holder is the task of the second reason.
+    """
     if reasons[0].cause is not Cause.KEY or len(reasons) < 2:
         return False
     row = tx.first(
@@ -232,7 +258,10 @@ def _has_grown(tx: ReadTransaction, reasons: Sequence[Reason]) -> bool:
 
 
 def _retries(tx: ReadTransaction) -> list[Holdup]:
-    """The tasks of each name that wait for another attempt after a failure, among the sleepers that are due next."""
+    """Return one `Holdup` per task name for the tasks that wait for a retry after a failure.
+
+    Only the sleeping runs that are due next are read.
+    """
     rows = tx.rows(
         """
         SELECT t.task_id, t.task_name, t.queue, t.attempts, r.available_at
@@ -262,7 +291,7 @@ def _retries(tx: ReadTransaction) -> list[Holdup]:
 
 
 def _too_late(tx: ReadTransaction) -> list[Holdup]:
-    """The tasks under each rate limit whose turn comes after their deadline."""
+    """Return one `Holdup` per rate limit for the tasks that the limit delays beyond their deadline."""
     waits = "FROM waits WHERE event_name >= ? AND event_name < ? ORDER BY event_name DESC LIMIT ?"
     events = (RATE_EVENT, RATE_EVENT + LAST_CHARACTER)
     rows = tx.rows(
@@ -293,7 +322,7 @@ def _too_late(tx: ReadTransaction) -> list[Holdup]:
 
 
 def _not_reading(tx: ReadTransaction, live: LiveTasks) -> list[Holdup]:
-    """The tasks of each name that wait for a message, while many lie unread on other topics."""
+    """Return one `Holdup` per name for tasks that wait for a message but leave many unread on other topics."""
     if not has_conversations(tx):
         return []
     rows = tx.rows(

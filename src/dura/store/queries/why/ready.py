@@ -18,7 +18,7 @@ from dura.store.queries.why.running import RunningTasks
 
 
 class Surroundings(NamedTuple):
-    """The reasons of tasks depend on these parts of a snapshot."""
+    """The parts of a snapshot that are needed to explain why tasks are waiting."""
 
     counts: Sequence[CountRow]
     queues: Sequence[QueueRow]
@@ -28,10 +28,10 @@ class Surroundings(NamedTuple):
 
 
 class ReadyTasks:
-    """The reasons of tasks that want a worker.
+    """Explains why due tasks have not been claimed, for example because of a pause or busy workers.
 
-    A worker that has not registered may serve any queue and know any name. As long as one may be alive, nothing is said to
-    lack a pool.
+    An unregistered worker may serve any queue and know any task name. So while such a worker may be alive, no
+    task is reported as lacking a pool.
     """
 
     def __init__(
@@ -68,13 +68,14 @@ class ReadyTasks:
         self._known: dict[tuple[str, str], Wait] = {}
 
     def unserved(self, queue: str, name: str) -> Reason | None:
-        """Why no worker could run any task of a name even if it were due; None if one may."""
+        """Return why no worker could run tasks with this queue and name even if they were due, or None."""
         row = self._queues.get(queue)
         due = row.oldest_due if row else None
         reason = Reason(cause=Cause.NO_POOL, task_id="", name=name, queue=queue, since=due)
         serving = [pool for pool in self._living if pool.serves(queue)]
         is_known = any(name in pool.task_names for pool in serving)
-        # Workers that lack a name defer all of its tasks. That a task does not fit says nothing of the others.
+        # A worker that does not know a name defers all tasks with that name. A deferral for incompatible data
+        # (`unfit`) says nothing about the other tasks.
         groups = self._deferred.get(name, ())
         if groups and not is_known and not any(each.unfit for each in groups):
             return replace(reason, cause=Cause.CANNOT_RUN, count=groups[0].tasks)
@@ -88,7 +89,7 @@ class ReadyTasks:
         return None
 
     def deferred(self, queue: str, name: str) -> Reason | None:
-        """Why workers put some tasks of a name back again and again; None if they do not."""
+        """Return why workers keep deferring some tasks with this name, or None if they do not."""
         if not (groups := self._deferred.get(name)):
             return None
         tasks, note = sum(each.tasks for each in groups), groups[0].unfit or ""
@@ -97,7 +98,7 @@ class ReadyTasks:
         return Reason(cause=Cause.CANNOT_RUN, task_id="", name=name, queue=queue, note=note, count=tasks)
 
     def wait_of(self, task_id: str, name: str, queue: str, since: datetime | None) -> Wait:
-        """What a task that is due waits for. Without a name, that is any task of the queue."""
+        """Return what a due task waits for. An empty `name` means any task of the queue."""
         if (queue, name) not in self._known:
             self._known[queue, name] = self._wait(queue, name)
         wait = self._known[queue, name]
@@ -105,7 +106,10 @@ class ReadyTasks:
         return Wait(replace(wait.reason, task_id=task_id, since=since), wait.others)
 
     def with_takeover(self, wait: Wait) -> Wait:
-        """Report the expired lease of a dead worker as only that death, if busy workers will get to its run."""
+        """Change a dead worker's `LEASE_EXPIRED` to `WORKER_DIED` if the other workers are merely busy.
+
+        They will take over the run once they are free. Any other wait is returned unchanged.
+        """
         lost = wait.reason
         if lost.cause is not Cause.LEASE_EXPIRED or lost.subject not in self._dead:
             return wait
@@ -157,10 +161,10 @@ class ReadyTasks:
         return Wait(reason)
 
     def _room(self, pool: PoolRow, name: str) -> tuple[int, list[Reason]]:
-        """How many such tasks a pool can run at once, and those that take up that room."""
+        """Return the pool's number of slots for tasks with this name, and the reasons of the tasks that fill them."""
         held = [each for worker in pool.worker_ids for each in self._by_worker[worker]]
         on_threads = [each for each in held if each.name not in pool.async_names]
-        # Threads claim the async tasks too.
+        # Async tasks are claimed by the worker threads too, so they cannot start while all threads are busy.
         if name not in pool.async_names or len(on_threads) >= len(pool.worker_ids):
             return len(pool.worker_ids), on_threads
         on_loop = [each for each in held if each.name in pool.async_names]
@@ -170,7 +174,7 @@ class ReadyTasks:
 
 
 def _behind(reason: Reason, running: Sequence[Reason]) -> Wait:
-    """A wait for any of these running tasks. It leads to the one that is most likely to end."""
+    """Return a wait for any of these running tasks to end. It points to the one that is most likely to end."""
     ranks: Mapping[str, int] = {
         each.task_id: rank(Cause.BLOCKED_LOOP if each.cause is Cause.LOOP else each.cause) for each in running
     }

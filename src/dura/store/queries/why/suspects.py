@@ -1,7 +1,10 @@
-"""Searches many live tasks for those that can be trouble, so that only these have to be read in full.
+"""Cheaply searches many live tasks for the few that may be blocked, so that only those are read in full.
 
-A deadlock is a circle of waits. Children cannot close one by themselves. So it has a key whose holder waits for tasks and in whose line
-a task is awaited, or a task that waits for another which is not its child.
+A deadlock is a cycle of waits, and waits for children cannot form a cycle by themselves. So every deadlock
+contains one of two things:
+
+- A limit key whose holder waits for tasks, while a task that is awaited is queued for that key.
+- A task that waits for another task that is not its child.
 
 A search that reaches its limit sets `tx.truncated`.
 """
@@ -17,7 +20,7 @@ from dura.store.queries.read_transaction import LAST_CHARACTER, ReadTransaction
 
 _MOST_SEARCHED_KEYS: Final = 5_000
 _MOST_SEARCHED: Final = 10_000
-"""Waits for tasks, and children of one group."""
+"""Maximum number of rows searched among the waits for tasks, and among the children of one group."""
 
 _MOST_KEYS: Final = 300
 _MOST_PARENTS: Final = 300
@@ -50,7 +53,10 @@ _KEYS: Final = f"""
               WHERE w.event_name = found.name AND (t.parent_id IS NOT NULL OR {_IS_AWAITED}) LIMIT 1) END
     FROM found WHERE name < :last LIMIT :most
 """  # noqa: S608 - constants
-"""It jumps along the index from one key to the next, however long their lines are."""
+"""SQL for the event of each limit key that tasks wait for, and whether that key is a suspect.
+
+It is a skip scan from one key to the next, so its cost does not grow with the number of waits per key.
+"""
 
 _WAITS: Final = "SELECT task_id, event_name FROM waits WHERE event_name >= ? AND event_name < ? ORDER BY event_name LIMIT ?"
 
@@ -60,9 +66,9 @@ _CHILDREN: Final = """
 
 
 def keys(tx: ReadTransaction) -> tuple[list[str], bool]:
-    """Return the events of the keys that tasks wait for, and whether these are all.
+    """Return the event names of the limit keys that tasks wait for, and whether the list is complete.
 
-    Of many keys, it returns those that have a long line or may be part of a deadlock.
+    If there are many keys, only those that have many waiting tasks or may be part of a deadlock are returned.
     """
     rows = tx.rows(
         _KEYS, {"first": LIMIT_EVENT, "last": LIMIT_EVENT + LAST_CHARACTER, "most": _MOST_SEARCHED_KEYS + 1}
@@ -90,7 +96,10 @@ def waiting_for_strangers(tx: ReadTransaction) -> list[str]:
 
 
 def waiting_children(tx: ReadTransaction, groups: Sequence[tuple[str, str]]) -> list[str]:
-    """Return the children of these parents and steps that wait for tasks, and one for each key that children wait for."""
+    """Return the ids of the children that wait for other tasks, plus one waiting child for each limit key.
+
+    `groups` has pairs of a parent's id and the step that spawned the children.
+    """
     rows = tx.rows_for_each(
         f"""
         SELECT min(t.task_id) FROM ({_CHILDREN}) t
@@ -108,7 +117,10 @@ def waiting_children(tx: ReadTransaction, groups: Sequence[tuple[str, str]]) -> 
 
 
 def behind(tx: ReadTransaction, task_ids: Sequence[str]) -> tuple[list[str], list[str]]:
-    """Return the tasks that may wait for these, also through others, and the events of the keys that any of them holds."""
+    """Return the ids of these tasks and of all tasks that may wait for them, directly or indirectly.
+
+    Also return the event names of the limit keys that any of those tasks holds.
+    """
     found = dict.fromkeys(task_ids)
     events: dict[str, None] = {}
     for _ in range(_MOST_GENERATIONS):
