@@ -25,7 +25,7 @@ from dura_tui.terminal.sizing import SizingScreen
 Result = TypeVar("Result")
 
 _FADE: Final = 0.6
-"""How far the colours of the view move towards the background."""
+"""The fraction, from 0 to 1, by which the view's colours are blended with the background colour."""
 
 
 class Backdrop(ModalScreen[Result], SizingScreen[Result]):

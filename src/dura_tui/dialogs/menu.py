@@ -1,4 +1,4 @@
-"""The list from which something is chosen in a dialog."""
+"""The list widget that dialogs use to offer choices."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class Menu(OptionList):
     DEFAULT_CSS = "Menu.-marks > .option-list--option { padding: 0 0 0 2; }"
 
     def __init__(self, *choices: str, id: str, marks: bool = False) -> None:  # noqa: A002
-        """With `marks`, the selected row begins with `▸`, so that sentences look like choices."""
+        """Create the list. With `marks`, the selected row begins with `▸`, so that the rows look like choices."""
         super().__init__(*choices, id=id, classes="-marks" * marks, compact=True, markup=False)
 
     def render_line(self, y: int) -> Strip:

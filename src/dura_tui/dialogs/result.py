@@ -1,4 +1,4 @@
-"""The dialog that gives a step its result by hand."""
+"""The dialog in which an operator enters the result of a step manually."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from dura_tui.widgets.editor import JsonEditor
 
 
 class ResultDialog(PlanDialog):
-    """Asks for the result as JSON, and says what it must look like."""
+    """Asks for a step's result as JSON, and shows the type that the result must have."""
 
     shows_only_warnings = True
 
@@ -35,7 +35,7 @@ class ResultDialog(PlanDialog):
 
     @property
     def has_plan(self) -> bool:
-        """Only a failed task is requeued."""
+        """Whether there is a plan to preview. Only a failed task has one, because the action requeues it."""
         return self.targets[0].state == State.FAILED
 
     def fields(self) -> Sequence[Widget]:
@@ -46,7 +46,10 @@ class ResultDialog(PlanDialog):
         return self._editor
 
     def take_task(self, detail: TaskDetail) -> None:
-        """Follow the task to its next attempts, which come while the operator types. After a restart, the step is another one."""
+        """Update the target to the task's current run, since the task may be retried while the operator types.
+
+        The target is not updated after `ctx.restart`, because the step then belongs to another round.
+        """
         target = self.targets[0]
         if self._round is None and detail.task.run_id == target.run_id:
             self._round = detail.task.round
@@ -72,7 +75,8 @@ class ResultDialog(PlanDialog):
         if not fault and target.is_payload:
             why = payload_objection(filter(None, [target.result_form]), self._value())
             return cell(f"✗ {fmt.printable(why)}", "red") if why else fault
-        # A correction may need another type than the one that was recorded, so only the engine judges it.
+        # A result that corrects an earlier manual result may need another type than the recorded one, so only
+        # the engine validates it.
         if not fault and target.result_form is not None and not target.is_given:
             try:
                 fit_result(json.loads(target.result_form), self._value())
@@ -84,7 +88,7 @@ class ResultDialog(PlanDialog):
         self._editor.go_to_fault()
 
     def choose(self, target: Target) -> SetResult:
-        """The plan does not depend on the value, so typing does not read it anew."""
+        """Build the request without the value. The plan does not depend on it, so typing does not reload it."""
         return SetResult(target=target, step=target.step or "", value=None)
 
     def request(self, target: Target) -> SetResult:

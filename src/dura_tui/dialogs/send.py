@@ -23,7 +23,7 @@ from dura_tui.widgets.entry import Entry
 
 
 class SendDialog(TaskDialog):
-    """Asks for a text or a JSON value, and the topic."""
+    """Asks for a message to send to a task, as text or as JSON, and for the message's topic."""
 
     BINDINGS: ClassVar[list[BindingType]] = [Binding("ctrl+t", "other_kind", show=False)]
 

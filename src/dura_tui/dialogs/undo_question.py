@@ -1,4 +1,4 @@
-"""The dialog that answers the question that a task asks before undo, for one task or for many."""
+"""The dialog that decides whether failed tasks with `ask_before_undo` resume or run their undo steps."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _LONGEST_LINE: Final = 190
 
 
 class UndoQuestionDialog(PlanDialog):
-    """Offers both answers. It begins on `again`, and shows the plan of that answer."""
+    """Offers the answers `again` (resume) and `fail` (undo). `again` is preselected, and its plan is shown."""
 
     field_keys = "↓ ↑ choose"
 
@@ -36,7 +36,7 @@ class UndoQuestionDialog(PlanDialog):
     """The text of the question, if it concerns an irreversible step."""
 
     _doubting: frozenset[str] = frozenset()
-    """The ids of the tasks that ask whether an irreversible step has happened. No answer is right for all of them."""
+    """Ids of the tasks whose irreversible step may or may not have run. Each must be answered separately."""
 
     def wants(self, want: Want) -> Want:
         wanted = super().wants(want)
