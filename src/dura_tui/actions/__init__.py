@@ -1,1 +1,1 @@
-"""What an operator can do, to what, and the `dura` command that does the same."""
+"""The operator actions of the monitor, their targets, and the equivalent `dura` commands."""

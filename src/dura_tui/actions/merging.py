@@ -9,7 +9,7 @@ _ABSENT: Final = object()
 
 
 def merged(base: Any, mine: Any, theirs: Any) -> Any:
-    """The value `theirs` with the changes from `base` to `mine`, which win where both changed the same thing."""
+    """Apply the changes from `base` to `mine` to `theirs`, and return the result. `mine` wins a conflict."""
     if same(base, mine):
         return theirs
     if not (isinstance(base, dict) and isinstance(mine, dict) and isinstance(theirs, dict)):
@@ -23,7 +23,7 @@ def merged(base: Any, mine: Any, theirs: Any) -> Any:
 
 
 def differences(before: Any, after: Any, path: str = "") -> Iterator[tuple[str, Any, Any]]:
-    """Every change as its path, the value before, and the value after; see `absent`."""
+    """Yield `(path, old, new)` for each difference between two JSON values. `absent` detects a missing key."""
     if same(before, after):
         return
     if isinstance(before, dict) and isinstance(after, dict):

@@ -13,7 +13,7 @@ from dura_tui.actions.requests import Target
 class _PauseOrResume(Action):
     allows_many = False
     paused: ClassVar[bool]
-    """Whether it applies to what is paused."""
+    """Whether the action applies to paused queues and schedules (resume), or to active ones (pause)."""
 
     def why_not(self, target: Target) -> str | None:
         if target.queue is None and target.schedule is None:

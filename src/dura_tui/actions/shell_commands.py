@@ -1,6 +1,7 @@
-"""The `dura` commands that do what an action does: complete, quoted, and naming what was seen.
+"""Builds the `dura` shell commands that are equivalent to an action, for the operator to copy.
 
-They name runs and claims, not tasks, so that they act on what the screen showed, or do nothing.
+The commands name runs and claims instead of tasks, so that they do nothing if the task has changed since the
+screen showed it.
 """
 
 from __future__ import annotations
@@ -18,28 +19,29 @@ from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import seen
 
 _MOST_IDS: Final = 200
-"""Runs in one command: some shells do not take a longer line."""
+"""Maximum number of run ids in one command, since some shells limit the length of a line."""
 
 _JSON_OPTIONS: Final = ("--params=", "--payload=", "--value=")
 
 _APP: Final = re.compile(r"\w[\w.-]*:\w+")
-"""An import name that neither a shell nor the command takes for something else."""
+"""Matches a `MODULE:APP` name that is safe to put on a command line without quoting."""
 
 
 def commands(
     requests: Sequence[Request], path: str, actor: str | None = None, reason: str | None = None
 ) -> str | None:
-    """The commands that do all of the requests, one per line: one for many runs if everything else is the same.
+    """Return the `dura` commands for the requests, one per line. Runs with equal options share a command.
 
     Args:
-        requests: The actions, and what was chosen for them.
+        requests: The actions, with their chosen options.
         path: The store's absolute path.
-        actor: Who acts, if it is not who the command itself would name.
-        reason: Why, for the audit.
+        actor: The name for the audit log, if it differs from the command's default.
+        reason: The reason for the audit log.
 
     Returns:
-        The lines; None if a word cannot be written on a command line: it has a NUL, is not UTF-8 or is too long, or it
-        is the value `--` of an option; or if cmd.exe and PowerShell would read it differently.
+        The commands, or None if an argument cannot be written on a command line. That is the case if it has a
+            NUL, is not UTF-8, is too long, or is the value `--` of an option, or if cmd.exe and PowerShell
+            would read it differently.
     """
     audit = [f"--reason={reason}"] if reason else []
     if actor is not None:
