@@ -1,4 +1,4 @@
-"""Text for the screen: facts as short text, and text cut to a width in terminal cells."""
+"""Helpers that format values as short text, and cut text to a width in terminal cells."""
 
 from __future__ import annotations
 
@@ -49,7 +49,8 @@ def clip_middle(text: str, width: int) -> str:
     if cell_len(text) <= width or width < 5:
         return clip(text, width)
     head = (width - 1) // 3
-    tail = text[-4 * width :]  # Enough even of characters without a width, and long texts are cut quickly.
+    # Slice first, so that the loop is fast for long texts. The factor 4 allows for zero-width characters.
+    tail = text[-4 * width :]
     while cell_len(tail) > width - 1 - head:
         tail = tail[1:]
     return set_cell_size(text, head).rstrip() + "…" + tail
