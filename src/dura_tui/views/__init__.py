@@ -1,4 +1,7 @@
-"""The views: one list or page each. All but the first are loaded after the first screen is shown."""
+"""The monitor's views, each of which shows one list or page.
+
+To start quickly, the monitor imports all views except the overview only after it has drawn the first screen.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Makes views. Loading them all takes about as long as starting the monitor, so it is done after the first screen is shown."""
+"""Creates views by name, importing their modules on demand.
+
+Importing all views takes about as long as starting the monitor, so it happens after the first screen is
+drawn.
+"""
 
 from __future__ import annotations
 
@@ -10,5 +14,5 @@ from dura_tui.views.view import View
 
 
 def make_views(names: Iterable[str] = VIEWS) -> dict[str, View]:
-    """New views, by name, which is also their id."""
+    """Create the named views, and return them by name. Each view's name is also its widget id."""
     return {name: resolve_name(f"dura_tui.views.{VIEWS[name].drawn_by}")(id=name) for name in names}

@@ -1,4 +1,4 @@
-"""The audit: who did what to which task or event, when and why."""
+"""The view of the audit log, which records who did what to which task or event, when and why."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PAGE: Final = 200
 
 
 class AuditView(PagedView[AuditRow, AuditQuery]):
-    """What operators did."""
+    """The view that lists operators' actions from the audit log, one page at a time."""
 
     TABLE = AUDIT
     ORDER = "latest first"
@@ -61,7 +61,7 @@ class AuditView(PagedView[AuditRow, AuditQuery]):
         return entry.target if entry else None
 
     def open(self) -> None:
-        """The task, for an action on many all tasks that it changed, or the entry in full."""
+        """Open the entry's task, or list the tasks of a bulk action. An entry without a task is shown in full."""
         entry = self.table.record
         if entry is not None and entry.total is not None and entry.on_task:
             where = (Condition(field="audit", values=(entry.key,)),)

@@ -1,4 +1,4 @@
-"""Events: those that runs wait for, with the runs, then emitted ones."""
+"""The Events view, which lists awaited events and emitted events."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from dura_tui.widgets.text_view import json_view
 
 
 class EventsView(FilteredView[EventLine]):
-    """Awaited events with their waiters, and emitted events."""
+    """The view that lists awaited events with the runs that wait for them, followed by emitted events."""
 
     TABLE = EVENTS
     ORDER = "soonest deadline, then latest emitted"

@@ -1,4 +1,7 @@
-"""Namespaces as a tree: split at `.`, `:` and `/`, with a branch wherever several share a beginning."""
+"""Arranges state namespaces as a tree.
+
+Names are split at `.`, `:` and `/`. A prefix that several namespaces share becomes a group.
+"""
 
 from __future__ import annotations
 
@@ -12,16 +15,16 @@ from dura.reserved import RESERVED
 
 @dataclass(frozen=True, slots=True)
 class Branch:
-    """A line of the tree: a namespace, or the beginning that several share."""
+    """One line of the namespace tree: a namespace, or a prefix that several namespaces share."""
 
     path: str
     label: str
-    """The path without that of the branch above."""
+    """The text to display: the path without the parent's prefix."""
     depth: int
     row: NamespaceRow | None
-    """The namespace; None for a shared beginning."""
+    """The namespace's record; None if this line is only a shared prefix."""
     keys: int
-    """Keys of the namespace, or of all below it."""
+    """The number of keys in the namespace, or for a shared prefix, in all namespaces below it."""
     capped: bool
     folded: bool = False
     """Whether the namespaces below are hidden."""
@@ -34,13 +37,13 @@ class _Node:
     below: dict[str, _Node] = field(default_factory=dict)
 
     def rows(self) -> list[NamespaceRow]:
-        """The namespaces at and below it."""
+        """Return the namespaces of this node and all its descendants."""
         own = [self.row] if self.row else []
         return own + [row for node in self.below.values() for row in node.rows()]
 
 
 def branches(namespaces: Sequence[NamespaceRow], folded: Collection[str]) -> list[Branch]:
-    """The lines of the tree; below the `folded` paths, namespaces are hidden."""
+    """Return the lines of the namespace tree in display order, omitting everything below the `folded` paths."""
     root = _Node("")
     for row in sorted(namespaces, key=lambda row: (row.namespace.startswith(RESERVED), row.namespace)):
         node = root

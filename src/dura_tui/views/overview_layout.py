@@ -1,4 +1,7 @@
-"""Shares the lines of the overview among its parts. A part that would be too small to read gets none."""
+"""Divides the overview's height among its tables and its chart, which are called its "parts".
+
+A part that would be too small to read gets no lines.
+"""
 
 from __future__ import annotations
 
@@ -20,21 +23,21 @@ _LEAST: Final = {"problems": 2, "names": 4, "due": 3, "changes": 3, "chart": CHA
 """The minimum height of each part, unless it needs fewer lines. If that does not fit, it gets no lines."""
 
 _FOCUSED_LINES: Final = 8
-"""How many lines the focused table gets first, if it would otherwise have hardly any."""
+"""The number of lines reserved for the focused table, if it would otherwise get hardly any."""
 
 
 def lay_out(
     lines: int, needs: Mapping[str, int], *, wide: bool, framed: bool = False, focused: str = ""
 ) -> dict[str, int]:
-    """Return the lines of each part.
+    """Return the number of lines that each part of the overview gets.
 
     Args:
-        lines: The room.
-        needs: The lines with which each part shows all that it has. `remedy` stands for further lines of the problems,
-            with which the longest remedy hides none of them.
+        lines: The available height.
+        needs: The number of lines that each part needs to show everything. The entry `remedy` is the extra
+            height that the table of problems needs so that its longest remedy hides no problem.
         wide: Whether `due` and `changes` are beside `names`, and not above and below it.
         framed: Whether each part that is shown takes one more line, for the lower edge of its frame.
-        focused: The table that has the keys. If it has hardly any room, the others give way.
+        focused: The name of the focused table. If it would get hardly any lines, the other parts shrink.
     """
     given = _share(lines, needs, _STAGES, wide=wide, framed=framed)
     if needs.get(focused) and given[focused] < min(needs[focused], _LEAST[focused] + 1):
@@ -43,7 +46,7 @@ def lay_out(
 
 
 def lines_used(given: Mapping[str, int], *, wide: bool, framed: bool = False) -> int:
-    """The height of all parts together."""
+    """Return the total height of the overview if each part has the `given` number of lines."""
     heights = heights_of(given, framed=framed)
     beside = heights["due"] + heights["changes"]
     tables = max(heights["names"], beside) if wide else heights["names"] + beside
@@ -51,7 +54,7 @@ def lines_used(given: Mapping[str, int], *, wide: bool, framed: bool = False) ->
 
 
 def heights_of(given: Mapping[str, int], *, framed: bool) -> dict[str, int]:
-    """Return the height of each part's widget. That of the problems includes the lines for the remedy."""
+    """Return the height of each part's widget. The table of problems also gets the lines given to `remedy`."""
     heights = {**given, "problems": given["problems"] + given["remedy"]}
     del heights["remedy"]
     return {part: height + 1 if framed and height else height for part, height in heights.items()}

@@ -1,4 +1,4 @@
-"""What the overview offers against a problem: the advice in full, and the keys that follow it."""
+"""Works out the remedy for a problem in the overview: the actions that help, and what they apply to."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ _GAP: Final = "   "
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Remedy:
-    """The actions that help against a problem."""
+    """The actions that can fix a problem, and their target."""
 
     actions: tuple[str, ...] = ()
     target: Target | None = None
-    """What they act on. None if it must first be chosen in the list or task that Enter opens."""
+    """The object that the actions apply to; None if the operator must first press Enter and choose one."""
 
 
 def remedy_of(problem: Problem, snapshot: Snapshot) -> Remedy:
-    """What the monitor can do against a problem of this snapshot."""
+    """Return the actions that can fix a problem, with their target as found in the snapshot."""
     has_target = problem.actions or problem.task_id
     return Remedy(actions=problem.actions, target=_target(problem, snapshot) if has_target else None)
 
@@ -43,7 +43,7 @@ def remedy_of(problem: Problem, snapshot: Snapshot) -> Remedy:
 def remedy_lines(
     problem: Problem, remedy: Remedy | None, keymap: Keymap, console: Console, width: int
 ) -> list[Cell]:
-    """The problem's advice as a sentence, then the keys of its remedy. Without a remedy, no keys."""
+    """Return the lines shown below a problem: its advice, then the keys of `remedy` unless that is None."""
     advice = problem.advice and f"{problem.advice[0].upper()}{problem.advice[1:]}."
     lines: list[Cell] = [
         (("  " if place else "→ ", FAINT), (line, ""))
@@ -58,7 +58,7 @@ def remedy_lines(
 
 
 def wrapped(text: str, console: Console, width: int) -> list[str]:
-    """The text in lines of at most `width` cells."""
+    """Wrap the text into lines of at most `width` terminal cells."""
     return [line.plain.rstrip() for line in Text(text).wrap(console, max(width, 8)) if line]
 
 
@@ -77,7 +77,7 @@ def target_of_task(task_id: str, snapshot: Snapshot) -> Target | None:
 
 
 def known_leases(snapshot: Snapshot) -> list[Lease]:
-    """The leases in this snapshot: those that are listed or in danger, and the first few of each worker."""
+    """Return all leases in the snapshot: the listed ones, the endangered ones, and those of its workers."""
     return [
         *snapshot.leases,
         *snapshot.endangered,
@@ -86,9 +86,10 @@ def known_leases(snapshot: Snapshot) -> list[Lease]:
 
 
 def _target(problem: Problem, snapshot: Snapshot) -> Target | None:
-    """What the problem is about, if the snapshot has all that an action compares with the store."""
+    """Return the target for actions on a problem; None if the snapshot lacks the data to build one."""
     if problem.task_id is not None and problem.kind is Kind.OTHER_ARGUMENTS and problem.actions:
-        # The warnings `work_left` and `undo_left` last, so the snapshot seldom has a row for the task.
+        # The warnings `work_left` and `undo_left` persist for a long time, so the snapshot seldom has a row
+        # for the task. Read the task by its id instead.
         return Target(many=one_task(problem.task_id, "left unfinished"))
     if problem.task_id is not None:
         return target_of_task(problem.task_id, snapshot)
@@ -121,7 +122,7 @@ def _target(problem: Problem, snapshot: Snapshot) -> Target | None:
 
 
 def _retrying(problem: Problem, snapshot: Snapshot) -> Target | None:
-    """The problem's tasks that wait for a retry.
+    """Return a target for the problem's tasks that wait for a retry.
 
     Tasks of the same name that sleep for another reason are left out, so that an action does not wake them.
     """

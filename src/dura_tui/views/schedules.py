@@ -19,7 +19,7 @@ from dura_tui.widgets.live_table import LiveTable
 
 
 class SchedulesView(FilteredView[ScheduleRow]):
-    """The schedules that workers have registered, and those that were added at run time."""
+    """The view that lists schedules, whether registered by workers or added at run time."""
 
     TABLE = SCHEDULES
     ORDER = "overdue, stuck and paused first, then by name"

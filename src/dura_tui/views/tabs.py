@@ -1,4 +1,8 @@
-"""The strip of tabs. The place of a tab depends only on the size of the terminal, never on the view or on a count."""
+"""Draws the strip of tabs, with one tab per view.
+
+A tab's position depends only on the size of the terminal, so tabs do not move when a count or the active view
+changes.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +36,7 @@ _MIN_SCREEN_LINES: Final = {1: 0, 2: 16, 3: 24}
 """The minimum height of the terminal for each number of rows."""
 
 _HIGH: Final = 20
-"""From this height, a single row of tabs has a blank row below it."""
+"""From this terminal height on, in lines, a single row of tabs gets a blank line below it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +66,7 @@ def tabs(
     Args:
         snapshot: The newest snapshot, so that a count agrees with its list.
         keymap: The keys of the views.
-        judged: The snapshot of the last verdict, which also has the workers and the failed attempts.
+        judged: The snapshot last checked for problems, which also has the workers and the failed attempts.
     """
     counts: dict[str, str] = {}
     holds: dict[str, object] = {}
@@ -71,7 +75,7 @@ def tabs(
         counts = {
             "leases": "99+" if len(snapshot.endangered) > 99 else _count(len(snapshot.endangered)),
             "failures": _count(totals.get("failed", 0), more=not snapshot.counts_exact),
-            # Most events come from programs, so only questions call for a person.
+            # Count only questions, which need a person. Most other awaited events are emitted by programs.
             "approvals": _count(snapshot.waiting_questions, more="waiting" in snapshot.truncated),
         }
         holds = {name: name in snapshot.in_use for name in ("state", "audit", "schedules")}
@@ -99,7 +103,7 @@ def tabs(
 
 @lru_cache(32)
 def tab_strip(width: int, height: int, offered: tuple[Tab, ...], active: str) -> Text:
-    """Return the tabs in as few rows as they fit in, with the active one reversed. Each is clickable."""
+    """Return the clickable tabs, in as few rows as they fit in, with the active tab highlighted."""
     lines = _in_rows(width, height, offered, active) or [_keys_only(offered, active)]
     if len(lines) == 1 and height >= _HIGH:
         lines.append(Text())

@@ -1,6 +1,10 @@
-"""The panes below a task's summary, and how they share the screen.
+"""Divides the space on a task's page among the panes below the summary.
 
-A height depends on the task and never on the cursor, so nothing moves while the cursor does.
+The panes are the "facts" (the table of the task's parameters, steps and result), the timeline, the
+conversation (messages and streams), the preview of the selected row, and the log. The "front" pane is the one
+that the user has chosen, and gets space first.
+
+A pane's height depends on the task and never on the cursor, so the layout stays put while the cursor moves.
 """
 
 from __future__ import annotations
@@ -21,21 +25,27 @@ from dura_tui.widgets.preview import Preview
 Pane = TypeVar("Pane", bound=Hashable)
 
 _TWO_COLUMNS: Final = 150
-"""Cells from which the preview and the log are beside the tables, unless that would cut the facts."""
+"""Minimum width, in columns, at which the preview and the log are placed beside the tables.
+
+More is required if the table of facts would otherwise be truncated.
+"""
 
 _TABLES_SHARE: Final = 0.6
-"""The share of the width that the styles then give the tables."""
+"""The fraction of the width that the style sheet gives the tables in the two-column layout."""
 
 _TALL: Final = 26
-"""Rows from which the facts make room for any traceback, and are shown together with a conversation."""
+"""Minimum height, in lines, at which a preview is reserved for any failure's traceback.
+
+From this height on, the table of facts and a conversation are also shown together.
+"""
 
 _MEDIUM: Final = 20
-"""Rows from which the traceback of the task's present error gets up to half of them."""
+"""Minimum height, in lines, at which the traceback of the task's current error gets up to half the height."""
 
 _FRONT_SHARE: Final = 0.6
-"""The share of the rows that the pane in front gets before any other."""
+"""The fraction of the height that is reserved for the pane in front."""
 
-# Heights with the line above the pane.
+# Heights of panes in lines, including the title or blank line above each pane.
 _LEAST_TEXT: Final = 4
 _LEAST_TRACEBACK: Final = 6
 _LEAST_TABLE: Final = 8
@@ -45,24 +55,24 @@ _WHOLE_PREVIEW: Final = 14
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Contents:
-    """What a task has to show besides its tables."""
+    """The facts about a task that determine how much space its preview, log and conversation need."""
 
     log_lines: int = 0
-    """The length of its longest log."""
+    """The number of lines in the longest log of the task's runs."""
     traceback_lines: int = 0
-    """The length of the traceback of its present error."""
+    """The number of lines in the traceback of the task's current error."""
     has_failures: bool = False
     has_conversation: bool = False
 
 
 def share(room: int, needs: Sequence[tuple[Pane, int]], rest: Sequence[Pane]) -> dict[Pane, int]:
-    """Return the heights of the panes that are shown.
+    """Divide the available height among panes, and return the height of each pane that is shown.
 
     Args:
-        room: How many rows there are.
-        needs: Panes with the heights that they should reach, the most urgent first. A pane may be named again with a
-            larger height. Except for the first pane, one is left out if its first height does not fit.
-        rest: The first of these panes that is shown gets the rows that no pane needs.
+        room: The available height in lines.
+        needs: Pairs of a pane and its desired height, in order of priority. A pane may appear again with a
+            larger height. Any pane but the first is left out if its first desired height does not fit.
+        rest: The first of these panes that is shown gets the lines that are left over.
     """
     heights: dict[Pane, int] = {}
     left_out: set[Pane] = set()
@@ -78,7 +88,7 @@ def share(room: int, needs: Sequence[tuple[Pane, int]], rest: Sequence[Pane]) ->
 
 
 class TaskPanes(Container):
-    """Shows the pane in front, and as many of the others as fit."""
+    """The container of a task page's panes. It shows the chosen pane, and as many others as fit."""
 
     def __init__(
         self,
@@ -102,7 +112,7 @@ class TaskPanes(Container):
             yield from (self._preview, self._log)
 
     def fit(self, front: Widget, contents: Contents) -> None:
-        """Share the rows again, with this pane in front."""
+        """Recompute the heights of the panes, giving priority to the pane `front`."""
         self._front, self._contents = front, contents
         self._arrange()
 
@@ -144,7 +154,7 @@ class TaskPanes(Container):
         return self.parent is not None and bool(self.parent.styles.border_top[0])
 
     def _drop_margins_if_short(self, room: int) -> None:
-        """Give up the empty lines above the tables of a framed page, if its contents need those lines."""
+        """Remove the blank lines above the tables of a framed page, if the page's contents need the space."""
         tables, contents = (self._facts, self._times), self._contents
         texts = contents.log_lines + max(contents.traceback_lines + 1, _LEAST_TEXT)
         # Each table has a header and a margin.
@@ -154,7 +164,8 @@ class TaskPanes(Container):
 
     def _needs(self, room: int) -> list[tuple[Widget, int]]:
         front, contents, first = self._front, self._contents, int(room * _FRONT_SHARE)
-        # A table that is still empty has all rows, so that it does not scroll to show its first cursor.
+        # A table that is still empty gets the whole height, so that it need not scroll when its cursor is
+        # first placed.
         if front is self._log or not self._facts.row_count:
             return [(front, room)]
         if front is self._preview:
@@ -183,7 +194,8 @@ class TaskPanes(Container):
             (self._conversation, _LEAST_TABLE, talks),
             (self._preview, _LEAST_TEXT, traceback),
             (self._preview, traceback, traceback),
-            # Frames must not push out the timeline, so with them it is also shown if its end has no room.
+            # Frames cost lines, but must not displace the timeline. So a framed page shows the second table
+            # even if its last lines do not fit.
             (other, min(_height_of(other) - 1, _MIN_FRAMED_TABLE_LINES), self._is_framed and not talks),
             (other, min(_height_of(other), _LEAST_TABLE), not talks),
             (self._preview, _LEAST_TEXT, True),
@@ -196,6 +208,6 @@ class TaskPanes(Container):
 
 
 def _height_of(table: Widget) -> int:
-    """The rows that a table needs to show everything, with its header and its margin."""
+    """Return the number of lines that a table needs for all its rows, its header and its margin."""
     assert isinstance(table, LiveTable)
     return max(table.row_count, 1) + 1 + table.styles.margin.top

@@ -32,11 +32,11 @@ from dura_tui.widgets.bars import Line
 from dura_tui.widgets.live_table import Row
 
 _MOST_LOST: Final = 5
-"""How many lost runs are shown of one worker."""
+"""Maximum number of lost runs that are listed per worker."""
 
 
 class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
-    """Workers, each above the runs that it holds, and those that it has lost."""
+    """The view that lists workers. Below each worker are the runs that it holds or has lost."""
 
     TABLE = WORKERS
     ORDER = "dead workers with leases first"
@@ -135,6 +135,6 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
 
 
 def _need(worker: WorkerRow) -> tuple[int, str]:
-    """Sort key: first those that are gone and hold runs, last the others that are gone."""
+    """Return a sort key that puts dead workers with leases first, and the other dead workers last."""
     gone = worker.presence == "gone"
     return (0 if gone and worker.leases else 2 if gone else 1), worker.worker_id
