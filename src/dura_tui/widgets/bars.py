@@ -1,6 +1,6 @@
-"""The lines around a view: title, the outcome of the last action, the keys that apply now.
+"""The bars around a view: the title line, the result of the last action, and the key line.
 
-Each is drawn from a few facts, and repainted only when its text differs.
+The key line lists the keys that currently apply. Each bar is repainted only when its text has changed.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from dura_tui import format as fmt
 
 _GAP: Final = 2
 _TROUBLE_LINES: Final = 2
-"""Lines for the reason."""
+"""Maximum number of lines for the reason why the store cannot be read."""
 
 
 @dataclass(frozen=True, slots=True)
 class Freshness:
-    """How up to date the screen is."""
+    """Describes how up to date the data on the screen is."""
 
     taken_at: datetime | None
     """When the snapshot on the screen was read; None before the first."""
@@ -37,12 +37,12 @@ class Freshness:
     failing: bool
     frozen: bool
     patience: float
-    """Seconds without a look after which the screen counts as stale."""
+    """Seconds since `looked_at` after which the data on the screen counts as stale."""
     covered: bool = False
-    """Whether a dialog is open, below which the view stands still."""
+    """Whether a dialog is open. The view behind a dialog is not updated."""
 
     def stale_seconds(self, now: datetime) -> float | None:
-        """How old the screen's data is; None while it is up to date."""
+        """Return the age of the screen's data in seconds, or None if it is up to date or nothing was read yet."""
         seen = self.taken_at if self.frozen else self.looked_at
         if seen is None:
             return None
@@ -50,7 +50,7 @@ class Freshness:
         return age if self.failing or self.frozen or age > self.patience else None
 
     def of_rows(self, taken_at: datetime | None, now: datetime) -> Freshness:
-        """That of a view whose rows were read at `taken_at`, which may be long before the newest snapshot."""
+        """Return the freshness of a view whose rows were read at `taken_at`, possibly before the newest snapshot."""
         if taken_at is None:
             return replace(self, taken_at=None, looked_at=None)
         if taken_at == self.taken_at:
@@ -64,9 +64,10 @@ class Freshness:
         return self.looked_at is not None and self.stale_seconds(now) is None
 
     def badge(self, now: datetime) -> tuple[str, str]:
-        """The state of the screen in a few words, and its style."""
+        """Return the text and style of the title line's freshness badge, such as `● live` or `✗ stale 12s`."""
         if self.covered and self.taken_at is not None and not self.failing:
-            # An age would change each second, and Textual draws the whole screen for each change below a dialog.
+            # Show a fixed time. An age would change every second, and Textual redraws the whole screen for
+            # each change behind a dialog.
             return f"‖ as of {time_of_day(self.taken_at, seconds=True)}", "yellow"
         age = self.stale_seconds(now)
         if age is not None:
@@ -101,7 +102,7 @@ class Line(Widget):
         return self._text.plain
 
     def render(self) -> Text:
-        """Draw the text, cut with an ellipsis where it would reach the margin on the right."""
+        """Return the text. A single line is truncated with an ellipsis before it reaches the right margin."""
         text = self._text.copy()
         if "\n" in text.plain:
             return text
@@ -120,7 +121,10 @@ def title_line(
     *,
     seconds: bool = True,
 ) -> Text:
-    """Product, file, badges, severity, freshness and time of day, as far as they fit. Severity and freshness are always shown."""
+    """Return the title line: product name, store path, badges, severity, freshness and time of day.
+
+    Parts are dropped if they do not fit, but the severity and the freshness are always shown.
+    """
     right = [*badges, severity, freshness.badge(now)]
     if width >= 60 and not freshness.covered:
         right.append((time_of_day(now, seconds=seconds), "bright_black"))
@@ -144,7 +148,7 @@ def title_line(
 
 
 def trouble_text(width: int, reason: str, freshness: Freshness, now: datetime) -> Text:
-    """Why the store cannot be read, and below it how old the screen is."""
+    """Return the banner that says why the store cannot be read, and how old the data on the screen is."""
     lines = textwrap.wrap(reason, max(width - 4, 10), max_lines=_TROUBLE_LINES, placeholder=" …") or [""]
     text = Text()
     text.append("✗ " + "\n  ".join(lines), "bold red")
@@ -154,7 +158,7 @@ def trouble_text(width: int, reason: str, freshness: Freshness, now: datetime) -
 
 
 def message_text(width: int, text: str, style: str, *, most_lines: int) -> Text:
-    """A message of a few lines, indented below the first."""
+    """Wrap a message into at most `most_lines` lines, and indent all lines after the first."""
     lines = textwrap.wrap(
         text, max(width - 4, 10), max_lines=most_lines, placeholder=" …", break_on_hyphens=False
     )
@@ -170,7 +174,10 @@ def clicked(action: str) -> Style:
 
 
 def key_line(width: int, hints: Sequence[tuple[str, str, str]]) -> Text:
-    """As many keys as fit, the most important first, and always the last one. Each is clickable."""
+    """Return the line of clickable key hints, with as many as fit in `width`.
+
+    `hints` must be in order of importance. The last hint is always shown.
+    """
     *rest, last = hints
     room, shown = width - len(last[0]) - len(last[1]) - 3, []
     for hint in rest:

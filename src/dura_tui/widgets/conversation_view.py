@@ -1,4 +1,4 @@
-"""A task's messages and streams, whose end stays in sight."""
+"""The pane that shows a task's messages and stream items, and follows the newest ones."""
 
 from __future__ import annotations
 
@@ -9,10 +9,13 @@ from dura_tui.widgets.text_view import wrap
 
 
 class ConversationView(TailView):
-    """Lines that may change anywhere, since items are withdrawn and messages are read."""
+    """Shows a task's messages and stream items.
+
+    Unlike in a log, earlier lines can change, because items can be withdrawn and messages get read.
+    """
 
     def follow(self, lines: list[Cell]) -> None:
-        """Show the conversation as it is now."""
+        """Replace the conversation's lines, and scroll to the end unless the user has scrolled up."""
         if lines != self._lines:
             follows = self.follows
             self.replace_lines(lines)
@@ -20,7 +23,7 @@ class ConversationView(TailView):
                 self.to_end()
 
     def broken(self, line: Cell, width: int) -> list[Cell]:
-        """All parts of a long line are indented."""
+        """Wrap a line to `width`. If the line is indented, its continuation lines are indented too."""
         if not plain(line).startswith(INDENT):
             return wrap(line, width)
         (text, style), *rest = line

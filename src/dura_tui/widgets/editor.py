@@ -1,9 +1,11 @@
-"""An editor for JSON that never sends the terminal anything that it would obey.
+"""A JSON editor that keeps control characters from reaching the terminal.
 
-Characters that must not reach a terminal are replaced by their JSON escapes when they come in, by paste or from a template.
-They can only be inside a string, where the escape means the same.
+Such characters are replaced by their JSON escapes when they are pasted or loaded from a template. They can
+only be inside a string, where the escape means the same.
 
-The arrows select one value after the other, and typing replaces it. Enter is for the dialog, unless the JSON goes on.
+The up and down arrows select one value after the other, and typing replaces the selected value. Enter is
+passed to the dialog if the text is JSON, and otherwise inserts a new line. A "gap" is a placeholder in a
+template, which the user must replace with a value.
 """
 
 from __future__ import annotations
@@ -23,14 +25,14 @@ from dura_tui import format as fmt
 from dura_tui.actions.payload import YES_OR_NO, PayloadError, first_gap, parse_payload
 
 _VALUE: Final = re.compile(r'\s*(?:"(?:[^"\\]|\\.)*": )?("(?:[^"\\]|\\.)*"|<[\w ]+>|[\w.+-]+),?')
-"""A line of JSON with a value that is not an object or a list."""
+"""Matches a line of JSON whose value is a scalar or a placeholder. Group 1 is the value."""
 
 
 class JsonEditor(TextArea):
-    """A text area for a JSON value; Tab leaves it."""
+    """A text area for editing a JSON value. Tab moves the focus to the next widget."""
 
     class Entered(Message):
-        """Enter was pressed, and the text needs no new line."""
+        """Posted when the user presses Enter while the text is JSON, in place of inserting a new line."""
 
     DEFAULT_CSS = """
     JsonEditor { height: auto; max-height: 8; min-height: 3; }
@@ -42,7 +44,7 @@ class JsonEditor(TextArea):
         )  # fmt: skip
 
     def put(self, text: str) -> None:
-        """Edit this text. Its first gap is selected, else its first value, so that typing replaces it."""
+        """Load the text, and select its first placeholder or else its first value, so that typing replaces it."""
         self.load_text(harmless(text))
         if (gap := first_gap(self.text)) is not None:
             self._select(gap)
@@ -50,19 +52,19 @@ class JsonEditor(TextArea):
             self.action_cursor_down()
 
     def action_cursor_down(self, select: bool = False) -> None:
-        """Go down, and select the value there."""
+        """Move the cursor down, and select the JSON value on that line."""
         super().action_cursor_down(select)
         if not select:
             self._select_value()
 
     def action_cursor_up(self, select: bool = False) -> None:
-        """Go up, and select the value there."""
+        """Move the cursor up, and select the JSON value on that line."""
         super().action_cursor_up(select)
         if not select:
             self._select_value()
 
     def _select_value(self) -> bool:
-        """Select the value of the line with the cursor. Returns whether it has one."""
+        """Select the JSON value on the cursor's line. Return False if the line has none."""
         row, _ = self.cursor_location
         found = _VALUE.fullmatch(self.document[row])
         if found is not None:
@@ -70,14 +72,14 @@ class JsonEditor(TextArea):
         return found is not None
 
     def on_key(self, event: Key) -> None:
-        """Enter begins a new line only while the text is not JSON. In a gap for it, `t` is `true`, and `f` is `false`."""
+        """Post `Entered` on Enter if the text is JSON, and expand `t` or `f` in a boolean placeholder."""
         word = {"t": "true", "f": "false"}.get(event.key, "")
         if event.key == "enter" and not self.read_only and self.is_json:
             self.post_message(self.Entered())
         elif word and self.selected_text == YES_OR_NO:
             row, column = min(self.selection)
             self.replace(word, *self.selection)
-            # Who types the whole word types over the rest of it.
+            # Select the rest of the word, so that a user who types `true` in full overwrites the completion.
             self.selection = Selection((row, column + 1), (row, column + len(word)))
         else:
             return
@@ -86,7 +88,7 @@ class JsonEditor(TextArea):
 
     @property
     def is_json(self) -> bool:
-        """Whether only values are missing, if anything."""
+        """Whether the text is valid JSON, apart from placeholders that have not been filled in."""
         try:
             parse_payload(self.text)
         except PayloadError as error:
@@ -94,7 +96,7 @@ class JsonEditor(TextArea):
         return True
 
     def read(self) -> tuple[Any, Cell]:
-        """The value, and a message if it is not valid or not complete."""
+        """Return the parsed value and an empty cell, or None and a message if the JSON is invalid or incomplete."""
         try:
             return parse_payload(self.text), ()
         except PayloadError as error:
@@ -102,7 +104,7 @@ class JsonEditor(TextArea):
             return None, cell(said, "yellow") if error.unfinished else cell(f"✗ {said}", "red")
 
     def go_to_fault(self) -> None:
-        """Select what is missing or wrong, so that typing replaces it."""
+        """Focus the editor and select the invalid or missing part of the JSON, so that typing replaces it."""
         try:
             parse_payload(self.text)
         except PayloadError as error:
@@ -117,14 +119,14 @@ class JsonEditor(TextArea):
         return before.count("\n"), place - (before.rfind("\n") + 1)
 
     def on_paste(self, event: Paste) -> None:
-        """Paste, with escapes for what the terminal would obey."""
+        """Insert the pasted text, with control characters replaced by their JSON escapes."""
         event.prevent_default()
         event.stop()
         self.replace(harmless(event.text), *self.selection, maintain_selection_offset=False)
 
 
 def harmless(text: str) -> str:
-    """JSON text with escapes for what is not printable, except line ends."""
+    """Return the JSON text with unprintable characters escaped. Line breaks are kept, and tabs become spaces."""
     lines = text.replace("\r\n", "\n").replace("\r", "\n").replace("\t", "    ").split("\n")
     return "\n".join("".join(map(_written, line, printable_characters(line))) for line in lines)
 

@@ -1,7 +1,8 @@
-"""A line to type in that never sends the terminal anything that it would obey.
+"""A one-line input that keeps control characters from reaching the terminal.
 
-It may contain names from the store, or pasted text. Textual draws the text as it is, so an escape sequence in an event's name would reach
-the terminal. Only what is drawn is changed: the value is the text itself.
+The input may contain names from the store, or pasted text. Textual draws text unchanged, so an escape
+sequence in an event's name would reach the terminal. Only the display is sanitized, and the input's value
+keeps the original text.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ _STAND_IN: Final = "\N{REPLACEMENT CHARACTER}"
 
 
 class _Printable(Highlighter):
-    """Draws one placeholder for each character that must not reach a terminal, so that the cursor is in the right place."""
+    """Draws each control character as exactly one placeholder, so that the cursor position stays correct."""
 
     def __call__(self, text: str | Text) -> Text:
         pairs = zip(str(text), printable_characters(str(text)), strict=True)
@@ -30,12 +31,12 @@ class _Printable(Highlighter):
 
 
 class Entry(Input):
-    """An input for text from a store."""
+    """A one-line input that can safely display untrusted text, such as names from the store."""
 
     def __init__(self, *arguments: Any, is_number: bool = False, **options: Any) -> None:
-        """Take the arguments of `Input`.
+        """Accept the arguments of Textual's `Input`.
 
-        With `is_number`, the key `y` goes to the dialog and is not typed.
+        With `is_number`, the key `y` is not typed, but passed to the dialog, where it confirms.
         """
         super().__init__(*arguments, **options)
         self.highlighter = _Printable()

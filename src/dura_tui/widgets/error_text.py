@@ -1,4 +1,4 @@
-"""The error of a task in short: type and message, the line of code that raised it, and the step."""
+"""The summary of a task's error on its page: type and message, the line that raised it, and the step."""
 
 from __future__ import annotations
 
@@ -37,12 +37,16 @@ class PageText(Static):
 
 
 class ErrorText(PageText):
-    """Hidden as long as there is no error."""
+    """Shows a summary of a task's error, and is hidden if the task has no error."""
 
     def put(
         self, detail: TaskDetail, now: datetime, width: int, *, instead: list[Cell] | None = None
     ) -> None:
-        """Show the error of a task in so many columns. The lines of another error, `instead`, take as many rows."""
+        """Show the task's error, wrapped to `width` columns.
+
+        If `instead` has the lines of another error, show those at the same height, so that the layout does
+        not move.
+        """
         error = error_lines(detail, now)
         if not error:
             self.show_lines([])

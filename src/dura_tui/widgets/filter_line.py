@@ -1,4 +1,4 @@
-"""The lines to type a filter or a search in. They are hidden until they are needed."""
+"""The prompts for typing a filter or a search. They are hidden until the user opens them."""
 
 from __future__ import annotations
 
@@ -24,25 +24,25 @@ from dura_tui.widgets.bars import Line, message_text
 from dura_tui.widgets.entry import Entry
 
 Completer = Callable[[str, int], Completion]
-"""Completes a line at the cursor's index."""
+"""A function that returns the completions for a line of text and the cursor's index in it."""
 
 _PAUSE_SECONDS: Final = 0.3
-"""How long typing has to pause before the list is narrowed."""
+"""Seconds that typing must pause before the filter is applied (a debounce delay)."""
 
 _SLOW_PAUSES: Final = 3
 """The factor by which the pause is longer if the terminal has a slow connection."""
 
 
 class FilterLine(Entry):
-    """An input that is hidden until it is asked for, and that Escape leaves."""
+    """A one-line prompt that is hidden until `edit` opens it. Escape closes it."""
 
     BINDINGS: ClassVar[list[BindingType]] = [("escape", "leave", "leave the filter")]
 
     class Left(Message):
-        """The line was closed."""
+        """Posted when the prompt has been closed."""
 
     def on_mount(self) -> None:
-        """Hide. The current filter will be edited, not typed over."""
+        """Start hidden. Turn off select-on-focus, so that typing extends the current filter."""
         self.select_on_focus = False
         self.display = False
 
@@ -53,7 +53,7 @@ class FilterLine(Entry):
         self.focus()
 
     def action_leave(self) -> None:
-        """Hide, and post `Left`."""
+        """Hide the prompt, and post the message `Left`."""
         self.display = False
         # A message does not bubble beyond its sender, and the default sender is the widget that calls this
         # method. So name this line as the sender.
@@ -61,7 +61,7 @@ class FilterLine(Entry):
 
 
 class CompletedLine(FilterLine):
-    """A filter line that Tab completes: with the likeliest word first, then with the next ones."""
+    """A filter prompt with tab completion. Tab inserts the likeliest word, then cycles through the others."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("tab", "complete(1)", show=False),
@@ -69,7 +69,7 @@ class CompletedLine(FilterLine):
     ]
 
     def __init__(self, completer: Completer, candidates: Line, placeholder: str) -> None:
-        """The candidates are shown in the line `candidates`."""
+        """Create the prompt. It lists the possible completions in the widget `candidates`."""
         super().__init__(placeholder=placeholder, id="filter-line")
         self._completer = completer
         self._candidates = candidates
@@ -102,7 +102,7 @@ class CompletedLine(FilterLine):
         self._candidates.put(_candidates_text(completion.candidates, chosen, width))
 
     def action_complete(self, step: int) -> None:
-        """Replace the word by the next candidate, or the one before."""
+        """Replace the word at the cursor with the next (1) or previous (-1) completion."""
         if self._offer is None or self.value != self._put:
             completion = self._completer(self.value, self.cursor_position)
             self._offer = (completion, self.value[self.cursor_position :])
@@ -117,15 +117,15 @@ class CompletedLine(FilterLine):
         self.value = self._put
         self.cursor_position = len(begin)
         if len(completion.candidates) == 1:
-            # It is final: what comes next is offered.
+            # There is nothing to cycle through, so offer completions for the text that follows.
             self._offer = None
         self.offer()
 
 
 class FilterBox(Vertical):
-    """The prompt of a filter, and above it the candidates for completion, or what is wrong with the filter.
+    """A filter prompt, with a line above it that shows completions or the filter's error.
 
-    The filter is applied after each pause in typing. Enter keeps it, and Escape brings the former one back.
+    The filter is applied after each pause in typing. Enter keeps it, and Escape restores the previous filter.
     """
 
     DEFAULT_CSS = """
@@ -159,10 +159,10 @@ class FilterBox(Vertical):
         """Open the prompt.
 
         Args:
-            text: The line that the user begins with.
-            apply: Shows what matches a line, or raises `InvalidFilter`.
-            restore: Shows what was shown before the prompt was opened.
-            slow: Whether the terminal is on a slow line.
+            text: The initial text of the prompt.
+            apply: Applies a typed filter, or raises `InvalidFilter`.
+            restore: Restores the filter from before the prompt was opened.
+            slow: Whether the terminal has a slow connection.
         """
         self._apply, self._restore = apply, restore
         self._pause_seconds = _PAUSE_SECONDS * (_SLOW_PAUSES if slow else 1)
@@ -171,7 +171,7 @@ class FilterBox(Vertical):
         self.line.offer()
 
     def know_more(self) -> None:
-        """Offer words that were read meanwhile."""
+        """Refresh the completions after a new snapshot, unless an error message is being shown."""
         if self.is_open and "✗" not in self._words.text:
             self.line.offer()
 
@@ -192,7 +192,7 @@ class FilterBox(Vertical):
 
     @on(Input.Submitted)
     def _submit(self, event: Input.Submitted) -> None:
-        """Apply the line and hide, or say what is wrong with it and mark where."""
+        """Apply the filter and close the prompt. If the filter is invalid, show the error and select the bad part."""
         event.stop()
         try:
             self._apply(event.value)
@@ -212,7 +212,10 @@ class FilterBox(Vertical):
 
 
 def _candidates_text(candidates: tuple[str, ...], chosen: int | None, width: int) -> Text:
-    """As many candidates as fit, including the one that Tab takes next or has taken, which is marked."""
+    """Return a line with as many completions as fit, including the highlighted one.
+
+    The highlighted completion is the one at index `chosen`, or else the first, which Tab would insert.
+    """
     text = Text(" ", no_wrap=True, overflow="ellipsis", end="")
     if not candidates:
         return text

@@ -1,4 +1,4 @@
-"""The log of a run, which follows what is written, as `tail -f` does. When you scroll up, it stops following."""
+"""The pane for a run's log. Like `tail -f`, it follows new lines until the user scrolls up."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ _MOST_LINES: Final = 5_000
 
 
 class TailView(TextView):
-    """Lines whose end stays in sight until the user scrolls up."""
+    """A text view that stays scrolled to its end until the user scrolls up."""
 
     follows = True
-    """Whether the end stays in sight."""
+    """Whether the view scrolls to the end when lines are added."""
     _title = _told = ""
 
     def clear(self) -> None:
-        """Forget everything."""
+        """Remove all lines, and follow the end again."""
         self.follows = True
         if self._lines:
             self.replace_lines([])
 
     def to_end(self) -> None:
-        """Show the end, and follow it."""
+        """Scroll to the last line, and follow new lines from now on."""
         self.follows = True
         self.scroll_to(y=self.max_scroll_y, animate=False, force=True, immediate=True)
 
@@ -39,7 +39,7 @@ class TailView(TextView):
         self.show_title(self._title)
 
     def show_title(self, title: str) -> None:
-        """Say above the lines what they are."""
+        """Set the pane's title, and add a hint to it if the user has scrolled up."""
         self._title = title
         told = ", ".join(
             filter(None, (title, "" if self.follows else "scrolled up: go to the end to follow"))
@@ -48,7 +48,7 @@ class TailView(TextView):
             self._told, self.border_title = told, Text(told) if told else None
 
     def on_resize(self) -> None:
-        """Wrap the lines again, and stay at the end."""
+        """Rewrap the lines, and stay at the end if the view was following it."""
         follows = self.follows
         super().on_resize()
         if follows:
@@ -56,7 +56,7 @@ class TailView(TextView):
 
 
 class LogView(TailView):
-    """A log that grows at its end. The store keeps only its last part; this view also keeps the lines that it has shown before."""
+    """Shows a run's growing log. The store keeps only a log's tail, but this view keeps what it has shown."""
 
     def __init__(self, *, id: str | None = None) -> None:  # noqa: A002
         super().__init__(id=id)
@@ -64,12 +64,11 @@ class LogView(TailView):
         self._log = ""
 
     def clear(self) -> None:
-        """Forget everything."""
         self._run_id = self._log = ""
         super().clear()
 
     def follow(self, run_id: str, log: str, *, empty: str = "") -> None:
-        """Show the log of a run as it is now, or the text `empty` if it has none. Another run is shown from its end."""
+        """Show the current log of a run, or the text `empty` if it has none. A new run is scrolled to its end."""
         if (run_id, log) == (self._run_id, self._log):
             return
         new = added(self._log, log) if run_id == self._run_id and self._log else None

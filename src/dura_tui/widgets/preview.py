@@ -1,4 +1,4 @@
-"""What is stored behind the line under the cursor: a value from its beginning, or a traceback up to its end."""
+"""The pane that previews the value or traceback of the row under the cursor."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from dura_tui.widgets.text_view import TextView
 
 
 class Preview(TextView):
-    """Lines under a title."""
+    """A titled text view that shows a value from its beginning, or a traceback scrolled to its end."""
 
     _title = ""
     _shows_end = False
 
     def put(self, title: str, lines: list[Cell], *, end: bool = False) -> None:
-        """Show these lines, unless they are shown already; with `end`, the last ones if not all fit."""
+        """Show these lines under a title. With `end`, scroll to the last line. Unchanged lines are not scrolled."""
         if title != self._title:
             self._title, self.border_title = title, Text(title) if title else None
         if lines != self._lines:
@@ -25,7 +25,7 @@ class Preview(TextView):
             self._scroll()
 
     def broken(self, line: Cell, width: int) -> list[Cell]:
-        """Cut a traceback's lines of source, so that its error and the place keep their room."""
+        """Wrap a line, but truncate a traceback's source lines, to leave space for the error and its location."""
         if self._shows_end and (text := plain(line)).startswith("    ") and text.lstrip()[:1] != "|":
             return [cell(clip(text, width), line[0][1])]
         return super().broken(line, width)

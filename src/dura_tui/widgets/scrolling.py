@@ -1,4 +1,4 @@
-"""The base of the widgets that draw only the lines in sight."""
+"""The base class of the scrolling widgets that render only their visible lines."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from textual.strip import Strip
 
 
 class ScrolledLines(ScrollView):
-    """A scroll view whose scroll bar is in the right place when it appears."""
+    """A scroll view that caches its style per repaint, and works around two faults of Textual's scroll bar."""
 
     _frame = Style(), 0
-    """The style and the width in which lines are drawn."""
+    """The base style and the content width, cached by `render_lines` for `render_line`."""
 
     def render_lines(self, crop: Region) -> list[Strip]:
         """Look up the style and the width once for all lines, since Textual works them out anew each time."""
@@ -25,6 +25,6 @@ class ScrolledLines(ScrollView):
             self.vertical_scrollbar.position = self.scroll_y
 
     def watch_virtual_size(self, size: Size) -> None:
-        """Remove the bar if the lines now fit exactly. Textual takes that for no change, and would keep it."""
+        """Hide the scroll bar if the lines now fit exactly. Textual does not notice that case, and would keep it."""
         if size.height == self.container_size.height:
             self.show_vertical_scrollbar = False

@@ -1,4 +1,4 @@
-"""The signs of problems around every view: the severity in the title, and the line that names the open stores."""
+"""Draws the severity badge in the title line, and the line that lists the open stores."""
 
 from __future__ import annotations
 
@@ -16,11 +16,14 @@ if TYPE_CHECKING:
     from dura_tui.reading.open_store import OpenStore
 
 _LEAST_NAME: Final = 6
-"""Cells that a name keeps when there is no room for all."""
+"""Minimum width, in terminal cells, to which a store's name is shortened."""
 
 
 def severity_badge(alarms: Sequence[Problem] | None) -> tuple[str, str]:
-    """The worst severity of these alarms, by sign and word, and its style. None stands for alarms that are not known."""
+    """Return the text and style of the badge for the worst alarm, which must be first in `alarms`.
+
+    None means that the store has not been checked for problems.
+    """
     if alarms is None:
         return "? unchecked", "yellow"
     if not alarms:
@@ -31,10 +34,11 @@ def severity_badge(alarms: Sequence[Problem] | None) -> tuple[str, str]:
 
 
 def store_line(width: int, stores: Sequence[OpenStore], shown: OpenStore, key: str) -> Text:
-    """Every store by name, with the number of its problems, or a cross if it cannot be read; nothing if there is only one.
+    """Return the line that lists the open stores as clickable names; empty if only one store is open.
 
-    Each is clickable. If there is no room for all, the names are cut, and then the first ones are left out.
-    If there is room, the line ends with the `key` that goes to the next store.
+    Each name is followed by its number of alarms, or by a cross if the store cannot be read. If the line is
+    too long, the names are shortened, and then the first ones are left out. If there is space, the line ends
+    with the `key` that switches to the next store.
     """
     if len(stores) < 2:
         return Text()
@@ -53,7 +57,7 @@ def store_line(width: int, stores: Sequence[OpenStore], shown: OpenStore, key: s
         piece.append(" ")
         if store is shown:
             piece.stylize("bold reverse")
-            # The end of the line is cut if there is no room, so begin late enough to show this one.
+            # The end of a long line is cropped, so drop text from its start until the current store fits.
             excess = cell_len(text.plain) + cell_len(piece.plain) - width
             if excess > 0:
                 text = text[excess:]

@@ -1,4 +1,4 @@
-"""A scrolling view of text lines: JSON, tracebacks, help. Wraps to its width, draws only the lines in sight."""
+"""A scrolling view for JSON, tracebacks and help, which wraps its text and renders only visible lines."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from dura_tui import format as fmt
 from dura_tui.widgets.scrolling import ScrolledLines
 
 MOST_CHARACTERS: Final = 400_000
-"""Longer values are cut here; the view says so."""
+"""Maximum number of characters of a value that are shown. A notice says how many more there are."""
 
 _NEAR: Final = 0.7
-"""A line is broken after its last space if that lies beyond this share of it."""
+"""A line is wrapped at its last space only if that space lies beyond this fraction of the line's length."""
 
 _FOUND: Final = "reverse"
-"""The style of search results; nothing else here has it."""
+"""The style of search matches. Matches are later found by this style, so no other text may use it."""
 
 _TOKEN: Final = re.compile(r'("(?:[^"\\]|\\.)*")(\s*:)?|(-?\d[\d.eE+-]*)|\b(true|false|null)\b')
 
 
 def json_view(text: str | None) -> list[Cell]:
-    """A stored JSON value as coloured lines."""
+    """Return a stored JSON value as syntax-highlighted lines."""
     if text is None:
         return [cell("nothing stored", "bright_black")]
     rest = len(text) - MOST_CHARACTERS
@@ -59,13 +59,13 @@ def _coloured(line: str) -> Cell:
 
 
 def failure_view(reason: str) -> list[Cell]:
-    """A failure reason as lines: what failed in red, the traceback quiet, its last frames readable."""
+    """Return a stored failure as lines: the error in red, followed by its traceback."""
     first, *rest = fmt.failure_lines(reason)
     return [cell(first, "bold red"), *(cell(line, "") for line in rest)]
 
 
 def marked(line: Cell, part: str) -> Cell:
-    """The line with every occurrence of the part reversed, in upper or lower case."""
+    """Return the line with every occurrence of `part` highlighted, ignoring case."""
     found = [match.span() for match in re.finditer(re.escape(part), plain(line), re.IGNORECASE)]
     pieces = _split(line, [place for span in found for place in span])
     return tuple(
@@ -76,7 +76,7 @@ def marked(line: Cell, part: str) -> Cell:
 
 
 def wrap(line: Cell, width: int) -> list[Cell]:
-    """Break a line into lines of at most `width` cells, after a space where one is near."""
+    """Wrap a line into lines of at most `width` cells, breaking after a space if one is near the end."""
     text, places = plain(line), [0]
     while (end := _line_end(text, places[-1], width)) < len(text):
         places.append(end)
@@ -93,7 +93,7 @@ def _line_end(text: str, start: int, width: int) -> int:
 
 
 def _split(line: Cell, places: list[int]) -> list[Cell]:
-    """The parts of a line between these places in its text."""
+    """Split a styled line at these character offsets, keeping the styles."""
     parts: list[list[tuple[str, str]]] = [[]]
     start = 0
     for text, style in line:
@@ -109,9 +109,10 @@ def _split(line: Cell, places: list[int]) -> list[Cell]:
 
 
 class TextView(ScrolledLines, can_focus=True):
-    """Lines of cells, wrapped and scrolled."""
+    """A scrollable and searchable view of styled lines, which it wraps to its width."""
 
-    # The scroll bar always has its column. If it took one when it appears, the text would have been wrapped too wide.
+    # Always reserve the scroll bar's column. Otherwise the wrapped text would be too wide once the bar
+    # appears.
     DEFAULT_CSS = "TextView { overflow-x: hidden; overflow-y: auto; scrollbar-gutter: stable; }"
 
     BINDINGS: ClassVar[list[BindingType]] = [
@@ -130,16 +131,16 @@ class TextView(ScrolledLines, can_focus=True):
         self._wrapped: list[Cell] = []
         self._part = ""
         self._found: list[int] = []
-        """The wrapped lines that hold a match."""
+        """The indexes of the wrapped lines that contain a search match."""
         self._at = 0
 
     @property
     def place(self) -> tuple[int, int]:
-        """The current line with a match, counted from 1, and how many there are; (0, 0) without a match."""
+        """The search position as (current matching line counted from 1, matching lines); (0, 0) if none match."""
         return (self._at + 1 if self._found else 0), len(self._found)
 
     def search(self, part: str) -> None:
-        """Mark all occurrences of a text, and go to the next one. An empty text ends the search."""
+        """Highlight all occurrences of `part`, and scroll to the next one. An empty string ends the search."""
         self._part = part
         self._wrap()
         here = self.scroll_offset.y
@@ -147,7 +148,7 @@ class TextView(ScrolledLines, can_focus=True):
         self._show_found()
 
     def next_found(self, step: int) -> None:
-        """Go to the next line with a match, or the one before."""
+        """Scroll to the next (1) or previous (-1) line with a search match."""
         if self._found:
             self._at = (self._at + step) % len(self._found)
             self._show_found()
@@ -163,7 +164,7 @@ class TextView(ScrolledLines, can_focus=True):
 
     @property
     def line_count(self) -> int:
-        """How many lines it has, before they are wrapped."""
+        """The number of lines before wrapping."""
         return len(self._lines)
 
     def show_lines(self, lines: list[Cell]) -> None:
@@ -173,12 +174,12 @@ class TextView(ScrolledLines, can_focus=True):
             self.scroll_to(y=0, animate=False)
 
     def replace_lines(self, lines: list[Cell]) -> None:
-        """Show other lines at the place where these were scrolled to."""
+        """Replace all lines, and keep the scroll position."""
         self._lines = lines
         self._wrap()
 
     def add_lines(self, lines: list[Cell]) -> None:
-        """Add lines at the end, without moving what is in sight."""
+        """Append lines, and keep the scroll position."""
         self._lines = [*self._lines, *lines]
         width = self.scrollable_content_region.width
         if self._part or not width:
@@ -189,13 +190,13 @@ class TextView(ScrolledLines, can_focus=True):
         self.refresh()
 
     def broken(self, line: Cell, width: int) -> list[Cell]:
-        """A line as it is drawn in this width."""
+        """Return the screen lines for one line at this width. Subclasses override this to wrap differently."""
         return wrap(line, width)
 
     def _wrap(self) -> None:
         width = self.scrollable_content_region.width
         if not width:
-            return  # The first layout wraps them.
+            return  # The lines are wrapped after the first layout.
         lines = [marked(line, self._part) for line in self._lines] if self._part else self._lines
         self._wrapped = [part for line in lines for part in self.broken(line, width)]
         self._found = [
