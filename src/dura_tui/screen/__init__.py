@@ -1,1 +1,1 @@
-"""The one screen below all dialogs: title, tabs, status, and the keys that apply now."""
+"""The monitor's main screen, which has the title, tabs, views, status line and key line."""

@@ -1,4 +1,4 @@
-"""The keys that apply now, for the last line of the screen."""
+"""Chooses the key hints for the last line of the screen, which lists the keys that currently apply."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from dura_tui.views.view import Hint, View
 def hints(
     view: View, operator: Operator, keymap: Keymap, *, frozen: bool, more: Sequence[Hint] = ()
 ) -> list[Hint]:
-    """The keys of a view, then those of actions, `more`, and those of the screen, the most important first."""
+    """Return the current key hints, most important first: the view's, its actions', `more`, then global keys."""
     freeze = ("p", "go on" if frozen else "freeze", "screen.freeze")
     found = view.hints()
     # If Enter already does an action, such as answering, the action's own key is shown only while rows are
@@ -25,10 +25,10 @@ def hints(
     if (detail := view.shown_task()) is not None and detail.app is not None:
         found.append(("d", "debug", "screen.debug"))
     if view.marked() or view.all_filtered():
-        # What was searched for is there, so the keys of actions come before those that search.
+        # The user has marked or filtered rows, so the action keys matter more than filtering and sorting.
         found.sort(key=lambda hint: hint[2] in ("screen.filter", "screen.sort"))
     found += [("q", "quit", "screen.quit"), (":", "go to", "screen.jump")]
-    # How to go on must be in sight, even where there is no room for all.
+    # On a frozen screen, the key that unfreezes it comes first, so that it is shown even if few hints fit.
     found.insert(0 if frozen else len(found), freeze)
     found.append(("?", "help", "screen.help"))
     return _with_keys(found, keymap)
@@ -44,7 +44,11 @@ def all_hints(view: View, keymap: Keymap, now: Sequence[Hint]) -> list[Hint]:
 
 
 def _with_keys(found: Sequence[Hint], keymap: Keymap) -> list[Hint]:
-    """The hints with the keys of the settings. The palette takes the place of the first one that has no key."""
+    """Return the hints with the user's configured keys.
+
+    The first hint whose key was unbound is replaced by a hint for the command palette, and later ones are
+    dropped.
+    """
     shown: dict[Hint, None] = {}
     for default, label, action in found:
         key = keymap.first(action)
@@ -55,7 +59,7 @@ def _with_keys(found: Sequence[Hint], keymap: Keymap) -> list[Hint]:
 
 
 def _actions(view: View, operator: Operator) -> list[Hint]:
-    """The actions that apply to the marked rows or to that under the cursor, and the keys for marks."""
+    """Return hints for the actions on the marked rows or the cursor's row, and for the keys that mark rows."""
     marked, target = view.marked(), view.target() or Target()
     if marked is not None:
         offered = [ACTIONS[name] for name in ("answer", *view.acts)]
