@@ -129,7 +129,7 @@ def _in_rows(width: int, height: int, offered: tuple[Tab, ...], active: str) -> 
         across = -(-len(offered) // rows)
         # With a gap of only one cell, a long count cannot extend into the gap, so it gets one more cell.
         reserved = _COUNT_CELLS + (gap == 1)
-        needs = [cell_len(tab.title) + reserved * (tab.name in _COUNTED) + gap for tab in offered]
+        needs = [cell_len(tab.title) + (reserved if tab.name in _COUNTED else 0) + gap for tab in offered]
         *starts, end = accumulate((max(needs[column::across]) for column in range(across)), initial=1)
         if width >= end - gap + 1 and height >= _MIN_SCREEN_LINES[rows]:
             firsts = range(0, len(offered), across)
