@@ -117,7 +117,8 @@ def _items(tx: ReadTransaction, task_id: str) -> tuple[list[Row], int]:
                     if row["value"] is not None:
                         found.append(row)
                         value, step = str(row["value"]), _step_of(row)
-                        left -= len(value) + _LINE_COST * (step not in steps or not value.startswith('"'))
+                        begins_passage = step not in steps or not value.startswith('"')
+                        left -= len(value) + (_LINE_COST if begins_passage else 0)
                         steps.add(step)
             if count < _PAGE or before == 1:
                 return found[::-1], 0

@@ -65,7 +65,8 @@ class Lives(NamedTuple):
                 usual.add(life, _RECURRING if is_stuck else 1)
         if usual.total() > _MOST_LIVES:
             usual = Durations({bucket: count // 2 for bucket, count in usual.items() if count > 1})
-        return Lives(usual, late_on, self.known_at or now * (usual.total() >= _FIRST_LIVES), plans_timeouts)
+        known_at = self.known_at or (now if usual.total() >= _FIRST_LIVES else 0.0)
+        return Lives(usual, late_on, known_at, plans_timeouts)
 
 
 def patience(usual_seconds: float) -> float:

@@ -25,6 +25,9 @@ SAMPLE: Final = 500
 
 _FRESH_SECONDS: Final = 2.5 * MINUTE
 
+_AFTER_NOW: Final = "9"
+"""An upper bound for stored times. They are compared as text, so this sorts after any year below 9000."""
+
 _ARRIVED: Final = f"""
     SELECT t.task_name FROM (SELECT task_name, enqueue_at FROM tasks WHERE rowid < {LAST_ROWID} ORDER BY rowid DESC LIMIT ?) t
     WHERE t.enqueue_at >= ?
@@ -82,7 +85,7 @@ def _unrecorded(
         return
     now = tx.moment.timestamp()
     since = text_at(began := now - MINUTE)
-    ended = ends(tx, since, "9", SAMPLE)
+    ended = ends(tx, since, _AFTER_NOW, SAMPLE)
     arrived, started = (
         Counter(str(name) for (name,) in tx.rows(sql, (SAMPLE, since))) for sql in (_ARRIVED, _STARTED)
     )
