@@ -1,1 +1,1 @@
-"""The command line of `dura-tui`, and what it does without a screen: `--once` and `--watch`. Nothing here loads Textual."""
+"""The arguments of `dura-tui`, and the modes `--once` and `--watch`, which print without loading Textual."""

@@ -43,7 +43,7 @@ _NOTES: Final = (
 
 
 def make_parser() -> argparse.ArgumentParser:
-    """The parser. Wrong arguments end the process with code 2 and a message."""
+    """Return the argument parser of `dura-tui`. On wrong arguments, it prints a message and exits with code 2."""
     parser = _Parser(
         prog="dura-tui",
         description="Watch a dura store in the terminal, and act on its tasks. Press ? for help.",
@@ -133,12 +133,12 @@ def make_parser() -> argparse.ArgumentParser:
 
 
 class _Parser(Parser):
-    """Refuses arguments that exclude each other."""
+    """An argument parser that also rejects combinations of options that exclude each other."""
 
     _words: Sequence[str] = ()
 
     def error(self, message: str) -> NoReturn:
-        """Print what is wrong, and exit."""
+        """Print the error message without passwords, and exit with code 2."""
         said = printable(without_passwords(advised(message, self._words), self._words))
         self.exit(WRONG, f"dura-tui: {said}\n          see `dura-tui --help`\n")
 
@@ -168,7 +168,7 @@ class _Parser(Parser):
 
 
 def _argument(parse: Callable[[str], Parsed]) -> Callable[[str], Parsed]:
-    """Have argparse show why a value is wrong."""
+    """Wrap a parsing function so that argparse prints its ValueError's message instead of a generic one."""
 
     def read(text: str) -> Parsed:
         try:

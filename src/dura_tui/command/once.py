@@ -1,4 +1,4 @@
-"""One look at a store, printed as lists or as JSON. Never imports Textual."""
+"""Prints one snapshot of a store as tables or JSON, for `--once` and `--json`. Never imports Textual."""
 
 from __future__ import annotations
 
@@ -24,28 +24,33 @@ from dura_tui.settings.bookmark import InvalidBookmark
 from dura_tui.settings.view_specs import VIEW_FILTERS, VIEWS
 
 _BESIDE_OVERVIEW: Final = (LEASES, SLEEPING, EVENTS, NAMESPACES, FAILURE_GROUPS, APPROVALS)
-"""Lists that the overview has in JSON only."""
+"""Tables that are added to the overview's JSON output, but not to its text output."""
 
 _ALWAYS_IN_JSON: Final = (
     "hidden", "read_seconds", "waiting", "waiting_capped", "waiting_questions", "audit_page", "chosen", "entry", "event", "event_waits",
     "failed_tasks", "finished_steps", "found", "known", "removable", "state", "task", "template",
 )  # fmt: skip
-"""Fields of the snapshot that scripts for dura 2.0.0 expect in every document. Those that the view does not read are empty."""
+"""Snapshot fields that scripts for dura 2.0.0 expect in every document. They are empty if not read."""
 
 
 def _tables(view: str | None) -> tuple[Table[Any], ...]:
-    """The lists of a view, or those of all views."""
+    """Return the tables that are printed for a view, or the tables of all views if `view` is None."""
     if view is not None:
         return VIEWS[view].tables
     return tuple(dict.fromkeys(table for each in VIEWS.values() for table in each.tables))
 
 
 def want_for(view: str | None, line: str = "", sort: str = "") -> Want:
-    """What has to be read: at most 200 rows of each list of a view, or without a view 20 rows of all lists.
+    """Return what to read from the store: 200 rows per table of a view, or 20 rows of every table without one.
+
+    Args:
+        view: The view's name, or None for all views.
+        line: The text of `--filter`.
+        sort: The text of `--sort`.
 
     Raises:
         InvalidBookmark: There is no such view, or it cannot be printed with this filter or order.
-        InvalidFilter: The filter has no meaning for this view.
+        InvalidFilter: The filter is not valid for this view.
     """
     if view is None:
         return with_verdict(want_all(_tables(None), 20))
@@ -71,7 +76,7 @@ def want_for(view: str | None, line: str = "", sort: str = "") -> Want:
 
 
 def why_empty(snapshot: Snapshot, view: str | None, line: str) -> tuple[str, ...]:
-    """If a filter that `want_for` has accepted finds nothing: what `why_nothing` says about it."""
+    """Return hints on why the valid filter `line` matched no rows, or nothing if it matched some."""
     filtered = VIEW_FILTERS.get(view or "")
     if filtered is None or _tables(view)[0].records(snapshot):
         return ()
@@ -81,21 +86,21 @@ def why_empty(snapshot: Snapshot, view: str | None, line: str) -> tuple[str, ...
 def as_document(
     snapshot: Snapshot, view: str | None = None, alerts: Sequence[Problem] = ()
 ) -> dict[str, Any]:
-    """A JSON document of the lists of a view, or of all lists. Exceeded `alerts` are among its problems."""
+    """Return the JSON document for one view or all views. The raised `alerts` are added to its problems."""
     tables = (*_tables(view), *(_BESIDE_OVERVIEW if view == "overview" else ()))
     parts = [part for table in tables for part in table.parts]
     if snapshot.throughput is not None:
         parts.append("throughput")
     always = {name: getattr(snapshot, name) for name in _ALWAYS_IN_JSON}
     document = status_document(snapshot, *dict.fromkeys(parts), **always)
-    # Warnings come before the notices.
+    # Alerts are warnings, so they are inserted before the notices, which have the lowest severity.
     place = sum(problem["severity"] != Severity.NOTICE for problem in document["problems"])
     document["problems"][place:place] = map(problem_document, alerts)
     return document
 
 
 def print_lists(snapshot: Snapshot, view: str | None = None, alerts: Sequence[Problem] = ()) -> None:
-    """Print the lists of a view, or all lists, below the exceeded `alerts`."""
+    """Print the store's problems, the raised `alerts`, and the tables of one view or of all views."""
     page = Page()
     lines = [signed(alert) for alert in alerts]
     if view in (None, "overview"):

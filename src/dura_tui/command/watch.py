@@ -1,7 +1,7 @@
-"""Follows one task until it ends, and prints a line for each thing that happens to it. Never imports Textual.
+"""Implements `--watch`: follows one task until it ends, and prints a line for each change.
 
-On a terminal, times are local, and a last line says where the task is now. The exit code is the outcome, so that a script can wait
-for a task.
+On a terminal, times are local, and a status line shows what the task is doing now. The exit code tells the
+task's outcome, so that a script can wait for a task. This module never imports Textual.
 """
 
 from __future__ import annotations
@@ -51,14 +51,14 @@ _STEPS_BEFORE: Final = 12
 _LINES_BEFORE: Final = 10
 """How many lines of the log are printed at the start."""
 _CONVERSATION_BEFORE: Final = 20
-"""How many lines of the conversation are printed at the start."""
+"""How many past lines of the task's messages and streams are printed at the start."""
 _UNFINISHED_CELLS: Final = 600
-"""How much of a line that is being published is shown above the last line."""
+"""Maximum number of characters of a stream's unfinished lines that are shown above the status line."""
 _RESULT_CELLS: Final = 2_000
 
 
 class NoSingleTask(Exception):  # noqa: N818
-    """A part of an id names no task, or several."""
+    """Raised if the id fragment given to `--watch` matches no task, or several."""
 
     def __init__(self, message: str, *, several: bool) -> None:
         super().__init__(message)
@@ -70,13 +70,13 @@ class Happening:
     """Something that happened to a task."""
 
     key: Hashable
-    """Tells it apart, so that it is printed once."""
+    """A value that identifies this happening across reads, so that it is printed only once."""
     at: datetime | None
     pieces: Cell
 
 
 def find(monitor: Monitor, part: str) -> str:
-    """The id of the one task whose id contains this. Raises `NoSingleTask` if there is none, or more than one."""
+    """Return the id of the only task that matches `part`. Raise `NoSingleTask` if none or several match."""
     found = monitor.find_tasks(part, MAX_CANDIDATES + 1) if len(part) >= MIN_ID_PART else ()
     if len(found) == 1:
         return found[0].task_id
@@ -142,7 +142,7 @@ class _Logs:
         self._printed: dict[str, str] = {}
 
     def print_new(self, detail: TaskDetail) -> None:
-        """Print what was logged since the last call; at the first one, the last lines of the latest log."""
+        """Print the log lines that are new since the last call. The first call prints only the latest log's tail."""
         logged = [attempt for attempt in detail.attempts if attempt.log]
         begun, latest = bool(self._printed), latest_log(detail)
         for attempt in logged:
@@ -163,7 +163,7 @@ def _tell(
     told: set[Hashable],
     now: datetime,
 ) -> None:
-    """Print the happenings that are new, and between them the new lines of the conversation."""
+    """Print the happenings that are not yet in `told`, merged by time with the new message lines in `said`."""
     lines = deque(said if told else said[-_CONVERSATION_BEFORE:])
     new = [happening for happening in happened if happening.key not in told]
     if not told and len(new) > _STEPS_BEFORE:
@@ -184,12 +184,12 @@ def _tell(
 
 
 def _time(moment: datetime) -> str:
-    """In a pipe, where it is always UTC, the time has eight characters for scripts to cut off."""
+    """Format a time of day. In a pipe it is UTC and always eight characters long, so scripts can cut it off."""
     return time_of_day(moment) if is_local() else f"{moment:%H:%M:%S}"
 
 
 def happenings(detail: TaskDetail, now: datetime) -> Iterator[Happening]:
-    """What has happened to a task, the oldest first, and what it waits for."""
+    """Yield the task's past runs and steps, oldest first, and then what the task is waiting for."""
     past = [*_attempts(detail), *_steps(detail)]
     yield from sorted(past, key=lambda happening: happening.at or datetime.max.replace(tzinfo=UTC))
     task = detail.task
@@ -202,7 +202,8 @@ def happenings(detail: TaskDetail, now: datetime) -> Iterator[Happening]:
         yield Happening(("pending", task.run_id, ready), now, (*cells.state(State.PENDING), words))
     elif kind not in (Awaited.FUNCTION, Awaited.NOTHING):
         due = f", until {at(task.due_at, now)}" if task.due_at else ""
-        # Each receive waits for the same event.
+        # Every `ctx.receive` of a topic waits for the same event, so only the step names tell two such waits
+        # apart.
         steps = tuple(wait.step_name for wait in detail.waits if topic_of(wait.event_name) is not None)
         key = ("sleep", task.run_id, task.sleep_cause, task.wake_event, task.due_at, steps)
         yield Happening(key, now, (*_sleep(kind, detail), (due, "")))
@@ -230,7 +231,8 @@ def _attempts(detail: TaskDetail) -> Iterator[Happening]:
     for attempt in detail.attempts:
         name = run_name(attempt, detail)
         if attempt.started_at is not None:
-            # Of several workers the store names the last one, who did not begin it.
+            # The store names only the last worker of a run. If the run was interrupted, another worker may
+            # have begun it.
             alone = attempt.worker_id and not attempt.interrupted
             worker = f" on {printable(attempt.worker_id or '')}" if alone else ""
             yield Happening(
@@ -239,7 +241,7 @@ def _attempts(detail: TaskDetail) -> Iterator[Happening]:
                 cell(f"{name} began{worker}"),
             )
         if attempt.reclaims:
-            # Told again when another worker goes on.
+            # The key includes the number of reclaims, so each further loss of a worker is printed too.
             who = f"was lost by {who_lost(attempt.loss)}" if attempt.loss else "lost its worker"
             times = f" ({attempt.reclaims} times so far)" if attempt.reclaims > 1 else ""
             yield Happening(
