@@ -1,7 +1,7 @@
 """Alerts: the limits that the user sets, which of them are exceeded now, and when the bell rings.
 
-An alert is raised when a snapshot shows that its measure exceeds the limit. The bell then rings once. The alert stays, silenced or not,
-until a snapshot shows the measure at or below the limit again.
+An alert is raised when a snapshot shows that its measure exceeds the limit. The bell then rings once. The
+alert stays raised, even if the user silences it, until a snapshot shows the measure at or below the limit.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ _PREFIXES: Final = ("", "k", "m", "g", "t")
 
 @dataclass(frozen=True, slots=True)
 class Measure:
-    """A number about the store that an alert can limit."""
+    """A metric of the store, such as the size of the write-ahead log, for which the user can set an alert."""
 
     name: str
     label: str
     example: str
     help: str
     view: str
-    """The view that shows more."""
+    """The name of the view that shows details about this metric."""
     read: Callable[[str], float]
-    """Reads a limit; raises ValueError if it is wrong."""
+    """A function that parses the text of a limit, and raises ValueError if it is invalid."""
     value: Callable[[Snapshot], float]
     text: Callable[[float], str]
 
@@ -60,7 +60,7 @@ def _bytes(text: str) -> float:
 
 
 def _number(text: str) -> float:
-    """Read a count or a rate, also as the monitor prints them: `1,000`, `0.4`, `12.3k`."""
+    """Parse a count or a rate. The formats that the monitor prints are accepted too: `1,000`, `0.4`, `12.3k`."""
     if text[-1:] in ("k", "K", "M", "G"):
         value = parse_number(text[:-1]) * 1000 ** _PREFIXES.index(text[-1].lower())
     else:
@@ -108,19 +108,19 @@ MEASURES: Final = {
         ),
     )
 }
-"""What alerts can be about, by name."""
+"""The metrics for which an alert can be set, by name."""
 
 
 @dataclass(frozen=True, slots=True)
 class Alert:
-    """A measure and its limit."""
+    """An alert that the user has configured: a metric, and the limit above which the alert is raised."""
 
     measure: Measure
     limit: float
 
 
 def measure_named(written: str) -> Measure | None:
-    """A measure by its name, by the label that the monitor shows, or by its first word; in any case."""
+    """Return the metric with this name, label or first word of its name, ignoring case; None if there is none."""
     name = re.sub(r"[\s_]+", "-", written.strip().lower())
     for measure in MEASURES.values():
         if name in (measure.name, measure.label.replace(" ", "-"), measure.name.partition("-")[0]):
@@ -129,10 +129,10 @@ def measure_named(written: str) -> Measure | None:
 
 
 def alert(name: str, limit: str) -> Alert:
-    """An alert from the texts of its name and limit.
+    """Build an alert from a metric's name and the text of its limit.
 
     Raises:
-        ValueError: There is no such measure, or the limit is wrong.
+        ValueError: There is no such metric, or the limit is invalid.
     """
     measure = measure_named(name)
     if measure is None:
@@ -144,10 +144,10 @@ def alert(name: str, limit: str) -> Alert:
 
 
 def parse_alert(text: str) -> Alert:
-    """An alert as the command line has it: `oldest-due>5m`.
+    """Parse the value of `--alert`, such as `oldest-due>5m`.
 
     Raises:
-        ValueError: The text is not an alert.
+        ValueError: The text is not a valid alert.
     """
     name, over, limit = text.partition(">")
     if not over:
@@ -156,10 +156,10 @@ def parse_alert(text: str) -> Alert:
 
 
 class Alarms:
-    """The alerts of one monitor, and which of them are raised."""
+    """Tracks which of the configured alerts are raised for one store, and which of those are silenced."""
 
     def __init__(self, alerts: Iterable[Alert] = ()) -> None:
-        """Begin with none raised. Of two alerts on the same measure the last one counts."""
+        """Start with no alert raised. If two alerts are for the same metric, the last one is used."""
         self._alerts = {alert.measure.name: alert for alert in alerts}
         self._raised: dict[str, float] = {}
         self._silenced: set[str] = set()
@@ -178,7 +178,7 @@ class Alarms:
         return not self._raised.keys() <= before
 
     def quiet(self) -> bool:
-        """Silence the raised alerts until they are raised again. Returns whether any was loud."""
+        """Silence the raised alerts until they clear and are raised again. Return whether any was not silenced."""
         loud = self.loud
         self._silenced |= self._raised.keys()
         return loud
@@ -190,12 +190,12 @@ class Alarms:
 
     @property
     def lines(self) -> list[str]:
-        """The raised alerts, for example `oldest due 6m 02s, limit 5m`."""
+        """One line of text for each raised alert, for example `oldest due 6m 02s, limit 5m`."""
         return [self._line(name) for name in self._raised]
 
     @property
     def problems(self) -> list[Problem]:
-        """The raised alerts as warnings, for output that has no title and no bell."""
+        """The raised alerts as problems of severity warning, for printed output, which has no title bar or bell."""
         return [
             Problem(
                 kind=Kind.ALERT,

@@ -16,15 +16,15 @@ class Bookmark:
 
     view: str = "overview"
     filter: str = ""
-    """A filter line of that view; empty for everything."""
+    """The text of the view's filter; empty to show all rows."""
     sort: str = ""
-    """One of its columns, with a `-` before it for the reverse; empty for its own order."""
+    """The column to sort by, with a leading `-` for the reverse order; empty for the view's default order."""
     name: str = ""
-    """What the user called it, if it is saved."""
+    """The name under which the user saved the bookmark; empty if it is not saved."""
 
 
 class InvalidBookmark(ValueError):  # noqa: N818
-    """There is no such view, or it has no such filter or order; the text says what there is, in lines."""
+    """Raised for a view, filter or sort order that does not exist. The message lists the valid choices."""
 
 
 def check_bookmark(bookmark: Bookmark, sorts: Mapping[str, Collection[str]]) -> None:
@@ -58,7 +58,8 @@ def bookmark_command(path: str, bookmark: Bookmark, *, read_only: bool = False) 
     """The `dura-tui` command that opens a bookmark."""
     words = ["--view", bookmark.view]
     if bookmark.filter:
-        # With =, since a filter may begin with a minus. `--` alone is no value; a space does not change a filter.
+        # Use `--filter=`, since a filter may begin with a minus. A bare `--` is not accepted as a value, so
+        # append a space, which does not change the filter.
         words.append(f"--filter={'-- ' if bookmark.filter == '--' else bookmark.filter}")
     if bookmark.sort:
         words.append(f"--sort={bookmark.sort}")

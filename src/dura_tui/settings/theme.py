@@ -1,9 +1,10 @@
-"""The monitor's colours: a dark theme, a light one, and of each a variant for the colour-blind.
+"""The monitor's colours: a dark theme, a light theme, and a variant of each for colour-blind users.
 
-Cells and lines name colours as terminals do (`red`, `bright_black`). A palette turns these names into its theme's values, so
-that a change of theme recolours what is already on the screen. All values are among the 256 colours that terminals have, so
-that a theme looks the same with more of them. Terminals with sixteen colours use their own for these names. With NO_COLOR no
-colour is used, only signs, words, and bold, dim or reversed text.
+The code names colours as terminals do (`red`, `bright_black`). A palette maps these names to its theme's
+values, so that a change of theme recolours what is already on the screen. All values are among the standard
+256 terminal colours, so a theme looks the same with 256 colours as with true colour. Terminals with sixteen
+colours use their own values for these names. With NO_COLOR, the monitor uses only symbols, words, and bold,
+dim or reversed text.
 """
 
 from __future__ import annotations
@@ -30,14 +31,21 @@ def _rgb(colour: str) -> tuple[int, int, int]:
 
 
 def _greys(cursor: str, faint: str) -> dict[str, str]:
-    """Variables for the styles. Textual would mix its own shades, which terminals with 256 colours do not have."""
+    """Return the CSS variables for grey shades. Textual's own shades are not among the 256 terminal colours."""
     shades = dict.fromkeys(("cursor", "surface-lighten-1", "panel-lighten-1", "panel-lighten-2"), cursor)
     shades |= dict.fromkeys(("block-cursor-background", "block-cursor-blurred-background"), cursor)
     return {**shades, "faint": faint}
 
 
 def _theme(name: str, foreground: str, colours: str, bright: str) -> tuple[Theme, TerminalTheme]:
-    """A theme and its palette, from its red, green, yellow, blue, magenta, cyan and white; then black and these, bright."""
+    """Build a Textual theme and its palette of terminal colours.
+
+    Args:
+        name: The theme's name. A name that ends in "light" makes a light theme.
+        foreground: The colour of plain text.
+        colours: Red, green, yellow, blue, magenta, cyan and white, separated by spaces.
+        bright: The bright variants of black and of these seven colours.
+    """
     dark = not name.endswith("light")
     background, surface, panel, secondary, cursor = _DARK if dark else _LIGHT
     red, green, yellow, blue, _, cyan, _ = colours.split()
@@ -104,14 +112,14 @@ OURS: Final = {
 
 
 def palette_of(theme: Theme) -> TerminalTheme:
-    """The palette of a theme. Textual's own themes have that of our dark or light one."""
+    """Return a theme's palette of terminal colours. Textual's own themes get our dark or light palette."""
     if theme.name in OURS:
         return OURS[theme.name][1]
     return OURS[THEMES[0] if theme.dark else THEMES[1]][1]
 
 
 def after(name: str) -> str:
-    """The name of the next theme; the first one if this one is not ours."""
+    """Return the name of the theme that follows `name`, or of our first theme if `name` is not one of ours."""
     place = THEMES.index(name) if name in THEMES else -1
     return THEMES[(place + 1) % len(THEMES)]
 
@@ -137,7 +145,7 @@ _GREY: Final = 8
 
 
 class Sixteen(LineFilter):
-    """Keeps the names of colours for a terminal that has only those, but replaces those that cannot be read."""
+    """A filter for terminals with sixteen colours, which replaces colours that would be unreadable."""
 
     def apply(self, segments: list[Segment], background: TextualColor) -> list[Segment]:  # noqa: ARG002
         return [Segment(text, style and _of_sixteen(style), control) for text, style, control in segments]
@@ -149,7 +157,7 @@ def _of_sixteen(style: Style) -> Style:
         return style
     text, ground = (each.downgrade(ColorSystem.STANDARD).number for each in (style.color, style.bgcolor))
     if style.color.number == _BLUE and ground in (_BLACK, _GREY):
-        # Many consoles have a very dark blue.
+        # Replace blue on a dark background, because many consoles draw it too dark to read.
         return style + (Style(color="white", bold=False) if style.reverse else Style(color="cyan"))
     if text == ground:
         return style + Style(color="white" if ground == _GREY else "bright_black")
@@ -166,10 +174,10 @@ def _recolouring(palette: TerminalTheme) -> LineFilter:
 
 
 class ThemedApp(App[None]):
-    """An app in our colours, or in none."""
+    """A Textual app that uses the monitor's themes, or no colours if NO_COLOR is set."""
 
     def begin_with_theme(self, name: str) -> None:
-        """Set the first theme. The ordinary way would make Textual read all styles a second time."""
+        """Set the initial theme. Assigning to `theme` instead would make Textual parse all styles a second time."""
         for theme, _ in OURS.values():
             self.register_theme(theme)
         self.set_reactive(App.theme, name)
@@ -179,16 +187,16 @@ class ThemedApp(App[None]):
         self.stylesheet.set_variables(self.get_css_variables())
 
     def get_theme_variable_defaults(self) -> dict[str, str]:
-        """What our styles need and Textual's own themes do not have."""
+        """Return defaults for the CSS variables that our styles use and Textual's own themes lack."""
         return _greys(*(("#3a3a3a", "#8a8a8a") if self.current_theme.dark else ("#d0d0d0", "#6c6c6c")))
 
     @property
     def ansi_theme(self) -> TerminalTheme:
-        """What the sixteen names of colours mean in the present theme."""
+        """The palette that maps the sixteen terminal colour names to the current theme's colours."""
         return palette_of(self.current_theme)
 
     def get_line_filters(self) -> Sequence[LineFilter]:
-        """What turns the names of colours into those of the theme, or takes all colours away."""
+        """Return the output filters that map colour names to the theme's colours, or that remove all colours."""
         if self.no_color:
             return (_COLOURLESS,)
         recolours = _SIXTEEN if self.console.color_system == "standard" else _recolouring(self.ansi_theme)

@@ -1,4 +1,4 @@
-"""Help with a filter line: what Tab completes, and how many tasks match it."""
+"""Tab completion for the filter input, and counting the tasks that match a filter without a query."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from dura.text.letters import contains
 from dura_tui.actions.registry import ACTIONS
 
 Words = Mapping[str, Sequence[str]]
-"""Known values by field."""
+"""The values that Tab can complete, by filter field."""
 
 _MOST_CANDIDATES: Final = 50
 _RELATIONS: Final = {Kind.AGE: ">", Kind.COUNT: ">", Kind.TIME: "<"}
@@ -23,7 +23,7 @@ _FIELD: Final = re.compile(r"(-?)([A-Za-z_]+)(:|>=|<=|>|<)")
 
 
 def known_words(snapshot: Snapshot | None) -> Words:
-    """Known values from a snapshot, by field."""
+    """Return the values that Tab can complete for each filter field, including those found in the snapshot."""
     words: dict[str, Sequence[str]] = {"state": [state.value for state in State], "action": tuple(ACTIONS)}
     words |= {"ended": ("1h", "15m", "1d", "7d"), "acknowledged": ("no", "yes")}
     if snapshot is not None:
@@ -50,7 +50,7 @@ def total(counts: Sequence[CountRow], conditions: Sequence[Condition]) -> int | 
 
 def _matches(condition: Condition, row: CountRow) -> bool:
     found = {"state": row.state, "name": row.name, "queue": row.queue}[condition.field]
-    # Only * is special in a pattern of ours.
+    # Escape `[` and `?` for fnmatch, since `*` is the only wildcard in filters.
     patterns = [value.replace("[", "[[]").replace("?", "[?]") for value in condition.values]
     return any(fnmatchcase(found, pattern) for pattern in patterns) != condition.negated
 
@@ -60,12 +60,12 @@ def _matches(condition: Condition, row: CountRow) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Completion:
-    """What a part of the line can be replaced by."""
+    """The result of Tab completion: the texts that can replace the part of the filter before the cursor."""
 
     start: int
-    """Index of the part, which ends at the cursor."""
+    """The index at which the text to be replaced begins. That text ends at the cursor."""
     candidates: tuple[str, ...]
-    """The most likely ones first."""
+    """The possible replacements, the most likely first."""
 
 
 def complete(line: str, cursor: int, fields: Sequence[str], words: Words) -> Completion:
