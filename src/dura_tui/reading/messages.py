@@ -1,4 +1,4 @@
-"""Messages from the threads that read and act to the app."""
+"""The messages that background threads post to the app when they have read a store or run an action."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ class FromStore(Message):
     """A message about one store. `OpenStore.post` sends it."""
 
     sender: object
-    """The open store."""
+    """The `OpenStore` that this message is about."""
     sequence = 0
-    """Its number among the messages about that store."""
+    """The message's sequence number among all messages about its store."""
 
 
 class _Latest(FromStore):
-    """A message that replaces a waiting one of its class about the same store."""
+    """A message that replaces a queued message of the same class about the same store."""
 
     def can_replace(self, message: Message) -> bool:
         return (
@@ -37,13 +37,13 @@ class _Latest(FromStore):
 
 @dataclass(eq=False)
 class SnapshotArrived(_Latest):
-    """The store was read."""
+    """Delivers a new snapshot of a store to the app."""
 
     snapshot: Snapshot
     want: Want
-    """What was asked for: a view ignores what was read for another one."""
+    """The request that the snapshot answers. A view ignores snapshots that were read for another view."""
     requests: int = 0
-    """`Feed.requests` when the read began."""
+    """The value of `Feed.requests` when the read began, which tells whether it follows an action."""
 
 
 @dataclass(eq=False)
@@ -55,14 +55,14 @@ class NothingChanged(_Latest):
 
 @dataclass(eq=False)
 class ReadFailed(_Latest):
-    """The store could not be read; the feed goes on trying."""
+    """Reports that the store could not be read. The reader thread keeps trying."""
 
     reason: str
 
 
 @dataclass(eq=False)
 class StoreJudged(_Latest):
-    """A store was checked for problems."""
+    """Delivers the result of a store's periodic health check."""
 
     snapshot: Snapshot | None
     """The snapshot that was checked; None if the store cannot be read."""
@@ -73,11 +73,11 @@ class StoreJudged(_Latest):
 
 @dataclass(eq=False)
 class ActionDone(FromStore):
-    """An action was done or refused."""
+    """Delivers the outcome of an action on one target, whether it succeeded or was refused."""
 
     outcome: Outcome
     on_done: Callable[[Outcome], object] | None = None
-    """The method of the dialog that waits for the outcome."""
+    """The callback of the dialog that is waiting for the outcome."""
 
 
 @dataclass(eq=False)
@@ -86,12 +86,12 @@ class BulkProgress(_Latest):
 
     tally: Tally
     on_progress: Callable[[Tally], object]
-    """The method of the dialog that shows it."""
+    """The callback of the dialog that shows the progress."""
 
 
 @dataclass(eq=False)
 class CopyAsked(Message):
-    """The operator copies a text; `what` names it in the status line."""
+    """Asks the app to copy `text` to the clipboard. `what` describes the text in the status line."""
 
     text: str
     what: str

@@ -20,7 +20,7 @@ from dura.redaction import Redaction
 OVERVIEW: Final = replace(
     with_verdict(Want(times=True, waiting=True)), audit_query=AUDIT, leases=20, tasks=DueQuery(limit=20)
 )
-"""What the overview reads. It is here, not in `views`, because those load Textual."""
+"""The data that the overview needs. It is defined here because importing `views` would load Textual."""
 
 
 class Source(Protocol):
@@ -33,13 +33,13 @@ class Source(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class FirstLook:
-    """A store that was read before the monitor starts."""
+    """The first snapshot of a store, read before the monitor starts, together with its open connection."""
 
     source: Source
     """The open store, for all further reads."""
     want: Want
     snapshot: Snapshot | None
-    """What was read; None if the store was too busy. The monitor then tries again."""
+    """The snapshot, or None if the store was busy. The monitor then tries again."""
 
     @classmethod
     def at(cls, path: str, want: Want, redaction: Redaction | None) -> Self:

@@ -13,14 +13,17 @@ _CHEAP_SECONDS: Final = 0.02
 """Below this processor time, in seconds, a read always includes everything."""
 
 _PART_OF_TIME: Final = 0.02
-"""The share of a processor's time that may be spent on expensive reads. With a million tasks, 190,000 of them failed, one takes 0.13 s; 0.3
-s while 10,000 tasks a second end."""
+"""The fraction of one processor's time that may be spent on expensive reads.
+
+With a million tasks, 190,000 of them failed, such a read takes 0.13 s. It takes 0.3 s while 10,000 tasks end
+per second.
+"""
 
 _LONGEST_SECONDS: Final = 15.0
 """The maximum age of the expensive parts, in seconds."""
 
 _EXPENSIVE: Final = ("throughput", "times", "failure_groups", "open_failures", "older_failures", "asking")
-"""The parts that take longer the more tasks have ended lately: numbers, and groups of failures."""
+"""The snapshot fields whose cost grows with the number of recently ended tasks."""
 
 
 class SparingReader:
@@ -28,11 +31,11 @@ class SparingReader:
 
     def __init__(self) -> None:
         self.is_behind = False
-        """Whether the latest snapshot has such parts."""
+        """Whether the latest snapshot reuses the expensive parts of an older one."""
         self._full: tuple[Want, Snapshot] | None = None
-        """The latest snapshot that is complete."""
+        """The latest snapshot in which every part was freshly read, with the request that it answers."""
         self._due_at = 0.0
-        """When everything may be read again."""
+        """The monotonic time from which the expensive parts may be read again."""
 
     @property
     def is_due(self) -> bool:
@@ -40,7 +43,10 @@ class SparingReader:
         return self.is_behind and monotonic() >= self._due_at
 
     def snapshot(self, source: Source, want: Want, *, all_of_it: bool) -> Snapshot:
-        """Read from the store. `all_of_it` reads everything, as does a request that differs from the last one."""
+        """Return a snapshot, reusing the expensive parts of an earlier one if they were read recently.
+
+        Everything is read afresh if `all_of_it` is set, or if `want` differs from the previous request.
+        """
         before = self._full
         if all_of_it or before is None or before[0] != want or monotonic() >= self._due_at:
             began = thread_time()
