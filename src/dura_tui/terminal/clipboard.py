@@ -18,20 +18,23 @@ from dura.system.own_files import replace_file
 
 MOST_BYTES: Final = 74_994
 _LONGEST_SEQUENCE: Final = 100_000
-"""Terminals drop longer sequences, some of them silently. Encoded, `MOST_BYTES` are just under that."""
+"""Maximum length of a clipboard escape sequence. Terminals drop longer ones, some of them silently.
+
+A text of `MOST_BYTES` is just under this length once it is encoded.
+"""
 
 
 START: Final = "\x1b]52;"
-"""How the sequence begins by which Textual asks the terminal to take a text."""
+"""The prefix of the OSC 52 escape sequence, with which Textual copies a text to the clipboard."""
 
 
 def fits(text: str) -> bool:
-    """Whether a terminal would take a text of this size."""
+    """Whether the text is small enough for a terminal's clipboard."""
     return len(text.encode(errors="replace")) <= MOST_BYTES
 
 
 def through_tmux(sequence: str, environment: Mapping[str, str] = os.environ) -> str:
-    """The sequence, and inside tmux also its wrapping; nothing if it is longer than terminals take."""
+    """Return a clipboard sequence, followed inside tmux by its passthrough form; "" if it is too long."""
     if len(sequence) > _LONGEST_SEQUENCE:
         return ""
     inside = environment.get("TMUX") or environment.get("TERM", "").startswith("tmux")
@@ -39,7 +42,7 @@ def through_tmux(sequence: str, environment: Mapping[str, str] = os.environ) -> 
 
 
 def keep(text: str, environment: Mapping[str, str] = os.environ) -> Path:
-    """Write the text into a file that only this user can read, instead of what was there, and return its path.
+    """Write the text to a file that only this user can read, replacing the last copy, and return the path.
 
     Raises:
         OSError: Neither the cache folder nor the folder of temporary files can be written.

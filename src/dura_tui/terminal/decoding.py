@@ -1,9 +1,10 @@
-"""Prepares a terminal's bytes for Textual's parser.
+"""Decodes a terminal's input for Textual's parser, and works around two problems of Textual's own decoding.
 
-Textual's strict decoder ends the app at a byte that is not UTF-8, as in a mouse report of the old form.
+First, Textual's strict decoder ends the app at a byte that is not UTF-8, as in a legacy mouse report.
 
-A slow line, or tmux, delivers Escape together with the next key. The parser reads the two as a key with Alt, or drops
-Escape. So they are kept apart by a report that the terminal has the focus, which is true and has no effect.
+Second, a slow connection or tmux can deliver Escape together with the next key. The parser then reads the two
+as a key with Alt, or drops Escape. So a "terminal has the focus" report, which has no effect, is inserted
+between them.
 """
 
 from __future__ import annotations
@@ -14,16 +15,22 @@ from collections.abc import Collection
 from typing import Final
 
 _AFTER_ESCAPE: Final = re.compile(r"(?<=\x1b)[^\x1b\[Obf\x7f]")
-"""A character after Escape, unless the two begin a longer sequence, or move over or delete a word."""
+"""Matches the character after Escape, unless the two begin a longer sequence or move or delete by word."""
 
 _HAS_FOCUS: Final = "\x1b[I"
 
 
 class KeyDecoder:
-    """An incremental decoder of UTF-8."""
+    """An incremental UTF-8 decoder that tolerates invalid bytes, and separates Escape from the next key."""
 
     def __init__(self, assigned: Collection[str], term: str) -> None:
-        """Keys with Alt stay whole if they are `assigned`. `term` is the variable TERM."""
+        """Create the decoder.
+
+        Args:
+            assigned: The keys that the settings assign. An Alt key among them is not split into Escape and a
+                key.
+            term: The value of the environment variable TERM.
+        """
         self._assigned, self._term = assigned, term
         self._utf8 = codecs.getincrementaldecoder("utf-8")("replace")
         self._last = ""

@@ -1,11 +1,12 @@
-"""Ends the process when the terminal is gone, or takes no more output when the process is told to end.
+"""Ends the process if the terminal is gone, or if a blocked terminal keeps the app from exiting on a signal.
 
-On a terminal that has hung up, Textual's input thread spins, and its output thread dies at the first write, after which the
-app blocks forever. On one that takes no more output, for example behind a dead SSH connection, the app blocks too, and could not
-end after SIGTERM. So a thread looks at the terminal twice a second, and ends the process if the app cannot.
+On a terminal that has hung up, Textual's input thread spins, and its output thread dies at the first write,
+after which the app blocks forever. On a terminal that accepts no more output, for example behind a dead SSH
+connection, the app blocks too, and could not exit after SIGTERM. So a thread checks the terminal twice a
+second, and ends the process if the app cannot.
 
-SIGHUP alone does not mean that the terminal is gone. If it is still there, the monitor ends as after SIGTERM, and gives the
-terminal back.
+SIGHUP alone does not mean that the terminal is gone. If it is still there, the monitor exits as after
+SIGTERM, and restores the terminal.
 """
 
 from __future__ import annotations
@@ -21,16 +22,19 @@ from typing import Final
 from dura.system.terminal import END_SIGNALS, HANG_UP_SIGNALS, condition, is_in_background, terminate_self
 
 HUNG_UP: Final = 129
-"""The exit code: 128 + SIGHUP."""
+"""The exit code for a terminal that has hung up or is blocked: 128 + SIGHUP."""
 
 _POLL_SECONDS: Final = 0.5
 _STUCK_LOOKS: Final = 3
-"""How many looks in a row find a terminal full before it counts as one that takes no more output."""
+"""Number of consecutive checks that must find the terminal's output blocked before it counts as stuck."""
 
 
 @contextmanager
 def hang_up_interrupts(descriptor: int) -> Iterator[None]:
-    """Send this process a SIGTERM if the terminal goes away meanwhile: the system only signals it if the terminal controls the process."""
+    """Send this process a SIGTERM if the terminal hangs up during the block.
+
+    The system itself only sends a signal if the terminal is the process's controlling terminal.
+    """
     over = threading.Event()
 
     def watch() -> None:
@@ -50,23 +54,22 @@ class HangUp:
     """Watches a terminal, and ends the process if the app cannot end by itself."""
 
     def __init__(self, descriptor: int, end: Callable[[], None], last_act: Callable[[], None]) -> None:
-        """Prepare it.
+        """Prepare the watcher; `watch` starts it.
 
         Args:
-            descriptor: The terminal.
-            end: Asks the app to end.
-            last_act: Does what must still be done if the app cannot end, for example removes the demo's folder. It should be
-                quick.
+            descriptor: The terminal's file descriptor.
+            end: Asks the app to exit.
+            last_act: A quick cleanup that runs before a forced exit, such as removing the demo's folder.
         """
         self._descriptor = descriptor
         self._end = end
         self._last_act = last_act
         self._signals = set[int]()
-        """Those that have told the process to end."""
+        """The termination and hang-up signals that the process has received."""
         self._over = threading.Event()
 
     def watch(self) -> None:
-        """Begin, also if the terminal is gone already. Only the main thread may set signal handlers."""
+        """Install the signal handlers, and start the watcher thread. Call this on the main thread."""
         for number in (*END_SIGNALS, *HANG_UP_SIGNALS):
             signal.signal(number, self._on_signal)
         threading.Thread(target=self._run, name="dura-tui-hangup", daemon=True).start()
@@ -84,7 +87,7 @@ class HangUp:
         signalled = full = 0
         while not self._over.wait(_POLL_SECONDS):
             found = condition(self._descriptor)
-            # In the background the app waits for the terminal, as it does for one that is full.
+            # An app in the background is blocked on the terminal, just as if the terminal's buffer were full.
             full = full + 1 if found == "full" or is_in_background(self._descriptor) else 0
             if found == "gone" or (self._signals and full >= _STUCK_LOOKS):
                 try:
@@ -93,5 +96,6 @@ class HangUp:
                     os._exit(HUNG_UP)
             signalled += bool(self._signals)
             if signalled > 1 and self._signals.isdisjoint(END_SIGNALS):
-                # SIGHUP may come just before the hang-up, so this is the second look after it.
+                # SIGHUP may arrive just before the terminal is gone, so it is only treated like SIGTERM at
+                # the second check after it.
                 terminate_self()

@@ -21,7 +21,7 @@ Result = TypeVar("Result")
 
 
 class SizingScreen(Screen[Result]):
-    """Compares the sizes of each layout with those of the layout before."""
+    """A screen that compares widget sizes between layouts itself, so that no `Resize` event is missed."""
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)

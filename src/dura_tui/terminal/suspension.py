@@ -1,4 +1,4 @@
-"""Ctrl-Z: the monitor gives the terminal back to the shell and stops, at a moment when it has no transaction open."""
+"""Handles Ctrl-Z: the monitor restores the terminal and suspends itself once it has no open transaction."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from dura.system.terminal import has_job_control
 from dura_tui.store_uses import STORE_USES
 
 _PATIENCE_SECONDS: Final = 3.0
-"""How long the monitor waits for the reads and actions that are under way."""
+"""Seconds to wait for running reads and actions to end before the monitor refuses to suspend."""
 
 
 class SuspendingApp(App[None]):
@@ -25,13 +25,16 @@ class SuspendingApp(App[None]):
     BINDINGS: ClassVar[list[BindingType]] = [Binding("ctrl+z", "suspend_process", show=False, priority=True)]
 
     stop_process: Callable[[bool], None] | None = None
-    """Gives the terminal back and stops this process, or with True the whole job. Only this package's driver sets it."""
+    """A function that restores the terminal and suspends this process or, if passed True, the whole job.
+
+    It is None unless this package's terminal driver is in use.
+    """
 
     class StopSignalled(Message):
-        """The process has got SIGTSTP."""
+        """Tells the app that the process has received SIGTSTP."""
 
     def action_suspend_process(self) -> None:
-        """Suspend the shell's job, unless an editor has the keys, in which Ctrl-Z is undo."""
+        """Suspend the shell's job. If an editor has the focus, leave Ctrl-Z to that editor, where it means undo."""
         if hasattr(self.focused, "action_undo"):
             raise SkipAction
         if self.stop_process is not None and has_job_control(sys.stdin.fileno()):
