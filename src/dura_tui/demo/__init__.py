@@ -1,4 +1,4 @@
-"""A live store to try the monitor on, with a real worker pool. Only the work inside the handlers is pretended, by waiting."""
+"""The live store of `dura-tui --demo`. Its workers are real, and its tasks simulate work by waiting."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING
 
 from dura.lazy import lazy_exports
 
-# The monitor's own process needs only `process`, and must not wait for the engine and the shop to load.
+# Import lazily: the monitor's own process needs only the module `process`, and should not have to load the
+# engine and the demo's tasks.
 if TYPE_CHECKING:
     from dura_tui.demo.store import DemoStore
 else:

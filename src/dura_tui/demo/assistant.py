@@ -1,4 +1,4 @@
-"""The shop's assistant: an agent whose model is a script. It streams its answers, and asks before it pays money back."""
+"""The demo's chat assistant, a scripted agent that streams its answers and asks before it makes a refund."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _REPLIES: Final = {
         "- Ask me for a refund, and I will ask for your approval."
     ),
 }
-"""By what the message contains; the first match counts."""
+"""The scripted replies, by a regular expression that the customer's message must match. The first wins."""
 
 
 @app.task(queue="support")

@@ -15,7 +15,7 @@ from dura_tui.demo.shop import app, do, world
 
 _LEASE_SECONDS: Final = 45
 _SLOW_SECONDS: Final = 80.0
-"""How long the upload takes in the back office. One extension is enough for it."""
+"""Seconds that the upload takes on the slow worker. Extending the lease once is enough to let it finish."""
 
 _THREAD: Final = "dura-demo-back-office"
 
@@ -32,7 +32,7 @@ def export_ledger(ctx: Context) -> str:
 
 
 def start() -> threading.Thread:
-    """Let the slow worker begin an export."""
+    """Start a thread that spawns the ledger export, and runs it as the slow worker."""
     thread = threading.Thread(target=_export, name=_THREAD, daemon=True)
     thread.start()
     return thread
@@ -40,7 +40,7 @@ def start() -> threading.Thread:
 
 def _export() -> None:
     with suppress(EngineError), closing(app.engine) as engine:
-        with app.transaction():  # Otherwise the pool would get the task first.
+        with app.transaction():  # Spawn and claim in one transaction, or the pool would get the task first.
             export_ledger.spawn()
             worker = default_worker_id("back-office")
             task = engine.claim_task(worker_id=worker, queue="ledger", timeout_secs=_LEASE_SECONDS)

@@ -1,4 +1,4 @@
-"""What happens in the shop: customers order, pay and change their minds."""
+"""The demo's load generator, which spawns the tasks and emits the events of an imaginary shop."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from dura_tui.demo.shop import Order, app
 _PRODUCTS: Final = ("kettle", "lamp", "notebook", "chair", "desk", "headphones", "bicycle bell", "tent")
 
 _OPEN: Final = 3
-"""How many orders wait for their payment, and baskets for their reminder, before the oldest one is paid."""
+"""Number of unpaid orders, and of abandoned baskets, above which the oldest one is paid."""
 
 _QUESTIONS: Final = 5
-"""How many questions are open."""
+"""Maximum number of open questions. No task that asks another one is spawned while so many are open."""
 
 
 @dataclass(slots=True)
 class _Chore:
-    """Something done again and again."""
+    """A periodic job of the load generator, with its interval and its next due time."""
 
     every_seconds: float
     do: Callable[[], object]
@@ -34,10 +34,10 @@ class _Chore:
 
 
 class Feeder:
-    """Spawns the shop's tasks, about one in three seconds. It goes by the engine's clock, wherever that stands."""
+    """Spawns the demo's tasks, about one every three seconds by the engine's clock, which may be simulated."""
 
     def __init__(self, dice: Random) -> None:
-        """Set the chores, all due now."""
+        """Register the periodic jobs that spawn the tasks. All of them are due at once."""
         self._dice = dice
         self._number = 1000
         self._unpaid: deque[str] = deque()
@@ -61,20 +61,20 @@ class Feeder:
         self.every(45, self._basket)
         self.every(360, self._reviews)
         self.every(14, lambda: shop.rebuild_search.spawn("en", self._product()))
-        # No worker has a handler for it.
+        # No worker has a handler for this task, so that the demo shows a deferred task.
         app.engine.spawn_task(name="send_sms", queue="orders", params={"to": "+49 30 901820"})
 
     def every(self, seconds: float, do: Callable[[], object]) -> None:
-        """Add a chore, due now and then again about every so many seconds."""
+        """Add a periodic job, which is due now and then about every `seconds` seconds."""
         self._chores.append(_Chore(every_seconds=seconds, do=do, due=app.engine.now()))
 
     def hurry(self) -> None:
-        """Make every chore due now, so that there is one of everything."""
+        """Make every periodic job due now, so that the demo shows every kind of task from the start."""
         for chore in self._chores:
             chore.due = app.engine.now()
 
     def tick(self, is_stopped: Callable[[], bool] = lambda: False) -> None:
-        """Do the chores that are due. After a gap, for example a suspended laptop, each is done once."""
+        """Run the periodic jobs that are due. After a gap, such as a suspended laptop, each runs only once."""
         now = app.engine.now()
         for chore in self._chores:
             if chore.due <= now and not is_stopped():
@@ -82,30 +82,30 @@ class Feeder:
                 chore.do()
 
     def chats(self) -> None:
-        """Two customers write to the assistant. One wants money back."""
+        """Start two conversations with the assistant. In one of them, the customer asks for a refund."""
         for messages in (("The lamp of ord_1012 is broken.",), ("Hello!", "Where is ord_1007?")):
             chat = assistant.spawn(self._someone())
             for message in messages:
                 app.engine.send_message(task_id=chat.task_id, message=message)
 
     def invoices(self, count: int) -> None:
-        """Send the invoices of some orders."""
+        """Spawn `count` tasks that send an invoice."""
         for _ in range(count):
             shop.send_invoice.spawn(self._next("ord"), self._dice.randint(8, 900))
 
     def labels(self, count: int) -> None:
-        """Print the labels of some orders."""
+        """Spawn `count` tasks that print a label."""
         for _ in range(count):
             shop.print_label.spawn(self._next("ord"))
 
     def newsletter(self) -> None:
-        """Send an issue, which waits until somebody resumes the queue; nothing if the one before still waits."""
+        """Pause the queue `mail`, and spawn newsletter tasks that wait in it. Do nothing if it is already paused."""
         if app.engine.pause_queue("mail", actor="mia@office", reason="the newsletter has a typo"):
             for _ in range(24):
                 shop.send_newsletter.spawn("spring", f"{self._someone()}@mail.example")
 
     def photos(self, count: int) -> None:
-        """Resize the photos of a new product."""
+        """Spawn `count` tasks that resize a product's photos."""
         product = self._product().replace(" ", "-")
         for number in range(count):
             shop.resize_photo.spawn(f"{product}-{number}.jpg")
@@ -125,19 +125,19 @@ class Feeder:
                 app.emit(f"paid:{self._unpaid.popleft()}", {"bank": "Harbour Bank"})
 
     def _question(self) -> None:
-        """Something that people have to decide upon, unless enough is waiting for them."""
+        """Spawn a task that asks a question, unless enough questions are open already."""
         if len(app.engine.open_questions()) < _QUESTIONS:
             next(self._questions)()
 
     def _basket(self) -> None:
-        """A basket is left behind. An older one has been paid meanwhile, so its reminder is cancelled."""
+        """Spawn a delayed reminder for a basket, and cancel the oldest reminder as if its basket had been paid."""
         delay = self._dice.uniform(90, 300)
         self._baskets.append(shop.remind_basket.options(delay=delay).spawn(self._someone()))
         if len(self._baskets) > _OPEN:
             self._baskets.popleft().cancel()
 
     def _reviews(self) -> None:
-        """More pages than the site allows at once."""
+        """Spawn more review imports than their rate limit allows at once, so that some must wait."""
         for page in range(1, 16):
             shop.import_reviews.options(meta={"started_by": "mia@office"}).spawn(page)
 

@@ -1,4 +1,4 @@
-"""What the shop keeps in the state: sales, visitors, imports, stock and settings."""
+"""Writes the demo shop's data to the key-value state: sales, visitors, imports, stock and settings."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def count_sale(engine: DurableEngine, amount: int, items: Sequence[str], method:
 
 
 def count_visitors(engine: DurableEngine, dice: Random) -> None:
-    """Store who is on the site now."""
+    """Store random numbers of current visitors, so that the State view has a value that keeps changing."""
     pages = {"home": dice.randint(20, 40), "products": dice.randint(50, 90), "checkout": dice.randint(1, 9)}
     online = sum(pages.values())
     phones = round(online * dice.uniform(0.5, 0.7))

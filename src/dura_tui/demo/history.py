@@ -1,7 +1,8 @@
-"""The demo store's past: some minutes of the shop, really run, in a moment.
+"""Fills the demo store with some minutes of history, by running the shop's tasks on a simulated clock.
 
-One thread plays the pool on a clock that is behind. Whatever takes time moves that clock instead of waiting, until it shows
-the present. By then the store holds tasks of all kinds with plausible times, and what is still due goes on under the real pool.
+One thread acts as the pool, with a clock that starts in the past. Simulated work advances that clock instead
+of waiting, until it reaches the present. The store then holds tasks of all kinds with plausible times, and
+the real pool continues the unfinished ones.
 """
 
 from __future__ import annotations
@@ -20,19 +21,19 @@ from dura_tui.demo.feeder import Feeder
 from dura_tui.demo.shop import app, world
 
 LENGTH: Final = timedelta(minutes=10)
-"""How far back the past goes."""
+"""The length of the simulated history."""
 
 _IDLE_SECONDS: Final = 3
-"""How far the clock moves when there is no work."""
+"""Seconds by which the simulated clock advances when no task is due."""
 
 _ANSWER_EVERY: Final = timedelta(seconds=150)
-"""How often a question is answered; the user answers those of the present."""
+"""The interval at which a question is answered in the simulated history. Later ones are left to the user."""
 
 _ANSWERS: Final = {"approval": True, "supplier": "Nordlicht", "delivery": {"day": "Monday"}}
-"""By step."""
+"""The simulated answers, by the name of the step that asks."""
 
 _TROUBLE: Final = timedelta(minutes=2)
-"""How long before the present the tax office did not answer, and the newsletter had a typo."""
+"""How long before the present the simulated outage of the tax office begins, and `mail` is paused."""
 
 _JAM: Final = timedelta(minutes=7)
 """How long before the present the printer stopped answering."""
@@ -42,7 +43,7 @@ _LABELS: Final = 14
 
 
 class CatchingUpClock:
-    """The machine's clock, less a delay that only shrinks."""
+    """A clock that runs behind the system clock by a delay, which `advance` reduces until it is zero."""
 
     def __init__(self, behind: timedelta) -> None:
         self.behind = behind
@@ -51,7 +52,7 @@ class CatchingUpClock:
         return system_clock() - self.behind
 
     def advance(self, seconds: float) -> None:
-        """Move towards the present, and never past it."""
+        """Move the clock forward by `seconds`, but never past the present."""
         self.behind = max(self.behind - timedelta(seconds=seconds), timedelta(0))
 
 
@@ -63,7 +64,10 @@ def play(
     *,
     speed: float,
 ) -> None:
-    """Run the shop until the clock has caught up. The work takes `speed` times less than it says, as if done by so many workers."""
+    """Run the demo's tasks on the simulated clock until that clock reaches the present.
+
+    Simulated work takes its duration divided by `speed`, as if that many workers shared it.
+    """
     scheduler, recorder, handlers = (
         Scheduler(app.engine, app.name, app.schedules),
         Recorder(app.engine),
@@ -106,7 +110,7 @@ def _answer() -> None:
 
 
 def _work(handlers: Mapping[str, Handler]) -> bool:
-    """Do what a worker of a pool does in one turn. Returns whether there was work."""
+    """Claim one task and run it, or defer it if it has no handler. Return whether a task was due."""
     engine = app.engine
     task = engine.claim_task(worker_id=default_worker_id("history"))
     if task is None:

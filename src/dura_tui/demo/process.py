@@ -22,7 +22,7 @@ from dura.system.waits import slices
 
 _PROGRESS: Final = "progress"
 _READY: Final = "ready"
-"""The first words of the process's reports. A value in JSON follows: a percentage, or the store's path."""
+"""The keywords that begin the demo process's output lines. A percentage or the path follows, as JSON."""
 
 
 class DemoProcess:
@@ -30,7 +30,8 @@ class DemoProcess:
 
     def __init__(self) -> None:
         self._process = subprocess.Popen(
-            # The process finds the same modules as this one, and none in the current folder.
+            # With -P and PYTHONPATH, the child imports the same modules as this process, and none from the
+            # current folder.
             [sys.executable, "-P", "-m", __name__],
             env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
             stdin=subprocess.PIPE,
@@ -83,7 +84,7 @@ def main() -> None:
     for number in STOP_SIGNALS:
         signal.signal(number, signal.default_int_handler)
     threading.Thread(target=wait_for_end_of_input, name="dura-demo-input", daemon=True).start()
-    # Collecting garbage can wait until the monitor has its store.
+    # Disable garbage collection until the store is ready, so that the monitor starts sooner.
     gc.disable()
     from dura_tui.demo.store import DemoStore
 

@@ -1,6 +1,6 @@
-"""A second server of the shop, which dies: its process ends at once in the middle of a step, as if it were killed.
+"""A second worker process for the demo, which exits in the middle of a step as if it had been killed.
 
-The demo's pool takes over its run, and goes on with the step that was not finished.
+The demo's pool takes over its run, and repeats the unfinished step.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ _STEPS = 2
 """The process dies in the step with this number."""
 
 _LONGEST_SECONDS = 30.0
-"""How long it looks for work before it gives up."""
+"""Seconds after which the process exits if it has not had enough work to reach its crash."""
 
 
 def start(path: str) -> subprocess.Popen[bytes]:
-    """Start the process on a store."""
+    """Start the worker process that will crash, on the store at `path`."""
     return subprocess.Popen(
         [sys.executable, "-m", "dura_tui.demo.second_server", path],
         stdin=subprocess.DEVNULL,
@@ -33,7 +33,7 @@ def start(path: str) -> subprocess.Popen[bytes]:
 
 
 def main(path: str) -> None:
-    """Work until the process dies of it."""
+    """Run one worker for the queue `photos`, and exit abruptly in the middle of its second step."""
     steps = count(1)
 
     def work(seconds: float) -> None:

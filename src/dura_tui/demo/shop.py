@@ -14,12 +14,12 @@ from dura import Context, Cron, Debounce, Dura, Limit, Rate, Step, WorkflowSuspe
 from dura_tui.demo import figures
 
 app: Final = Dura("shop.db")
-"""`DemoStore` lets it use the demo's store."""
+"""The demo's application. Its path is never opened, since `DemoStore` gives it the temporary store."""
 
 logger: Final = logging.getLogger("shop")
 
 LARGE: Final = 1_000
-"""Somebody must approve orders from this amount on."""
+"""The amount, in EUR, from which an order needs approval."""
 
 PATIENCE_SECONDS: Final = 900.0
 """How long a task waits for an answer or a payment."""
@@ -35,20 +35,23 @@ SUPPLIERS: Final[tuple[Supplier, ...]] = get_args(Supplier)
 
 
 class DemoClosedError(WorkflowSuspended):
-    """The demo is being closed. As no failure of a step, it does not wait to be stored, which a moved store would never allow."""
+    """Raised in a step to abort it when the demo closes.
+
+    It is a suspension and not a failure, since storing a failure would block forever if the store was moved.
+    """
 
 
 @dataclass
 class World:
-    """What the demo's past, its present and its tests have different."""
+    """The simulated environment of the demo's tasks. The history, the live demo and the tests each adjust it."""
 
     work: Callable[[float], None] = time.sleep
-    """Spends so many seconds."""
+    """The function that simulates work of a given number of seconds."""
     dice: Random = field(default_factory=Random)
-    """Decides what fails, and how long things take."""
+    """The random generator that decides which steps fail, and how long they take."""
     tax_office_answers: bool = True
     jammed_printer: socket.socket | None = None
-    """A connection that never answers. Only the next label gets it."""
+    """A socket that never answers. If it is set, the next task that prints a label hangs on it."""
 
 
 world: Final = World()
@@ -326,5 +329,5 @@ def do(seconds: float, result: str) -> str:
 
 
 def work(seconds: float) -> None:
-    """Spend about so many seconds."""
+    """Simulate work that takes `seconds`, varied at random by up to half."""
     world.work(seconds * world.dice.uniform(0.5, 1.5))

@@ -1,4 +1,4 @@
-"""The demo store: a temporary folder, a past, workers and a feeder. Nothing is left afterwards."""
+"""Creates the demo store in a temporary folder, with history, workers and load, and removes it afterwards."""
 
 from __future__ import annotations
 
@@ -32,22 +32,26 @@ _LOG_BYTES: Final = 500_000
 _SEED: Final = 2026
 
 _PHOTOS: Final = 30
-"""They keep all workers busy until the second server has started, and leave it some work."""
+"""Number of photo tasks per batch: enough that some are left when the second worker process has started."""
 
 
 class DemoStore:
-    """A live store in a temporary folder, as a context manager. There can be one at a time. It is also closed when the process ends."""
+    """A context manager for a live demo store in a temporary folder.
+
+    Only one can be open at a time. It is also closed when the process exits.
+    """
 
     def __init__(
         self,
         progress: Callable[[float], object] = lambda _: None,
         ready: Callable[[str], object] = lambda _: None,
     ) -> None:
-        """Prepare; nothing is made before `start`.
+        """Store the callbacks; nothing is created before `start`.
 
         Args:
-            progress: Is called with the share of the past that has been played.
-            ready: Is called with the store's path once the workers run. Only the week's series are still to be written then.
+            progress: Is called with the fraction of the history that has been simulated.
+            ready: Is called with the store's path once the workers run. Only the past week's statistics are
+                written after that.
         """
         self._progress, self._ready = progress, ready
         self.path = ""
@@ -68,10 +72,10 @@ class DemoStore:
         self.close()
 
     def start(self) -> None:
-        """Make the store with the history of a week and the tasks of some minutes, and start the workers and the feeder.
+        """Create the store with a week of statistics and some minutes of tasks, and start workers and load.
 
         Raises:
-            OSError, StoreError: The folder or the file cannot be made. Nothing is left behind.
+            OSError, StoreError: The folder or the file cannot be created. Nothing is left behind.
         """
         with self._lock:
             try:
@@ -113,7 +117,8 @@ class DemoStore:
         )
         world.work = self._wait
         self._undo.enter_context(app.workers(_WORKERS))
-        # A daemon, because the interpreter waits for any other thread before it calls what was registered for its end.
+        # The thread is a daemon, because the interpreter joins all other threads before it runs the `atexit`
+        # handler that would stop this one.
         feeding = threading.Thread(target=self._feed, args=(feeder,), name="dura-demo-feeder", daemon=True)
         self._undo.callback(self._end_second_server)
         self._undo.callback(self._wait_for_back_office)
@@ -147,7 +152,7 @@ class DemoStore:
             self._back_office.join(_GRACE_SECONDS)
 
     def _lose_a_server(self, feeder: Feeder) -> None:
-        """Start a second server, which dies with one of these photos."""
+        """Spawn a batch of photo tasks, and start a second worker process that crashes during one of them."""
         self._end_second_server()
         feeder.photos(_PHOTOS)
         if not self._stop.is_set():
@@ -160,7 +165,7 @@ class DemoStore:
 
 
 class _QuietFile(RotatingFileHandler):
-    """A log file whose own faults are not printed: the terminal belongs to the monitor."""
+    """A log handler that does not print its own errors, because they would garble the monitor's screen."""
 
     def handleError(self, record: logging.LogRecord) -> None:  # noqa: N802 - the library's name
         """Drop the record; its file cannot be written, for example because somebody removed the folder."""

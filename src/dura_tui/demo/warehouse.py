@@ -1,4 +1,4 @@
-"""The worker in the warehouse, whose printer stops answering in the middle of a label."""
+"""A demo worker that hangs in a step, because its label printer has stopped answering."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from dura_tui.demo.feeder import Feeder
 from dura_tui.demo.shop import app, world
 
 _LEASE_SECONDS: Final = 86_400.0
-"""The past goes by faster than a pool renews its leases."""
+"""A lease of one day, because the simulated clock runs faster than a pool renews its leases."""
 
 _PATIENCE_SECONDS: Final = 5.0
 
 
 @contextmanager
 def jammed(feeder: Feeder) -> Iterator[None]:
-    """Inside the block, a pool of one worker hangs in the step of a label."""
+    """During the block, keep a pool of one worker hanging in the step that prints a label."""
     ours, printers = socket.socketpair()
     stop, world.jammed_printer = threading.Event(), ours
     work = partial(
@@ -43,7 +43,8 @@ def jammed(feeder: Feeder) -> Iterator[None]:
             deadline = time.monotonic() + _PATIENCE_SECONDS
             while world.jammed_printer is not None and time.monotonic() < deadline:
                 time.sleep(0.002)
-            # If the pool was too slow, the thread that plays the past must not get it.
+            # If the pool has not taken the socket in time, remove it, or the thread that simulates the
+            # history would hang on it.
             world.jammed_printer = None
             yield
         finally:

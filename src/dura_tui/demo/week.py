@@ -1,7 +1,8 @@
-"""The demo store's week before its past: made-up series, and the pools of some deploys.
+"""Makes up a week of statistics and deploys for the demo store, before its minutes of simulated history.
 
-The shop is always at its busiest when the demo starts, and the week ends with the rates at which the feeder then goes on.
-A deploy yesterday made `sync_crm` slower and less reliable. One some days ago broke `charge_order`, and was rolled back.
+The shop is always at its busiest when the demo starts, and the week ends with the rates at which the feeder
+then continues. A deploy yesterday made `sync_crm` slower and less reliable. A deploy some days ago broke
+`charge_order`, and was rolled back.
 """
 
 from __future__ import annotations
@@ -28,29 +29,29 @@ _SLOW_CRM: Final = 14 * _HOUR
 _ROLLBACK: Final = 3 * _DAY + 19 * _HOUR
 _BROKEN_CHARGES: Final = _ROLLBACK + 7 * _HOUR
 _DEPLOYS: Final = (6 * _DAY + 2 * _HOUR, _BROKEN_CHARGES, _ROLLBACK, 2 * _DAY, _SLOW_CRM)
-"""Seconds before the end of the week, the oldest first."""
+"""The time of each deploy, in seconds before the end of the week, the oldest first."""
 
 _SPREAD: Final = ((0.7, 3), (0.85, 4), (1.0, 6), (1.15, 4), (1.35, 3))
-"""How many of 20 tasks run for which multiple of the usual time."""
+"""The distribution of run times, as pairs of a multiple of the usual time and a count out of 20 tasks."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Habit:
-    """What the tasks of a name usually do."""
+    """The typical rate, duration and failure rate of one task name, from which its statistics are made up."""
 
     every_seconds: float
-    """From one batch to the next, at the busiest time of day."""
+    """Seconds between two batches of tasks, at the busiest time of day."""
     run_seconds: float
     batch: int = 1
     failing: float = 0.0
-    """Failed attempts for each task."""
+    """The average number of failed attempts per task."""
     failed: float = 0.0
-    """The share of tasks that fail for good."""
+    """The fraction of tasks that fail permanently."""
     cancelled: float = 0.0
     wait_seconds: float = 1.0
-    """For a worker, a slot or a turn."""
+    """Seconds that a task typically waits for a worker, a concurrency limit or a rate limit."""
     life_seconds: float = 0.0
-    """What a task spends on timers and people."""
+    """Seconds that a task typically spends waiting for timers and people."""
     follows_the_day: bool = True
 
 
@@ -77,7 +78,10 @@ _HABITS: Final = {
 
 
 def add_deploys(engine: DurableEngine, ended_at: datetime, dice: Random) -> None:
-    """Write the pools of the week. Call it before a real pool starts, since pools are listed in the order of their rows."""
+    """Record a stopped pool for each of the week's deploys.
+
+    Call this before a real pool starts, since pools are listed in the order of their rows.
+    """
     end = ended_at.timestamp()
     starts = [end // _HOUR * _HOUR - ago + dice.uniform(20, 200) for ago in _DEPLOYS]
     for started, stopped in pairwise((*starts, end)):
@@ -86,9 +90,10 @@ def add_deploys(engine: DurableEngine, ended_at: datetime, dice: Random) -> None
 
 
 def add_series(engine: DurableEngine, ended_at: datetime, dice: Random) -> None:
-    """Put the week before the minutes that were recorded while the past was played.
+    """Insert a week of statistics before the minutes that the simulated history has recorded.
 
-    Call it after that: the recorder takes much longer with a week to read, and can learn from it while the monitor is already shown.
+    Call this after the simulation. The recorder is much slower with a week to read, and it can learn the
+    usual values while the monitor is already shown.
     """
     for name, habit in _HABITS.items():
         change_series(engine, name, partial(_joined, habit, [*_periods(name, ended_at.timestamp(), dice)]))
@@ -96,7 +101,10 @@ def add_series(engine: DurableEngine, ended_at: datetime, dice: Random) -> None:
 
 
 def _joined(habit: _Habit, week: list[Period], played: list[Period]) -> list[Period]:
-    """One thread has played the past, so its tasks ran too fast and waited too long. They get their usual durations."""
+    """Return the week's periods followed by the simulated ones, whose durations are set to the usual values.
+
+    A single thread ran the simulation, so its tasks ran too fast and waited too long.
+    """
     return week + [
         each._replace(
             ran=_durations(each.completed, habit.run_seconds),
@@ -107,7 +115,7 @@ def _joined(habit: _Habit, week: list[Period], played: list[Period]) -> list[Per
 
 
 def _periods(name: str, end: float, dice: Random) -> Iterator[Period]:
-    """Hours, and then minutes for at least the last hour."""
+    """Yield made-up statistics for a task name: hourly periods, then one per minute for the last hour or more."""
     last_hour = int(end // _HOUR * _HOUR)
     hours = range(last_hour - _LENGTH, last_hour, _HOUR)
     minutes = (end - ago for ago in reversed(range(0, int(end) - hours[-1], _MINUTE)))
@@ -122,7 +130,7 @@ def _periods(name: str, end: float, dice: Random) -> Iterator[Period]:
 
 
 def _habit(name: str, ago: float) -> _Habit:
-    """The habit of a name some seconds before the end of the week, with the code that was deployed then."""
+    """Return how a task name behaved `ago` seconds before the end of the week, given the deploys until then."""
     habit = _HABITS[name]
     if name == "sync_crm" and ago > _SLOW_CRM:
         return replace(habit, run_seconds=0.35, failing=0.006, failed=0.0)
@@ -132,7 +140,7 @@ def _habit(name: str, ago: float) -> _Habit:
 
 
 def _busy(ago: float) -> float:
-    """The share of the highest rate: 1 at this time of day, and a fifth in the shop's night."""
+    """Return the load `ago` seconds earlier as a fraction of the peak: 1 at this time of day, 0.2 at night."""
     return 0.6 + 0.4 * math.cos(2 * math.pi * ago / _DAY)
 
 
@@ -145,7 +153,8 @@ def _period(habit: _Habit, tasks: int, began: float, ended: float, dice: Random)
     cancelled = min(int(tasks * habit.cancelled + dice.random()), tasks - failed)
     completed = tasks - failed - cancelled
     seconds = habit.run_seconds * dice.uniform(0.95, 1.05)
-    # An hour has the most of its minutes. A batch is done within its minute, and seldom waits at the end of one.
+    # An hourly period stores the maximum over its minutes. A batch finishes within a minute, so it is seldom
+    # still waiting at the end of a one-minute period.
     is_hour, is_steady = minutes > 2, habit.batch == 1
     at_once = tasks / (ended - began) * (2 if is_hour else is_steady)
     owed = about(at_once * habit.wait_seconds)
@@ -178,7 +187,7 @@ def _durations(tasks: int, seconds: float) -> Durations:
 
 @cache
 def _multiples(tasks: int) -> tuple[tuple[float, int], ...]:
-    """`_SPREAD` for this many tasks."""
+    """Distribute `tasks` tasks over the run-time multiples of `_SPREAD`, and return `(multiple, count)` pairs."""
     counts = Counter({multiple: tasks * of_twenty // 20 for multiple, of_twenty in _SPREAD})
     counts[1.0] += tasks - counts.total()
     return tuple((+counts).items())
