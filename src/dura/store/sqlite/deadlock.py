@@ -1,12 +1,13 @@
-"""Noticing that a thread waits for a write lock which it holds itself, on a connection of the application.
+"""Detects that a thread is waiting for a write lock that it holds itself, on an application's connection.
 
-SQLite does not say who holds the lock. So a thread that has waited for a while looks for connections that are its own:
+SQLite does not say who holds the lock. So a thread that has waited for a while searches for connections that
+belong to it:
 
-- Django's, which belong to one thread each;
-- SQLAlchemy's connections and sessions in local variables of its callers, and its own scoped sessions;
-- those of `sqlite3` that no other thread may use, in variables of its callers or in attributes of those.
+- Django's connections, which belong to one thread each;
+- SQLAlchemy connections and sessions in the local variables on its call stack, and its scoped sessions;
+- `sqlite3` connections that no other thread may use, in variables on its call stack or in their attributes.
 
-If it finds none, or the search fails, it goes on waiting until the busy timeout.
+If the search finds nothing or fails, the thread keeps waiting until the busy timeout.
 """
 
 from __future__ import annotations
@@ -61,13 +62,17 @@ def _own_connections() -> Iterator[Any]:
             if _in_transaction(value) and _is_bound_to_this_thread(value):
                 yield value
         elif is_a(value, "sqlalchemy.orm", "scoped_session"):
-            with suppress(RuntimeError):  # Flask's has no scope outside of a request.
+            with suppress(RuntimeError):  # Flask's scoped session raises this outside of a request.
                 if value.registry.has():
                     yield from _of_sqlalchemy(value())
 
 
 def _variables() -> tuple[list[Any], list[Any]]:
-    """The values of the callers' local variables; and these with the global ones and the attributes of both."""
+    """Return two lists of the values on this thread's call stack, skipping dura's own frames.
+
+    The first has the values of local variables. The second adds global variables, and the attributes of both
+    kinds.
+    """
     local: list[Any] = []
     shared: list[Any] = []
     frame = inspect.currentframe()
@@ -79,7 +84,7 @@ def _variables() -> tuple[list[Any], list[Any]]:
     reachable = list({id(value): value for value in local + shared}.values())
     for value in reachable[:]:
         with suppress(AttributeError, TypeError):
-            # Proxies have a property of this name, which would run their code.
+            # Skip proxies whose `__dict__` is a property, because reading it would run their code.
             if not isinstance(inspect.getattr_static(value, "__dict__", None), property):
                 reachable += object.__getattribute__(value, "__dict__").values()
     return local, reachable
@@ -87,7 +92,7 @@ def _variables() -> tuple[list[Any], list[Any]]:
 
 def _of_sqlalchemy(value: Any) -> Iterator[Any]:
     if is_a(value, "sqlalchemy.orm", "Session"):
-        # The public `connection()` would open one.
+        # Use a private attribute, because the public `connection()` would open a new connection.
         for connection, *_ in list(getattr(value.get_transaction(), "_connections", {}).values()):
             yield from _of_sqlalchemy(connection)
     elif is_a(value, "sqlalchemy.engine", "Connection") and not (value.closed or value.invalidated):
@@ -96,13 +101,17 @@ def _of_sqlalchemy(value: Any) -> Iterator[Any]:
 
 def _in_transaction(value: Any) -> bool:
     try:
-        return isinstance(value, sqlite3.Connection) and value.in_transaction  # Also a tracer's proxy.
-    except sqlite3.ProgrammingError:  # It is closed.
+        # Unlike a check of the type, `isinstance` also accepts a tracing library's proxy.
+        return isinstance(value, sqlite3.Connection) and value.in_transaction
+    except sqlite3.ProgrammingError:  # The connection is closed.
         return False
 
 
 def _is_bound_to_this_thread(connection: sqlite3.Connection) -> bool:
-    """Whether this thread may use it, and another one may not. `check_same_thread` cannot be read."""
+    """Whether only this thread may use the connection.
+
+    `check_same_thread` cannot be read, so this tries the connection from a second thread.
+    """
     allowed = []
 
     def use() -> None:

@@ -1,14 +1,17 @@
-"""Detects whether the process of a pool is alive: each pool holds a lock that the system releases when the process ends.
+"""Detects whether a pool's process is alive, through a lock that the system releases when the process ends.
 
-The pool's number names the lock. It is in the ids of the pool's workers, so anyone who reads a lease can test the lock. The lock is never
-on the store's file, because closing any descriptor of that would drop the locks that SQLite holds on it for this process.
+The lock is identified by the "pool number", which is part of the ids of the pool's workers, so anyone who
+reads a lease can test the lock. The lock is never on the store's file, because closing any descriptor of that
+file would drop this process's SQLite locks.
 
-- On Linux it is on one byte of the store's folder (`folder_locks`). The number, such as `3fa2c1`, is the byte's position.
-- On macOS and Windows it is on a file such as `shop.db-pool-m4711-3fa2c1` (`lock_files`). The number has the system's letter and the
-  process id. Nothing is known of a pool of another system, such as the host of a container.
+- On Linux the lock is on one byte of the store's folder (`folder_locks`). The number, such as `3fa2c1`, is
+  the byte's offset.
+- On macOS and Windows it is on a file such as `shop.db-pool-m4711-3fa2c1` (`lock_files`). The number includes
+  a letter for the operating system, and the process id. A pool on another operating system, such as the host
+  of a container, cannot be tested.
 
-A pool whose writes fail says so with another lock on the folder, which needs no room on the disk. Linux also lists who holds SQLite's
-write lock. On other systems, neither is known.
+A pool whose writes fail reports that with another lock on the folder, which needs no disk space. Linux also
+lists the holder of SQLite's write lock. Other systems support neither.
 """
 
 from __future__ import annotations
@@ -25,20 +28,23 @@ from dura.system import lock_files
 from dura.system.folder_locks import FolderLock, exclusive_holder, locked_bytes
 
 _PROCESSES: Final = 1 << 24
-"""More than Linux has process ids."""
+"""An upper bound for process ids on Linux."""
 
 _WRITE_LOCK: Final = 120
 """The byte of the log's index that SQLite locks for a write transaction."""
 
 _NAMES_PER_LOOK: Final = 1000
-"""A folder with more files is listed less often."""
+"""`LeftLocks.find` skips one call for each multiple of this many files, to list large folders less often."""
 
 
 class PoolLock:
     """A lock that is held until `release`, or until this process ends."""
 
     def __init__(self, path: str, fault: WriteCause | None = None) -> None:
-        """Take a lock in the folder of the store at this path, if that is possible. With `fault`, it reports that."""
+        """Take a lock in the folder of the store at `path`, if possible.
+
+        With `fault`, the lock tells other processes that this pool's writes fail for that cause.
+        """
         self._file = ""
         self._on_folder: FolderLock | None = None
         if lock_files.KIND and fault is None:
@@ -51,7 +57,7 @@ class PoolLock:
             self._on_folder = FolderLock(_folder(path), int(number, 16))
             taken = self._on_folder.taken
         self.suffix = f"~{number}" if taken else ""
-        """The end of the ids of the pool's workers, which others need to test the lock; empty if there is no lock."""
+        """Suffix for the ids of the pool's workers, which lets others test the lock. Empty if there is no lock."""
 
     def release(self) -> None:
         """Release the lock. It may be called again."""
@@ -69,7 +75,7 @@ class LeftLocks:
         self._pause = 0
 
     def find(self) -> list[str]:
-        """Return the numbers of their pools."""
+        """Return the numbers of the dead pools that have left a lock file."""
         if not lock_files.KIND:
             return []
         if self._pause > 0:
@@ -94,7 +100,7 @@ class LeftLocks:
 
 
 def living(path: str, numbers: Collection[str]) -> dict[str, bool]:
-    """Whether a process holds the lock of each pool, by the pool's number. Pools of which it cannot be known are left out."""
+    """Return, for each pool number, whether a process holds its lock. Locks that cannot be tested are omitted."""
     own = [number for number in numbers if lock_kind(number) == lock_files.KIND]
     if not own:
         return {}
@@ -107,19 +113,22 @@ def living(path: str, numbers: Collection[str]) -> dict[str, bool]:
 
 
 def reported_faults(path: str) -> dict[WriteCause, int]:
-    """Why the writes of pools fail, each with the process id of one such pool."""
+    """Return the causes of failing writes that pools report, each with the process id of one such pool."""
     faults = {_first_byte(path, fault): fault for fault in get_args(WriteCause)}
     found = locked_bytes(_folder(path), faults, _PROCESSES)
     return {faults[first]: byte - first for first, byte in found.items() if byte is not None and byte > first}
 
 
 def write_lock_holder(path: str) -> int | None:
-    """The process that holds the write lock of a file; None if none does, or the system does not tell."""
+    """Return the id of the process that holds SQLite's write lock, or None if there is none or it is unknown."""
     return exclusive_holder(f"{path}-shm", _WRITE_LOCK)
 
 
 def _first_byte(path: str, fault: WriteCause) -> int:
-    """Where the bytes begin that report a fault of a store, one for each process id. They lie beyond the numbers of pools."""
+    """Return the first offset of the byte range in which pools lock a byte to report `fault` for this store.
+
+    The range has one byte per process id, and lies above all pool numbers.
+    """
     store = crc32(os.fsencode(os.path.basename(os.path.realpath(path)))) + 1
     causes = get_args(WriteCause)
     return (store * len(causes) + causes.index(fault)) * _PROCESSES

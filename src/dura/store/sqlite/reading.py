@@ -1,15 +1,17 @@
-"""Reading a store without changing it, and without leaving a file beside it.
+"""Reads a store without changing it, and without leaving a file beside it.
 
-A reader sees everything that was committed, or says why it cannot. It has three ways:
+A reader sees everything that was committed, or says why it cannot. It uses one of three modes:
 
-- **live**, if the write-ahead log has an index (`-shm`), or there is a rollback journal: `mode=ro`, with the same locks as the
-  writers.
-- **still**, if there is no log with content, so that nobody writes: `immutable=1`, since a plain `mode=ro` would create a log and
-  its index. It takes no locks, so the files are compared before and after, and the read is repeated if they changed.
-- **copy**, if there is a log that has no index, or none that this user may open: file and log are copied to a private folder.
+- **live**, if the write-ahead log has an index (`-shm`), or there is a rollback journal. The file is opened
+  with `mode=ro`, and uses the same locks as the writers.
+- **still**, if the log is missing or empty, which means that nobody is writing. The file is opened with
+  `immutable=1`, since a plain `mode=ro` would create a log and its index. This takes no locks, so the files
+  are compared before and after the read, which is repeated if they changed.
+- **copy**, if the log has no index that this user may open. The file and its log are copied to a private
+  folder.
 
-While a live reader has the store open, SQLite lets no writer remove the log: after the last writer has closed, `-wal` and `-shm`
-stay beside the file until the next one closes.
+While a live reader has the store open, SQLite lets no writer remove the log: after the last writer has
+closed, `-wal` and `-shm` stay beside the file until the next writer closes.
 """
 
 from __future__ import annotations
@@ -39,14 +41,14 @@ BUSY_TIMEOUT: Final = 0.5
 """Seconds that a reader waits for a lock. Readers of a write-ahead log hardly ever wait."""
 
 _TRIES: Final = 4
-"""How often a read is tried while the files change under it."""
+"""Maximum number of attempts at a read while the files keep changing."""
 
 _COPY_LIMIT: Final = 1 << 30
 """Maximum size of a store, with its log, that is copied: 1 GiB."""
 
 
 class _ChangedError(Exception):
-    """The files changed during a still read, so its result, or its error, does not count."""
+    """The files changed during a read that held no locks, so its result or error must be discarded."""
 
 
 class Reader:
@@ -80,10 +82,10 @@ class Reader:
             return self._read_unchanged(query)
 
     def changed(self) -> bool:
-        """Whether anything may have been committed since the last read; also true if the next read will fail.
+        """Whether anything may have been committed since the last read, or the next read will fail.
 
-        A still reader only sees the times of the files. It returns True until it has read them a moment after the last write,
-        because a second write within that time could leave the same times.
+        A reader without locks relies on the files' modification times. Two writes in quick succession can
+        leave the same time, so this returns True until a read has happened a moment after the last write.
         """
         with self._lock:
             try:
@@ -94,7 +96,7 @@ class Reader:
                 return True
 
     def write_faults(self) -> tuple[WriteFault, ...]:
-        """What keeps the file from being written; call it after `read`."""
+        """Return the faults that keep the file from being written. Call this after `read`."""
         with self._lock:
             return self._faults.look(store_files(self.path), (self._openings, self._version))
 
@@ -136,7 +138,7 @@ class Reader:
         return result
 
     def _shows(self, files: StoreFiles) -> bool:
-        """Whether the connection shows the files as they are now."""
+        """Whether the open connection is still valid for `files`, so that it need not be reopened."""
         if self._files is None:
             return False
         if self._reading == "live":
@@ -144,7 +146,7 @@ class Reader:
         return self._files == files and not self._files.fresh
 
     def _open(self, files: StoreFiles) -> tuple[str, sqlite3.Connection]:
-        # SQLite takes a file of one byte for an empty one, and deletes the log of an empty file, even with `mode=ro`.
+        # SQLite treats a one-byte file as empty, and deletes the log of an empty file, even with `mode=ro`.
         if files.database.size <= 1:
             return "still", self._connect(files.path, "mode=ro&immutable=1")
         if (files.log and files.index) or files.journal:
@@ -186,11 +188,12 @@ class Reader:
                 ) from error
             if store_files(self.path) != files:
                 raise _ChangedError
-            # The open connection keeps the copy's content. Without names, nothing is left of it when this process ends.
+            # The copy is deleted below, but stays readable through the open connection. So nothing is left
+            # behind when this process ends.
             return self._connect(copy, "mode=ro")
         finally:
             shutil.rmtree(folder, ignore_errors=True)
-            if os.path.exists(folder):  # Windows removes no open file.
+            if os.path.exists(folder):  # Windows cannot remove an open file.
                 self._remove_copy = weakref.finalize(self, shutil.rmtree, folder, ignore_errors=True)
 
     def _connect(self, path: str, options: str) -> sqlite3.Connection:
@@ -200,7 +203,8 @@ class Reader:
             connection.row_factory = sqlite3.Row
             connection.create_function("regexp", 2, search, deterministic=True)
             connection.execute("PRAGMA temp_store=MEMORY")
-            # This makes SQLite open the file and its log now, while another way can still be chosen.
+            # This makes SQLite open the file and its log now, while `_open` can still fall back to another
+            # mode.
             connection.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchone()
         except BaseException:
             connection.close()
@@ -218,7 +222,7 @@ class Reader:
             version = _data_version(connection)
             result = query(connection, source)
         finally:
-            # Nothing was written. This also ends what the query made for itself, such as temporary views.
+            # Nothing was written. The rollback also drops what the query created, such as temporary views.
             if connection.in_transaction:
                 connection.execute("ROLLBACK")
         self._version = version
@@ -238,7 +242,7 @@ class Reader:
         """Wait for the running read, close the file, and let nobody read until the fork is over."""
 
         def resume() -> None:
-            with suppress(RuntimeError):  # Ctrl-C ended the wait.
+            with suppress(RuntimeError):  # The lock is not held if the wait timed out or was interrupted.
                 self._lock.release()
 
         resumptions.append(resume)
@@ -249,7 +253,7 @@ class Reader:
         return True
 
     def after_fork_in_child(self) -> None:
-        """Start without a connection. One that is still open is the parent's."""
+        """Start without a connection in a forked child, since an open connection belongs to the parent."""
         self._lock = RLock()
         self._connection = self._files = self._version = None
 

@@ -19,7 +19,10 @@ _IS_OURS: Final = f"tbl IN {tuple(sorted(IN_FILES))}"
 
 
 def forget_statistics(database: Backend) -> None:
-    """Delete the statistics of dura's tables in a file. If there are none, it only reads. A server keeps its own."""
+    """Delete the query planner's statistics for dura's tables in a SQLite store.
+
+    Nothing is written if there are none. A PostgreSQL store is left alone.
+    """
     if not is_server(database.path) and database.read(_tables_with_ours):
         database.write(_delete)
 
@@ -38,7 +41,8 @@ def _tables_with_ours(connection: Connection) -> list[str]:
 def _delete(tx: Transaction) -> None:
     for table in _tables_with_ours(tx.connection):
         tx.execute(f"DELETE FROM {table} WHERE {_IS_OURS}")  # noqa: S608 - constants
-    # A connection reads statistics only with the schema. Others do so after a change, and this one when told.
+    # Connections reload statistics only together with the schema. A dummy schema change makes other
+    # connections reload it, and the pragma does so for this one.
     tx.execute("CREATE VIEW dura_reload AS SELECT 1")
     tx.execute("DROP VIEW dura_reload")
     tx.execute("PRAGMA writable_schema=RESET")

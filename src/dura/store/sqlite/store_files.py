@@ -20,7 +20,7 @@ _CLOCK_TICK: Final = 50_000_000
 
 _SECOND: Final = 1_000_000_000
 _COARSE_TICK: Final = 2 * _SECOND + _CLOCK_TICK
-"""The same for file systems whose times are whole seconds: HFS+ counts each second, and FAT every other one."""
+"""`_CLOCK_TICK` for file systems with coarse times: HFS+ has a resolution of one second, and FAT of two."""
 
 
 class FileStamp(NamedTuple):
@@ -30,7 +30,7 @@ class FileStamp(NamedTuple):
     inode: int
     size: int
     modified: int
-    """Nanoseconds since 1970."""
+    """The time of the last modification, in nanoseconds since 1970."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -47,7 +47,10 @@ class StoreFiles:
     journal: FileStamp | None
     """The rollback journal, which only files without a log have."""
     fresh: bool = field(compare=False)
-    """Whether another write could leave the same times: the last one was too recent, or on Windows a writer may have the files open."""
+    """Whether a further write might leave the modification times unchanged.
+
+    That is so if the last write was very recent or, on Windows, if a writer may have the files open.
+    """
 
     @property
     def log_size(self) -> int:
@@ -94,10 +97,10 @@ def _stamp(found: os.stat_result) -> FileStamp:
 
 
 def require_file(found: os.stat_result, path: str) -> None:
-    """Refuse a folder, a pipe or a device, for which SQLite might wait without end.
+    """Refuse a folder, a pipe or a device, on which SQLite might block forever.
 
     Raises:
-        NotADuraStore: It is one of them.
+        NotADuraStore: The path is not a regular file.
     """
     if not stat.S_ISREG(found.st_mode):
         what = "a folder" if stat.S_ISDIR(found.st_mode) else "not a regular file"
@@ -107,7 +110,9 @@ def require_file(found: os.stat_result, path: str) -> None:
 
 
 def status(file: str, path: str) -> os.stat_result | None:
-    """Return the status of a file; None if it does not exist. `path` is the store as the caller named it, for the message.
+    """Return `os.stat(file)`, or None if the file does not exist.
+
+    `path` is the store's path as the caller gave it, for the error message.
 
     Raises:
         StoreError: The folder may not be searched.

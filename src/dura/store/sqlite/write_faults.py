@@ -23,23 +23,24 @@ _CAUSES: Final[dict[int, WriteCause]] = {
 
 
 def cause_of(error: BaseException | None) -> WriteCause | None:
-    """Return what an error of SQLite says about the file; None if it is only about one operation."""
+    """Return why the file cannot be written, or None if the error only concerns one operation."""
     return _CAUSES.get(getattr(error, "sqlite_errorcode", 0) & 0xFF)
 
 
 class FileFaults:
-    """The write faults of one file, from snapshot to snapshot."""
+    """Detects why a file cannot be written, by comparing its state between the monitor's snapshots."""
 
     def __init__(self) -> None:
         self._watch = LockWatch()
         self._last: tuple[int | None, StoreFiles | None, object] = (None, None, None)
 
     def look(self, files: StoreFiles, version: object) -> tuple[WriteFault, ...]:
-        """Return what pools report, and the holder of the write lock if nothing is committed.
+        """Return the faults that pools report, plus the holder of the write lock if it is not committing anything.
 
         Args:
-            files: The store's files now.
-            version: Changes with every commit, and may change without one. A large transaction writes to the log before its commit.
+            files: The current state of the store's files.
+            version: A value that changes with every commit, and may change without one. `files` alone is not
+                enough, because a large transaction writes to the log before it commits.
         """
         reported = liveness.reported_faults(files.path)
         found = [WriteFault(cause=cause, pid=pid) for cause, pid in reported.items() if cause != "locked"]

@@ -1,7 +1,7 @@
-"""Makes tasks of a 1.3.0 file agree with their runs.
+"""Repairs tasks in a file of dura 1.3.0 whose rows disagree with the rows of their runs.
 
-That release let a worker that had lost its claim settle or park the run of an earlier attempt. So a task's latest run may not be its
-highest attempt, or may have another state than the task.
+That release let a worker that had lost its claim finish or suspend the run of an earlier attempt. So a task's
+latest run may not have the highest attempt number, or may be in a different state than the task.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ _DISAGREEING = """
 @dataclass(frozen=True, slots=True)
 class _Run:
     row: int
-    """Its rowid: ids that cannot be read stay as they are."""
+    """The run's rowid. It is used instead of `run_id`, which may be unreadable and is left unchanged."""
     attempt: int
     state: str
     completed: bool
 
 
 def reconcile(tx: Transaction) -> int:
-    """Make every task agree with its latest run. Returns how many did not.
+    """Make every task agree with its latest run, and return the number of tasks that disagreed.
 
-    A final task keeps its state, and the run that brought it there counts as its latest. A live task goes on with the run
-    that can, or with a new one if none can. The latest run gets the highest attempt if another has it. A task whose state
-    cannot be read has failed.
+    A finished task keeps its state, and the run that finished it becomes its latest run. An unfinished task
+    continues with an unfinished run, or with a new run if it has none. The latest run is renumbered if it
+    does not have the highest attempt number. A task with an invalid state is marked as failed.
     """
     with any_text(tx.connection):
         tasks = tx.execute(_DISAGREEING).fetchall()
@@ -58,7 +58,7 @@ def _reconcile(tx: Transaction, task: int, state: str) -> None:
 
 
 def _latest(runs: list[_Run], state: str) -> _Run | None:
-    """Return the run that counts: for a live task a live one, for a final task the one that ended it."""
+    """Choose the task's latest run: an unfinished run if the task is unfinished, else the run that ended it."""
     if state in LIVE:
         runs = [run for run in runs if run.state in LIVE]
     return max(
