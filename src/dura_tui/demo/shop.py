@@ -37,7 +37,7 @@ SUPPLIERS: Final[tuple[Supplier, ...]] = get_args(Supplier)
 class DemoClosedError(WorkflowSuspended):
     """Raised in a step to abort it when the demo closes.
 
-    It is a suspension and not a failure, since storing a failure would block forever if the store was moved.
+    It is a suspension and not a failure, since a failure could never be stored if the store was moved.
     """
 
 
