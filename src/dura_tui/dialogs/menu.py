@@ -15,7 +15,7 @@ class Menu(OptionList):
 
     def __init__(self, *choices: str, id: str, marks: bool = False) -> None:  # noqa: A002
         """Create the list. With `marks`, the selected row begins with `▸`, so that the rows look like choices."""
-        super().__init__(*choices, id=id, classes="-marks" * marks, compact=True, markup=False)
+        super().__init__(*choices, id=id, classes="-marks" if marks else "", compact=True, markup=False)
 
     def render_line(self, y: int) -> Strip:
         line = super().render_line(y)
