@@ -21,20 +21,25 @@ else:
 __all__ = ["Connection", "describe_end", "may_be_child_of", "starting_child", "wait_for_messages"]
 
 _MOST_PIPES: Final = 60
-"""How many pipes Windows waits for at once, less those that Python needs itself."""
+"""Maximum number of pipes in one wait on Windows: its limit, less the handles that Python needs itself."""
 
 _CROWDED_SECONDS: Final = 0.02
-"""How long to wait at most if there are more."""
+"""Maximum seconds for one wait on Windows when there are too many pipes to watch them all."""
 
 _FIRST_FAULT: Final = 0x8000_0000
-"""Exit codes from here on are Windows' own, and are known in hexadecimal."""
+"""Exit codes from this value up are Windows status codes, which are usually written in hexadecimal."""
 
 
 @contextmanager
 def starting_child() -> Iterator[None]:
-    """A process that is started inside the block gets no stop signal until it unblocks them, except on Windows."""
-    if sys.platform != "win32" and hasattr(resource_tracker, "ensure_running"):  # It is not documented.
-        resource_tracker.ensure_running()  # Starting it later would unblock them.
+    """Block the stop signals, so that a child started in the block gets none until it unblocks them.
+
+    This has no effect on Windows.
+    """
+    # `ensure_running` is undocumented, so check that it exists.
+    if sys.platform != "win32" and hasattr(resource_tracker, "ensure_running"):
+        # Start the tracker now, because starting it later would unblock the signals.
+        resource_tracker.ensure_running()
     before = block_signals(STOP_SIGNALS)
     try:
         yield
@@ -43,23 +48,27 @@ def starting_child() -> Iterator[None]:
 
 
 def wait_for_messages(pipes: Sequence[Connection], seconds: float) -> None:
-    """Wait until one of the pipes can be read, for so many seconds at most. It may return earlier."""
+    """Wait up to `seconds` until one of the pipes is readable. This may return earlier."""
     if sys.platform == "win32":
         if not pipes:
-            time.sleep(seconds)  # There, `wait` would return at once.
+            time.sleep(seconds)  # On Windows, `wait` returns at once for an empty list.
         elif len(pipes) > _MOST_PIPES:
             pipes, seconds = pipes[:_MOST_PIPES], min(seconds, _CROWDED_SECONDS)
-    with suppress(InterruptedError):  # Windows raises it at Ctrl-C, whatever the handler does.
+    with suppress(InterruptedError):  # Windows raises this on Ctrl-C, whatever the signal handler does.
         connection.wait(pipes, seconds)
 
 
 def may_be_child_of(parent: int) -> bool:
-    """False if the parent has ended. Windows does not say so, but has no fork that could keep the parent's pipe open."""
+    """Return False if the process `parent`, which started this one, is known to have ended.
+
+    Always True on Windows, which does not tell. There, a closed pipe is enough evidence, because no fork can
+    keep the parent's end of the pipe open.
+    """
     return sys.platform == "win32" or os.getppid() == parent
 
 
 def describe_end(code: int) -> str:
-    """How a process with this `exitcode` has ended, in words."""
+    """Return a phrase that says how a process with this `exitcode` ended, such as "was ended by SIGKILL"."""
     if code >= 0:
         return f"has ended with exit code {f'0x{code:X}' if code >= _FIRST_FAULT else code}"
     if sys.platform == "win32":

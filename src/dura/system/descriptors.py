@@ -8,14 +8,20 @@ import sys
 if sys.platform == "win32":
 
     def wait_for_socket(descriptor: int, seconds: float, writable: bool = False) -> bool:
-        """Wait until a socket can be read, or with `writable` also written, or has failed. Returns whether it came to that."""
+        """Wait up to `seconds` until a socket is readable or has failed, and return False on a timeout.
+
+        With `writable`, the wait also ends when the socket is writable.
+        """
         waited = [descriptor]
         return any(select.select(waited, waited if writable else [], waited, seconds))
 
 else:
 
     def wait_for_socket(descriptor: int, seconds: float, writable: bool = False) -> bool:
-        """Wait until a socket can be read, or with `writable` also written, or has failed. Returns whether it came to that."""
+        """Wait up to `seconds` until a socket is readable or has failed, and return False on a timeout.
+
+        With `writable`, the wait also ends when the socket is writable.
+        """
         ready = select.poll()  # `select.select` refuses descriptors above 1023.
         ready.register(descriptor, select.POLLIN | select.POLLOUT if writable else select.POLLIN)
         return bool(ready.poll(1000 * seconds))

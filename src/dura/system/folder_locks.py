@@ -1,7 +1,7 @@
-"""Linux's locks on bytes of a folder, and its list of who holds a lock. On other systems, nothing is locked or known.
+"""Locks single bytes of a folder, and finds out who holds a lock. This does nothing outside Linux.
 
-They are locks of open file descriptions (`F_OFD_SETLK`), so the kernel releases them when the process ends. They leave no file, need
-no room on the disk and no process ids, and work between containers that share the folder.
+The locks are open file description locks (`F_OFD_SETLK`), which the kernel releases when the process ends.
+They leave no file, need no disk space and no process ids, and work between containers that share the folder.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class FolderLock:
 
     def __init__(self, folder: str, byte: int) -> None:
         self.taken = False
-        """Whether the system has granted it."""
+        """Whether the lock was acquired."""
         self._descriptor = -1
         if sys.platform == "linux":
             with suppress(OSError):
@@ -42,7 +42,11 @@ class FolderLock:
 
 
 def locked_bytes(folder: str, starts: Iterable[int], length: int) -> dict[int, int | None]:
-    """Return for the start of each range where a lock in it begins, or None if it has none. What cannot be known is left out."""
+    """Test byte ranges of a folder for locks. Each range begins at one of `starts` and has `length` bytes.
+
+    Return a map from each start to the offset of a lock in that range, or to None if it has no lock. Ranges
+    that cannot be tested are omitted.
+    """
     found: dict[int, int | None] = {}
     if sys.platform == "linux":
         with suppress(OSError):
@@ -56,9 +60,10 @@ def locked_bytes(folder: str, starts: Iterable[int], length: int) -> dict[int, i
 
 
 def exclusive_holder(path: str, byte: int) -> int | None:
-    """The process that holds an exclusive POSIX lock on a byte of a file; None if none does, or the system does not tell.
+    """Return the id of the process with an exclusive POSIX lock on a file's byte, or None if none is known.
 
-    Testing the lock itself would take a descriptor of the file, and closing that drops this process's own locks.
+    This reads `/proc/locks`. Testing the lock directly would need a descriptor of the file, and closing that
+    would drop this process's own locks.
     """
     if sys.platform == "linux":
         with suppress(OSError, ValueError):
@@ -81,7 +86,7 @@ if sys.platform == "linux":
 
 
 def _close_in_child() -> None:
-    """A forked child shares the parent's descriptors: the lock would outlive the process that took it."""
+    """Close the inherited descriptors in a forked child, or the locks would outlive the parent."""
     while _open_locks:
         with suppress(OSError):
             os.close(_open_locks.pop())

@@ -1,4 +1,4 @@
-"""A program that gets no Ctrl-C from the terminal, and does not outlive the process that has started it."""
+"""Runs a child program that gets no Ctrl-C from the terminal, and does not outlive this process."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if sys.platform == "win32":
     from dura.system.windows_stopping import request_stop
 
     class GuardedProgram:
-        """One process of a command, in a job that kills it if this process is killed."""
+        """A child process, in a Windows job object that kills it if this process is killed."""
 
         def __init__(self, command: list[str]) -> None:
             from subprocess import CREATE_NEW_PROCESS_GROUP, Popen
@@ -31,22 +31,22 @@ if sys.platform == "win32":
             return code
 
         def ask_to_stop(self, number: int) -> None:  # noqa: ARG002 - all become SIGTERM
-            """Make its pool drain. A program that runs none is ended, as SIGTERM would end it."""
+            """Ask the program's pool to drain. A program that runs no pool is killed, as SIGTERM would do."""
             if not request_stop(self._process.pid):
                 self.kill()
 
         def kill(self) -> None:
-            """Kill it and its processes."""
+            """Kill the program and its descendants."""
             end_with_descendants([self._process.pid])
             self._process.wait()
 
 else:
 
     class GuardedProgram:
-        """One process of a command, and the guard that stops it if this process is killed."""
+        """A child process, together with a shell (the guard) that sends it SIGTERM if this process is killed."""
 
         def __init__(self, command: list[str]) -> None:
-            from subprocess import PIPE, Popen  # Only here, since every pool imports this module.
+            from subprocess import PIPE, Popen  # Imported lazily, since every pool imports this module.
 
             self._process = Popen(command, start_new_session=True)
             try:
@@ -64,16 +64,16 @@ else:
             if code is None:
                 return None
             if self._guard.returncode is None:
-                # At once, since another process may get the program's id.
+                # Kill the guard at once, or it might later signal another process that reuses the id.
                 self._guard.kill()
                 self._guard.communicate()
             return code if code >= 0 else 128 - code
 
         def ask_to_stop(self, number: int) -> None:
-            """Send it a signal."""
+            """Send the signal `number` to the program."""
             self._process.send_signal(number)
 
         def kill(self) -> None:
-            """Kill it and its processes."""
+            """Kill the program's whole process group."""
             os.killpg(self._process.pid, signal.SIGKILL)
             self._process.wait()

@@ -6,9 +6,12 @@ import sys
 from typing import Final
 
 _NEWEST: Final = (3, 15)
-"""Raise it to support a new version, and run the tests of all callers of `is_known_python` there."""
+"""The newest Python version whose internals dura knows.
+
+Before raising it, run the tests of all callers of `is_known_python` on the new version.
+"""
 
 
 def is_known_python() -> bool:
-    """Whether conclusions from its bytecode, and from the way in which it exits, can be trusted."""
+    """Whether dura's assumptions about bytecode and interpreter shutdown hold for this Python."""
     return sys.implementation.name == "cpython" and sys.version_info[:2] <= _NEWEST

@@ -1,12 +1,12 @@
-"""Small files that show whether the process that made them lives, for systems that cannot lock a folder.
+"""Lock files that show whether the process that created them is alive, on systems that cannot lock a folder.
 
 Testing a file creates and changes nothing, and any number of processes can test it at once.
 
-- On Windows, the owner keeps the file open and shares it with nobody, so it cannot be opened, removed or moved. Windows removes it
-  when the owner ends, however it ends. Only a power cut leaves it behind.
-- On macOS, the owner holds an `flock`. Anyone may remove the file, or put a copy in its place. So the owner writes the file's inode into
-  it once it has the lock, and only a file that names its own inode is evidence. Without evidence, the owner is dead only if no process
-  has its id.
+- On Windows, the owner keeps the file open without sharing it, so it cannot be opened, removed or moved.
+  Windows removes it when the owner ends, however it ends. Only a power cut leaves it behind.
+- On macOS, the owner holds an `flock`. Anyone may remove the file, or replace it with a copy. So the owner
+  writes the file's inode number into it once it has the lock, and only a file that contains its own inode
+  number is trusted. Without such a file, the owner counts as dead only if no process has its id.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def hold(path: str) -> bool:
 
 
 def release(path: str) -> None:
-    """Remove a file of `hold`, and release its lock. It may be called again, and does nothing in a forked child."""
+    """Remove and unlock a file that `hold` created. This does nothing if repeated, or in a forked child."""
     if (opened := _held.pop(path, None)) is not None:
         _close(path, opened)
 
@@ -103,7 +103,7 @@ else:
         _held[path] = descriptor = os.open(path, os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o644)
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         with suppress(OSError):  # Some file systems have no modes.
-            os.fchmod(descriptor, 0o644)  # Other users test it, whatever the umask.
+            os.fchmod(descriptor, 0o644)  # Other users must be able to test the lock, whatever the umask.
         os.ftruncate(descriptor, 1)  # On FAT and exFAT, an empty file has a provisional inode.
         os.write(descriptor, _inode(descriptor))
 
@@ -117,13 +117,13 @@ else:
 
     @atexit.register
     def _remove_at_exit() -> None:
-        """The descriptors stay open, since daemon threads still run."""
+        """Remove the lock files at exit, but keep their descriptors open, since daemon threads still run."""
         for path in tuple(_held):
             with suppress(OSError):
                 os.remove(path)
 
     def _close_in_child() -> None:
-        """A forked child shares the parent's descriptors: the lock would outlive the process that took it."""
+        """Close the inherited descriptors in a forked child, or the locks would outlive the parent."""
         while _held:
             with suppress(OSError):
                 os.close(_held.popitem()[1])

@@ -1,4 +1,4 @@
-"""The kinds of event loops. On Windows, neither kind can do everything."""
+"""Chooses an asyncio event loop class, and lets it start subprocesses under any event loop policy."""
 
 from __future__ import annotations
 
@@ -10,10 +10,11 @@ from typing import Any
 
 
 def loop_class() -> type[asyncio.BaseEventLoop]:
-    """The class of asyncio on which a new loop is based.
+    """Return the asyncio class on which to base a new event loop.
 
-    Windows' selector loop has no subprocesses, and at most 512 sockets. Its proactor loop has no `add_reader`, so libraries such as
-    psycopg tell their users to set the selector's policy.
+    On Windows this follows the event loop policy. There, the selector loop has no subprocesses and at most
+    512 sockets, while the proactor loop has no `add_reader`, so libraries such as psycopg tell their users to
+    set the selector policy.
     """
     if sys.platform == "win32":
         # Python 3.14 deprecates policies, and a later version will have none.
@@ -25,9 +26,10 @@ def loop_class() -> type[asyncio.BaseEventLoop]:
 
 
 def ensure_child_watcher() -> None:
-    """Let asyncio's own loop start programs under a policy that has no child watcher, such as uvloop's.
+    """Let asyncio's own loop start subprocesses under a policy without a child watcher, such as uvloop's.
 
-    Before Python 3.14, that loop asks the policy for a watcher. Such a policy gets asyncio's default, which its own loops never use.
+    Before Python 3.14, that loop asks the policy for a watcher. So such a policy is given asyncio's default
+    watcher, which the policy's own loops never use.
     """
     if sys.platform != "win32" and sys.version_info < (3, 14):
         policy: Any = asyncio.get_event_loop_policy()

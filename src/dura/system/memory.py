@@ -24,7 +24,7 @@ if sys.platform == "win32":
         )
 
     def memory_limits() -> list[int]:
-        """Return the bytes of the machine, and the limits of this process. A number below 1 means no limit."""
+        """Return the machine's physical memory and this process's limits, in bytes. Below 1 means no limit."""
         status = _MemoryStatus(length=ctypes.sizeof(_MemoryStatus))
         if not function("GlobalMemoryStatusEx", wintypes.BOOL, wintypes.LPVOID)(ctypes.byref(status)):
             raise ctypes.WinError(ctypes.get_last_error())
@@ -34,6 +34,6 @@ else:
     import resource
 
     def memory_limits() -> list[int]:
-        """Return the bytes of the machine, and the limits of this process. A number below 1 means no limit."""
+        """Return the machine's physical memory and this process's limits, in bytes. Below 1 means no limit."""
         own = [resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA)]
         return [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *own]

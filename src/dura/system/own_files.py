@@ -1,7 +1,7 @@
-"""Reading, replacing and removing the user's own small files.
+"""Reads, replaces and removes the user's own small files.
 
-Windows neither replaces nor removes a file that is open. Another process usually has it open for a moment only: it reads the
-file, scans it for viruses, or is ending. So there, a refusal is followed by some more attempts.
+Windows cannot replace or remove a file that is open. Another process usually has it open only briefly, to
+read it or scan it for viruses, or while exiting. So on Windows these operations are retried a few times.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from typing import Final
 from dura.system.reading import open_input
 
 _PAUSES: Final = (0.01, 0.05, 0.1, 0.3, 0.5) if sys.platform == "win32" else ()
-"""Seconds between the attempts."""
+"""Seconds to sleep before each retry. Only Windows retries."""
 
 
 def read_at_most(path: Path, size: int) -> bytes:
-    """Read the beginning of a file, without waiting for the writer of a named pipe or for the end of a device."""
+    """Read up to `size` bytes of a file, without blocking on a named pipe or reading a device endlessly."""
     with open(path, "rb", opener=lambda path, _: open_input(path)) as file:
         return file.read(size) or b""
 

@@ -13,25 +13,32 @@ def is_on_a_drive(text: str) -> bool:
 
 
 def file_uri(path: str) -> str:
-    """Return the URI by which SQLite opens a file. SQLite refuses a host, so a share becomes `file:////server/share`."""
+    """Return the `file:` URI with which SQLite opens a path.
+
+    SQLite rejects a host in the URI, so a Windows share becomes `file:////server/share`.
+    """
     if sys.platform == "win32":
         path = os.path.abspath(path).replace("\\", "/")
         path = path if path.startswith("/") else f"/{path}"
-    # This is what `urllib.parse.quote` does, which takes longer to load than a store takes to open.
+    # This does the same as `urllib.parse.quote`, whose import takes longer than opening a store.
     quoted = re.sub(rb"[^\w./~-]", lambda found: b"%%%02X" % found[0][0], os.fsencode(path)).decode()
     return f"file:{'//' if path.startswith('/') else ''}{quoted}"
 
 
 def path_in_uri(text: str) -> str:
     """Return the file that the path of a URI names. On Windows, `/C:/shop.db` is `C:/shop.db`."""
-    from urllib.parse import unquote  # It takes long to load, and most addresses are plain paths.
+    from urllib.parse import unquote  # Imported lazily: it is slow to load, and rarely needed.
 
     path = unquote(text, errors="surrogateescape")
     return path[1:] if path.startswith("/") and is_on_a_drive(path[1:]) else path
 
 
 def with_home(path: str) -> str:
-    """Replace a leading `~` or `~user`. Python on Windows would make up a user's folder, also for a file named `~a.db`."""
+    """Expand a leading `~` or `~user` in a path.
+
+    On Windows, `~user` is expanded only if that folder exists, since Python would invent one even for a file
+    named `~a.db`.
+    """
     first = path.replace(os.sep, "/").partition("/")[0]
     if sys.platform == "win32" and first != "~" and not os.path.isdir(os.path.expanduser(first)):
         return path

@@ -1,4 +1,4 @@
-"""Whether a process of this machine is there."""
+"""Finds out whether a process on this machine is alive, and which program it runs."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ from pathlib import Path
 
 
 def process_presence(host: str, pid: int) -> str:
-    """Return `alive` or `gone`; `unknown` for a process of another machine."""
-    import socket  # It takes long to load, and a spawn does not need it.
+    """Return whether a process is `alive` or `gone`, or `unknown` if it is on another machine."""
+    import socket  # Imported lazily: it is slow to load, and spawning a task does not need it.
 
     return local_presence(pid) if host == socket.gethostname() else "unknown"
 
 
 def local_presence(pid: int) -> str:
-    """Return `alive` or `gone`; `unknown` for a number that no process can have."""
+    """Return whether a local process is `alive` or `gone`, or `unknown` if `pid` is not a valid id."""
     if pid <= 0:
         return "unknown"
     if sys.platform == "win32":
-        # There, `os.kill(pid, 0)` would send Ctrl-C.
+        # On Windows, `os.kill(pid, 0)` would send Ctrl-C.
         from dura.system.windows import process_presence
 
         return process_presence(pid)
@@ -45,7 +45,7 @@ def command_of(pid: int) -> str:
 def _is_zombie(pid: int) -> bool:
     """Return whether the process has ended but its parent has not read its exit code."""
     if sys.platform == "darwin":
-        # There, `kill` finds a zombie, and `getpgid` does not.
+        # On macOS, `kill` finds a zombie, but `getpgid` does not.
         try:
             os.getpgid(pid)
         except OSError as error:

@@ -1,4 +1,4 @@
-"""The programs that a process starts: ending them with it, and noticing that they have ended."""
+"""Kills the child programs of a process when it ends, and detects that child programs have ended."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ if sys.platform == "win32":
 
     @cache
     def _starts() -> set[str]:
-        """The ways in which this process has started programs since the first call. Windows keeps no record of children."""
+        """Return the audit events by which this process has started programs since the first call.
+
+        An audit hook is needed because Windows keeps no record of a process's children.
+        """
         seen: set[str] = set()
 
         def note(event: str, _: object) -> None:
@@ -35,7 +38,7 @@ if sys.platform == "win32":
         return bool(_starts()), bool(_starts())
 
     def usage() -> object:
-        """A value that changes when this process first starts a program."""
+        """Return a value that changes when this process first starts a program."""
         return len(_starts())
 
 else:
@@ -48,5 +51,5 @@ else:
         return False, False
 
     def usage() -> object:
-        """A value that changes whenever this process has waited for the end of a program."""
+        """Return a value that changes whenever this process has reaped a child."""
         return resource.getrusage(resource.RUSAGE_CHILDREN)

@@ -33,7 +33,7 @@ if sys.platform == "win32":
         return os.open(path, READ_BYTES)
 
     def read_some(descriptor: int, size: int, seconds: float) -> bytes:
-        """Return up to `size` bytes, and none at the end. Raises `TimeoutError` if a pipe is silent for `seconds`."""
+        """Read up to `size` bytes, or `b""` at the end. Raises `TimeoutError` if a pipe is silent for `seconds`."""
         if stat.S_ISFIFO(os.fstat(descriptor).st_mode):
             _wait_for_pipe(descriptor, seconds)
         # Unlike `os.read`, this reads a console as UTF-8, and ends at its Ctrl-Z.
@@ -41,7 +41,10 @@ if sys.platform == "win32":
             return file.read(size)
 
     def _wait_for_pipe(descriptor: int, seconds: float) -> None:
-        """Poll, since a read of a pipe has no timeout, and Ctrl-C does not end it. Peeking fails once the writer has left."""
+        """Poll until the pipe has data or its writer has closed it, which makes peeking fail.
+
+        A blocking read would have no timeout, and Ctrl-C could not interrupt it.
+        """
         pipe, ready, began = msvcrt.get_osfhandle(descriptor), wintypes.DWORD(), time.monotonic()
         while _peek(pipe, None, 0, None, ctypes.byref(ready), None) and not ready.value:
             if (waited := time.monotonic() - began) >= seconds:
@@ -57,7 +60,7 @@ else:
         return os.open(path, READ_BYTES | os.O_NONBLOCK)
 
     def read_some(descriptor: int, size: int, seconds: float) -> bytes:
-        """Return up to `size` bytes, and none at the end. Raises `TimeoutError` if a pipe is silent for `seconds`."""
+        """Read up to `size` bytes, or `b""` at the end. Raises `TimeoutError` if a pipe is silent for `seconds`."""
         while _is_readable(descriptor, None if os.isatty(descriptor) else seconds):
             try:
                 return os.read(descriptor, size)
@@ -67,7 +70,7 @@ else:
 
     def _is_readable(descriptor: int, seconds: float | None) -> bool:
         if sys.platform == "darwin" and descriptor < _SELECT_LIMIT:
-            # There, `poll` does not wait for a device such as /dev/tty, but returns POLLNVAL.
+            # On macOS, `poll` does not wait for a device such as /dev/tty, but returns POLLNVAL.
             return bool(select.select([descriptor], [], [], seconds)[0])
         waiting = select.poll()
         waiting.register(descriptor, select.POLLIN)

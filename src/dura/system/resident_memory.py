@@ -1,4 +1,4 @@
-"""The resident memory of a process, as another one sees it. That also works while a thread holds the interpreter lock."""
+"""Measures the resident memory of another process, which works even while one of its threads holds the GIL."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 CHECK_SECONDS: Final = 0.1 if sys.platform in ("linux", "win32") else 1.0
-"""How long to wait at least between two measurements. Elsewhere, each one starts a program."""
+"""Minimum seconds between two measurements. It is longer on systems where each one has to run `ps`."""
 
 _PS_SECONDS: Final = 5.0
 

@@ -7,5 +7,5 @@ import sys
 
 
 def is_windows_shell() -> bool:
-    """Return whether it is cmd.exe or PowerShell, rather than one like sh. Git Bash and MSYS2 set `MSYSTEM`."""
+    """Whether the user's shell is cmd.exe or PowerShell. Git Bash and MSYS2 are recognized by `MSYSTEM`."""
     return sys.platform == "win32" and not os.environ.get("MSYSTEM")

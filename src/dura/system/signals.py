@@ -18,13 +18,16 @@ if sys.platform == "win32":
 else:
     STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     DRAIN_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
-    """Those that a pool counts."""
+    """The stop signals that a pool counts as requests to drain."""
     STOPPED_CODES: Final = tuple(code for number in STOP_SIGNALS for code in (-number, 128 + number))
     """The exit codes of a program that a stop signal has ended, as Python and as a shell report them."""
 
 
 def receiving_sigterm() -> AbstractContextManager[None]:
-    """Inside the block, other processes can make this one call its handler of SIGTERM."""
+    """Return a context manager inside which other processes can trigger this process's SIGTERM handler.
+
+    Only Windows needs one; see `windows_stopping`.
+    """
     if sys.platform == "win32":
         from dura.system.windows_stopping import taking_requests
 
@@ -41,14 +44,16 @@ def join_interruptibly(thread: threading.Thread) -> None:
 
 
 def block_signals(numbers: Iterable[int]) -> set[int]:
-    """Hold back signals from this thread and from the processes that it starts, which Windows cannot. Returns the earlier mask."""
+    """Block signals for this thread and the processes that it starts, and return the previous mask.
+
+    This does nothing on Windows.
+    """
     if sys.platform == "win32":
         return set()
     return set(signal.pthread_sigmask(signal.SIG_BLOCK, numbers))
 
 
 def unblock_signals(numbers: Iterable[int]) -> None:
-    """Let signals through again."""
     if sys.platform != "win32":
         signal.pthread_sigmask(signal.SIG_UNBLOCK, numbers)
 

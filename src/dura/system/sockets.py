@@ -1,4 +1,4 @@
-"""Listening sockets."""
+"""How the options of listening sockets differ between systems."""
 
 from __future__ import annotations
 
@@ -6,4 +6,7 @@ import sys
 from typing import Final
 
 REUSES_ADDRESS: Final = sys.platform != "win32"
-"""Whether a server sets `SO_REUSEADDR`, to get its port again at once. On Windows, that would take a port that is in use."""
+"""Whether a server should set `SO_REUSEADDR`, so that it can bind its port again right after a restart.
+
+On Windows, the option would let it take a port that is in use.
+"""

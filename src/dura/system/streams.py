@@ -19,14 +19,15 @@ _PLAIN_SIGNS: Final = {
     }.items()
     for sign in signs
 }  # fmt: skip
-"""What stands for dura's own signs in a code page that lacks them."""
+"""ASCII replacements for the symbols in dura's output, for code pages that lack them."""
 
 
 def prepare_streams() -> None:
-    """Make standard output and standard error accept any text. Call it before anything is printed.
+    """Make standard output and standard error accept any text. Call this before anything is printed.
 
-    A character that a stream lacks is written as an escape. On Windows, where pipes and files have a legacy code page, signs
-    such as `✓` become ASCII. There it also makes a console obey escape sequences, and a closed pipe raise `BrokenPipeError`.
+    A character that a stream cannot encode is written as an escape. On Windows, where pipes and files have a
+    legacy code page, symbols such as `✓` become ASCII. On Windows this also enables escape sequences in a
+    console, and makes a closed pipe raise `BrokenPipeError`.
     """
     errors = "backslashreplace"
     if sys.platform == "win32":
@@ -60,21 +61,24 @@ def is_terminal(stream: TextIO | None) -> bool:
     except ValueError:
         return False
     if sys.platform == "win32":
-        # There, `isatty` is also true for NUL.
-        with suppress(AttributeError, OSError, ValueError):  # It may be an object without a descriptor.
+        # On Windows, `isatty` is also true for NUL.
+        with suppress(AttributeError, OSError, ValueError):  # The stream may have no descriptor.
             return _console_mode(stream.fileno()) is not None
     return True
 
 
 def unbuffered(descriptor: int, like: TextIO) -> TextIO:
-    """Return a stream with the encoding of another. Closing it cannot fail, and leaves the descriptor open."""
-    # Only `open` gives a console of Windows the class that writes Unicode to it.
+    """Return an unbuffered text stream on `descriptor`, with the encoding of `like`.
+
+    Closing it cannot fail, and leaves the descriptor open.
+    """
+    # A Windows console needs `open`, which alone selects the class that writes Unicode to it.
     file = open(descriptor, "wb", 0, closefd=False) if os.isatty(descriptor) else _Output(descriptor)  # noqa: SIM115
     return io.TextIOWrapper(file, like.encoding, like.errors, write_through=True)
 
 
 class _Output(io.FileIO):
-    """Raises `BrokenPipeError` if the reader of a pipe has left. Windows reports that as an invalid argument."""
+    """An output file that raises `BrokenPipeError` for a closed pipe, which Windows reports as `EINVAL`."""
 
     def __init__(self, descriptor: int) -> None:
         super().__init__(descriptor, "w", closefd=False)

@@ -1,4 +1,4 @@
-"""Whether the terminal of a program is still there, the signals that end such a program, and job control."""
+"""Detects that a program's terminal is gone, and provides portable job control and termination signals."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ POSIX_TERMINAL: Final[bool] = sys.platform != "win32"
 """Whether terminals have `termios` and job control. Windows has a console instead."""
 
 Condition = Literal["ready", "full", "gone"]
-"""A terminal takes output, takes none at the moment, or has hung up."""
+"""The state of a terminal: it accepts output, accepts none at the moment, or has hung up."""
 
 if sys.platform == "win32":
     import ctypes
@@ -37,33 +37,37 @@ if sys.platform == "win32":
     _closed: Final = threading.Event()
 
     def condition(descriptor: int) -> Condition:  # noqa: ARG001
-        """Look at the console. After the first look, closing it leaves the process some seconds to clean up."""
+        """Return whether the console is `ready` or `gone`.
+
+        The first call installs a handler that gives the process a few seconds to clean up when the console is
+        closed.
+        """
         _handle_closing()
         return "gone" if _closed.is_set() else "ready"
 
     def terminate_self() -> None:
-        """Have this process call its handler of SIGTERM. `os.kill` would end it at once."""
+        """Trigger this process's SIGTERM handler. On Windows, `os.kill` would end the process at once."""
         signal.raise_signal(signal.SIGTERM)
 
     def has_job_control(descriptor: int) -> bool:  # noqa: ARG001
-        """A console has none."""
+        """Return False, because a Windows console has no job control."""
         return False
 
     def is_in_background(descriptor: int) -> bool:  # noqa: ARG001
-        """A console has no background."""
+        """Return False, because a Windows console has no background jobs."""
         return False
 
     def stop_job() -> None:
-        """A console has no jobs to stop."""
+        """Do nothing, because a Windows console has no job control."""
 
     @contextmanager
     def stop_deferred() -> Iterator[None]:
-        """Ctrl-Z stops nothing in a console."""
+        """Do nothing, because Ctrl-Z does not suspend a process on Windows."""
         yield
 
     @cache
     def _handle_closing() -> object:
-        """Add the handler, once. The cache keeps it alive."""
+        """Install the handler for the closing of the console, once. The cache keeps the ctypes callback alive."""
         handler = _Handler(_on_console_event)
         _add_handler(handler, True)
         return handler
@@ -81,7 +85,7 @@ else:
     """The signals that may mean that the terminal is gone."""
 
     def condition(descriptor: int) -> Condition:
-        """Look at a terminal, without waiting."""
+        """Return whether the terminal accepts output, is full or has hung up, without blocking."""
         poll = select.poll()
         poll.register(descriptor, select.POLLOUT)
         events = sum(event for _, event in poll.poll(0))
@@ -95,11 +99,14 @@ else:
         return "ready" if events else "full"
 
     def terminate_self() -> None:
-        """Have this process call its handler of SIGTERM."""
+        """Send SIGTERM to this process."""
         os.kill(os.getpid(), signal.SIGTERM)
 
     def has_job_control(descriptor: int) -> bool:
-        """Whether a shell runs this process as the terminal's foreground job. The first program of a session has no shell above it."""
+        """Whether a shell runs this process as the terminal's foreground job.
+
+        This is False for the first program of a session, which has no shell above it.
+        """
         try:
             return os.tcgetpgrp(descriptor) == os.getpgrp() != os.getsid(0)
         except OSError:
@@ -113,7 +120,10 @@ else:
             return False
 
     def stop_job() -> None:
-        """Stop the whole job as Ctrl-Z does, including a wrapper such as `uv run`, and return when it goes on. Only for the main thread."""
+        """Suspend the whole job as Ctrl-Z does, including a wrapper such as `uv run`, until it is resumed.
+
+        Only the main thread may call this.
+        """
         handler = signal.signal(signal.SIGTSTP, signal.SIG_DFL)
         try:
             os.killpg(os.getpgrp(), signal.SIGTSTP)

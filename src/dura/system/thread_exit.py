@@ -1,4 +1,4 @@
-"""Cutting short the wait for threads with which Python begins its exit."""
+"""Limits how long Python waits for non-daemon threads when the interpreter exits."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ class _Overdue(BaseException):
 
 
 def wait_for_threads(shutdown: Callable[[], object], is_overdue: Callable[[], bool]) -> None:
-    """Call `threading._shutdown`, but wait only until `is_overdue`. A timer interrupts it as Ctrl-C would, if the system has one."""
+    """Call `shutdown` (`threading._shutdown`), but stop waiting for threads once `is_overdue()` is true.
+
+    A timer signal interrupts the wait as Ctrl-C would. Windows has no such timer, and polls instead.
+    """
     if sys.platform == "win32":
         poll_for_threads(shutdown, is_overdue)
         return
@@ -48,7 +51,10 @@ def wait_for_threads(shutdown: Callable[[], object], is_overdue: Callable[[], bo
 
 
 def poll_for_threads(shutdown: Callable[[], object], is_overdue: Callable[[], bool]) -> None:
-    """Do the same without a timer: `shutdown` is left no thread to wait for, and only marks the main thread as ended."""
+    """Wait for non-daemon threads by polling, until they have ended or `is_overdue()` is true.
+
+    `threading` is patched so that `shutdown` waits for no thread, and only marks the main thread as ended.
+    """
     names = vars(threading)
     if "_thread_shutdown" in names:  # Since Python 3.13.
         names["_thread_shutdown"] = lambda: None
@@ -71,6 +77,9 @@ def give_up_on_threads() -> NoReturn:
 
 
 def _report_others(report: Callable[[Any], object], unraisable: Any) -> None:
-    """Since Python 3.13, an interrupted wait prints the exception instead of raising it."""
+    """Pass unraisable exceptions to `report`, except `_Overdue`.
+
+    Since Python 3.13, an interrupted wait for threads prints its exception instead of raising it.
+    """
     if unraisable.exc_type is not _Overdue:
         report(unraisable)

@@ -1,4 +1,4 @@
-"""The machine's time zone, and the files of the others."""
+"""Converts times to the local time zone, and covers how time zones differ between systems."""
 
 from __future__ import annotations
 
@@ -16,14 +16,15 @@ _CYCLE: Final = 400
 
 
 def to_local(moment: datetime) -> datetime:
-    """Do what `moment.astimezone()` does on Linux: give a moment the machine's offset, or that of the variable `TZ`."""
+    """Convert a time to the zone in `TZ`, or else the machine's zone, as `moment.astimezone()` does on Linux."""
     if sys.platform == "win32":
-        # Its C library would read `Europe/Berlin` as a zone `Eur` with the offset 0, and American summer time.
+        # The Windows C library would read `Europe/Berlin` as a zone `Eur` with offset 0 and American daylight
+        # saving time.
         if (zone := _named(os.environ.get("TZ", ""))) is not None:
-            # Going through UTC moves a time that the clocks skip.
+            # Converting through UTC normalizes a time that is skipped when the clocks go forward.
             local = moment.replace(tzinfo=moment.tzinfo or zone).astimezone(UTC).astimezone(zone)
             return local.astimezone(timezone(local.utcoffset() or timedelta(0), local.tzname() or ""))
-        # It knows only the years from 1970 to 3000.
+        # Windows only converts the years 1970 to 3000, so shift the date by whole calendar cycles.
         if not 1970 < moment.year < 3000:
             years = 2000 + moment.year % _CYCLE - moment.year
             local = moment.replace(year=moment.year + years).astimezone()
@@ -33,7 +34,7 @@ def to_local(moment: datetime) -> datetime:
 
 @lru_cache(4)
 def _named(name: str) -> tzinfo | None:
-    from zoneinfo import ZoneInfo  # Takes long to load.
+    from zoneinfo import ZoneInfo  # Imported lazily, because it is slow to load.
 
     try:
         return ZoneInfo(name.removeprefix(":")) if name else None

@@ -1,7 +1,8 @@
 """Waits that Ctrl-C can interrupt.
 
-On Windows, no signal wakes a thread that waits for a lock. Elsewhere, one that comes just before the thread sleeps does not. Python
-handles the signal once the main thread is awake, so that thread waits in slices.
+On Windows, a signal never wakes a thread that waits for a lock. On other systems, a signal that arrives just
+before the thread sleeps does not wake it. Python runs signal handlers only when the main thread is awake, so
+that thread splits a long wait into short timeouts, called slices.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ if TYPE_CHECKING:
 _SLICE_SECONDS: Final = 0.25
 
 _LONGEST_SECONDS: Final = 86_400.0
-"""The slice of other threads. Windows refuses to wait for more than 49 days."""
+"""Maximum seconds of one wait in threads other than the main thread. Windows rejects more than 49 days."""
 
 
 def slices(seconds: float | None) -> Iterator[float]:
-    """Divide a wait into one or more timeouts for the calling thread. None is a wait without an end."""
+    """Yield timeouts that add up to `seconds` (endless if None), short enough for Ctrl-C in the main thread."""
     longest = _SLICE_SECONDS if threading.current_thread() is threading.main_thread() else _LONGEST_SECONDS
     left = math.inf if seconds is None else seconds
     while left > longest:
@@ -31,7 +32,10 @@ def slices(seconds: float | None) -> Iterator[float]:
 
 
 def is_done(ended: Future[None], seconds: float | None) -> bool:
-    """Wait for a future, and raise its exception if it has one, which may be a TimeoutError."""
+    """Wait up to `seconds` for a future, and return whether it is done.
+
+    If the future failed, its exception is raised, which may be a `TimeoutError`.
+    """
     done = threading.Event()
     ended.add_done_callback(lambda _: done.set())
     if not (ended.done() or any(map(done.wait, slices(seconds)))):

@@ -12,7 +12,7 @@ from dura.system.descriptors import wait_for_socket
 
 _WRITTEN: Final = 0x2
 _GONE: Final = 0x4 | 0x400 | 0x800
-"""inotify's events for a file that was written; and for one that was unlinked, deleted or moved."""
+"""inotify event masks: `_WRITTEN` for a write, and `_GONE` for a file that was unlinked, deleted or moved."""
 
 
 def c_library() -> Any:
@@ -40,7 +40,7 @@ class WatchedFile:
                 self._descriptor = self._library.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
 
     def watch(self) -> None:
-        """Drop earlier reports, and watch the file that is at the path now."""
+        """Discard pending inotify events, and watch the file that is now at the path."""
         if self._descriptor >= 0:
             with suppress(BlockingIOError):
                 while True:
@@ -57,7 +57,6 @@ class WatchedFile:
         return False
 
     def close(self) -> None:
-        """Stop watching."""
         if self._descriptor >= 0:
             os.close(self._descriptor)
         self.watching, self._descriptor = False, -1

@@ -26,7 +26,10 @@ _ACCESS_DENIED: Final = 5
 
 
 def process_presence(pid: int) -> str:
-    """Return `alive` or `gone`. A process that has ended can be opened as long as somebody has a handle of it."""
+    """Return whether a process is `alive` or `gone`, or `unknown` if `pid` is out of range.
+
+    Opening it is not enough, because an ended process can be opened as long as somebody has a handle to it.
+    """
     if pid > 0xFFFFFFFF:
         return "unknown"
     if not (process := open_process(SYNCHRONIZE, False, pid)):

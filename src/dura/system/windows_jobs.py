@@ -1,7 +1,8 @@
-"""Families of processes on Windows. It can be imported only there.
+"""Kills the programs that a supervised process has started, using job objects. Importable only on Windows.
 
-A supervised process joins a job object that is named after its id, and its programs inherit that, unless they are started with
-`CREATE_BREAKAWAY_FROM_JOB`. It and its parent have the job open. Windows kills what is left in it when both have ended.
+A supervised process joins a job object that is named after its id. Its programs inherit the job, unless they
+are started with `CREATE_BREAKAWAY_FROM_JOB`. The process and its parent both keep the job open, and Windows
+kills the remaining members when both have ended.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ _END_SECONDS: Final = 2.0
 """How long to wait for killed programs."""
 
 _KILLED: Final = 128 + 9
-"""The exit code that they get, which is what a shell reports for SIGKILL."""
+"""The exit code given to killed programs, which is what a shell reports for SIGKILL."""
 
 _ALL_PROCESSES: Final = 0x2
 _MAY_TERMINATE: Final = 0x1
@@ -94,7 +95,10 @@ class _MemoryCounters(ctypes.Structure):
 
 
 class Job:
-    """Processes that Windows kills when nobody has the job open any more. If it grants no job, this one stays empty."""
+    """A Windows job object: a group of processes that are killed when the last handle to the job is closed.
+
+    If Windows refuses to create the job, this object stays empty.
+    """
 
     def __init__(self, name: str | None = None, *, is_inherited: bool) -> None:
         self._handle = _create_job(None, name)
@@ -108,7 +112,10 @@ class Job:
             _assign(self._handle, process)
 
     def kill_except(self, spared: int) -> int:
-        """Kill its processes but one until none runs, since they may be starting others. Returns how many there were."""
+        """Kill all processes in the job except `spared`, and return their number.
+
+        This repeats until none is running, since they may be starting others.
+        """
         killed, deadline = {spared}, time.monotonic() + _END_SECONDS
         while time.monotonic() < deadline and (found := [pid for pid in self._pids() if pid not in killed]):
             _kill(sorted(found, key=_started_at), deadline)
@@ -116,45 +123,48 @@ class Job:
         return len(killed) - 1
 
     def close(self) -> None:
-        """Let go of the job."""
+        """Close this process's handle to the job."""
         if self._handle:
             close_handle(self._handle)
         self._handle = None
 
     def _pids(self) -> list[int]:
         members = _Members()
-        if self._handle:  # Without a handle, the answer would be about a job that this process is in.
+        if self._handle:  # Without a handle, Windows would list the job that this process itself is in.
             _query_job(self._handle, _MEMBERS, byref(members), sizeof(members), None)
         return list(members.pids[: members.listed])
 
 
 class Programs:
-    """The programs of a process that this one has just started, and that calls `mark_programs`."""
+    """The programs that a child process starts, tracked so that they can be killed when it ends.
+
+    Create this right after starting the child, which must call `mark_programs`.
+    """
 
     def __init__(self, process: int) -> None:
         self._process, self._job = process, _job_of(process)
 
     def end(self) -> int:
-        """Kill them and wait for their end, after the process has ended or was killed. Returns how many there were."""
+        """Kill the child's programs, wait for them, and return their number. Call this after the child has ended."""
         count = self._job.kill_except(self._process)
         self._job.close()
         return count
 
 
 def mark_programs() -> None:
-    """Mark all programs that this process starts from now on."""
-    _job_of(os.getpid()).add(os.getpid())  # It stays open until the process ends.
+    """Join a job object, so that all programs that this process starts from now on can be killed later."""
+    _job_of(os.getpid()).add(os.getpid())  # The job's handle stays open until the process ends.
 
 
 def end_own_programs() -> None:
-    """Kill the programs of this process."""
+    """Kill the programs that this process started."""
     job = _job_of(os.getpid())
     job.kill_except(os.getpid())
     job.close()
 
 
 def end_with_descendants(programs: Collection[int]) -> None:
-    """Kill some children of this process and their descendants, and wait for their end."""
+    """Kill the given child processes and their descendants, and wait until they have ended."""
     _kill(with_descendants(programs), time.monotonic() + _END_SECONDS)
 
 
@@ -163,7 +173,10 @@ def _job_of(process: int) -> Job:
 
 
 def _kill(pids: list[int], deadline: float) -> None:
-    """Kill processes in this order: a script has to die before it sees that its command has."""
+    """Kill processes in the given order, and wait for them until `deadline`.
+
+    The order matters: a script must be killed before it can notice that its command was killed.
+    """
     with ExitStack() as stack:
         opened = [stack.enter_context(_opened(pid, _MAY_TERMINATE | SYNCHRONIZE)) for pid in pids]
         for process in filter(None, opened):
@@ -183,7 +196,7 @@ def _opened(pid: int, access: int) -> Iterator[int | None]:
 
 
 def with_descendants(pids: Iterable[int]) -> list[int]:
-    """These processes and their descendants, each before its children."""
+    """Return the given process ids and those of their descendants, with parents before their children."""
     children = defaultdict(list)
     snapshot, entry = _snapshot(_ALL_PROCESSES, 0), _ProcessEntry(size=sizeof(_ProcessEntry))
     has_more = _first_process(snapshot, byref(entry))
@@ -193,21 +206,21 @@ def with_descendants(pids: Iterable[int]) -> list[int]:
     close_handle(snapshot)
     found = list(pids)
     for pid in found:
-        # An orphan keeps the id of its parent, which a later process may have got.
+        # An orphan keeps its dead parent's id, which a later process may reuse. So compare the start times.
         if since := _started_at(pid):
             found += [child for child in children.pop(pid, ()) if _started_at(child) >= since]
     return found
 
 
 def _started_at(pid: int) -> int:
-    """When a process has started; 0 if that cannot be found out."""
+    """Return a process's creation time as a Windows FILETIME, or 0 if it is unknown."""
     times = [c_uint64() for _ in range(4)]
     with _opened(pid, _MAY_QUERY) as process:
         return times[0].value if process and _times(process, *map(byref, times)) else 0
 
 
 def working_set(pid: int) -> int | None:
-    """How many bytes of a process are in memory, up to what it has allocated for itself; None if that cannot be found out."""
+    """Return a process's resident bytes, capped at its private allocation, or None if that is unknown."""
     counters = _MemoryCounters()
     with _opened(pid, _MAY_QUERY) as process:
         if not (process and _memory(process, byref(counters), sizeof(counters))):

@@ -1,7 +1,8 @@
-"""What takes the place of SIGTERM on Windows, where one process cannot send it to another. It can be imported only there.
+"""Emulates SIGTERM on Windows, where one process cannot send it to another. Importable only on Windows.
 
-Ctrl-Break would need a shared console, and would also end the programs of steps. So a process that handles SIGTERM waits for a
-semaphore that is named after its id. Only its own user and administrators can open that.
+Ctrl-Break would need a shared console, and would also end the programs that steps have started. So a process
+that handles SIGTERM waits on a semaphore that is named after its id. Only the same user and administrators
+can open that semaphore.
 """
 
 from __future__ import annotations
@@ -54,7 +55,11 @@ def taking_requests() -> Iterator[None]:
 
 
 def request_stop(pid: int, times: int = 1) -> bool:
-    """Ask a program to stop. Returns whether it takes such requests, itself or in the process that it has launched."""
+    """Trigger the SIGTERM handler of process `pid`, `times` times, and return whether any process listened.
+
+    If `pid` does not listen, for example because it is a launcher, its first descendant that does is
+    signalled.
+    """
     for each in with_descendants([pid]):
         if semaphore := _open(_MAY_RELEASE, False, _name(each)):
             for _ in range(times):
