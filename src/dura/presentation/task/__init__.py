@@ -1,1 +1,1 @@
-"""One task in words: the parts of its page, and why it is not finished."""
+"""Describes a single task: the parts of its detail page, and why it has not finished."""

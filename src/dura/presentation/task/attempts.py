@@ -1,4 +1,8 @@
-"""The runs of a task in words. They are grouped by round if the task has restarted itself."""
+"""Describes the runs of a task on the task's page.
+
+A task gets a new run with each retry, requeue or restart. A "round" is the task's life between two calls of
+`ctx.restart`. If the task has restarted, its runs are grouped by round.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,7 @@ def has_rounds(detail: TaskDetail) -> bool:
 
 
 def run_name(attempt: AttemptRow, detail: TaskDetail) -> str:
-    """`run 2`; for a task that has restarted, `round 7`, or `round 7, run 2` if that round has several."""
+    """Return a run's label: `run 2`, or after a restart `round 7`, or `round 7, run 2` if the round has several."""
     if not has_rounds(detail):
         return f"run {attempt.attempt}"
     is_alone = not any(each.round == attempt.round and each.attempt_in_round > 1 for each in detail.attempts)
@@ -35,14 +39,18 @@ def run_name(attempt: AttemptRow, detail: TaskDetail) -> str:
 
 
 def run_number(attempt: int, round_number: int) -> str:
-    """`run 2`, or `round 7` for a task that has restarted: lists do not know the runs of a round."""
+    """Return a run's label for a list: `run 2`, or only `round 7` if the task has restarted.
+
+    List rows do not know a run's number within its round.
+    """
     return f"round {round_number}" if round_number > 1 else f"run {attempt}"
 
 
 def position(detail: TaskDetail) -> Cell:
-    """Where a task is: `attempt 2 of 5`, or `round 7   attempt 2 of 5`. The first attempt of a round is not named.
+    """Show a task's current attempt: `attempt 2 of 5`, or `round 7   attempt 2 of 5` after a restart.
 
-    While a step is tried again, these are the attempts of that step. Afterwards it is `run 3`, since runs count the retries of all steps.
+    The first attempt of a later round is not named. While a step is being retried, the numbers are that
+    step's. Afterwards the text is like `run 3`, because runs count the retries of all steps.
     """
     run, in_round = detail.task.attempts, round_cell(detail)
     if in_round:
@@ -55,12 +63,12 @@ def position(detail: TaskDetail) -> Cell:
 
 
 def round_cell(detail: TaskDetail) -> Cell:
-    """For example `round 7`. The cell is empty unless the task has restarted itself."""
+    """Show the task's round, for example `round 7`. The cell is empty unless the task has restarted itself."""
     return (("round ", FAINT), (f"{detail.attempts[-1].round:,}", "")) if has_rounds(detail) else EMPTY
 
 
 def attempt_cell(number: int, limit: int | None) -> Cell:
-    """For example `attempt 2 of 5`. The last of several attempts is yellow."""
+    """Show an attempt as `attempt 2 of 5`, in yellow if it is the last of several."""
     return cell(attempt_of(number, limit), "yellow" if limit and 1 < limit <= number else "")
 
 
@@ -86,7 +94,7 @@ def awaited_attempt(detail: TaskDetail) -> tuple[int, int | None] | None:
 
 
 def _current_attempt(detail: TaskDetail) -> tuple[int, int | None] | None:
-    """The number and the limit of the attempt that runs or is next. It is None if only runs can be counted."""
+    """Return the number and limit of the current or next attempt, or None if only the run number is known."""
     if retry := next((each for each in detail.retries if each.failures and each.attempts), None):
         return retry.failures + 1, retry.attempts
     if detail.task.activity.attempt:
@@ -110,19 +118,19 @@ def fails_at_expiry(detail: TaskDetail) -> bool:
 
 
 def state_of(attempt: AttemptRow, detail: TaskDetail) -> str:
-    """The state of a run. One that has completed before the task did has restarted it."""
+    """Return the state to show for a run: `restarted` if it completed but is not the task's latest run."""
     has_restarted = attempt.state == State.COMPLETED and attempt.run_id != detail.task.run_id
     return "restarted" if has_restarted else printable(attempt.state)
 
 
 def is_retrying(run_id: str, detail: TaskDetail) -> bool:
-    """Whether this is the run in which a task sleeps until it is tried again."""
+    """Whether `run_id` is the task's current run and is sleeping until a retry."""
     task = detail.task
     return run_id == task.run_id and cells.task_state(task) != cells.state(task.state)
 
 
 def repeat_the_steps(detail: TaskDetail) -> bool:
-    """Whether the runs tell no more than the summary and the attempts of the steps do."""
+    """Whether the list of runs would only repeat what the summary and the steps' attempts already show."""
     return not has_rounds(detail) and all(
         not _is_eventful(run) and (run.state not in TERMINAL or _listed_under(run, detail))
         for run in detail.attempts
@@ -130,7 +138,7 @@ def repeat_the_steps(detail: TaskDetail) -> bool:
 
 
 def attempt_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
-    """A heading, then the runs with the newest first. A round with several runs has them below it."""
+    """Yield a heading and a row for each run, newest first. A round with several runs has them nested below it."""
     if not has_rounds(detail):
         yield section("RUNS")
         for attempt, first in _stretches(detail.attempts, detail):
@@ -155,9 +163,10 @@ def attempt_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
 
 
 def _stretches(runs: Sequence[AttemptRow], detail: TaskDetail) -> Iterator[tuple[AttemptRow, AttemptRow]]:
-    """The last and the first run of each line, newest first.
+    """Group the runs into rows, and yield the last and the first run of each row, newest row first.
 
-    Runs in a row share a line if all that happened in them is listed under the same steps.
+    Consecutive runs share a row if their failures are all listed under the same steps and nothing else
+    happened.
     """
 
     def alike(run: AttemptRow) -> object:
@@ -177,7 +186,7 @@ def _numbers(first: int, last: int) -> str:
 
 
 def _listed_under(run: AttemptRow, detail: TaskDetail) -> list[str]:
-    """The steps with failed calls in a run, if the run's own error is among them. Otherwise the list is empty."""
+    """Return the steps that had failed calls in a run, or [] if the run's own error came from none of them."""
     steps = list(dict.fromkeys(call.step_name for call in detail.failed_calls if call.run_id == run.run_id))
     return steps if named_step(run.failure_reason or "") in steps else []
 
@@ -193,14 +202,14 @@ def _labelled(attempt: AttemptRow, label: Cell) -> Cell:
 def _run(
     attempt: AttemptRow, label: Cell, state: Cell, detail: TaskDetail, now: datetime, first: AttemptRow
 ) -> Iterator[Fact]:
-    """The line of a run. It also stands for the runs before it, back to `first`."""
-    # The next line tells of the last time that it was reclaimed.
+    """Yield the row for the runs from `first` to `attempt`, and a second row if a worker lost the last run."""
+    # Do not mention a single reclaim here, because the "lost by" row below describes it.
     reclaims = 0 if attempt.loss and attempt.reclaims == 1 else attempt.reclaims
     counts = {"reclaimed": reclaims, "deferred": attempt.deferrals}
     remarks = ", ".join(
         f"{what} {'once' if count == 1 else f'{count:,} times'}" for what, count in counts.items() if count
     )
-    # The pauses between the runs of a line do not count.
+    # Add up the runs' own durations, so that the retry delays between them are not counted.
     seconds = [
         (ended - run.started_at).total_seconds()
         for run in detail.attempts
@@ -209,7 +218,7 @@ def _run(
         and (ended := run.ended_at or (now if run.state == State.RUNNING else None))
     ]
     lasted = duration(sum(seconds)) if seconds else ""
-    # The store does not record when a run fell asleep.
+    # A sleeping run shows no time, because the store does not record when it fell asleep.
     began: dict[str, datetime | None] = {
         State.PENDING: attempt.available_at,
         State.RUNNING: attempt.started_at,
@@ -237,7 +246,7 @@ def _run(
 
 
 def _story(attempt: AttemptRow, detail: TaskDetail) -> Cell:
-    """Why a run has failed, or else its worker. An error that is listed under its step is not repeated."""
+    """Show why a run failed, or its worker if it did not fail. An error listed under a step is not repeated."""
     if attempt.failure_reason is None:
         return (
             cell(f"on {printable(worker_process(attempt.worker_id))}", FAINT) if attempt.worker_id else EMPTY

@@ -1,4 +1,4 @@
-"""The failed calls of a task's steps, grouped by step."""
+"""Lists the failed calls (attempts) of each step below that step on a task's page."""
 
 from __future__ import annotations
 
@@ -26,17 +26,16 @@ def by_step(detail: TaskDetail) -> dict[str, list[FailedCall]]:
 
 
 def key_of(call: FailedCall) -> str:
-    """The key of a call's line."""
+    """Return the unique key of the page row that shows a failed call."""
     return f"call\0{call.step_name}\0{call.run_id}\0{call.number}\0{call.ended_at}"
 
 
 def success_key(name: str) -> str:
-    """The key of the line for the call that has finished a step."""
+    """Return the key of the page row that shows the successful call of the step `name`."""
     return f"call\0{name}"
 
 
 def name_of(call: FailedCall) -> str:
-    """For example `attempt 2 of step fetch`."""
     return f"attempt {call.number} of step {printable(call.step_name)}"
 
 
@@ -47,17 +46,20 @@ def reason_of(call: FailedCall) -> str:
 
 
 def seconds_of(call: FailedCall) -> float | None:
-    """How long a call took; None if an older dura has made it."""
+    """Return how many seconds a call took, or None if an older dura recorded the call without its times."""
     return (call.ended_at - call.began_at).total_seconds() if call.began_at and call.ended_at else None
 
 
 def has_succeeded(step: CheckpointRow | None) -> bool:
-    """Whether the last call of a step has returned its value."""
+    """Whether this outcome is a value that the step returned itself: not a failure, timeout or manual result."""
     return step is not None and step.is_step and not (step.failed or step.timed_out or step.given_by)
 
 
 def success_label(detail: TaskDetail, calls: Sequence[FailedCall]) -> str:
-    """Name the call that has followed these failed ones. A requeue begins the count anew."""
+    """Return the label of the successful call that followed these failed calls, for example `attempt 3`.
+
+    After a requeue the label is `last attempt`, because a requeue restarts the numbering.
+    """
     runs = [attempt.run_id for attempt in detail.attempts]
     since = detail.attempts[runs.index(calls[-1].run_id) : -1] if calls[-1].run_id in runs else ()
     was_requeued = any(
@@ -71,7 +73,7 @@ def success_label(detail: TaskDetail, calls: Sequence[FailedCall]) -> str:
 def with_calls(
     step: Fact, name: str, calls: Sequence[FailedCall], detail: TaskDetail, now: datetime
 ) -> list[Fact]:
-    """The line of a step, then a line for each of its calls. A step that was called once keeps its single line."""
+    """Return a step's row, followed by one row per call. A step that was called only once keeps a single row."""
     if not calls:
         return [step]
     outcome = next((each for each in detail.checkpoints if each.name == name), None)

@@ -1,4 +1,8 @@
-"""A task's messages, streams and answers in the order in which it met them: as a whole, or line by line as they come."""
+"""Shows the messages that a task received, the items that it published and its answers, like a chat.
+
+`conversation_lines` renders everything at once, and `Transcript` renders only what is new. A "passage" is a
+consecutive piece of a stream's output, shown either as text or as one JSON value.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ from dura.stored_json.notes import text_without_notes
 from dura.text.display import folded, number, plural, printable, prose_lines, short_id
 
 INDENT: Final = "  "
-"""Before each line of a message or an item, so that none can pass for a heading."""
+"""The indent of every content line, so that text from a message or stream cannot be mistaken for a heading."""
 
 _LONGEST_VALUE: Final = 2_000
 
@@ -37,9 +41,11 @@ def awaited_topics(detail: TaskDetail) -> list[str]:
 
 
 def likely_topics(detail: TaskDetail) -> list[str]:
-    """The default topic if a task has read from it; else those that it waits for, or the one that it has read last.
+    """Guess the topics on which an operator would want to send the task a message.
 
-    While a task answers, it may wait only for a topic such as `stop`, which must not get the next ordinary message.
+    Return `default` if the task has read from that topic; otherwise the topics that it waits for, or the one
+    that it read last. `default` comes first because a task that is busy replying may wait only for a topic
+    such as `stop`, which must not get the next ordinary message.
     """
     read = [each.topic for each in _of(detail).messages if each.read_at is not None]
     if "default" in read:
@@ -48,7 +54,7 @@ def likely_topics(detail: TaskDetail) -> list[str]:
 
 
 def conversation_lines(detail: TaskDetail, now: datetime) -> list[Cell]:
-    """All that was read of a conversation, and what the task waits for."""
+    """Render the loaded part of a task's conversation, followed by what the task is waiting for."""
     lines = list(_left_out(_of(detail)))
     previous: _Entry | None = None
     for entry in _entries(detail):
@@ -67,7 +73,7 @@ def conversation_lines(detail: TaskDetail, now: datetime) -> list[Cell]:
 
 
 def awaited_lines(detail: TaskDetail) -> Iterator[Cell]:
-    """The questions of a task, and the messages that it waits for."""
+    """Yield a line for each open question of a task, and for each topic on which it waits for a message."""
     for wait in detail.waits:
         if wait.question is not None:
             yield (("◐ asks ", "magenta"), (folded(wait.question.text), "bold"))
@@ -77,19 +83,22 @@ def awaited_lines(detail: TaskDetail) -> Iterator[Cell]:
 
 
 class Transcript:
-    """Tells what is new in a conversation, for output that cannot be taken back. It gives text in whole lines."""
+    """Turns successive snapshots of a conversation into new lines, for append-only output such as a pipe.
+
+    While the task is running, a line is returned only once it is complete.
+    """
 
     def __init__(self) -> None:
         self._messages: dict[int, MessageState] = {}
         self._passages: list[tuple[Passage, str]] = []
-        """Those of the last call, and how much of their text was given."""
+        """The passages seen by the last call of `news`, each with the part of its text that was already returned."""
         self._source: tuple[str, str | None] | None = None
-        """That of the latest heading."""
+        """The stream and step named by the latest heading, or None if the next passage needs a new heading."""
         self.unfinished: list[Cell] = []
-        """The lines that are still being written."""
+        """The incomplete lines that the task is still writing, which `news` has not returned yet."""
 
     def news(self, detail: TaskDetail, now: datetime) -> list[tuple[datetime | None, Cell]]:
-        """The lines that have come since the last call, each with the time of its message or passage."""
+        """Return the lines added since the last call, each with the time of its message or passage."""
         known = self._passages
         lines: list[tuple[datetime | None, Cell]] = [(None, line) for line in self._losses(_of(detail))]
         given = {each.first: text for each, text in known}
@@ -109,7 +118,7 @@ class Transcript:
         return lines
 
     def _losses(self, found: Conversation) -> list[Cell]:
-        """That items were missed, or that some which were given are withdrawn."""
+        """Return notices about stream items that were missed, or that were shown and have since been withdrawn."""
         known, lines = self._passages, []
         if known and found.items_from > max(each.last for each, _ in known) + 1:
             lines.append(cell("… items arrived faster than they could be shown", FAINT))
@@ -148,18 +157,21 @@ class Transcript:
         self.unfinished += _text(text[end:])
         new = text[start:end]
         if start and text[start - 1] != "\n":
-            new = new.removeprefix("\n")  # The line was ended when it was given.
+            new = new.removeprefix("\n")  # This line was already output with a line break.
         lines = new.removesuffix("\n").split("\n") if new else []
         return [each for line in lines for each in _text(line) or [EMPTY]]
 
 
 def _continues(new: Passage, old: Passage) -> bool:
-    """Whether two snapshots show the same passage."""
+    """Whether two passages from successive snapshots are the same passage, which may have grown."""
     return new.first <= old.last and old.first <= new.last and _source(new) == _source(old)
 
 
 def _overlap(given: str, text: str) -> int:
-    """How much of a text whose beginning is missing was given before. Its first line is incomplete, and tells nothing."""
+    """Return how many leading characters of `text` were already output as the end of `given`.
+
+    The beginning of `text` was truncated, so its first line is incomplete and is not compared.
+    """
     start = text.find("\n") + 1
     ends = [place + 1 for place in range(start, min(len(text), start + len(given))) if text[place] == "\n"]
     return next((end for end in reversed(ends) if given.endswith(text[start:end])), 0)
@@ -170,13 +182,13 @@ def _of(detail: TaskDetail) -> Conversation:
 
 
 def _entries(detail: TaskDetail) -> list[_Entry]:
-    """A message has its place where it was read, and at the end until then."""
+    """Return the messages, answers and passages in time order. Messages sort by when they were read, unread last."""
     found = _of(detail)
     timed: list[tuple[datetime | None, _Entry]] = [(each.read_at, each) for each in found.messages]
     timed += [(each.finished_at, each) for each in detail.checkpoints if each.kind == OutcomeKind.ANSWER]
     latest = None
     for passage in found.passages:
-        # They keep their order if the clock was set back.
+        # Use the latest time so far, so that passages keep their order even if the clock was set back.
         latest = max(filter(None, (latest, passage.published_at)), default=None)
         timed.append((latest, passage))
     timed.sort(key=lambda pair: pair[0].timestamp() if pair[0] else float("inf"))
@@ -212,10 +224,10 @@ def _state(message: MessageRow) -> Cell:
 
 
 def _string(value: str) -> str | None:
-    """The text of a JSON string, which may have been cut; None for other values."""
+    """Decode a JSON string that may be truncated. Return None if the value is not a string."""
     if not value.startswith('"'):
         return None
-    # The cut may be inside an escape, or between the two of an emoji.
+    # The truncation may fall inside an escape or a surrogate pair, so try dropping more and more characters.
     wholes: Sequence[str] = [f'{value[:-end]}…"' for end in range(1, 8)] if is_cut(value) else [value]
     for whole in wholes:
         try:
@@ -252,7 +264,7 @@ def _text(text: str, style: str = "") -> list[Cell]:
         return []
     is_plain = (
         text.isascii() and text.replace("\n", "").isprintable()
-    )  # Much quicker, and it is drawn twice a second.
+    )  # Plain ASCII takes a fast path, since this is redrawn twice a second.
     return [
         cell(INDENT + line, style)
         for line in (text.strip("\n").split("\n") if is_plain else prose_lines(text))

@@ -1,4 +1,4 @@
-"""Discrepancies as lines on a task's page."""
+"""Shows a task's discrepancies: cases in which it dropped or repeated work, or got a result for other input."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class _Arguments(NamedTuple):
 
 
 def discrepancy_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
-    """For each discrepancy: what has happened, the input that was used, and the input that was not."""
+    """Yield rows for each discrepancy: what happened, the input that was used, and the input that was not."""
     if detail.discrepancies:
         yield section("DISCREPANCIES")
     for each in detail.discrepancies:
@@ -47,7 +47,7 @@ def discrepancy_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
 
 
 def labelled_arguments(found: Discrepancy) -> list[tuple[str, str]]:
-    """The arguments (JSON) that were used and those that were not, as far as they are known."""
+    """Return (label, JSON) pairs for the arguments that were used and those that were not, where known."""
     if found.kind == DiscrepancyKind.IRREVERSIBLE:
         return []
     unused = "not answered" if found.kind == DiscrepancyKind.ANSWER else "not used"
@@ -59,7 +59,7 @@ def labelled_arguments(found: Discrepancy) -> list[tuple[str, str]]:
 
 
 def _difference(found: Discrepancy, params: str) -> Cell:
-    """The arguments that differ, since the line may be too short for all."""
+    """Show only the arguments that differ between the used and unused input, since all of them may not fit."""
     differences = Differences(_Arguments("", each) for each in (found.used, found.unused))
     own = _Arguments("", params)
     return (differences.tell_apart(own) and differences.cell(own, labelled=True)) or cell(json_line(params))

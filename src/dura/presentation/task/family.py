@@ -1,4 +1,4 @@
-"""A task's parent and children in words: whose it is, how far the family is, and the branches of its tree."""
+"""Describes a task's relatives: its parent, the progress of its descendants, and their tree."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from dura.text.display import number, printable, short_id
 
 
 def whose(detail: TaskDetail) -> Cell:
-    """Which task has spawned this one, or which one it is a notice of, and how that has ended, if it has."""
+    """Show `child of X` or `notice of X` for a task, with X's final state if X has ended. Otherwise return EMPTY."""
     if detail.task.parent_id is not None:
         return _other_task("child of", detail.task.parent_id, detail.parent)
     return EMPTY if detail.notice_of is None else _other_task("notice of", detail.notice_of, detail.reported)
@@ -48,7 +48,7 @@ def family_progress(family: Family | None) -> Cell:
 
 
 def branches(tree: Sequence[Descendant]) -> Iterator[str]:
-    """The lines in front of each task of a tree."""
+    """Yield the tree-drawing prefix, such as `│ ├ `, for each descendant."""
     trunk = ""
     for place, member in enumerate(tree):
         following = next((each.depth for each in tree[place + 1 :] if each.depth <= member.depth), 0)
@@ -58,7 +58,11 @@ def branches(tree: Sequence[Descendant]) -> Iterator[str]:
 
 
 def identity(task: TaskRow, tree: Sequence[Descendant], *, named: bool) -> Cell:
-    """What follows a relative's name: if `named`, its key and parameters as in the lists, and then its id."""
+    """Return the text that follows a related task's name, so that the task can be told from its siblings.
+
+    With `named`, that is its key and parameters and then its id. Otherwise it is the id and labelled
+    parameters.
+    """
     shown_id = cell(f"{short_id(task.task_id)} ", FAINT)
     differences = Differences(each.task for each in tree if each.task.name == task.name)
     if named:
@@ -69,7 +73,7 @@ def identity(task: TaskRow, tree: Sequence[Descendant], *, named: bool) -> Cell:
 
 
 def about(member: Descendant) -> Cell:
-    """Why a child has failed, what it waits for, or its own children."""
+    """Show a child's error, what it is waiting for, or how many children it has."""
     task = member.task
     if task.state == State.FAILED:
         return cell(printable(task.error or ""), "red")

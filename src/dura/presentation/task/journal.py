@@ -1,4 +1,4 @@
-"""Progress and logs of runs."""
+"""Formats the progress that a run reports and the log that it writes."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ _LEVEL: Final = re.compile(r"(\d\d:\d\d:\d\d )?(DEBUG|INFO|WARNING|ERROR|CRITICA
 _STYLES: Final = {"DEBUG": FAINT, "WARNING": "yellow", "ERROR": "red", "CRITICAL": "bold red"}
 
 _LEAST_SECONDS: Final = 3.0
-"""Over a shorter time, a rate says nothing."""
+"""Minimum time, in seconds, over which a rate of progress is measured. A shorter sample is too noisy."""
 
 _SILENT_SECONDS: Final = 60.0
-"""How long a run may report nothing before the list mentions it."""
+"""Seconds without a progress report after which the age of the last report is shown."""
 
 _MOST_SECONDS: Final = 1e9
 
 _COMPARED: Final = 200
-"""How many characters at the beginning of a log are searched in its earlier text."""
+"""How many leading characters of a log are searched for in its previous text, to find the overlap."""
 
 
 # --- progress ---------------------------------------------------------------------------------------------------------
@@ -46,7 +46,7 @@ def percent(progress: Progress) -> str:
 
 
 def in_list(task: TaskRow, width: int = 6, *, thin: bool = False) -> Cell:
-    """What a running task has reported; how many children have ended that it waits for; else its finished steps."""
+    """Show a task's progress in a list: the share of awaited children that ended, its own report, or its steps."""
     if task.remaining is not None and task.remaining.total:
         ended, total = task.remaining.total - task.remaining.count, task.remaining.total
         return (*_bar(ended / total, width, thin=thin), (f" {100 * ended // total:>3}%", ""))
@@ -63,9 +63,9 @@ def _bar(part: float, width: int, *, thin: bool = False) -> Cell:
 
 
 def per_second(attempt: AttemptRow, earlier: Progress | None = None) -> float | None:
-    """How much a run does per second: since an earlier report if there is one, else since the run began.
+    """Return a run's units of progress per second, since the `earlier` report or else since the run began.
 
-    None if it is unknown: a run that was interrupted continued with work that was already done.
+    Return None if the rate is unknown, as for an interrupted run, whose count includes work done before.
     """
     last = attempt.progress
     if last is None or last.at is None:
@@ -83,7 +83,7 @@ def per_second(attempt: AttemptRow, earlier: Progress | None = None) -> float | 
 def progress_line(
     detail: TaskDetail, now: datetime, earlier: Progress | None = None, width: int = 20
 ) -> Cell:
-    """The latest attempt's progress: a bar, numbers, the rate, the time that is left, the note. Empty if it reports none."""
+    """Show the latest run's reported progress: bar, counts, rate, time left and note. It is empty without a report."""
     attempt = detail.attempts[-1] if detail.attempts else None
     if attempt is None or attempt.progress is None or attempt.state == State.COMPLETED:
         return ()
@@ -98,7 +98,8 @@ def progress_line(
         silent = (now - last.at).total_seconds() if last.at is not None else 0.0
         if speed and not detail.worker_gone:
             left = max((last.total - last.done) / speed, 0.0) if last.total is not None else 0.0
-            # The rate no longer holds once a silent run should have finished.
+            # Hide the rate once a run that stopped reporting should have finished, because the rate is then
+            # stale.
             if silent < max(_SILENT_SECONDS, left, 1 / speed):
                 pieces.append((f"   {rate(speed)}/s" if speed >= 1 else f"   {rate(speed * 60)}/min", ""))
                 if 0 < left < _MOST_SECONDS:
@@ -123,7 +124,7 @@ def latest_log(detail: TaskDetail) -> AttemptRow | None:
 
 
 def log_of(detail: TaskDetail, run_id: str | None) -> AttemptRow | None:
-    """The attempt with this run; without one, the latest attempt that has logged something."""
+    """Return the run with this id, or if there is none, the latest run that has a log."""
     return next((attempt for attempt in detail.attempts if attempt.run_id == run_id), None) or latest_log(
         detail
     )
@@ -143,7 +144,7 @@ def _log_line(line: str) -> Cell:
 
 
 def added(before: str, now: str) -> str | None:
-    """The lines that a log has gained since it was last read; None if it has none of its earlier lines any more."""
+    """Return the text that the log `now` has gained since `before`, or None if the two no longer overlap."""
     start = before.find(now[:_COMPARED])
     while start >= 0:
         rest = before[start:]

@@ -1,4 +1,4 @@
-"""Rate limits and debouncing in words."""
+"""Describes tasks that wait for a rate limit or are debounced."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dura.text.durations import exact_duration
 
 
 def rate_limit(rate: RateWait) -> Cell:
-    """For example `crm:acme (100 per 1m)`."""
+    """Show a rate limit's key and rate, for example `crm:acme (100 per 1m)`."""
     key = (printable(rate.key), "cyan")
     if rate.count is None or rate.per_seconds is None:
         return (key,)
@@ -21,7 +21,7 @@ def rate_limit(rate: RateWait) -> Cell:
 
 
 def waits_for_turn(rate: RateWait, now: datetime) -> Cell:
-    """For example `waits in step fetch for rate limit crm:acme (100 per 1m), with 40 others; its turn is in 42s`."""
+    """Describe a task's wait for a rate limit: the step, the limit, how many others wait, and its reserved time."""
     step = ((" in step ", ""), (printable(rate.step_name), "bold")) if rate.step_name else EMPTY
     others = (rate.waiting or 1) - 1
     line = f", with {'at least ' if rate.waiting_capped else ''}{plural(others, 'other')}" if others else ""
@@ -37,13 +37,13 @@ def waits_for_turn(rate: RateWait, now: datetime) -> Cell:
 
 
 def spawns(debounce: Debouncing) -> Cell:
-    """For example `41 spawns of index:home`."""
+    """Show how many spawns were merged into a debounced task, for example `41 spawns of index:home`."""
     key = ((" of ", ""), (printable(debounce.key), "cyan")) if debounce.key is not None else EMPTY
     return ((plural(debounce.spawns, "spawn"), ""), *key)
 
 
 def is_debounced(debounce: Debouncing, start: datetime | None, now: datetime) -> Cell:
-    """For example `is debounced: it stands for 41 spawns of index:home, and starts in 12s, or after further spawns in 4m at the latest`."""
+    """Describe a debounced task: how many spawns it combines, when it starts, and how far spawns can delay it."""
     latest = debounce.latest_start
     if latest is None:
         then = ", or later if it is spawned again"

@@ -1,7 +1,7 @@
-"""From when to when the finished steps of a task lasted.
+"""Works out when each finished step of a task began and ended.
 
-The store knows when each outcome was recorded, and a step is taken to begin where the one before it ended. That is wrong for
-questions that are open at the same time, so an answer's own times count where it has them.
+The store knows when each outcome was recorded, and a step is assumed to begin when the previous one ended.
+That is wrong for questions that are open at the same time, so the times stored in an answer take precedence.
 """
 
 from __future__ import annotations
@@ -38,12 +38,15 @@ def periods(steps: Sequence[CheckpointRow]) -> list[tuple[datetime | None, datet
 
 
 def has_waited(step: CheckpointRow) -> bool:
-    """Whether a step is known to have waited, for people or other tasks, and not worked."""
+    """Whether a step is known to have spent its time waiting for people or other tasks, rather than working."""
     return step.timed_out or step.kind in _WAITS
 
 
 def _waited_together(before: CheckpointRow, step: CheckpointRow) -> bool:
-    """Of `ask_all`, answers are recorded in the moment in which they are given, and timeouts all at once."""
+    """Whether two consecutive outcomes seem to come from one `ask_all`, and so began at the same time.
+
+    `ask_all` records each answer at the moment it is given, and all timeouts at once.
+    """
     if before.timed_out:
         return step.timed_out and before.finished_at == step.finished_at
     return _was_recorded_at_once(before) and (step.timed_out or _was_recorded_at_once(step))
@@ -63,7 +66,7 @@ def _start(step: CheckpointRow) -> datetime | None:
 
 
 def _in_answer(step: CheckpointRow, name: str) -> datetime | None:
-    """A time that is stored with an answer; None if it is missing, cut or damaged."""
+    """Return the timestamp in an answer's field `name`, or None if it is missing, truncated or invalid."""
     if step.kind != OutcomeKind.ANSWER:
         return None
     try:

@@ -1,4 +1,4 @@
-"""What a task waits for. The lists, the task's page and `dura-tui watch` share this decision, and the word for its cause."""
+"""Classifies what a task is waiting for, so that the lists, the task's page and `dura-tui watch` agree."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from dura.text.display import printable
 
 
 class Awaited(Enum):
-    """What moves a task next."""
+    """What a task is waiting for before it can make progress."""
 
     NOTHING = auto()
     """The task has ended."""
@@ -62,7 +62,7 @@ _OWN_EVENTS: Final = {
     WaitKind.TASK: "task",
     WaitKind.SEVERAL: "several",
 }
-"""The causes that are stored as `event`, although nobody can emit that event."""
+"""Display words for waits whose stored cause is `event`, but whose event is internal and cannot be emitted."""
 
 _GLYPHS: Final[dict[str, str]] = CAUSE_GLYPHS | {
     WaitKind.LIMIT: LIMITED,
@@ -96,7 +96,10 @@ def awaited_by(row: TaskRow | Sleeper) -> Awaited:
 
 
 def cause_cell(row: TaskRow | Sleeper, *, piped: bool = False) -> Cell:
-    """Why a run sleeps, by glyph and word, for example `◆ answer`. In a pipe, scripts find the stored `event` and `backoff`."""
+    """Show why a run is sleeping as a glyph and a word, for example `◆ answer`.
+
+    With `piped`, the stored words `event` and `backoff` are kept, because scripts search for them.
+    """
     stored, event = (
         (row.cause, row.event_name) if isinstance(row, Sleeper) else (row.sleep_cause, row.wake_event)
     )
