@@ -1,1 +1,1 @@
-"""The columns of each list, and what has to be read for it. `presentation/table.py` says what a list and a column are."""
+"""Defines the columns of each list and the data to read for it, using `Table` and `Column` from `table`."""

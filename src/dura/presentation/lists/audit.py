@@ -1,4 +1,4 @@
-"""The list of what operators did."""
+"""The table of the audit log, which records the actions of operators."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _ACTION_STYLES: Final = {
     "set": "yellow", "delete": "red", "cleanup": "red", "release": "yellow", "pause": "yellow", "resume": "green",
     "acknowledge": "green", "spawn": "cyan", "rerun": "cyan", "stack": "blue", "set-result": "yellow",
 }  # fmt: skip
-"""Other actions are shown in the colour of plain text."""
+"""The colour of each action. Actions that are missing here have the default colour."""
 
 
 def _action(entry: AuditRow, _: CellContext) -> Cell:
@@ -30,21 +30,23 @@ def _action(entry: AuditRow, _: CellContext) -> Cell:
 def _target(entry: AuditRow, context: CellContext) -> Cell:
     if entry.name and not context.full_ids:
         named = task_cell(entry, differences_in(context, AUDIT.records))
-        # The last piece is cut in its middle. With an empty one, a narrow column loses the id and keeps the name.
+        # A table cuts a cell's last piece in the middle. With an empty last piece, a narrow column drops the
+        # id and keeps the name.
         return (*named, (f" {context.id(entry.target)}", FAINT), ("", ""))
     if entry.task_id is not None:
         return cell(f"task {context.id(entry.target)}")
     if entry.action.endswith("-schedule"):
         return cell(f"schedule {printable(entry.target)}")
     if entry.total is not None:
-        return ((printable(entry.target), ""), ("", ""))  # A narrow column keeps the count at its start.
+        # The empty last piece makes a narrow column cut the end, which keeps the count at the start.
+        return ((printable(entry.target), ""), ("", ""))
     kind = "queue " if entry.action in ("pause", "resume") else ""
     return cell(f"{kind}{printable(entry.target)}")
 
 
 def _change(entry: AuditRow, context: CellContext) -> Cell:
     if entry.action == "extend" and entry.after and not context.full_ids:
-        with suppress(ValueError, OverflowError):  # What is not a time is shown as it is stored.
+        with suppress(ValueError, OverflowError):  # A value that is not a time is shown as stored.
             return cell(f"until {at(from_text(entry.after), context.now)}")
     if entry.before is None:
         return cell(printable(entry.after or ""), FAINT)

@@ -1,4 +1,4 @@
-"""The list of events."""
+"""The table of events: those that tasks are waiting for, and those that were emitted."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _MOST_WAITERS: Final = 5
 
 
 def event_lines(events: Sequence[AwaitedEvent | EventRow]) -> list[EventLine]:
-    """Events, each followed by the first runs that wait for it if there are several."""
+    """Return the table's rows: each event, followed by its first few waiting runs if it has more than one."""
     lines: list[EventLine] = []
     for event in events:
         lines.append(event)
@@ -40,7 +40,7 @@ def _event(line: EventLine, context: CellContext) -> Cell:
     if isinstance(line, Waiter):
         return _waiter(line, context)
     if isinstance(line, EventRow) and (given := answer_in(line)) is not None:
-        # The last piece would be cut in its middle, and a sentence is cut at its end.
+        # The empty last piece makes the table cut the question at its end, and not in its middle.
         return (("answer to ", FAINT), (folded(str(given["question"])), ""), ("", ""))
     return cell(printable(line.event_name), "bold" if isinstance(line, AwaitedEvent) else "")
 

@@ -1,4 +1,4 @@
-"""The lists of failed attempts, in groups and alone."""
+"""The tables of failed attempts: one grouped by error, and one with a row per attempt."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def _failed_attempts(group: FailureGroup, context: CellContext) -> Cell:
 
 
 def _message(group: FailureGroup, _: CellContext) -> Cell:
-    """What most of the tasks failed with, without the type that the group is named after."""
+    """Show the group's most common error message, without the exception type that already names the group."""
     latest = printable(group.latest_error.removeprefix(f"{group.key}: "))
     return cell(
         main_error(group.errors, group.tasks, without=group.key)
@@ -106,7 +106,7 @@ def _failed_at(failed: FailureInfo, context: CellContext) -> Cell:
     try:
         moment = datetime.fromisoformat(failed.failed_at).astimezone(UTC)
     except (ValueError, OverflowError):
-        return cell(NOTHING, FAINT)  # Files of dura 1.3.0 can hold text that is no time.
+        return cell(NOTHING, FAINT)  # Stores of dura 1.3.0 can hold text that is not a time.
     return cell(ago(moment, context.now), FAINT)
 
 

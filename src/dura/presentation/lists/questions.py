@@ -1,4 +1,4 @@
-"""Questions that tasks ask people: their list, and one in full."""
+"""Shows the questions that tasks ask people with `ctx.ask`, as a table and one at a time."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from dura.text.display import folded, printable
 
 
 def wanted(question: Question) -> str:
-    """What an answer must be, in words."""
-    from dura.forms import describe  # Only loaded if there are questions.
+    """Describe the kind of answer that a question accepts."""
+    from dura.forms import describe  # Imported here so that it is loaded only if there are questions.
 
     form = json.loads(question.form)
     return printable(f"{'as JSON: ' if form.get('type') in ('object', 'array') else ''}{describe(form)}")
 
 
 def heading(question: Question, now: datetime) -> Cell:
-    """Whom it is for, since when it is asked, and until when."""
+    """Show a question's step, when it was asked, whom it is for, and when it expires."""
     whom = f" for {printable(question.to)}" if question.to else ""
     until = (
         "never expires"

@@ -1,4 +1,4 @@
-"""What the lists say about a retry. An error is always paired with the attempt that raised it."""
+"""Formats retries for the lists, so that an error is always paired with the attempt that raised it."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def next_attempt(row: Sleeper | TaskRow) -> tuple[int, int | None] | None:
     if row.activity.attempt:
         return row.activity.attempt
     number, resumes = (row.attempt, row.resumes) if isinstance(row, Sleeper) else (row.attempts, False)
-    # The runs of a task that has restarted include those of its earlier rounds.
+    # After a restart, the run number also counts earlier rounds, so it is not the attempt number.
     return (number, row.max_attempts) if number > 1 and row.round == 1 and not resumes else None
 
 

@@ -16,17 +16,17 @@ from dura.records import Lease, LostRun, PoolRow, Snapshot, Want, WorkerRow
 from dura.text.display import number, plural, printable
 
 PRESENCES: Final = cells.PRESENCE | {"stopped": ("○ stopped", FAINT)}
-"""A worker that is gone has stopped, if its pool has said so and has left no run behind."""
+"""Labels for a worker's presence. `stopped` replaces `gone` if the pool shut down cleanly and left no lease."""
 
 
 def pool_of(worker: WorkerRow, snapshot: Snapshot) -> PoolRow | None:
-    """The pool of a worker, if that has registered. Of several with this id, one that lives."""
+    """Return the registered pool that a worker belongs to, or None. If several pools match, prefer a live one."""
     found = [pool for pool in snapshot.pools if worker.worker_id in pool.worker_ids]
     return min(found, key=lambda pool: pool.presence != "alive", default=None)
 
 
 def presence_of(worker: WorkerRow, pool: PoolRow | None) -> str:
-    """A key of `PRESENCES`."""
+    """Return the worker's presence as a key of `PRESENCES`, telling a clean stop from a death."""
     has_stopped = (
         pool is not None and pool.presence == "stopped" and worker.presence == "gone" and not worker.leases
     )
@@ -34,7 +34,7 @@ def presence_of(worker: WorkerRow, pool: PoolRow | None) -> str:
 
 
 def pool_words(pool: PoolRow, now: datetime) -> str:
-    """For example `4 workers for 12 task names in all queues, dura 2.0.0, started 3h ago`."""
+    """Describe a pool, for example `4 workers for 12 task names in all queues, dura 2.0.0, started 3h ago`."""
     slots = f" and {plural(pool.concurrency, 'async slot')}" if pool.concurrency else ""
     queues = "all queues" if pool.queues is None else ", ".join(pool.queues)
     when = (
@@ -80,7 +80,7 @@ def _queues(worker: WorkerRow, context: CellContext) -> Cell:
 
 
 def _since(worker: WorkerRow, context: CellContext) -> Cell:
-    """Since it did something last, or else since its pool has started or stopped."""
+    """Show the time since the worker was last active, or else since its pool stopped or started."""
     pool = None if worker.last_seen else pool_of(worker, context.snapshot)
     return cell(ago((pool.stopped_at or pool.started_at) if pool else worker.last_seen, context.now), FAINT)
 
@@ -116,9 +116,9 @@ WORKERS: Final[Table[WorkerRow]] = Table(
 
 
 def without_ended(snapshot: Snapshot) -> Table[WorkerRow]:
-    """The list of workers, whose title only counts those that have ended and hold no run.
+    """Return the worker table without the workers that have exited and hold no run. The title counts those.
 
-    If all have ended, it keeps the workers of the newest pool.
+    If all workers have exited, the table keeps those of the newest pool.
     """
     shown = [worker for worker in snapshot.workers if worker.presence != "gone" or worker.leases]
     if not shown and snapshot.pools:
@@ -130,7 +130,7 @@ def without_ended(snapshot: Snapshot) -> Table[WorkerRow]:
 
 
 def lease_cells(lease: Lease, context: CellContext) -> tuple[Cell, ...]:
-    """A run below its worker, in the columns of `WORKERS`."""
+    """Return the row for a run that a worker holds, to be shown below that worker in the `WORKERS` table."""
     shown: dict[str, Cell] = {
         "WORKER": (("  ● ", "blue"), (task_name(lease), ""), (f" {context.id(lease.task_id)}", FAINT)),
         "EXPIRES": cells.lease_countdown(lease.expires_at, context.now),
@@ -141,7 +141,7 @@ def lease_cells(lease: Lease, context: CellContext) -> tuple[Cell, ...]:
 
 
 def lost_cells(run: LostRun, context: CellContext) -> tuple[Cell, ...]:
-    """A run that the worker has lost, in the columns of `WORKERS`."""
+    """Return the row for a run that a worker has lost, to be shown below that worker in the `WORKERS` table."""
     then = f" → {printable(successor(run.loss))}" if run.loss.taken_over_by else ""
     shown: dict[str, Cell] = {
         "WORKER": (("  ✗ ", "yellow"), (task_name(run), ""), (then, FAINT)),
