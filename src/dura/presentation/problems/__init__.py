@@ -1,1 +1,1 @@
-"""The verdict on a store: its problems in words, and the first line if none is an alarm."""
+"""Works out what is wrong with a store, and words each problem with advice. Start reading at `verdict`."""

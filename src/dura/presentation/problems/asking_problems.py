@@ -1,4 +1,8 @@
-"""Tasks that ask before undo, after an accident or about an irreversible step, as problems."""
+"""Reports tasks that wait for an operator to choose between resuming and running their undo steps.
+
+A task asks this after an unexpected failure, or when an irreversible step is "in doubt", which means that
+nobody knows whether the step took effect.
+"""
 
 from __future__ import annotations
 
@@ -19,11 +23,17 @@ from dura.text.display import number, printable, short_id
 from dura.text.shell import quoted, quoted_path
 
 ASKING: Final = Condition(field="step", values=(UNDO_QUESTION,))
-"""Selects the tasks that ask before undo. A task whose step is in doubt does not match, although it takes the same answers."""
+"""The filter for tasks that ask whether to resume or undo after a failure.
+
+It does not match a task whose step is in doubt, although that task accepts the same answers.
+"""
 
 
 def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
-    """A warning for each type of error after which tasks ask before undo. Tasks with an irreversible step in doubt get their own."""
+    """Yield a warning per error type for the tasks that ask whether to resume or undo.
+
+    Tasks with an irreversible step in doubt get a separate warning.
+    """
     for group in snapshot.asking:
         # The `error` filter searches a text that begins with the error's type.
         error = Condition(field="error", values=(f"{group.error_type}: *",))
@@ -53,13 +63,16 @@ def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
 
 
 def resuming_command(path: str, conditions: Sequence[Condition]) -> str:
-    """The command that resumes the tasks which ask before undo and meet the conditions."""
+    """Return the `dura answer` command that resumes the matching tasks which ask whether to resume or undo."""
     line = to_line(dict.fromkeys((ASKING, *conditions)))
     return printable(f"dura answer {quoted_path(path)} --filter {quoted(line)} again")
 
 
 def _with_doubt(problem: Problem, group: OpenFailures, path: str) -> Problem:
-    """Advise no answer for all tasks, since the step may have happened in some of them and not in others."""
+    """Adapt the problem to tasks with a step in doubt, by advising a separate decision for each task.
+
+    No single answer is safe, because the step may have taken effect in some tasks and not in others.
+    """
     latest, is_one = next(iter(group.task_ids), "ID"), group.tasks == 1
     advice = ("" if is_one else "decide for each task: ") + doubt_advice(group.in_doubt)
     if group.with_undone_parent:
@@ -78,7 +91,7 @@ def _with_doubt(problem: Problem, group: OpenFailures, path: str) -> Problem:
 
 
 def _sentence(group: OpenFailures) -> str:
-    """For example `asks whether to resume or undo, in 1 task: KeyError: 'total', at shop.py:31, ship()`."""
+    """Word the problem, as in `asks whether to resume or undo, in 1 task: KeyError: 'total', at shop.py:31, ship()`."""
     error = printable(" ".join(group.latest_error.split()))
     is_mixed = group.errors.different > 1
     if is_mixed:

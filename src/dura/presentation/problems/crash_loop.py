@@ -1,4 +1,7 @@
-"""Worker processes that die again and again, as a problem."""
+"""Detects a crash loop, in which worker processes die again and again.
+
+Processes that die together, as when their host fails, count as one "occasion".
+"""
 
 from __future__ import annotations
 
@@ -14,17 +17,17 @@ from dura.records.pools import lost_lately
 from dura.text.display import printable
 
 _OCCASIONS: Final = 3
-"""On how many occasions processes must have died."""
+"""Minimum number of separate occasions on which processes must have died to count as a crash loop."""
 
 _TOGETHER: Final = timedelta(minutes=1)
 """Processes that ran side by side and are lost within this time have died on one occasion, as when their host fails."""
 
 _FINDING: Final = timedelta(seconds=10)
-"""How long a successor may have run when it finds its predecessor dead."""
+"""The time within which a replacement process is expected to notice that its predecessor has died."""
 
 _LEAST_QUIET: Final = timedelta(minutes=5)
 _QUIET_GAPS: Final = 2
-"""A loop has ended when no process has died for this many of its average gaps, and for `_LEAST_QUIET`."""
+"""A crash loop is over when no process has died for this many average gaps, and for at least `_LEAST_QUIET`."""
 
 _LATEST: Final = 5
 """Only the latest this many occasions count for the average gap between deaths.
@@ -34,10 +37,10 @@ Otherwise a much earlier death would prolong the warning.
 
 
 def crash_loop(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """For example `worker processes keep dying: 6 died in 12m, the last web1:90 2m ago`."""
+    """Yield a warning if worker processes keep dying, with how many died and which one died last."""
     lost = lost_lately(snapshot.pools, now)
     times = _occasions(lost)
-    # The line about a task that kills its workers says more.
+    # Stay silent if a task is reported for crashing its workers, because that problem is more specific.
     if len(times) < _OCCASIONS or any(each.end.cause is Cause.CRASHES for each in snapshot.holdups):
         return
     latest = times[-_LATEST:]

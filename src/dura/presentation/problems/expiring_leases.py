@@ -1,4 +1,4 @@
-"""Leases that are about to expire, as problems."""
+"""Reports running tasks whose leases are about to expire."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def expiring_leases(snapshot: Snapshot, now: datetime, severity: Severity) -> It
     gone = {worker.worker_id for worker in snapshot.workers if worker.presence == "gone"}
     by_name: defaultdict[str, list[Lease]] = defaultdict(list)
     for lease in snapshot.endangered:
-        # A dead worker, and a lease that expired some time ago, are holdups with problems of their own.
+        # Skip dead workers and leases that expired a while ago, because `holdups` reports those.
         if lease.worker_id not in gone and seconds_since(lease.expires_at, snapshot.taken_at) < LATE_SECONDS:
             by_name[lease.name].append(lease)
     for name, (first, *others) in by_name.items():

@@ -1,4 +1,7 @@
-"""The first line for a store without alarms. It claims nothing more, and gives the figures with which an operator can disagree."""
+"""Builds the status line for a store that has no warning or critical problem.
+
+The line says "no alarm" rather than "healthy", and gives figures from which an operator can judge.
+"""
 
 from __future__ import annotations
 
@@ -19,14 +22,18 @@ from dura.text.display import printable
 from dura.text.durations import duration
 
 _JUDGED: Final = ("counts", "holdups", "open_failures", "asking", "failing", "symptoms", "expectations")
-"""The parts of a snapshot in which a problem could hide."""
+"""The snapshot fields that problems are found in. If one was truncated, a problem may have been missed."""
 
 _OLDEST_NAMES: Final = 2
-"""The first may only be a long sleep, which would hide every other name."""
+"""How many task names with the oldest unfinished tasks are shown. With one, a long sleep could hide all others."""
 
 
 def headline(snapshot: Snapshot, now: datetime) -> Cell:
-    """For example `○ no alarm  58 done  1 failed attempt in 10m (usually 60 and 0)  oldest unfinished: order 7h`."""
+    """Return the status line for a store without alarms.
+
+    For example: `○ no alarm  58 done  1 failed attempt in 10m (usually 60 and 0)  oldest unfinished: order
+    7h`.
+    """
     first, *others = headline_parts(snapshot, now)
     return (*first, *(piece for part in others for piece in (("  ", ""), *part)))
 
@@ -53,14 +60,14 @@ def headline_parts(snapshot: Snapshot, now: datetime) -> Iterator[Cell]:
 
 
 def only_failing(snapshot: Snapshot) -> list[FailingTasks]:
-    """The failing tasks of the names that have never completed; of all names, if nothing has completed lately."""
+    """Return the failing tasks whose name has no completed task, or all failing tasks if nothing completed lately."""
     has_completed = snapshot.throughput is not None and any(snapshot.throughput.completed)
     proven = {row.name for row in snapshot.counts if has_completed and row.state == State.COMPLETED}
     return [each for each in snapshot.failing if each.name not in proven]
 
 
 def has_no_worker(snapshot: Snapshot) -> bool:
-    """Whether the store has had pools, and has none now."""
+    """Whether worker pools have registered in the store before, but no worker is running now."""
     return (
         bool(snapshot.pools)
         and not living(snapshot.pools)

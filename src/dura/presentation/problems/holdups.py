@@ -1,4 +1,8 @@
-"""The ends of chains as problems."""
+"""Reports what is holding tasks up, such as a hung step, a dead worker, a paused queue or a backlog.
+
+A `Holdup` is a group of tasks that wait for the same reason. Its `chain` leads from a waiting task through
+the tasks that it waits for, and its `end` is the root cause.
+"""
 
 from __future__ import annotations
 
@@ -31,10 +35,10 @@ from dura.text.display import number, plural, printable
 from dura.text.durations import duration
 
 _LONG_LINE_SECONDS: Final = 300.0
-"""How long a task may wait for a key before the line is mentioned."""
+"""Seconds that a task may wait for a limit's key before the waiting tasks are reported as a problem."""
 
 _MOST_LINES: Final = 3
-"""How many such lines are mentioned."""
+"""Maximum number of limit keys whose backlogs are reported."""
 
 _WEIGHTS: Final = {
     Cause.DEADLOCK: 880, Cause.NO_POOL: 850, Cause.BLOCKED_LOOP: 820, Cause.HUNG: 800, Cause.CRASHES: 760, Cause.NOT_TAKEN: 700,
@@ -44,15 +48,18 @@ _WEIGHTS: Final = {
 _ACTIONS: Final = {Cause.PAUSED: ("resume",), Cause.LEASE_EXPIRED: ("extend",)}
 
 _Words = tuple[Severity, str, str, str, str]
-"""The severity, the label, the sentence, the view that shows more, and its filter."""
+"""The parts of a problem: its severity, label and sentence, the view with the details, and that view's filter."""
 
 
 def holdup_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """A problem for each holdup that an operator should know of. A line is only a notice; whether it is too long is a symptom."""
+    """Yield a problem for each group of held-up tasks that an operator should know about.
+
+    A mere backlog is only a notice here. `symptoms` decides whether it is bad enough for a warning.
+    """
     lines = 0
     for holdup in sorted(snapshot.holdups, key=lambda each: -each.tasks - each.waiting):
         if holdup.end.cause is Cause.SERVING_FAILED:
-            continue  # It is part of the line about the pool.
+            continue  # `serving_problems` reports these tasks.
         if holdup.end.cause in _WEIGHTS or holdup.chain[0].cause is holdup.end.cause is Cause.RUNNING:
             yield _trouble(holdup, snapshot, now)
         elif holdup.chain[0].cause is Cause.KEY:
@@ -72,7 +79,7 @@ def _trouble(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
     of_queue = end.cause in (Cause.NO_POOL, Cause.NOT_TAKEN, Cause.PAUSED, Cause.CANNOT_RUN)
     severity, label, sentence, view, line = (_of_waiting if of_queue else _of_running)(holdup, snapshot, now)
     is_step = end.cause in (Cause.HUNG, Cause.RUNNING)
-    # These have long lines, whose ends may be cut off.
+    # These sentences are long and may be cut off, so they mention the blocked tasks early and not at the end.
     says_it_first = is_step or end.cause in (Cause.BLOCKED_LOOP, Cause.PAUSED)
     by_name = is_step or end.cause in (Cause.CANNOT_RUN, Cause.CRASHES)
     about = end.name if by_name else end.queue if of_queue else end.subject
@@ -96,7 +103,7 @@ def _trouble(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Problem:
 
 
 def _holds_up(holdup: Holdup) -> str:
-    """For example `; this blocks 14 other tasks`."""
+    """Return a suffix such as `; this blocks 14 other tasks`, or "" if no other task is waiting."""
     if not holdup.waiting:
         return ""
     noun = "task" if holdup.waiting == 1 else "tasks"
@@ -164,7 +171,11 @@ def _of_running(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
 
 
 def _at(stack: Sequence[StackFrame], then: str = "", about: str = "") -> str:
-    """For example ` at shop.py:140 (the line is printer.recv(64))`. The line comes last, since it may be cut off."""
+    """Return a suffix with the stack's location, such as ` at shop.py:140 (the line is printer.recv(64))`.
+
+    `then` follows the location, and `about` opens the brackets. The source line comes last, since it may be
+    cut off.
+    """
     place, code = (piece for piece, _ in why.where(stack)) if stack else ("", "")
     details = "; ".join(filter(None, (about, code and f"the line is {code.removeprefix(', ')}")))
     return f"{place and f' at {place}'}{then}{details and f' ({details})'}"
@@ -172,7 +183,8 @@ def _at(stack: Sequence[StackFrame], then: str = "", about: str = "") -> str:
 
 def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
     end = holdup.end
-    # Without a pool, the holdup also has the tasks that sleep, and may have those of several queues.
+    # If no pool is running, the holdup also counts sleeping tasks and may span several queues, so count the
+    # due tasks from the queues.
     rows = [
         each
         for each in snapshot.queues
@@ -213,7 +225,7 @@ def _of_waiting(holdup: Holdup, snapshot: Snapshot, now: datetime) -> _Words:
     need = oldest if is_late else f"{plural(holdup.tasks, 'task')} will need a worker"
     if is_late and due < holdup.tasks and not is_capped:
         need += f", and {number(holdup.tasks - due)} not due yet"
-    # A pool that was stopped is usually started again before anything is due.
+    # A pool that was stopped on purpose is usually restarted before anything is due, so it is only a notice.
     unexpected = last is None or last.presence == "gone"
     is_urgent = is_late and seconds_since(end.since, now) > allowed_wait(
         snapshot, {each.queue for each in rows}
@@ -231,14 +243,14 @@ def blocked_loop(since: datetime | None, stack: Sequence[StackFrame], now: datet
 
 
 def paused_by(pause: PausedQueue, now: datetime) -> str:
-    """For example ` (mia@office, 2m ago: the newsletter has a typo)`, as far as that is known."""
+    """Return a suffix with who paused a queue, when and why, such as ` (mia@office, 2m ago: typo)`, where known."""
     who = ", ".join(filter(None, (pause.by, f"{ago(pause.at, now)} ago" if pause.at else "")))
     said = ": ".join(filter(None, (who, pause.reason)))
     return printable(said and f" ({said})")
 
 
 def fate(pool: PoolRow | None, now: datetime) -> str:
-    """For example `; worker web1:90 has died`."""
+    """Return a suffix that says how a pool ended, such as `; worker web1:90 has died`, or "" without a pool."""
     if pool is None:
         return ""
     how = f"stopped {ago(pool.stopped_at, now)} ago" if pool.stopped_at else "is stopping"
@@ -246,7 +258,7 @@ def fate(pool: PoolRow | None, now: datetime) -> str:
 
 
 def _line(holdup: Holdup, now: datetime) -> Problem:
-    """For example `40 tasks wait for key deploy:prod, the oldest 2h: deploy 7f3a has waited for 2h for an answer`."""
+    """Return the notice about tasks that have waited long for a limit's key, with what the key's holder is doing."""
     first, end = holdup.chain[0], holdup.end
     count = holdup.tasks + holdup.waiting
     return Problem(
@@ -268,7 +280,7 @@ def _line(holdup: Holdup, now: datetime) -> Problem:
 
 
 def _too_late(holdup: Holdup) -> Problem:
-    """For example `12 tasks will miss their deadline, waiting for rate limit crm:acme (100 per 1m)`."""
+    """Return the warning about tasks that will miss their deadline because they wait for a rate limit."""
     end = holdup.end
     assert end.rate is not None
     noun, whose = ("task", "its") if holdup.tasks == 1 else ("tasks", "their")
@@ -288,7 +300,7 @@ def _too_late(holdup: Holdup) -> Problem:
 
 
 def _not_reading(holdup: Holdup) -> Problem:
-    """For example `account has 720 unread messages on command, but waits for one on commands`."""
+    """Return the warning about a task that has many unread messages on one topic while it waits on another."""
     end, others = holdup.end, holdup.tasks - 1
     sentence = (
         f"has {plural(end.count or 0, 'unread message')} on topic {end.note}, "
@@ -312,7 +324,7 @@ def _not_reading(holdup: Holdup) -> Problem:
 
 
 def _backlog(holdup: Holdup, snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """For example `queue mail is busy: 251 waiting, the oldest for 2m 47s, done in about 3m`."""
+    """Yield a notice if a queue's oldest due task has waited long, such as `queue mail is busy: 251 waiting, ...`."""
     first = holdup.chain[0]
     queue = next((each for each in snapshot.queues if each.queue == first.queue), None)
     if queue is None or seconds_since(queue.oldest_due, now) < LONG_WAIT_SECONDS:

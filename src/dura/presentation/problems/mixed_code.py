@@ -16,7 +16,7 @@ _DEPLOY_SECONDS: Final = 3_600.0
 
 
 def mixed_code(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """For example `price runs with different code: on web1:90 for 3h, and on web2:77 for 5m`."""
+    """Yield a problem for each set of pools that run the same tasks with different code or applications."""
     for each in snapshot.mixed_code:
         how, apps = "with different code", ("", "")
         advice = "stop the workers whose code is out of date, or restart them with the current code"

@@ -25,7 +25,7 @@ _PATIENCE_SECONDS: Final = 120.0
 
 
 def no_worker(snapshot: Snapshot, now: datetime) -> Problem:
-    """For example `no worker is running; worker web1:90 has died`. The store must have had a pool."""
+    """Return the problem that no worker is running, with how the last pool ended. The store must have had a pool."""
     last = last_to_end(snapshot.pools)
     return Problem(
         kind=Kind.NO_POOL,
@@ -52,7 +52,7 @@ def with_patience(found: Sequence[Problem], snapshot: Snapshot, now: datetime) -
 
 
 def with_consequences_merged(found: Sequence[Problem], snapshot: Snapshot, now: datetime) -> list[Problem]:
-    """Make one problem of those that a missing worker causes, in the whole store or in one queue."""
+    """Merge each "no worker" problem with the problems that it causes, such as interrupted runs and late schedules."""
     causes = [each for each in found if each.kind is Kind.NO_POOL]
     if has_no_worker(snapshot):
         effects = [each for each in found if each.kind in _CONSEQUENCES]
@@ -95,7 +95,7 @@ def _has_served(pool: PoolRow, problem: Problem) -> bool:
 
 
 def _deaths_behind(cause: Problem, found: Sequence[Problem], snapshot: Snapshot) -> list[Problem]:
-    """The lines about dead workers of the queue that has no pool."""
+    """Return the problems about dead workers that explain why `cause`'s queue has no worker."""
     ends = [each.end for each in snapshot.holdups if cause.subject in ("", each.end.queue)]
     last = {end.subject for end in ends if end.cause is Cause.NO_POOL}
     subjects = {end.queue for end in ends} | {
@@ -105,7 +105,7 @@ def _deaths_behind(cause: Problem, found: Sequence[Problem], snapshot: Snapshot)
 
 
 def _merged(cause: Problem, effects: Sequence[Problem], snapshot: Snapshot) -> Problem:
-    """For example `no worker is running: 1 task will need a worker; 2 tasks were interrupted`."""
+    """Return `cause` extended with its effects, as in `no worker is running: ...; 2 tasks were interrupted`."""
     runs = sum(
         each.tasks
         for each in snapshot.holdups

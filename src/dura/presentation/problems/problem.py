@@ -1,4 +1,4 @@
-"""A line of the verdict."""
+"""Defines `Problem`, one finding about a store's health, and helpers for wording problems."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from dura.records import Condition
 from dura.text.display import number
 
 MORE_WORKERS: Final = "start more workers"
-"""The advice that `stale_runs` replaces while a task outlasts its lease."""
+"""The advice for a backlog. `stale_runs` replaces it while a task is running longer than its lease."""
 RAISE_QUEUE_LIMIT: Final = "raise the queue's limit with `app.queue(NAME, concurrency=...)`"
 
 
@@ -71,12 +71,12 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Problem:
-    """Something that an operator should know of."""
+    """One finding about a store that an operator should know about, with its wording and advice."""
 
     kind: Kind
     severity: Severity
     weight: int
-    """Among those of the same severity, the largest comes first."""
+    """The rank among problems of the same severity. The largest weight is listed first."""
     key: str
     """Identifies the problem for as long as it lasts."""
     label: str
@@ -84,23 +84,23 @@ class Problem:
     sentence: str
     """The rest of the sentence, such as `has hung for 7m`. It is printable, and says the main thing first."""
     aside: str = ""
-    """The part of the sentence that is in brackets, with them and the space before them."""
+    """The bracketed part of `sentence`, including the brackets and the space before them, or ""."""
     view: str
-    """The view that shows more: the name that `dura-tui --view` takes."""
+    """The monitor's view that shows the details, by the name that `dura-tui --view` accepts."""
     filter: str = ""
-    """The filter to open it with."""
+    """The filter with which that view is opened."""
     task_id: str | None = None
-    """The task that causes it, if one does."""
+    """The id of the task that causes the problem, if a single task does."""
     tasks: int = 0
-    """Number of tasks that it concerns, with those that it holds up."""
+    """The number of tasks affected, including those that are only blocked by the problem."""
     advice: str = ""
-    """What helps, in words."""
+    """What the operator should do about the problem."""
     actions: tuple[str, ...] = ()
-    """The names of the monitor's actions that follow the advice."""
+    """The names of the monitor's actions that carry out the advice."""
     subject: str = ""
-    """The queue, schedule, process, type of error or task name that it is about, if any."""
+    """The queue, schedule, process, error type or task name that the problem is about, if any."""
     is_clause: bool = False
-    """Whether the sentence has a subject of its own, as in `4 tasks failed`. In one line, a colon then follows the label."""
+    """Whether `sentence` has its own subject, as in `4 tasks failed`, so that a colon must follow the label."""
     is_early: bool = False
     """Whether the problem is a notice only because a worker is still expected to start.
 
@@ -109,7 +109,7 @@ class Problem:
 
     @property
     def parts(self) -> tuple[str, str]:
-        """The sentence without its aside, and the aside without its brackets."""
+        """The sentence without its bracketed part, and the text of that part without the brackets."""
         if not self.aside or self.aside not in self.sentence:
             return self.sentence, ""
         before, _, after = self.sentence.rpartition(self.aside)
@@ -117,7 +117,7 @@ class Problem:
 
     @property
     def text(self) -> Cell:
-        """The whole sentence, for one line."""
+        """The label and the sentence together, as one styled line."""
         return ((self.label, "bold"), (f"{':' * self.is_clause} {self.sentence}", ""))
 
 
@@ -130,25 +130,25 @@ def worst(problems: Iterable[Problem]) -> Severity | None:
 
 
 def bound(count: int, *, capped: bool) -> str:
-    """A number that may be too low."""
+    """Format a count, with `at least` before it if counting stopped at a cap."""
     return f"at least {number(count)}" if capped else number(count)
 
 
 def tasks_wait(count: int, *, capped: bool = False) -> str:
-    """For example `1 task waits` or `at least 24 tasks wait`."""
+    """Format a number of waiting tasks, for example `1 task waits` or `at least 24 tasks wait`."""
     return f"{bound(count, capped=capped)} {'task waits' if count == 1 else 'tasks wait'}"
 
 
 def seconds_since(moment: datetime | None, now: datetime) -> float:
-    """0 if the moment is not known."""
+    """Return the seconds from `moment` to `now`, or 0 if `moment` is None."""
     return 0.0 if moment is None else (now - moment).total_seconds()
 
 
 def field_filter(field: str, *values: str) -> str:
-    """The filter line for any of these values of a field; empty if there are none."""
+    """Return the filter string that matches any of these values of a field, or "" if there are no values."""
     return to_line((Condition(field=field, values=values),)) if values else ""
 
 
 def text_filter(text: str) -> str:
-    """The filter line for a view that has no fields."""
+    """Return the filter string that searches for `text`, for a view that supports only free-text search."""
     return to_line((Condition(field="text", values=(text,)),), ())

@@ -1,4 +1,4 @@
-"""Pools whose `serving` hooks cannot open, as a problem."""
+"""Reports pools that cannot run async tasks because their `serving` hook fails to start."""
 
 from __future__ import annotations
 
@@ -13,10 +13,7 @@ from dura.text.display import number, plural, printable
 
 
 def serving_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """For example `web1:90 has been unable to run async tasks for 2m (20 waiting) because the hook …`.
-
-    There is one line for all such pools, which usually fail for the same reason.
-    """
+    """Yield one problem for all the pools whose `serving` hook fails, since they usually fail for the same reason."""
     if not (failing := [pool for pool in snapshot.pools if pool.serving_error is not None]):
         return
     pool, others = failing[-1], len(failing) - 1

@@ -1,4 +1,4 @@
-"""Tasks that a worker still executes after it has lost their leases, as problems."""
+"""Reports stale runs: tasks that a worker is still executing after it has lost their leases."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ from dura.text.display import plural, printable
 
 
 def with_stale_runs(found: list[Problem], snapshot: Snapshot) -> list[Problem]:
-    """Add a problem for each name of such tasks.
+    """Return `found` plus a problem for each task name that is still being executed after its lease was lost.
 
-    While a task outlasts its lease, no problem advises more workers, since they would run that task once more.
+    While a task outlasts its lease, the advice to add workers is replaced, since they would run that task
+    again.
     """
     by_name: defaultdict[str, list[tuple[str, StaleRun]]] = defaultdict(list)
     for worker in snapshot.workers:

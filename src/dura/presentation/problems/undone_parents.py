@@ -1,4 +1,4 @@
-"""The advice for failed tasks whose parent was undone, which takes the place of the advice to resume them."""
+"""Adjusts the advice for failed tasks whose parent has run its undo steps, since resuming them may be unwanted."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ _MOST_IDS: Final = 20
 
 
 def with_undone_parents(problem: Problem, groups: Sequence[OpenFailures], path: str) -> Problem:
-    """Advise first to end the tasks of these groups whose parent was undone. The others get their advice afterwards."""
+    """Advise ending the failed tasks whose parent has run its undo steps, instead of resuming them.
+
+    The group's other tasks get their own advice once these tasks have been dealt with.
+    """
     ids = [task_id for group in groups for task_id in group.with_undone_parent]
     if not ids:
         return problem

@@ -1,7 +1,8 @@
-"""What is wrong with a store, in words, the worst first. Each problem says which view shows more, and what helps.
+"""Collects the problems of a store into its "verdict": a list, worst first, with advice for each problem.
 
-Alarms come from certain facts, such as a hang at the end of a chain (`holdups`), and from the `symptoms` of each task name.
-Nothing is guessed: a count that may be too low says "at least", and the verdict says what a store cannot tell.
+An "alarm" is a problem whose severity is warning or critical. Alarms come from definite facts, such as a hung
+step (`holdups`), and from the statistics of each task name (`symptoms`). Nothing is guessed: a count that may
+be too low says "at least", and the verdict says what a store cannot tell.
 """
 
 from __future__ import annotations
@@ -46,17 +47,19 @@ from dura.records.pools import BLOCKED_SECONDS, living
 from dura.text.display import printable, size
 
 QUESTIONS: Final = 50
-"""How many open questions are read."""
+"""Maximum number of open questions that are loaded for the verdict."""
 
 _TAKEOVER_SECONDS: Final = 60.0
-"""How long a takeover is mentioned."""
+"""Seconds for which a notice reports that a dead worker's runs were taken over."""
 
 _SOON_SECONDS: Final = 600.0
 """A question that expires within this time is urgent."""
 
 _LARGE_LOG: Final = 256_000_000
-"""Size of a write-ahead log, in bytes, from which on it is a problem, if it is also larger than the file: some reader keeps it from
-shrinking."""
+"""The size in bytes above which a write-ahead log is reported, if it is also larger than the database file.
+
+A log of that size means that a reader is keeping it from shrinking.
+"""
 
 _SIGNS: Final = {
     Severity.CRITICAL: ("! ", "bold red"),
@@ -66,7 +69,7 @@ _SIGNS: Final = {
 
 
 def with_verdict(want: Want) -> Want:
-    """Add what has to be read to judge a store."""
+    """Return `want` extended with the data that `problems` needs."""
     return replace(
         want,
         holdups=True,
@@ -84,21 +87,23 @@ def with_verdict(want: Want) -> Want:
 def problems(
     snapshot: Snapshot, now: datetime, *, merged: bool = True, watched: bool = False, named: bool = False
 ) -> list[Problem]:
-    """What an operator should know, the worst first. Notices are no alarm.
+    """Return the store's problems, most severe first.
 
     Args:
-        snapshot: What was read; parts of `with_verdict` that it does not hold are not judged.
+        snapshot: The data to check. Checks whose data it lacks are skipped; `with_verdict` requests all of
+            it.
         now: The engine's time.
-        merged: Whether the problems that a missing worker causes are one. JSON and metrics keep them apart, since a program
-            may look for any of their kinds.
-        watched: Whether a person watches the verdict as it changes, and so can extend a lease in time. An expiring
+        merged: Whether to merge the problems that a missing worker causes into one. JSON and metrics keep
+            them apart, since a program may look for any of their kinds.
+        watched: Whether a person is watching the monitor, and so can extend a lease in time. An expiring
             lease is then a warning. Otherwise it is a notice, which changes no exit code and pages nobody.
-            That person is also reminded of failures from before the last day, and is advised to use
-            the monitor's dialogs instead of a command's flags.
-        named: Whether chains call tasks by their keys and parameters too. Checks, metrics and alerts must not hold those.
+            That person is also reminded of failures older than a day, and is advised to use the monitor's
+            dialogs instead of a command's flags.
+        named: Whether to show tasks' idempotency keys and parameters. Checks, metrics and alerts must not
+            contain those.
     """
     if snapshot.moved is not None:
-        # Nothing else can be helped here.
+        # The store has moved elsewhere, so no other problem can be fixed in this copy.
         return [
             Problem(
                 kind=Kind.MOVED,
@@ -151,12 +156,12 @@ def alarms(found: Sequence[Problem]) -> list[Problem]:
 
 
 def signed(problem: Problem) -> Cell:
-    """The text of a problem, after the sign of its severity."""
+    """Return a problem's text, prefixed with the symbol of its severity."""
     return (_SIGNS[problem.severity], *problem.text)
 
 
 def verdict(snapshot: Snapshot, now: datetime) -> list[Cell]:
-    """Lines for each problem and what helps, after the headline if there is no alarm."""
+    """Return the printable verdict: a "no alarm" headline if that is true, then each problem and its advice."""
     found = problems(snapshot, now)
     lines = [] if alarms(found) else [headline(snapshot, now)]
     for problem in found:
@@ -191,7 +196,10 @@ def _pauses(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
 
 
 def _pools(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
-    """That a loop is blocked or the last pool has died, unless a holdup says so; and which workers have just lost runs to others."""
+    """Yield problems for blocked event loops, the death of the last pool, and recent takeovers from dead workers.
+
+    Those that `holdup_problems` already reports are skipped.
+    """
     causes = {each.end.cause for each in snapshot.holdups}
     told = {
         worker_process(each.end.subject) for each in snapshot.holdups if each.end.cause is Cause.BLOCKED_LOOP
@@ -233,7 +241,7 @@ def _pools(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
 
 
 def _retries(snapshot: Snapshot) -> Iterator[Problem]:
-    """A notice for each step that has asked many tasks to wait."""
+    """Yield a notice for each step that many tasks are waiting to retry."""
     for each in snapshot.retrying:
         if each.tasks >= MANY_RETRIES:
             yield Problem(
@@ -254,7 +262,7 @@ def _retries(snapshot: Snapshot) -> Iterator[Problem]:
 
 
 def _what_is_retried(retry: StepRetry) -> str:
-    """For example `step fetch, for example after attempt 2 of 5 failed with OSError: no route`."""
+    """Name the retried step and a sample failure: `step fetch, for example after attempt 2 of 5 failed with ...`."""
     what = f"step {retry.step_name}" if retry.step_name else "their function"
     cause = retry.reason
     # After a `RetryAfter`, the latest exception need not be that of the latest failed attempt.

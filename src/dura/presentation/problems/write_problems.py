@@ -24,7 +24,7 @@ _OF_DISK: Final = {
 
 
 def write_problems(snapshot: Snapshot) -> Iterator[Problem]:
-    """For example `the store cannot be written: process 4711 (sqlite3) holds the write lock; the last write was 2m ago`."""
+    """Yield a problem for each confirmed obstacle to writing, such as a held lock, and for a nearly full disk."""
     for fault in snapshot.write_faults:
         if not fault.confirmed:
             continue
