@@ -1,5 +1,5 @@
-"""How lists, tasks and values are shown: the same on the monitor's screens, by `dura-tui --once` and by `dura`.
+"""Formats lists, tasks and values in the same way for the monitor, `dura-tui --once` and the `dura` command.
 
-`lists` has the columns of each list, and `detail` shows one task. `printing` is the only module that loads `rich`; `documents`
-makes JSON.
+`lists` defines the columns of each list, `task` describes one task, and `problems` works out what is wrong
+with a store. `printing` writes to the terminal, and `documents` builds the JSON output.
 """

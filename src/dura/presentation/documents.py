@@ -1,7 +1,8 @@
-"""The JSON that `dura` and `dura-tui` print: fields as the records name them, times as ISO text, stored values as stored.
+"""Builds the JSON documents that `dura` and `dura-tui` print.
 
-A stored value that was cut for its length, or that is not JSON (dura 1.3.0 kept NaN), becomes a JSON string of its text. Its
-place is listed under `as_text`, so that a script can tell it from a stored string.
+Keys are the field names of the records, times are ISO strings, and stored JSON values are embedded as they
+are. A stored value that was truncated, or that is not valid JSON (dura 1.3.0 stored NaN), becomes a JSON
+string instead. Its path is listed under `as_text`, so that a script can tell it from a stored string.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ _STORED: Final[dict[type, frozenset[str]]] = {
     TaskRow: frozenset({"params"}),
     Waiter: frozenset({"params"}),
 }
-"""Fields that hold JSON text from the store."""
+"""For each record type, the fields that hold JSON text from the store."""
 
 _LEFT_OUT: Final[dict[type, tuple[str, ...]]] = {
     FailureInfo: ("reason_text",),
@@ -79,11 +80,14 @@ _LEFT_OUT: Final[dict[type, tuple[str, ...]]] = {
 """Fields that are internal, or that the document has under another name."""
 
 _PROPERTIES: Final[dict[type, tuple[str, ...]]] = {CheckpointRow: ("timed_out",), Lease: ("fails_at_expiry",)}
-"""Properties that are in the document too."""
+"""For each record type, the properties that are output in addition to its fields."""
 
 
 def document(record: Any = None, **parts: Any) -> dict[str, Any]:
-    """A document of named parts: records, tuples of them, or plain values; and the fields of `record` beside them."""
+    """Return a JSON-ready dict with the fields of `record` and one key per keyword argument.
+
+    Each keyword argument may be a record, a tuple of records or a plain value.
+    """
     as_text: list[str] = []
     made = {name: _plain(part, name, as_text) for name, part in parts.items()}
     if record is not None:
@@ -92,7 +96,7 @@ def document(record: Any = None, **parts: Any) -> dict[str, Any]:
 
 
 def status_document(snapshot: Snapshot, *names: str, **more: Any) -> dict[str, Any]:
-    """A document of what every snapshot holds, of what is wrong as far as the snapshot tells, and of these parts."""
+    """Return `list_document` extended with the store's file details, task counts, queue states and problems."""
     return list_document(
         snapshot,
         *names,
@@ -112,7 +116,7 @@ def status_document(snapshot: Snapshot, *names: str, **more: Any) -> dict[str, A
 
 
 def problem_document(problem: Problem) -> dict[str, Any]:
-    """A problem, with its text as plain text."""
+    """Return a problem as a JSON-ready dict, with the styles removed from its text."""
     return {
         "text": plain(problem.text),
         "view": problem.view,
@@ -126,7 +130,7 @@ def problem_document(problem: Problem) -> dict[str, Any]:
 
 
 def list_document(snapshot: Snapshot, *names: str, **more: Any) -> dict[str, Any]:
-    """A document of these parts of a snapshot."""
+    """Return a JSON-ready dict with the snapshot fields listed in `names` and the extra values in `more`."""
     parts: dict[str, Any] = {"taken_at": snapshot.taken_at, **more}
     for name in names:
         part = getattr(snapshot, name)
@@ -145,15 +149,16 @@ def list_document(snapshot: Snapshot, *names: str, **more: Any) -> dict[str, Any
 
 
 def written(made: Any, encoding: str | None = None) -> str:
-    """A document, or `Stored` text, as JSON for a stream with this encoding.
+    """Serialize a document or `Stored` text as JSON for an output stream with the given encoding.
 
-    Programs read JSON as UTF-8 whatever the locale is, so any other stream gets ASCII with escapes.
+    Programs read JSON as UTF-8 whatever the locale is, so a stream with another encoding gets ASCII with
+    escapes.
     """
     return to_json(made, "utf-8" if codecs.lookup(encoding or "utf-8").name == "utf-8" else "ascii")
 
 
 def escaped(text: str, encoding: str | None = None) -> str:
-    """JSON text of the same value, with JSON's escapes for what a terminal could obey or the stream cannot hold."""
+    """Return equivalent JSON text, escaping control characters and characters that the stream cannot encode."""
     return written(Stored(text), encoding)
 
 

@@ -21,16 +21,19 @@ _STYLES: Final = {
 
 
 def report_lines(report: DeployReport) -> list[str]:
-    """The findings, the worst first, and then the verdict. The lines have no control characters."""
+    """Return the report as plain lines without control characters: the findings, worst first, then the verdict."""
     return list(map(plain, report_cells(report, check_failed='pass `filter="state:failed"`')))
 
 
 def report_cells(
     report: DeployReport, width: int | None = None, *, check_failed: str = "add `--filter state:failed`"
 ) -> list[Cell]:
-    """The same lines with their styles. Messages and advice are wrapped at `width`, if it is given.
+    """Return the report as styled lines: the findings, worst first, then the verdict.
 
-    `check_failed` tells the reader how to include failed tasks in the dry run.
+    Args:
+        report: The result of the dry run.
+        width: The width at which messages and advice are wrapped, or None for no wrapping.
+        check_failed: The words that tell the reader how to include failed tasks in the dry run.
     """
     return [
         *(line for finding in report.findings for line in (*_finding(finding, width), ())),
@@ -47,7 +50,7 @@ def _plan(title: str, action: str, told: tuple[str, ...], width: int | None, *, 
     heading = title, _STYLES[Judgement.UNDECIDED if warns else Judgement.SAFE]
     lines: list[Cell] = [(heading, (f"  This is what {action} would do:", ""))]
     for sentence in told:
-        # A shell cannot join the lines of a command.
+        # Do not wrap a sentence that contains a command, or the command could not be pasted into a shell.
         lines += [
             ((line, ""),) for line in _wrapped(f"  {sentence}", None if "`" in sentence else width, indent=4)
         ]
@@ -88,7 +91,7 @@ def _wrapped(text: str, width: int | None, *, indent: int) -> list[str]:
 
 
 def _shown_path(file: str) -> str:
-    """Relative to the working folder, if the file is in it."""
+    """Return the path relative to the working directory, or unchanged if the file is outside it."""
     with suppress(OSError, ValueError):
         return str(Path(file).relative_to(os.getcwd()))
     return file

@@ -1,4 +1,4 @@
-"""The errors of a group of tasks, in words."""
+"""Summarizes the most common error messages of a group of tasks."""
 
 from __future__ import annotations
 
@@ -10,15 +10,18 @@ from dura.records.error_counts import ErrorCounts
 from dura.text.display import number, plural, printable
 
 _LONGEST: Final = 120
-"""How many characters of an error are listed, so that three of them leave room in a dialog."""
+"""Maximum number of characters shown per error, so that three errors fit into a dialog."""
 
 _TIMES: Final = "\N{MULTIPLICATION SIGN}"
 
 
 def main_error(errors: ErrorCounts, tasks: int = 0, *, without: str = "") -> str:
-    """The commonest error, with its count and the number of the others if there are any.
+    """Describe the most common error. If there are several, add its count and the number of other messages.
 
-    The count is a lower bound if the group has more `tasks` than were counted. `without` is a type of error that is shown elsewhere.
+    Args:
+        errors: The counted errors.
+        tasks: The size of the group. If fewer tasks were counted, the count is shown as a lower bound.
+        without: An exception type to strip from the start of the message, because it is shown elsewhere.
     """
     if not errors.commonest:
         return ""
@@ -30,7 +33,10 @@ def main_error(errors: ErrorCounts, tasks: int = 0, *, without: str = "") -> str
 
 
 def counted_errors(errors: ErrorCounts, tasks: int) -> list[Cell]:
-    """A line for each of the commonest errors of so many tasks. Empty if all are known to have the same."""
+    """Return one line, with a count, for each of the most common errors in a group of `tasks` tasks.
+
+    The list is empty if all tasks are known to have the same error.
+    """
     if not errors.commonest or (errors.different == 1 and errors.tasks >= tasks):
         return []
     width = len(number(errors.commonest[0][1]))

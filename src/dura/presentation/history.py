@@ -1,4 +1,9 @@
-"""The history of a task name in words and numbers: what its four charts show, and how a point reads."""
+"""Prepares the four history charts of a task name: rate, failures, duration and backlog.
+
+A "point" holds the statistics of one time interval. A chart has a solid series and may have a dotted one. Its
+"reading" is the text beside the title, which gives the values of one point. `history_charts` does the
+drawing.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +27,7 @@ PERIOD_WORDS: Final[dict[HistoryPeriod, str]] = {"1h": "hour", "24h": "day", "7d
 
 SOLID: Final = "■"
 DOTTED: Final = "⣿"
-"""The signs of a chart's two values. The dotted one shows where it is the larger."""
+"""The legend symbols of a chart's two series. The dotted series is visible where it exceeds the solid one."""
 
 _ROUND_SECONDS: Final = (
     *(60 * minutes for minutes in (1, 2, 4, 6, 10, 20, 30, 40)),
@@ -30,34 +35,37 @@ _ROUND_SECONDS: Final = (
 )
 
 _LEAST_SHARE: Final = 10.0
-"""The lowest top of the scale of failures, in percent, so that a rare failure does not fill the chart."""
+"""Minimum top of the failure chart's scale, in percent, so that a rare failure does not fill the chart."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plot:
-    """One chart."""
+    """The data, scale and legend of one history chart."""
 
     title: str
     solid: Sequence[float | None]
-    """A value for each point; None where it is not known."""
+    """The main series, with one value per time interval, or None where nothing was recorded."""
     dotted: Sequence[float] = ()
     style: str
     dotted_style: str = ""
     top: float
-    """The value that fills the chart."""
+    """The value at the top of the vertical axis."""
     label: Callable[[float], str]
-    """Writes a value of the scale, with its unit."""
+    """Formats a value for the vertical axis, with its unit."""
     reading: Cell
-    """The values of one point in words, which also explain the signs."""
+    """The values of the selected time interval as text, which also serves as the legend."""
 
 
 def plots(history: History, read: HistoryPoint) -> tuple[Plot, ...]:
-    """The four charts, each with the reading of a point."""
+    """Return the four charts of a history, each captioned with the values of the point `read`."""
     return tuple(make(history.points, read) for make in (_rate, _failing, _duration, _backlog))
 
 
 def pool_starts(history: History, pools: Iterable[PoolRow]) -> dict[int, list[PoolRow]]:
-    """The pools that have the task, by the point in which they started. The last point stands for the present too."""
+    """Group the pools that define the history's task by the index of the point during which they started.
+
+    Pools that started after the last point are assigned to the last point.
+    """
     beginnings = [point.began_at for point in history.points]
     found: dict[int, list[PoolRow]] = {}
     for pool in pools:
@@ -68,7 +76,7 @@ def pool_starts(history: History, pools: Iterable[PoolRow]) -> dict[int, list[Po
 
 
 def started(pools: Sequence[PoolRow], now: datetime) -> str:
-    """Which pools started in a point; the newest comes first."""
+    """Describe the worker pools that started during one chart interval. `pools` must be sorted newest first."""
     pool = pools[0]
     who = "a worker started" if len(pools) == 1 else f"{len(pools)} workers started, the last"
     fate = {"stopped": "has stopped", "gone": "has died", "alive": "is alive"}.get(pool.presence)
@@ -77,13 +85,13 @@ def started(pools: Sequence[PoolRow], now: datetime) -> str:
 
 
 def when(point: HistoryPoint) -> str:
-    """From when to when a point goes: `Mon 2 Mar 03:10 to 03:11`."""
+    """Format the time interval of a point, for example `Mon 2 Mar 03:10 to 03:11`."""
     began = in_zone(point.began_at)
     return f"{began:%a} {began.day} {began:%b %H:%M} to {in_zone(point.ended_at):%H:%M}"
 
 
 def why_empty(history: History, pools: Iterable[PoolRow], now: datetime) -> str:
-    """Why there is nothing to draw; empty if there is something."""
+    """Explain why the history has nothing to draw, or return an empty string if it has data."""
     total = history.total
     counts = (total.arrived, total.completed, total.failed, total.failed_attempts, total.cancelled)
     if any(counts) or total.backlog or total.running:
@@ -217,7 +225,7 @@ def _nothing(words: str, point: HistoryPoint) -> Cell:
 
 
 def _round_up(value: float) -> float:
-    """The next round number, whose half is round too."""
+    """Round up to a convenient top for an axis: a round number whose half is also round."""
     power = 10.0 ** math.floor(math.log10(value))
     return next(each * power for each in (1, 1.2, 1.6, 2, 3, 4, 6, 8, 10) if each * power >= value * 0.999)
 
@@ -227,7 +235,7 @@ def _short(value: float) -> str:
 
 
 def _seconds(seconds: float) -> str:
-    """A duration with no more digits than a histogram knows."""
+    """Format a duration with few significant digits, because it comes from a coarse histogram."""
     if seconds < 0.995:
         return f"{float(f'{seconds * 1000:.2g}'):g}ms"
     return f"{seconds:.2g}s" if seconds < 59.5 else duration(seconds).removesuffix(" 00s")

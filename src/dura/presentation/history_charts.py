@@ -1,4 +1,7 @@
-"""Draws the charts of a history, one below the other, over one axis of time. Pure functions: no clock, no terminal."""
+"""Draws the charts of a history one below the other, over a shared time axis.
+
+A "point" is one time interval of the history. These functions use neither the clock nor the terminal.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from dura.records import History
 from dura.text.shown_time import in_zone
 
 MARGIN: Final = 11
-"""Cells before the first point, for the scales."""
+"""Width of the left margin that holds the axis labels, in terminal columns."""
 
 POOL_START: Final = ("▲", "bold yellow")
 
@@ -23,7 +26,7 @@ _DOTTED: Final = " ⣀⣤⣶⣿"
 
 _TICK_MINUTES: Final = (5, 10, 15, 30, 60, 120, 180, 360, 720, 1_440, 2_880)
 _TICK_CELLS: Final = 8
-"""The least distance between two times on the axis."""
+"""Minimum distance between two ticks on the time axis, in terminal columns."""
 
 _Sign = tuple[str, str]
 """A character and its style."""
@@ -31,22 +34,22 @@ _Sign = tuple[str, str]
 
 @dataclass(frozen=True, slots=True)
 class _Columns:
-    """What the charts share."""
+    """The horizontal layout that all the charts share."""
 
     points: Sequence[int]
-    """The point that each column shows."""
+    """For each screen column, the index of the history point that it shows."""
     cursor: int | None
     lines: dict[int, _Sign]
-    """By column: the vertical line that shows where there is no bar."""
+    """Vertical marker lines (pool starts and the cursor) by column. They are drawn behind the bars."""
 
 
 def room_for_points(width: int) -> int:
-    """How many columns a screen of this width has for the points."""
+    """Return how many columns are left for the bars on a screen of this width."""
     return max(width - MARGIN - 1, 1)
 
 
 def point_at(x: int, width: int, points: int) -> int | None:
-    """The point that is drawn in a column of the screen; None beside the charts."""
+    """Return the index of the point drawn in screen column `x`, or None if `x` is outside the charts."""
     room = room_for_points(width)
     return (x - MARGIN) * points // room if 0 <= x - MARGIN < room else None
 
@@ -54,14 +57,14 @@ def point_at(x: int, width: int, points: int) -> int | None:
 def charts(
     history: History, starts: Collection[int], cursor: int | None, width: int, height: int
 ) -> list[Cell]:
-    """The lines of the four charts and their axis.
+    """Return the lines of the four charts and their time axis.
 
     Args:
-        history: What to draw.
-        starts: The points in which pools started.
-        cursor: The point whose values the titles give; None for those of the whole period.
-        width: Of a line.
-        height: The most lines.
+        history: The data to draw.
+        starts: The indexes of the points during which pools started.
+        cursor: The index of the point whose values the titles show, or None for those of the whole period.
+        width: The width of a line, in terminal columns.
+        height: The maximum number of lines.
     """
     room, count = room_for_points(width), len(history.points)
 
@@ -111,7 +114,8 @@ def _sign(plot: Plot, point: int, level: int, height: int) -> _Sign:
         for value, signs in ((solid, _SOLID), (dotted, _DOTTED))
     )
     if front:
-        # A sliver must not hide a far larger value that ends in the same line. That value takes the sliver's colour.
+        # A tiny solid bar must not hide a much larger dotted bar that ends in the same line. In that case,
+        # draw the dotted bar in the solid bar's colour.
         goes_on = level + 1 < height and _part(dotted / plot.top * height, level + 1, len(_DOTTED) - 1)
         hides = 2 * solid < dotted and front < behind and not goes_on
         return _DOTTED[behind] if hides else _SOLID[front], plot.style
@@ -121,13 +125,16 @@ def _sign(plot: Plot, point: int, level: int, height: int) -> _Sign:
 
 
 def _part(lines: float, level: int, steps: int) -> int:
-    """How many steps of a line a bar fills. A value that is not zero is never invisible."""
+    """Return how much of line `level` is filled by a bar that is `lines` high, from 0 to `steps`.
+
+    A bar that is not zero fills at least one step, so that it is never invisible.
+    """
     filled = max(round(lines * steps), 1) if lines else 0
     return min(max(filled - level * steps, 0), steps)
 
 
 def _axis(history: History, columns: _Columns, marks: Collection[int]) -> list[Cell]:
-    """The axis with the starts of pools, and the times below it."""
+    """Return two lines: the time axis, with a marker where each pool started, and its labels."""
     room = len(columns.points)
     line, times = [("─", FAINT)] * room, ""
     for column, label in _ticks(history.total.began_at, history.total.ended_at, room):
@@ -144,10 +151,10 @@ def _axis(history: History, columns: _Columns, marks: Collection[int]) -> list[C
 
 
 def _ticks(start: datetime, end: datetime, room: int) -> Iterator[tuple[int, str]]:
-    """Round times in the zone that is shown, each with its column."""
+    """Yield the column and label of each tick on the time axis. Ticks fall on round times in the display zone."""
     minutes = (end - start) / timedelta(minutes=1)
     every = next((each for each in _TICK_MINUTES if each / minutes * room >= _TICK_CELLS), _TICK_MINUTES[-1])
-    # Zones differ from UTC by quarters of an hour.
+    # Time zone offsets are multiples of 15 minutes, so steps of 15 minutes hit every round local time.
     step = min(every, 15) if every % 15 == 0 else 5
     first = -start.minute % step
     for offset in range(first, round(minutes), step):

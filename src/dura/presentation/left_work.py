@@ -1,4 +1,4 @@
-"""What people are told about tasks whose work is left undone, and the commands that would do it."""
+"""Builds the warnings about tasks that ended with work left undone, and the commands that would finish it."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from dura.text.display import number, plural, printable, short_id
 from dura.text.shell import quoted_path
 
 _FEW: Final = 20
-"""So many tasks are named by their short ids. Each of those costs a search, so more get their whole ids."""
+"""Maximum number of tasks named by short ids. Resolving a short id costs a search, so longer lists use full ids."""
 
 _FEW_STEPS: Final = 5
-"""So many undo steps are named in a dialog."""
+"""Maximum number of undo steps named in a dialog."""
 
 _IN_ONE_COMMAND: Final = 200
-"""So many whole ids fit into a command line of Windows."""
+"""Maximum number of full task ids per command, so that the command fits into a Windows command line."""
 
 
 def requeue_commands(path: str, task_ids: Sequence[str]) -> str:
@@ -26,12 +26,12 @@ def requeue_commands(path: str, task_ids: Sequence[str]) -> str:
 
 
 def acknowledging(path: str, can_finish: Mapping[str, bool], *, is_brief: bool = False) -> str:
-    """The warning that an acknowledgement ends `work_left`; empty without tasks.
+    """Return the warning that acknowledging these tasks clears their `work_left` problem, or "" without tasks.
 
     Args:
-        path: The store.
-        can_finish: By the id of each task with work left, whether a requeue would finish that work.
-        is_brief: Whether there is room only for a few ids.
+        path: The store's path or URL, for the suggested command.
+        can_finish: For the id of each task with work left, whether a requeue would finish that work.
+        is_brief: Whether to shorten a long list of ids.
     """
     if not can_finish:
         return ""
@@ -49,7 +49,12 @@ def acknowledging(path: str, can_finish: Mapping[str, bool], *, is_brief: bool =
 
 
 def acknowledging_undo(steps: Mapping[str, Sequence[str]], *, is_brief: bool = False) -> str:
-    """The same for `undo_left`. `steps` has the undo steps that are left, by the id of their task."""
+    """Return the warning that acknowledging these tasks clears their `undo_left` problem, or "" without tasks.
+
+    Args:
+        steps: For each task id, the names of the undo steps that have not run.
+        is_brief: Whether to shorten a long list of steps.
+    """
     if not steps:
         return ""
     named = [f"{step!r} of {short_id(task_id)}" for task_id, left in steps.items() for step in sorted(left)]

@@ -1,4 +1,4 @@
-"""The parameters that tell tasks of one name apart, in a few characters: `row=17, Özdemir`."""
+"""Picks the parameters that distinguish tasks with the same name, and shows them briefly: `row=17, Özdemir`."""
 
 from __future__ import annotations
 
@@ -20,25 +20,25 @@ from dura.stored_json.notes import text_without_notes
 from dura.text.display import common_prefix, printable
 
 _Path = tuple[str | int, ...]
-"""The keys that lead to a value; a number for a place in a list."""
+"""The keys and list indexes that lead to a value inside a task's parameters."""
 
 _MOST_READ: Final = 40
 _MOST_SHOWN: Final = 3
 _DEEPEST: Final = 4
-"""Maximum number of values that are compared and shown of one task, and of the objects around them."""
+"""Limits per task: how many values are compared, how many are shown, and how deep nested objects are read."""
 
 _LONGEST_VALUE: Final = 32
 _LONGEST_LABEL: Final = 12
 _SHORT_LABEL: Final = 6
 _SHORT: Final = 12
-"""Lengths in characters. A short value is shown whole, and before others that tell as many tasks apart."""
+"""Lengths in characters. A value within `_SHORT` is shown whole, and is preferred to an equally useful long one."""
 
 _decoder: Final = json.JSONDecoder(parse_int=str, parse_float=str, strict=False)
 _BETWEEN: Final = re.compile(r"[\s,:]*")
 
 
 class Listed(Protocol):
-    """A row about a task."""
+    """A list row that has a task's name and parameters."""
 
     @property
     def name(self) -> str:
@@ -46,30 +46,30 @@ class Listed(Protocol):
 
     @property
     def params(self) -> str | None:
-        """JSON text without secrets, which may have been cut."""
+        """The task's parameters as JSON text, with secrets masked. The text may be truncated."""
 
 
 class _Value(NamedTuple):
     text: str
     is_word: bool
-    """Whether it is text with letters, which says what it is without a label."""
+    """Whether the value is a string that contains letters. Such a value is shown without its parameter name."""
 
 
 @dataclass(slots=True)
 class _Parameter:
-    """What is known of one parameter of one name."""
+    """What has been seen so far of one parameter's values, among the tasks with one name."""
 
     prefix: str
-    """What all its values begin with."""
+    """The common prefix of all the values seen."""
     is_long: bool
     spread: int = 0
-    """The logarithm of the most different values that one list had; 0 if they never differed."""
+    """Log2, rounded up, of the largest number of distinct values seen in one list. It is 0 if they never differed."""
 
 
 class Differences:
-    """Which parameters differ among the tasks of a name.
+    """Tracks which parameters differ among tasks with the same name.
 
-    It never forgets that one differed, so the texts of a list that keeps it stay as they are while tasks come and go.
+    A parameter that has differed once is remembered, so a list's labels stay stable while tasks come and go.
     """
 
     def __init__(self, tasks: Iterable[Listed] = ()) -> None:
@@ -77,7 +77,7 @@ class Differences:
         self.compare(tasks)
 
     def compare(self, tasks: Iterable[Listed]) -> None:
-        """Take note of the rows of a list."""
+        """Record which parameters differ among these rows."""
         by_name: dict[str, list[Mapping[_Path, _Value]]] = defaultdict(list)
         for task in tasks:
             if task.params is not None:
@@ -100,9 +100,10 @@ class Differences:
         return any(parameter.spread for parameter in self._known[task.name].values())
 
     def cell(self, task: Listed, *, labelled: bool = False) -> Cell:
-        """The parameters that differ, those that tell most tasks apart first; if none does, the first ones.
+        """Show the task's most distinguishing parameters, or its first parameters if none differ.
 
-        Unless `labelled`, texts have no label, and long labels are shortened.
+        Unless `labelled` is set, strings with letters are shown without their names, and long names are
+        shortened.
         """
         values, known = _values(task.params or "null"), self._known[task.name]
         differing = [path for path, parameter in known.items() if parameter.spread]
@@ -120,17 +121,20 @@ class Differences:
 
 @lru_cache(2)
 def differences_in(context: CellContext, records: Callable[[Snapshot], Sequence[Listed]]) -> Differences:
-    """The differences among the rows that are being drawn. A cell may call it: they are compared only once."""
+    """Return the `Differences` of the rows being drawn. The result is cached, so every cell may call this."""
     return Differences(records(context.snapshot))
 
 
 def is_told_by(text: str | None, params: Cell) -> bool:
-    """Whether the first value of `Differences.cell` is a word of this text, as `ord_17` is of the key `charge:ord_17`."""
+    """Whether `text` already contains the first value in `params` as a word, as `charge:ord_17` contains `ord_17`.
+
+    `params` is a result of `Differences.cell`.
+    """
     return bool(text and params and re.search(rf"(?<![^\W_]){re.escape(params[1][0])}(?![^\W_])", text))
 
 
 def _without_prefix(text: str, prefix: str) -> str:
-    """Leave out the words that all values begin with, as in paths and addresses."""
+    """Replace a long prefix that all values share, as paths and URLs do, with an ellipsis."""
     words = re.match(r"(?s).*[\W_]", prefix)
     cut = words.end() - 1 if words else 0
     if len(prefix) - cut > _SHORT:
@@ -144,7 +148,7 @@ def _label(path: _Path, *, whole: bool) -> str:
         return ""
     label, longest = (".".join(keys), _LONGEST_VALUE) if whole else (keys[-1], _LONGEST_LABEL)
     if len(label) > _SHORT_LABEL and not whole:
-        # The last word says most: `customer_id`, `startDate`.
+        # Keep only the last word of a name such as `customer_id` or `startDate`, since it says the most.
         label = re.split(r"_+(?=[^_])|(?<=[a-z])(?=[A-Z])", label)[-1]
     return f"{label}=" if len(label) <= longest else f"{label[: longest - 1]}…="
 
@@ -156,7 +160,11 @@ def _values(params: str) -> Mapping[_Path, _Value]:
 
 
 def _flattened(text: str, path: _Path, depth: int = 0) -> Iterator[tuple[_Path, _Value]]:
-    """Yield the values inside objects. Only the outermost list is taken apart: it stands for the arguments."""
+    """Yield the path and value of each leaf in the JSON text.
+
+    Only the outermost list is split, because it holds the task's arguments. A nested list counts as one
+    value.
+    """
     if depth < _DEEPEST and text.startswith("{" if depth else ("{", "[")):
         for key, value in _members(text):
             yield from _flattened(value, (*path, key), depth + 1)
@@ -168,7 +176,7 @@ def _flattened(text: str, path: _Path, depth: int = 0) -> Iterator[tuple[_Path, 
 
 
 def _members(text: str) -> Iterator[tuple[str | int, str]]:
-    """Yield the keys and values of an object or a list. If it was cut, the last value is what is left of it."""
+    """Yield the keys (or indexes) and raw values of a JSON object or list. The last value may be truncated."""
     texts: list[str] = []
     position = 1
     while len(texts) < 2 * _MOST_READ:
@@ -187,7 +195,7 @@ def _members(text: str) -> Iterator[tuple[str | int, str]]:
 
 
 def _string(text: str) -> str:
-    """Decode a string, which may have been cut, also inside an escape."""
+    """Decode a JSON string that may be truncated, even in the middle of an escape sequence."""
     for whole in (text, f'{text}"', text.rpartition("\\")[0] + '…"'):
         with suppress(ValueError, RecursionError):
             return str(_decoder.decode(whole))

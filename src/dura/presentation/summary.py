@@ -1,4 +1,4 @@
-"""What the overview, `dura status` and `dura-tui --once` say of a store before its lists."""
+"""Builds the summary of a store that the overview, `dura status` and `dura-tui --once` show above their lists."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from dura.text.durations import duration
 from dura.text.shown_time import date_and_time
 
 _RATE_SECONDS: Final = 300.0
-"""How far back rates are measured."""
+"""The period over which the failure rate is measured, in seconds."""
 
 _MOST_PAUSED: Final = 3
-"""Paused queues that are named."""
+"""Maximum number of paused queues that the summary names."""
 
 _READING: Final = {
     "live": "",
@@ -28,11 +28,11 @@ _READING: Final = {
 }
 
 _LONG_LAG: Final = 10.0
-"""Seconds of replication lag from which it is highlighted."""
+"""Replication lag, in seconds, from which the lag is highlighted."""
 
 
 def summary(snapshot: Snapshot) -> list[tuple[str, Cell]]:
-    """Names and values."""
+    """Return the summary of a store as (label, value) pairs."""
     facts = [
         ("store", cell(printable(snapshot.file.path), "bold")),
         ("read at", cell(date_and_time(snapshot.taken_at))),
@@ -53,7 +53,7 @@ def summary(snapshot: Snapshot) -> list[tuple[str, Cell]]:
 
 
 def file(snapshot: Snapshot) -> Cell:
-    """The sizes of the file and its write-ahead log, and how it was read; or the server, and the size of the store."""
+    """Describe where the store lives: the SQLite file's and WAL's sizes, or the PostgreSQL server and store size."""
     file = snapshot.file
     if (server := file.server) is not None:
         about = f"  PostgreSQL {server.version}  "
@@ -73,14 +73,14 @@ def file(snapshot: Snapshot) -> Cell:
 
 
 def server_name(server: StoreServer) -> str:
-    """Host and port."""
+    """Return `host:port`, with an IPv6 address in brackets."""
     return printable(
         f"[{server.host}]:{server.port}" if ":" in server.host else f"{server.host}:{server.port}"
     )
 
 
 def replication(server: StoreServer) -> Cell:
-    """Whether the server is a replica or has some, and their lag; empty if neither."""
+    """Describe the server's replication and its lag. The cell is empty unless it is a replica or has replicas."""
     if not (server.is_replica or server.replicas):
         return ()
     who, lag = "on a replica" if server.is_replica else plural(server.replicas, "replica"), server.lag_seconds
@@ -119,7 +119,7 @@ def paused(snapshot: Snapshot, now: datetime) -> Cell:
 
 
 def settled(throughput: Throughput) -> Cell:
-    """For example `58 done  1 failed attempt in 10m`."""
+    """Summarize recent throughput, for example `58 done  1 failed attempt in 10m`."""
     done, failures = settled_counts(throughput)
     period = duration(throughput.bucket_seconds * len(throughput.failed)).removesuffix(" 00s")
     style = "red" if any(throughput.failed) else FAINT
@@ -127,7 +127,7 @@ def settled(throughput: Throughput) -> Cell:
 
 
 def settled_counts(throughput: Throughput) -> tuple[str, str]:
-    """For example `58 done` and `1 failed attempt`."""
+    """Return the completions and failures as two texts, for example `58 done` and `1 failed attempt`."""
     noun = "failed attempt" if sum(filter(None, throughput.failed)) == 1 else "failed attempts"
     return f"{_sum(throughput.completed)} done", f"{_sum(throughput.failed)} {noun}"
 
