@@ -1,4 +1,7 @@
-"""Classes by their names, for the values and errors that an agent's steps store. A stored name never causes an import."""
+"""Converts classes to names and back, for the values and errors that an agent's steps store.
+
+Looking up a stored name never imports a module.
+"""
 
 from __future__ import annotations
 
@@ -8,12 +11,16 @@ from typing import Any
 
 
 def name_of(kind: Any) -> str:
-    """The name under which `class_named` finds a class."""
+    """Return the name `module:qualname`, by which `class_named` finds the class."""
     return f"{kind.__module__}:{kind.__qualname__}"
 
 
 def class_named(name: str) -> Any:
-    """The loaded class with this name, or None. Of several that a function has defined, it is the latest."""
+    """Return the already imported class with this name, or None.
+
+    A class that is defined inside a function can exist several times under one name. The latest one is
+    returned.
+    """
     module, _, path = name.partition(":")
     found: Any = reduce(_member, path.split("."), sys.modules.get(module))
     if isinstance(found, type):

@@ -1,7 +1,10 @@
-"""The data in an agent's `deps` at one moment, and new values as JSON that refers to it.
+"""Takes snapshots of an agent's `deps`, and converts the values that steps put there to and from JSON.
 
-Data is what consists of dicts, lists, sets, tuples, dataclasses and pydantic models. Any other object, such as a client, counts by its
-identity, and nothing looks inside it. The form of the JSON is in the stores of running tasks: do not change it.
+"Data" means dicts, lists, sets, tuples, dataclasses and pydantic models. Their items and attributes are
+called "parts". Any other object that is not a scalar, such as an HTTP client, is opaque: it is compared by
+identity, and never inspected.
+
+Running tasks have stored JSON in this format, so do not alter the format.
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ from dura.contrib.pydantic_ai_classes import class_named, name_of
 R = TypeVar("R")
 
 Path: TypeAlias = tuple[Any, ...]
-"""From `deps` to one of its parts: attributes, keys, indexes and members of sets."""
+"""The attribute names, keys, indexes and set members that lead from `deps` to a value inside it."""
 
 MISSING: Final = object()
 
@@ -48,29 +51,29 @@ _SCALARS: Final = (
 )
 
 _FACTORIES: Final = (list, dict, set, int, float, str)
-"""What a new `defaultdict` may have."""
+"""The default factories with which a `defaultdict` can be stored."""
 
 
 def _per_class(function: Callable[[type], R]) -> Callable[[type], R]:
-    """Cache a function's results. A snapshot asks the same about each object."""
+    """Cache a function's result per class, because a snapshot calls the function for every object."""
     return lru_cache(maxsize=1000)(function)
 
 
 class NotDataError(ValueError):
-    """Something cannot be stored, or was not."""
+    """A value in `deps` cannot be stored, or a replay cannot restore it."""
 
 
 class Snapshot:
-    """The objects that `deps` leads to, and what each of them held."""
+    """A record of the objects that are reachable from `deps`, and of their contents at one moment."""
 
     def __init__(self, deps: object) -> None:
         self.deps = deps
         self.paths: dict[int, Path] = {id(deps): ()}
-        """A shortest one for each object that is not a scalar, by its id."""
+        """The shortest path from `deps` to each object that is not a scalar, keyed by the object's `id()`."""
         self.parts: dict[int, dict[Any, Any]] = {}
-        """Of each object in `holders`, by its id."""
+        """The items or attributes of each object in `holders`, keyed by the object's `id()`."""
         self.holders: list[Any] = []
-        """The objects that were looked into."""
+        """The objects whose items or attributes the snapshot has recorded."""
         found = [deps]
         for each in found:
             if (parts := self.parts_now(each)) is not None:
@@ -82,7 +85,7 @@ class Snapshot:
                         found.append(part)
 
     def parts_now(self, value: Any) -> dict[Any, Any] | None:
-        """What an object holds at present; None if it is not data."""
+        """Return an object's current items or attributes, or None if snapshots do not inspect the object."""
         kind = type(value)
         if value is not self.deps:
             return _parts(value) if _is_data(kind) and not is_client(value) else None
@@ -90,15 +93,15 @@ class Snapshot:
             return _parts(value)
         if is_scalar(kind) or callable(value) or (is_client(value) and not _is_record(kind)):
             return None
-        # Another class as `deps` itself holds the run's values in its public attributes.
+        # `deps` itself may have an ordinary class. Its public attributes then count as its data.
         return {name: part for name, part in _parts(value).items() if not name.startswith("_")}
 
     def at(self, path: Path) -> Any:
-        """What a path led to, or `MISSING`."""
+        """Return the value that was at `path` when the snapshot was taken, or `MISSING`."""
         return reduce(lambda value, key: self.parts.get(id(value), {}).get(key, MISSING), path, self.deps)
 
     def checksum(self, path: Path) -> str:
-        """Of the data that a path led to. It is the same in each process."""
+        """Return a checksum of the snapshot's data at `path`. Equal data gives the same checksum in every process."""
         texts, found, seen = [], [self.at(path)], set()
         for each in found:
             if id(each) in self.parts and id(each) not in seen:
@@ -112,22 +115,29 @@ class Snapshot:
 
 
 class Dumper:
-    """Turns the new values of one step into JSON. An object that was there before is given by its path, so it stays the same object."""
+    """Converts the values that one step put into `deps` to JSON.
+
+    An object that was in `deps` before the step is stored as its path, so that a replay preserves its
+    identity.
+    """
 
     def __init__(self, before: Snapshot) -> None:
         self._before = before
         self.numbers: dict[int, int] = {}
-        """Of the new objects, by their ids."""
+        """The serial number of each new object, keyed by its `id()`. Repeated references store this number."""
 
     def path(self, path: Path) -> list[Any]:
-        """A path as JSON."""
+        """Return the keys of a path as a JSON list."""
         return [Dumper(self._before).value(key) for key in path]
 
     def value(self, value: Any, replaces: Path | None = None) -> Any:
-        """A value as JSON. Texts that it shares with the value that it replaces are not stored, since they may be secrets.
+        """Return a value as JSON.
+
+        `replaces` is the path of the old value that this value replaces. Strings and bytes that are unchanged
+        from the old value are stored as paths, since they may be secrets.
 
         Raises:
-            NotDataError: It cannot be stored.
+            NotDataError: The value cannot be stored.
         """
         if (
             replaces is not None
@@ -156,26 +166,30 @@ class Dumper:
         parts = {key: self.value(part, replaces and (*replaces, key)) for key, part in _parts(value).items()}
         if isinstance(value, SEQUENCES):
             return stored | {"items": list(parts.values())}
-        # A value follows its name, by which the monitor recognises secrets.
+        # Store each value under its name, because the monitor recognises secrets by their keys.
         return stored | {"parts": [[*self.path((key,)), {str(key): part}] for key, part in parts.items()]}
 
 
 class Loader:
-    """Reads what one `Dumper` has returned, before any of the step's changes is made."""
+    """Rebuilds the values that one `Dumper` converted to JSON.
+
+    Load all values of a step before applying any of its changes, because stored paths refer to `deps` as it
+    was before the step.
+    """
 
     def __init__(self, deps: object) -> None:
         self._deps = deps
         self._new: dict[int, Any] = {}
 
     def find(self, path: Path) -> Any:
-        """What a path leads to."""
+        """Return the value that is now at `path` in `deps`."""
         value: Any = self._deps
         for key in path:
             value = value[key] if isinstance(value, _CONTAINERS) else getattr(value, key)
         return value
 
     def value(self, stored: Any) -> Any:
-        """The value for its JSON. No constructor or validator of a dataclass or a model runs again."""
+        """Rebuild a value from its JSON, without running constructors or validators of dataclasses and models."""
         if not isinstance(stored, dict):
             return stored
         if "old" in stored:
@@ -199,14 +213,17 @@ class Loader:
 
 
 def set_part(holder: Any, key: Any, value: Any) -> None:
-    """Change one part of an object, also of a frozen one. `MISSING` removes it, and `LAST` moves a key of a dict to the end."""
+    """Set one item or attribute of `holder`, even if `holder` is frozen.
+
+    The value `MISSING` removes the item or attribute, and `LAST` moves a dict's key to the end.
+    """
     if isinstance(holder, set):
         (holder.discard if value is MISSING else holder.add)(key)
     elif value is LAST:
         if key in holder:
             holder[key] = holder.pop(key)
     elif value is MISSING:
-        with suppress(LookupError, AttributeError):  # Code between steps has done it, beside the step.
+        with suppress(LookupError, AttributeError):  # Code outside the step may have deleted it already.
             (type(holder).__delitem__ if isinstance(holder, _CONTAINERS) else object.__delattr__)(holder, key)
     elif isinstance(holder, list | deque) and key >= len(holder):
         holder.append(value)
@@ -219,18 +236,22 @@ def set_part(holder: Any, key: Any, value: Any) -> None:
 
 
 def is_same(old: object, new: object) -> bool:
-    """Whether a part is unchanged."""
+    """Whether two values are the same object, or scalars with the same type and `repr`."""
     return old is new or (type(old) is type(new) and is_scalar(type(new)) and repr(old) == repr(new))
 
 
 @_per_class
 def is_scalar(kind: type) -> bool:
-    """Whether the values of a class have no parts, and can be stored."""
+    """Whether instances of this class are stored as single values, like numbers, strings, dates and enums."""
     return issubclass(kind, _SCALARS)
 
 
 def is_client(value: Any) -> bool:
-    """Whether an object looks as if it held a connection, or is a dataclass or a model with methods around such an object."""
+    """Whether an object appears to hold a connection.
+
+    That is true of a context manager or an object with `close` or `aclose`, unless the object is plain data.
+    It is also true of a dataclass or model that has public methods and holds such an object.
+    """
     kind = type(value)
     if not _is_data(kind):
         return _can_be_closed(kind)
@@ -258,7 +279,7 @@ def _is_data(kind: type) -> bool:
 
 def _is_record(kind: type) -> bool:
     if hasattr(kind, "__mapper__") or issubclass(kind, _CONTAINERS):
-        return False  # A session of SQLAlchemy loads and expires the attributes of its objects.
+        return False  # SQLAlchemy's session loads and expires the attributes of mapped objects.
     return is_dataclass(kind) or issubclass(kind, BaseModel | SimpleNamespace)
 
 
@@ -272,7 +293,7 @@ def _parts(value: Any) -> dict[Any, Any]:
         return dict(enumerate(list(value)))
     found = dict(getattr(value, "__dict__", {}))
     for name, slot in _slots(type(value)):
-        with suppress(AttributeError):  # It has no value.
+        with suppress(AttributeError):  # The slot may be unset.
             found[name] = slot.__get__(value)
     return found
 

@@ -1,1 +1,1 @@
-"""Empty. Django sends `pre_migrate`, on which the stores are created, only if some app has this module."""
+"""Intentionally empty. dura creates its stores on `pre_migrate`, which needs an app with a `models` module."""

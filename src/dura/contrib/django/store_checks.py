@@ -1,5 +1,5 @@
 # mypy: disable-error-code="import-untyped"
-"""What `manage.py check` reports about the store of a backend."""
+"""The system checks that `manage.py check` runs on the store of a backend."""
 
 from __future__ import annotations
 
@@ -56,7 +56,10 @@ def _check_file(connection: Any, where: str) -> Iterator[Any]:
 
 
 def _checkpoints(init_command: str) -> bool:
-    """Whether automatic checkpoints stay on. The last value counts, and SQLite reads a word such as OFF as zero."""
+    """Whether `init_command` leaves SQLite's automatic WAL checkpoints on.
+
+    The last `wal_autocheckpoint` value counts, and SQLite reads a word such as OFF as zero.
+    """
     values = _AUTOCHECKPOINT.findall(init_command)
     return not values or re.match(r"\+?0*[1-9]", values[-1]) is not None
 

@@ -1,1 +1,1 @@
-"""The commands that Django finds."""
+"""The management commands, which Django discovers in this package."""
