@@ -1,4 +1,4 @@
-"""The messages into a task, and what it has published."""
+"""The messages that were sent to a task, and the stream items that the task has published."""
 
 from __future__ import annotations
 
@@ -29,8 +29,10 @@ class MessageRow:
     topic: str
     key: str | None
     state: MessageState
-    """A `MessageState`: `unread`, `read`, `set_aside` if it did not fit the type that the step expects, or `never_read` if the task
-    ended without reading it.
+    """The message's `MessageState`.
+
+    It is `unread`, `read`, `set_aside` if the message did not match the type that the step expects, or
+    `never_read` if the task ended without reading it.
     """
     value: str
     """The first 20,000 characters of the message, as JSON text."""

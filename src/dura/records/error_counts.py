@@ -1,4 +1,4 @@
-"""Counts the different errors of a group of tasks, so that no single task has to stand for the group."""
+"""Counts the different errors in a group of tasks, since a single task's error may not be typical."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _MOST_CODES: Final = 10
 
 _POSSIBLE_ID: Final = re.compile(r"(?<![\w.@-])((?=[\w.-]*[\d@])[\w.@-]+)")
 _TIMESTAMP: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(?::\d\d(?:[.,]\d+)?)?(?:Z|[+-]\d\d:?\d\d)?")
-"""Its hours and minutes repeat from task to task, and so would pass for codes."""
+"""Matches a timestamp. Its hours and minutes repeat from task to task, and would be mistaken for error codes."""
 _HTTP_STATUS: Final = re.compile(r"(?:4[0-2]|50)\d\.?")
 
 

@@ -36,8 +36,10 @@ class Expectation:
     queue: str = ""
     """The queue of the task that has taken longest."""
     past: bool = False
-    """True if no task is late now, so that the figures are about the late starts or completions of the last five minutes,
-    or else about the latest one.
+    """True if no task is late now.
+
+    The figures then describe the late starts or completions of the last five minutes, or else the latest late
+    one.
     """
     capped: bool = False
     """True if there were too many tasks to read, so that more may be late."""

@@ -44,7 +44,7 @@ class HistoryPoint:
     """How many tasks were spawned or requeued."""
     completed: int
     failed: int
-    """How many tasks failed for good."""
+    """How many tasks failed permanently."""
     failed_attempts: int
     """How many attempts failed."""
     cancelled: int
@@ -55,8 +55,9 @@ class HistoryPoint:
     ran_p95: float | None
     """The 95th percentile of the times that `ran_median` describes."""
     backlog: int | None
-    """The largest backlog at the end of a minute. The backlog is the work that waits for a worker, a limit, a rate or a retry. It is
-    None if no pool looked.
+    """The largest backlog at the end of a minute, or None if no pool measured it.
+
+    The backlog is the work that waits for a worker, a limit, a rate or a retry.
     """
     running: int
     """The largest number of tasks that were running at the end of a minute."""

@@ -1,4 +1,4 @@
-"""Where a task stands: the calls that it has begun and not finished, and the last call that it has finished.
+"""Tracks a task's position: the calls that it has begun but not finished, and its last finished call.
 
 dura writes nothing before an ordinary step, so no single table lists the open calls. Six sources each know some of
 them (see `Source`). `OpenCalls` lists the calls by source, and each reader names the sources that it needs.
@@ -13,7 +13,7 @@ This is what the sources hold for a task that charges a card, ships the order, a
 | --- | --- |
 | "charge" finishes. | It has an outcome, and is the last finished call. |
 | "ship" takes long, and its worker crashes. | `ACTIVITY` has "ship". A quick step would have left no trace. |
-| The next worker calls "ship", which fails for good. | `ATTEMPTS` and `FAILED_CALLS` have it. Its failure is the last finished call. |
+| The next worker calls "ship", which fails permanently. | `ATTEMPTS` and `FAILED_CALLS` have it. Its failure is the last finished call. |
 | A requeue deletes that failure and the attempts. | `FAILED_CALLS` and `REQUEUE` have "ship". "charge" is the last finished call again. |
 | "ship" finishes, and the task waits for "delivery". | `WAITS` and `OWED` have "delivery". "ship" is the last finished call. |
 | A deploy removes that wait, and the task waits for "receipt". | `WAITS` has both, but only "receipt" is current. |
@@ -44,7 +44,7 @@ class Source(Enum):
     WAITS = auto()
     """The table `waits` lists the calls that are waiting. A task's rows are deleted when the task ends."""
     ATTEMPTS = auto()
-    """The table `step_attempts` has the steps that have failed, paused, been abandoned or begun with `once`."""
+    """`step_attempts` lists the steps that failed, raised `RetryAfter`, were abandoned or began with `once`."""
     FAILED_CALLS = auto()
     """The table `dura_failed_calls` lists the steps that have failed.
 

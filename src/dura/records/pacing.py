@@ -8,7 +8,7 @@ from datetime import datetime
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class RateWait:
-    """A call that waits for its turn, which is the time that a rate has reserved for it.
+    """A call that a rate limit has delayed, and that waits for the time reserved for it.
 
     If the stored wait is damaged, the numbers that cannot be read are None.
     """
@@ -22,9 +22,9 @@ class RateWait:
     step_name: str | None
     """The step that waits, or None if the rate is that of the task itself."""
     turn_at: datetime | None
-    """When the call's turn comes."""
+    """The time that the rate has reserved for the call."""
     missed_deadline: datetime | None
-    """The task's deadline if it comes before the turn, so that the task will fail. Otherwise None."""
+    """The task's deadline if it comes before `turn_at`, so that the task will fail. Otherwise None."""
     waiting: int | None = None
     """How many calls wait under this key, including this call. They are counted only in the last reason of a task's `why`, and the
     field is None elsewhere.

@@ -1,4 +1,4 @@
-"""How far a run is."""
+"""The progress that a run reports, and what it still waits for."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dura.clock import moment_or_never
 from dura.errors import raised_by_dura
 
 _LARGEST: Final = 1e15
-"""Larger numbers are no progress. NaN is not smaller either."""
+"""The bound for the numbers in a progress report. Larger numbers and NaN make the report invalid."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -160,7 +160,7 @@ class ScheduleRow:
 
 
 OVERDUE_SECONDS: Final = 30.0
-"""How late a schedule may be."""
+"""How many seconds late a schedule may be before it counts as overdue."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
