@@ -43,7 +43,7 @@ def counted_errors(errors: ErrorCounts, tasks: int) -> list[Cell]:
     lines: list[Cell] = [
         (
             (f"{number(count):>{width}}{_TIMES} ", "bold"),
-            (_one_line(error[:_LONGEST]) + "…" * (len(error) > _LONGEST), "red"),
+            (_one_line(error[:_LONGEST]) + ("…" if len(error) > _LONGEST else ""), "red"),
         )
         for error, count in errors.commonest
     ]

@@ -54,7 +54,7 @@ def _message(group: FailureGroup, _: CellContext) -> Cell:
     latest = printable(group.latest_error.removeprefix(f"{group.key}: "))
     return cell(
         main_error(group.errors, group.tasks, without=group.key)
-        or f"{'latest: ' * (group.attempts > 1)}{latest}"
+        or f"{'latest: ' if group.attempts > 1 else ''}{latest}"
     )
 
 
@@ -136,8 +136,8 @@ FAILED_ATTEMPTS: Final[Table[FailureInfo]] = Table(
     columns=(
         Column("FAILED", 7, _failed_at, right=True),
         Column("TASK", 0, _task, named=True),
-        task_id(100),
-        attempt(60),
+        task_id(min_width=100),
+        attempt(min_width=60),
         Column("REASON", 0, lambda row, _: cell(failure(row.reason_text), "red")),
     ),
 )

@@ -65,7 +65,7 @@ QUESTIONS: Final[Table[Approval]] = Table(
     key=lambda row: row.event_name,
     empty="No task is waiting for an answer.",
     columns=(
-        task_id(0),
+        task_id(min_width=0),
         Column("QUESTION", 0, _text, sort_key="question.text"),
         Column("ANSWER", 0, _wanted, min_width=20),
         Column("ASKED", 7, _asked, min_width=30, right=True),

@@ -118,7 +118,7 @@ class Problem:
     @property
     def text(self) -> Cell:
         """The label and the sentence together, as one styled line."""
-        return ((self.label, "bold"), (f"{':' * self.is_clause} {self.sentence}", ""))
+        return ((self.label, "bold"), (f"{':' if self.is_clause else ''} {self.sentence}", ""))
 
 
 def worst(problems: Iterable[Problem]) -> Severity | None:

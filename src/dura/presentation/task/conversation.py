@@ -65,7 +65,11 @@ def conversation_lines(detail: TaskDetail, now: datetime) -> list[Cell]:
         else:
             if not isinstance(previous, Passage) or _source(previous) != _source(entry):
                 lines.append(_heading(entry, now))
-            lines += _value(entry.value) if entry.text is None else _text("…" * entry.cut + entry.text)
+            lines += (
+                _value(entry.value)
+                if entry.text is None
+                else _text(f"…{entry.text}" if entry.cut else entry.text)
+            )
         previous = entry
     if waits := list(awaited_lines(detail)):
         lines += [*([EMPTY] if lines else []), *waits]
@@ -262,9 +266,8 @@ def _named(words: str, name: str) -> tuple[str, str]:
 def _text(text: str, style: str = "") -> list[Cell]:
     if not text.strip():
         return []
-    is_plain = (
-        text.isascii() and text.replace("\n", "").isprintable()
-    )  # Plain ASCII takes a fast path, since this is redrawn twice a second.
+    # Plain ASCII takes a fast path, because the conversation is redrawn twice a second.
+    is_plain = text.isascii() and text.replace("\n", "").isprintable()
     return [
         cell(INDENT + line, style)
         for line in (text.strip("\n").split("\n") if is_plain else prose_lines(text))
@@ -275,4 +278,5 @@ def _value(value: str | None) -> list[Cell]:
     if value is not None and not is_cut(value):
         value = text_without_notes(value)
     line = json_line(value, _LONGEST_VALUE)
-    return [cell(INDENT + line + "…" * (len(value or "") > _LONGEST_VALUE <= len(line)), "blue")]
+    is_truncated = len(value or "") > _LONGEST_VALUE <= len(line)
+    return [cell(INDENT + line + ("…" if is_truncated else ""), "blue")]
