@@ -1,7 +1,9 @@
-"""Fails a task at once for a mistake in a call of its context, and names the line.
+"""Fails a task at once for a "slip", a programming mistake in a call of `ctx`, and reports the source line.
 
-The function gets `Stop`, and no exception that it could catch. A replay spares the lines that the task has passed, so it
-would take another branch than a function that had handled the exception.
+An example is `ctx.step("a", fn(x))` instead of `ctx.step("a", fn, x)`.
+
+The function gets `Stop` instead of an exception that it could catch. A replay does not check the calls that
+the task has already passed, so it would take another branch than an execution that had caught the exception.
 """
 
 from __future__ import annotations
@@ -22,13 +24,14 @@ _OPTIONS: Final = frozenset(each.name for each in fields(Step)) - {"name"}
 
 
 def slip_in(name: str, fn: Any, kwargs: Mapping[str, Any]) -> str | None:
-    """Say why a step's function can never be called with these keyword arguments; None if it may be."""
+    """Return an error message if `fn` is not callable or is passed options that belong in `Step`, else None."""
     if not callable(fn):
         return (
             f"step {name!r} needs a function, not {type(fn).__name__}. Pass the function and its arguments without "
             "calling it: `fn, x` instead of `fn(x)`."
         )
-    # Only the code is certain. A signature may be that of the function inside a decorator, which takes more.
+    # Inspect the code object, not the signature. `inspect.signature` may describe the function inside a
+    # decorator, whose wrapper accepts more arguments.
     function = fn.__func__ if type(fn) is MethodType else fn
     if _OPTIONS.isdisjoint(kwargs) or type(function) is not FunctionType:
         return None
@@ -44,7 +47,10 @@ def slip_in(name: str, fn: Any, kwargs: Mapping[str, Any]) -> str | None:
 
 
 def refuse_if_new(run: TaskRun, slip: str, frame: FrameType | None = None) -> None:
-    """`refuse` a call that leaves no outcome, unless an earlier run has got past it."""
+    """Fail the task with the message `slip`, unless an earlier run has already got past this call.
+
+    This is for calls that store no outcome, such as `ctx.on_failure`.
+    """
     if run.replay.phase is not WORKING or run.end.is_left:
         return
     if run.executing() is not None or run.replay.is_past_history(run.store.retrying_steps):
@@ -52,9 +58,12 @@ def refuse_if_new(run: TaskRun, slip: str, frame: FrameType | None = None) -> No
 
 
 def refuse(run: TaskRun, slip: str, frame: FrameType | None = None) -> NoReturn:
-    """Fail the task, or the executing step. `frame` has made the call; the default is the application's innermost frame."""
+    """Fail the task, or the executing step, with the message `slip` and the source line of the call.
+
+    `frame` is the frame that made the call. The default is the innermost frame of the application's code.
+    """
     if frame is None:
-        from dura.app.declaring.own_code import OwnCode  # Takes long to load.
+        from dura.app.declaring.own_code import OwnCode  # Imported late, because it is slow to load.
 
         own = OwnCode(run.definition.fn)
         frame = sys._getframe()  # noqa: SLF001 - `inspect` reads source files

@@ -13,7 +13,10 @@ from typing import Any, Final
 from dura.app.declaring.steps import Undo
 
 _OWN: Final = "dura_"
-"""Begins the names of dura's own variables. Their values belong to the replay, which has ended."""
+"""The name prefix of dura's own context variables.
+
+They are not restored for undo steps, because their values belong to the replay, which has ended by then.
+"""
 
 
 def application_variables() -> dict[ContextVar[Any], Any]:
@@ -23,7 +26,7 @@ def application_variables() -> dict[ContextVar[Any], Any]:
 
 @contextmanager
 def variables_of(undo: Undo) -> Iterator[None]:
-    """Set the variables that an undo step was registered with."""
+    """For the duration of the block, restore the context variables that were set when `undo` was registered."""
     tokens = [variable.set(value) for variable, value in (undo.variables or {}).items()]
     try:
         yield
