@@ -1,4 +1,4 @@
-"""The durable execution engine: one SQLite file, one method per operation."""
+"""Defines `DurableEngine`, the low-level interface to a store, which has one method per operation."""
 
 from __future__ import annotations
 

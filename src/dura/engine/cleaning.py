@@ -1,4 +1,7 @@
-"""The transactions of a cleanup, one after the other."""
+"""Removes tasks from the store in many short transactions, so that other writers are not blocked for long.
+
+`clean_up` removes tasks by age, and `erase` removes a selection of tasks.
+"""
 
 from __future__ import annotations
 
@@ -26,10 +29,14 @@ R = TypeVar("R")
 
 @dataclass(kw_only=True, slots=True)
 class PoolCleanup:
-    """The cleanup for which a pool calls an overridden `cleanup`. No `ttl` can express it, and an override may drop its arguments."""
+    """The settings of a pool's automatic cleanup, while the pool calls a subclass's override of `cleanup`.
+
+    They reach the base method through the context variable `pool_cleanup`, because a single `ttl` cannot
+    express retentions per task, and because the override may not pass its arguments on.
+    """
 
     path: str
-    """The store. An override may also clean up another one."""
+    """The store that these settings apply to. The override may also clean up other stores."""
     cutoffs: Cutoffs
     stopped: Callable[[], bool]
     removed: int = 0
@@ -41,7 +48,7 @@ class PoolCleanup:
         progress: Callable[[int], object] | None,
         stopped: Callable[[], bool] | None,
     ) -> int:
-        """Clean up until the pool or the override says to stop. Returns how many tasks were removed."""
+        """Run the cleanup, and return how many tasks were removed. Either `stopped` callback can end it early."""
 
         def is_stopped() -> bool:
             return self.stopped() or (stopped is not None and stopped())
@@ -62,7 +69,10 @@ def clean_up(
     progress: Callable[[int], object] | None = None,
     stopped: Callable[[], bool] | None = None,
 ) -> int:
-    """Remove what is older than its cutoff, and return how many tasks. `DurableEngine.cleanup` describes the rest."""
+    """Remove the tasks and events that are older than their cutoffs, and return how many tasks were removed.
+
+    `DurableEngine.cleanup` describes `progress` and `stopped`.
+    """
     entry_id, removed, halted, passed = new_id(), 0, False, set[str]()
 
     def note(tx: Transaction, after: str) -> None:
@@ -109,14 +119,17 @@ def erase(
     chosen_by: str,
     progress: Callable[[int], object],
 ) -> list[erasure.Member]:
-    """Remove the removable tasks of a selection, and finish what an earlier call has left. Returns those that could not be removed.
+    """Remove the removable tasks of a selection, and any rows that an interrupted removal has left behind.
 
     Args:
         database: The store.
-        selection: The tasks.
-        by: Who and why, for the audit.
-        chosen_by: How they were chosen, for the audit; without values.
+        selection: The tasks to remove.
+        by: Who removes them and why, for the audit.
+        chosen_by: The criteria that selected the tasks, without their values, for the audit.
         progress: Called after each transaction with the number of tasks removed so far.
+
+    Returns:
+        The tasks that could not be removed.
     """
     members, entry_id, removed = selection.removable, new_id(), set[str]()
 
@@ -142,7 +155,7 @@ def erase(
                 removed |= gone
                 progress(len(removed))
                 sleep(retention.PAUSE)
-            # A task may have been needed by one that went after it.
+            # Repeat while there is progress: a task may have been kept for another task that is now removed.
             left = [each for each in rest if each.task_id not in removed]
             rest = left if len(left) < len(rest) else []
         _finish(database, retention.remove_rate_slots, is_halted=lambda: False)
@@ -171,9 +184,9 @@ def _room(database: Backend) -> Iterator[None]:
 
 
 def _write_batch(database: Backend, work: Callable[..., R]) -> R:
-    """Run an operation on one batch of rows, whose size it gets as `most`.
+    """Run `work(tx, most=...)` in a transaction, where `most` is the batch size in rows, and return its result.
 
-    If the disk has no room for that transaction, smaller batches are tried.
+    If the disk is too full for that transaction, retry with smaller batches.
     """
     most = retention.BATCH
     while True:
@@ -190,15 +203,18 @@ def _write_batch(database: Backend, work: Callable[..., R]) -> R:
 
 
 def _record_series(database: Backend, cutoff: str) -> None:
-    """Count the tasks that ended before this time in the history of their names, while they still exist."""
+    """Add the tasks that ended before `cutoff` to the statistics per task name, before they are removed."""
     from dura.store.recording import record
 
-    with suppress(DamagedValue):  # Removing old tasks may be the repair.
+    with suppress(DamagedValue):  # Continue, since the cleanup may remove the damaged task.
         record(database, before_removal=cutoff)
 
 
 def _finish(database: Backend, *others: Callable[..., int], is_halted: Callable[[], bool]) -> None:
-    """Remove what removed tasks have left, also in earlier cleanups, do the other work, and return the free pages."""
+    """Delete the leftover rows of removed tasks, run the operations `others`, and release the free pages.
+
+    This includes the rows that earlier, interrupted cleanups have left.
+    """
     for work in (
         erasure.remove_descendants,
         retention.remove_rest,

@@ -1,6 +1,7 @@
-"""Warnings that a task would start only after its deadline, since the deadline counts from the spawn.
+"""Warns when a delay or debounce would keep a task from starting before its deadline.
 
-They go to the log, because a filter of `warnings` could turn them into refusals.
+The deadline counts from the spawn, so such a task fails without having run. The warnings are logged, because
+a filter of the `warnings` module could turn them into exceptions that prevent the spawn.
 """
 
 from __future__ import annotations
@@ -29,14 +30,14 @@ class LateStarts:
         self._warned = Once()
 
     def check(self, name: str, setting: str, seconds: float, deadline: float | None) -> None:
-        """Log the warning of `late_start`, if there is one and it is new."""
+        """Log a warning if `setting` postpones the task until its deadline, once per task name and setting."""
         warning = late_start(name, setting, seconds, deadline)
         if warning and self._warned.is_first((name, setting)):
             logger.warning("%s", warning)
 
 
 def late_start(name: str, setting: str, seconds: float, deadline: float | None) -> str:
-    """The warning about a setting that postpones a task by so many seconds. It is empty if the task can start in time."""
+    """Return a warning if `setting` postpones a task by `seconds` until its deadline, or else an empty string."""
     if deadline is None or seconds < deadline:
         return ""
     return (
@@ -46,7 +47,7 @@ def late_start(name: str, setting: str, seconds: float, deadline: float | None) 
 
 
 def check_delay_by_name(database: Backend, name: str, seconds: float) -> None:
-    """Log a warning if a task that is spawned by its name is delayed beyond the deadline that pools have registered."""
+    """Log a warning if a delay of `seconds` reaches the deadline that pools have registered for the task `name`."""
     cache = _caches.get(database) or _caches.setdefault(database, _Cache())
     with suppress(EngineError):  # A warning must not make the spawn fail.
         now = database.now()
@@ -58,7 +59,7 @@ def check_delay_by_name(database: Backend, name: str, seconds: float) -> None:
 
 @dataclass(slots=True)
 class _Cache:
-    """The deadlines in one store, so that many delayed spawns need only one read."""
+    """A cache of one store's registered deadlines by task name, so that delayed spawns need not each read them."""
 
     read_at: str | None = None
     deadlines: dict[str, float | None] = field(default_factory=dict)

@@ -18,7 +18,7 @@ _DEFAULT_RETENTION: Final = timedelta(days=30)
 
 
 class MaintenanceCalls(OpenedStore):
-    """Cleaning up, checking and compacting a store."""
+    """The methods of `DurableEngine` that clean up, check and compact a store."""
 
     def cleanup(
         self,
@@ -34,23 +34,25 @@ class MaintenanceCalls(OpenedStore):
 
         A task with a longer `retention` or `failure_retention` of its own stays until that is over.
 
-        Events older than `ttl` are removed too, if no wait names them and no live task is as old, and so are the calls that no
-        longer
-        count for a rate limit. State is never removed. The work is done in short transactions with pauses,
-        so that other writers hardly notice. If it is stopped, the next call continues.
+        Events older than `ttl` are removed too, if no wait names them and no live task is as old. So are the
+        calls that no longer count for a rate limit. State is never removed. The work is done in short
+        transactions with pauses, so that other writers hardly notice. If a cleanup is stopped, the next call
+        continues its work.
 
-        If a subclass overrides this method, pools call it with `ttl` and `stopped` whenever a retention is over. `ttl` is then the
-        application's `retention`, or 1,000 years if it has none. Inside that call, `super().cleanup()` ignores `ttl` and `before`, and
-        removes exactly the tasks that have outlived their retentions. If the override raises, the pool logs that and tries again later.
+        If a subclass overrides this method, pools call it with `ttl` and `stopped` whenever a retention is
+        over. `ttl` is then the application's `retention`, or 1,000 years if it has none. Inside that call,
+        `super().cleanup()` ignores `ttl` and `before`, and removes exactly the tasks that have outlived their
+        retentions. If the override raises, the pool logs that and tries again later.
 
         Args:
             ttl: How long a task is kept after its end; 30 days by default.
-            before: A time in the past, which is used instead of `ttl`. The tasks that ended before this time are removed.
+            before: A time in the past, which is used instead of `ttl`. The tasks that ended before this time
+                are removed.
             actor: The operator who cleans up, for the audit. The entry is updated by each transaction.
             reason: Why, for the audit.
             progress: Called after each transaction with the number of tasks removed so far.
-            stopped: A function without parameters that is called before each transaction. If it returns true, the cleanup ends
-                early.
+            stopped: A function without parameters that is called before each transaction. If it returns true,
+                the cleanup ends early.
 
         Returns:
             How many tasks were removed.

@@ -11,7 +11,7 @@ from dura.store.operations.repairs import operators
 
 
 class SchedulingCalls(OpenedStore):
-    """Calls on queues and schedules. With an `actor`, they write an audit entry in the same transaction."""
+    """The methods of `DurableEngine` that pause, resume and limit queues, and that operate schedules."""
 
     def pause_queue(self, queue: str, *, actor: str | None = None, reason: str | None = None) -> bool:
         """Pause a queue: no worker of any process starts its tasks until `resume_queue`. Running tasks continue.
