@@ -1,5 +1,5 @@
-"""What operators do, for the `dura` command and the terminal monitor alike.
+"""The actions that operators take on a store, shared by the `dura` command and the terminal monitor.
 
-Each action is a `Request` class in the module of its subject. `perform` carries out one request, and `perform_all` many.
-Nothing here knows flags or keys, and importing it does not load the engine.
+Each action is a subclass of `Request`. `perform` carries out one request, and `perform_all` many. This
+package knows nothing of command-line flags or key bindings, and importing it does not load the engine.
 """

@@ -1,4 +1,7 @@
-"""Splits the text of a CSV file into records, one at a time. A record has several lines if a quoted cell has line breaks."""
+"""Splits the text of a CSV file into records, one at a time.
+
+A record is one row of the table. It spans several lines if a quoted cell contains line breaks.
+"""
 
 from __future__ import annotations
 
@@ -14,16 +17,16 @@ from dura.errors import InvalidValue
 SEPARATORS: Final = ",;\t|"
 
 BYTE_ORDER_MARK: Final = "\ufeff"
-"""Files that were joined have one at the beginning of each part."""
+"""The Unicode byte order mark. In concatenated files, it can appear at the start of each part."""
 
 _FIRST_RECORDS: Final = 50
-"""How many records that are not empty are searched for the header."""
+"""The number of non-empty records at the start of a file that are searched for the header."""
 
 _LONGEST_HEADER: Final = 100_000
-"""Characters."""
+"""Maximum length, in characters, of a record that may be the header."""
 
 _MOST_CELLS: Final = 1_000_000
-"""In one line. A short cell takes twenty times as much memory as its text."""
+"""Maximum number of cells in one line. This bounds memory, since a short cell takes twenty times its text."""
 
 _LINE: Final = re.compile(r"[^\r\n]*(?:\r\n?|\n)|[^\r\n]+")
 _QUOTED_OR_NOT: Final = re.compile(r'"[^"]*"?|([^"]+)')
@@ -31,7 +34,7 @@ _QUOTED_OR_NOT: Final = re.compile(r'"[^"]*"?|([^"]+)')
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Record:
-    """A row that is not empty."""
+    """A non-empty row of a CSV file, with its first and last line numbers, its raw text and its cells."""
 
     line: int
     last_line: int
@@ -40,12 +43,18 @@ class Record:
 
 
 def lines_of(text: str) -> Iterator[str]:
-    """Yield the lines with their ends. Unlike `splitlines`, this splits at no character that a JSON string may hold."""
+    """Yield the lines with their line endings.
+
+    Unlike `str.splitlines`, this does not split at characters that a JSON string may contain, such as U+2028.
+    """
     return (line[0] for line in _LINE.finditer(text))
 
 
 def first_records(text: str, separators: Iterable[str] = SEPARATORS) -> dict[str, list[Record]]:
-    """Return the first records as each separator divides them, without those that begin inside a quoted cell of another reading."""
+    """Parse the start of the file with each candidate separator, and return the first records by separator.
+
+    A record is left out if, with another separator, its first line lies inside a multi-line quoted cell.
+    """
     readings = {each: list(islice(_tolerant_records(text, each), _FIRST_RECORDS)) for each in separators}
     spans = [(each.line, each.last_line) for records in readings.values() for each in records]
     return {
@@ -55,10 +64,11 @@ def first_records(text: str, separators: Iterable[str] = SEPARATORS) -> dict[str
 
 
 def records_from(text: str, line: int, separator: str, *, is_padded: bool) -> Iterator[Record]:
-    """Yield the records from a line on.
+    """Yield the non-empty records, starting at the line with the number `line`.
 
     Raises:
-        InvalidValue: A quote is misplaced, or a line has too many cells. The message begins with the line.
+        InvalidValue: A quote is misplaced, or a line has too many cells. The message begins with the line
+            number.
     """
     lines = islice(lines_of(text), line - 1, None)
     for first in lines:
@@ -79,7 +89,7 @@ def records_from(text: str, line: int, separator: str, *, is_padded: bool) -> It
 
 
 def cells_of(record: str, separator: str, *, is_padded: bool) -> list[str]:
-    """Return the cells in the text of a record. With `is_padded`, those without quotes lose the spaces around them."""
+    """Split the text of a record into cells. With `is_padded`, strip the spaces around unquoted cells."""
     lines = lines_of(record)
     _, cells = _parse(next(lines), lines, separator, is_padded=is_padded, strict=False)
     if not is_padded:
@@ -88,7 +98,11 @@ def cells_of(record: str, separator: str, *, is_padded: bool) -> list[str]:
 
 
 def _tolerant_records(text: str, separator: str) -> Iterator[Record]:
-    """A line with a misplaced quote is a record by itself, since a title need not be CSV. A very long record gets no cells."""
+    """Yield the non-empty records without raising on malformed CSV, for the search for the header.
+
+    A line with a misplaced quote becomes a record by itself, since a title above the table need not be CSV. A
+    very long record gets no cells.
+    """
     line, start = 1, 0
     while found := _LINE.match(text, start):
         taken = [found[0]]
@@ -120,11 +134,11 @@ def _parse(
         _check_width(first, separator)
         yield first.lstrip(BYTE_ORDER_MARK)
         for line in rest:
-            _check_width(f'"{line}', separator)  # Only an open quote continues a record.
+            _check_width(f'"{line}', separator)  # A continuation line always starts inside a quoted cell.
             taken.append(line)
             yield line
 
-    before = csv.field_size_limit(2**31 - 1)  # The limit holds for the whole process.
+    before = csv.field_size_limit(2**31 - 1)  # This setting is process-wide, so it is restored below.
     try:
         cells = next(csv.reader(lines(), delimiter=separator, skipinitialspace=is_padded, strict=strict))
     finally:

@@ -1,4 +1,4 @@
-"""Whether this user may write a store, found out before anything is tried."""
+"""Checks in advance whether the current user may write to a store."""
 
 from __future__ import annotations
 
@@ -10,10 +10,11 @@ from dura.system.files import is_mounted_read_only
 
 
 def write_objection(path: str, server: StoreServer | None = None) -> str | None:
-    """Return why this user cannot write the store; None if they can, or if there is no file.
+    """Return a message that says why this user cannot write the store, or None if they can or it has no file.
 
-    SQLite writes the file, its `-wal` and its `-shm`, and creates the last two in the same folder if they are missing. This asks
-    the kernel for permission and opens nothing. For PostgreSQL it needs `server`, from a snapshot; without that, the answer is None.
+    SQLite writes the file, its `-wal` and its `-shm`, and creates the last two in the same folder if they are
+    missing. The check uses `os.access` and opens nothing. For PostgreSQL, it relies on `server`, which comes
+    from a monitor's snapshot, and returns None without it.
     """
     if is_server(path):
         if server is None or server.may_write:

@@ -19,7 +19,7 @@ class Pause(Request):
     name = "pause"
 
     def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
-        """What is paused already is skipped."""
+        """Pause the schedule or queue. The request is skipped if that is already paused."""
         target = self.target
         pause = engine.pause_queue if target.schedule is None else engine.pause_schedule
         if not pause(target.schedule or target.queue or "", actor=person(actor), reason=reason):
@@ -34,7 +34,7 @@ class Resume(Request):
     name = "resume"
 
     def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
-        """What is not paused is skipped."""
+        """Resume the schedule or queue. The request is skipped if that is not paused."""
         target = self.target
         resume = engine.resume_queue if target.schedule is None else engine.resume_schedule
         if not resume(target.schedule or target.queue or "", actor=person(actor), reason=reason):
@@ -49,7 +49,7 @@ class RunSchedule(Request):
     name = "run-schedule"
 
     def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
-        """The next due time stays as it is."""
+        """Spawn the schedule's task, without changing the schedule's next due time."""
         ref = engine.run_schedule(self.target.schedule or "", actor=person(actor), reason=reason)
         return Outcome(f"{self.target.title} has spawned task {short_id(ref.task_id)}", task=ref)
 
@@ -61,6 +61,6 @@ class DeleteSchedule(Request):
     name = "delete-schedule"
 
     def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
-        """Its tasks stay."""
+        """Delete the schedule, but keep the tasks that it has spawned."""
         engine.delete_schedule(self.target.schedule or "", actor=person(actor), reason=reason)
         return Outcome(f"deleted {self.target.title}")

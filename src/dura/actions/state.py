@@ -1,4 +1,4 @@
-"""Actions on keys of the state."""
+"""Actions that set and delete keys in the store's key-value state."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ class SetState(Request):
 
     value: Any
     merge: Callable[[Any], Any] | None = None
-    """Makes the new value from the present one. With it, the key may have changed since it was seen."""
+    """A function that computes the new value from the current one.
+
+    If it is given, the action is carried out even if the key has changed since the operator saw it.
+    """
 
     def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
         """Set the value, or merge it into the present one."""
@@ -49,7 +52,7 @@ class DeleteState(Request):
     name = "delete"
 
     def call(self, engine: DurableEngine, actor: By, reason: str | None) -> Outcome:
-        """A key that does not exist is skipped."""
+        """Delete the key. The request is skipped if the key does not exist."""
         target = self.target
         existed = engine.delete_state(
             namespace=target.namespace or "",
