@@ -1,1 +1,4 @@
-"""Integrations with other packages. Each is an extra, and uses only the public names of dura."""
+"""Integrations with other packages. Most of them need an extra.
+
+They use only the public names of dura, apart from the exceptions that `pyproject.toml` lists.
+"""
