@@ -1,4 +1,4 @@
-"""A store on a PostgreSQL server. Only programs that open such an address load this package, and psycopg with it."""
+"""The PostgreSQL backend. This package and psycopg are only imported when a PostgreSQL URL is opened."""
 
 from dura.errors import StoreError
 

@@ -1,6 +1,6 @@
-"""The application's own statements and commits, which psycopg executes.
+"""Executes the application's own statements and commits through psycopg, without waiting for ever.
 
-If the server hangs, they close the connection and raise `psycopg.OperationalError`.
+If the server hangs, these functions close the connection and raise `psycopg.OperationalError`.
 """
 
 from __future__ import annotations
@@ -27,16 +27,17 @@ def execute(connection: ServerConnection, sql: str, values: Values) -> list[Any]
 
 
 def commit(connection: ServerConnection) -> None:
-    """Commit by the driver, whose errors about the application's constraints are raised as they are."""
+    """Commit through psycopg, so that violations of the application's constraints raise psycopg's errors."""
     bounded(connection, connection.driver.commit)
 
 
 def _rows(driver: psycopg.Connection[Any], sql: str, values: Values) -> list[Any]:
     cursor, given = driver.cursor(), values or None
     if isinstance(given, Mapping) and "%(" not in sql.replace("%%", ""):
-        sql, given = sql.replace("%%", "%"), None  # None of them is used.
+        sql, given = sql.replace("%%", "%"), None  # The statement has no named placeholder.
     if given is None and ";" in sql:
-        # With a parameter, even an unused one, the server refuses a second statement. So none can hide a COMMIT.
+        # The server rejects a second statement if there is a parameter, even an unused one. Passing a dummy
+        # parameter therefore prevents a hidden COMMIT after the semicolon.
         cursor, given = psycopg.RawCursor(driver), [0]
     with cursor:
         cursor.execute(sql, given)

@@ -1,4 +1,4 @@
-"""Checking a store on a server, in a time that is proportional to its size, and in little memory."""
+"""Runs the queries of `dura check` on PostgreSQL, in linear time and with little memory."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dura.store.upkeep.invariants import broken_rules
 
 
 def findings(connection: ServerConnection) -> tuple[Finding, ...]:
-    """What is wrong with the store. Needs an open transaction."""
+    """Return the invariants that the store violates. The connection must have an open transaction."""
     # With stale statistics, a nested loop may read one table again for each row of the other.
     for setting in ("enable_seqscan = on", "enable_hashjoin = on", "enable_nestloop = off"):
         connection.execute(f"SET LOCAL {setting}")

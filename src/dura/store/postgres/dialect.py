@@ -1,6 +1,8 @@
-"""Replaces the words of shared statements that PostgreSQL spells differently. Functions that only SQLite has are in dialect.sql.
+"""Translates the SQL that both backends share, which is written for SQLite, into PostgreSQL's dialect.
 
-No rule knows a table, a column or an index. Where more than a word differs, the statement says so (see `store/core/statement.py`).
+The rules only replace keywords and function names, and know no table, column or index. Functions that only
+SQLite has are defined in dialect.sql. Where more differs, a `Statement` holds both versions (see
+`store/core/statement.py`).
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ SPELLINGS: Final = [
         (r"\s+INDEXED\s+BY\s+\w+", ""),
         (r"\bmain\.", ""),
         (r"\bCROSS\s+JOIN(?=\s+\w+(?:\s+\w+)?\s+ON\b)", "JOIN"),
-        # The unary plus before a text, which keeps an index from being used.
+        # In SQLite, a unary plus before a text column disables its index. Appending '' does that here.
         (r"(\(\s*|\b(?:WHERE|AND|OR|ON|NOT)\s+)\+([a-z_.]+)", r"\1(\2 || '')"),
         (r"\bIS\s+(?!\s|NULL\b|NOT\b)", "IS NOT DISTINCT FROM "),
         (r"\bLIKE\b", "ILIKE"),
@@ -35,8 +37,12 @@ _PLACEHOLDER: Final = re.compile(r"\?|(?<![:\w]):([A-Za-z_]\w*)")
 
 @lru_cache(1024)
 def translate(sql: str) -> tuple[bytes, tuple[str, ...]]:
-    """A shared statement for PostgreSQL, with `$1`, `$2` and so on for the values; and the names of the values, if they have names."""
-    # The backslash is the default. With `standard_conforming_strings = off`, it would escape the quote.
+    """Return the statement in PostgreSQL's dialect, and the names of its `:name` placeholders, in order.
+
+    All placeholders become `$1`, `$2` and so on.
+    """
+    # Drop the ESCAPE clause, since the backslash is PostgreSQL's default. With
+    # `standard_conforming_strings = off`, the backslash would escape the closing quote.
     parts = _QUOTED.split(sql.replace(r" ESCAPE '\'", ""))
     for pattern, replacement in SPELLINGS:
         parts[::2] = [pattern.sub(replacement, part) for part in parts[::2]]
@@ -44,7 +50,7 @@ def translate(sql: str) -> tuple[bytes, tuple[str, ...]]:
 
     def number(placeholder: re.Match[str]) -> str:
         names.append(placeholder[1])
-        # Nothing else would tell the server the type of this one.
+        # The server cannot infer the type of a parameter that is only tested for NULL, so cast it.
         untyped = placeholder.string.startswith((" IS NULL", " IS NOT NULL"), placeholder.end())
         return f"${len(names)}{'::text' if untyped else ''}"
 

@@ -1,4 +1,4 @@
-"""Giving the application's connection back after an exchange was interrupted, or got no answer."""
+"""Makes the application's connection usable again after dura's statements were interrupted or timed out."""
 
 from __future__ import annotations
 
@@ -12,17 +12,21 @@ import psycopg
 from psycopg import pq
 
 DRAIN_SECONDS: Final = 3.0
-"""How long the server has to end the statements that it was sent."""
+"""Seconds that the server gets to finish or cancel the statements in progress."""
 
 _CANCEL_SECONDS: Final = 0.1
-"""How long it may be silent before a cancel request. The server ignores one that arrives between two statements, so it is repeated."""
+"""Seconds of silence before each cancel request.
+
+The request is repeated, because the server ignores one that arrives between two statements.
+"""
 
 
 def cancel_and_drain(driver: psycopg.Connection[Any], wait: Callable[[float, bool], bool]) -> None:
-    """End what is under way, and drop its results. The caller then rolls back to its savepoint.
+    """Cancel the statements in progress, and discard their results.
 
-    If the server does not answer, the connection is lost, as if the network had failed. Otherwise the application could commit half
-    an operation, or take its results for those of its own next statement.
+    The caller then rolls back to its savepoint. If the server does not answer, the connection is cut, as if
+    the network had failed. Otherwise the application could commit half an operation, or mistake dura's
+    results for those of its own next statement.
     """
     drained = False
     try:
@@ -36,7 +40,7 @@ def cancel_and_drain(driver: psycopg.Connection[Any], wait: Callable[[float, boo
 def _drain(driver: psycopg.Connection[Any], wait: Callable[[float, bool], bool]) -> bool:
     libpq, deadline = driver.pgconn, monotonic() + DRAIN_SECONDS
     if libpq.pipeline_status:
-        libpq.pipeline_sync()  # The interrupt may have come before the first one.
+        libpq.pipeline_sync()  # The interrupt may have come before the exchange's own sync.
     while libpq.status == pq.ConnStatus.OK and (left := deadline - monotonic()) > 0:
         unsent = libpq.flush()
         if unsent or libpq.is_busy():
@@ -57,6 +61,7 @@ def _disconnect(libpq: pq.abc.PGconn) -> None:
         with socket.socket(fileno=socket.dup(libpq.socket)) as duplicate:
             duplicate.shutdown(socket.SHUT_RDWR)
         while True:
-            libpq.consume_input()  # Raises after the last byte, and libpq knows from then on.
+            # This raises after the last byte, and libpq then marks the connection as bad.
+            libpq.consume_input()
     if libpq.status != pq.ConnStatus.BAD:
-        libpq.finish()  # On Windows the read fails with an error that libpq does not take for the connection's end.
+        libpq.finish()  # On Windows, libpq does not treat the failed read as a lost connection.

@@ -1,8 +1,11 @@
-"""A failover to an asynchronous replica loses the last commits, but a claim from before them stays live.
+"""Detects steps whose stored results were lost in a failover.
 
-Its holder has seen steps that the store no longer has. So each settlement names the steps that its claim has stored. If one is missing,
-the run is handed back instead, and its next holder runs that step again. The hot path spares itself the check while the process has
-only ever been connected to one running server.
+A failover to an asynchronous replica loses the last commits, but an older claim stays valid. Its worker has
+then seen steps that the store no longer has. Each `Settlement` (a request to record a run's end) therefore
+lists the steps that were stored under its claim. If one is missing, the run is returned to the queue instead,
+and the next worker runs that step again.
+
+`hot_path` skips the check as long as the process has only ever been connected to one running server.
 """
 
 from __future__ import annotations
@@ -20,11 +23,11 @@ LOST_STEPS: Final = """
     SELECT step FROM unnest(?::text[], ?::text[]) stored (id, step)
     WHERE (SELECT true FROM checkpoints WHERE task_id = id AND checkpoint_name = step) IS NULL
 """
-"""Takes what `named_in` returns."""
+"""Selects the steps that have no checkpoint. Its parameters are the two lists that `named_in` returns."""
 
 
 def named_in(settlements: Iterable[Settlement]) -> tuple[list[str], list[str]]:
-    """The steps that settlements name: the id of each one's task, and its name."""
+    """Return the steps that the settlements list, as two parallel lists: task ids and step names."""
     task_ids: list[str] = []
     steps: list[str] = []
     for each in settlements:
@@ -34,7 +37,7 @@ def named_in(settlements: Iterable[Settlement]) -> tuple[list[str], list[str]]:
 
 
 def checked(connection: Connection, settlement: Settlement) -> Settlement:
-    """See `Backend.checked`."""
+    """Return the settlement, or, if one of its steps was lost, a copy that returns the run to the queue."""
     if (lost := lost_step(connection, settlement.task_id, settlement.steps)) is None:
         return settlement
     logger.warning("%s: %s", settlement.name, lost)
@@ -42,7 +45,7 @@ def checked(connection: Connection, settlement: Settlement) -> Settlement:
 
 
 def lost_step(connection: Connection, task_id: str, steps: Collection[str]) -> str | None:
-    """Say which of a task's steps has lost its outcome, if one has."""
+    """Return a message that names one of `steps` whose outcome is no longer stored, or None if all are."""
     row = connection.execute(LOST_STEPS, ([task_id] * len(steps), list(steps))).fetchone() if steps else None
     return (
         row

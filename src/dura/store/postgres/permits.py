@@ -1,4 +1,4 @@
-"""How the connections of a process are divided, so that it keeps its maximum and no kind of work starves another."""
+"""Divides a process's `max_connections` among kinds of work, so that no kind starves another."""
 
 from __future__ import annotations
 
@@ -12,30 +12,33 @@ from dura.locks import let_greenlets_run
 DEFAULT_CONNECTIONS: Final = 20
 
 _SESSIONS: Final = 3
-"""A pool listens on one and holds its lock on another, and `result()` listens too."""
+"""Long-lived connections: two for a worker pool (LISTEN and its liveness lock), and one for `result()`."""
 
 _RESERVED: Final = _SESSIONS + 3
-"""Also one each for the leader of the write queue, for leases, and for the main thread, which Ctrl-C could make lose a permit."""
+"""Connections with a fixed purpose: the sessions, the write queue's leader, leases, and the main thread.
+
+The main thread takes no permit, because Ctrl-C could make it leak one.
+"""
 
 LEAST_CONNECTIONS: Final = _RESERVED + 2
 
 
 class Permits:
-    """The right to use one of a number of connections. `purpose` names them in errors."""
+    """A semaphore for `count` connections. `purpose` describes those connections in error messages."""
 
     def __init__(self, count: int, purpose: str) -> None:
         self.count, self.purpose = count, purpose
         self.free: SimpleQueue[Permits] = SimpleQueue()
-        """Put a permit here to give it back."""
+        """One entry per free permit. To release a permit, put this object back into the queue."""
         for _ in range(count):
             self.free.put(self)
 
     def take(self, held: list[Permits], deadline: float = 0.0) -> bool:
-        """Add a permit to `held`, unless none is free until the deadline. Returns whether it has."""
+        """Acquire a permit and append it to `held`. Return False if none becomes free before `deadline`."""
         if "gevent" in sys.modules:
             let_greenlets_run(self.free.empty, deadline)
         try:
-            # One call takes it and notes that, so that no interrupt comes in between.
+            # Acquire and record the permit in a single C call, so that no interrupt can come in between.
             held.extend(map(self.free.get, [True], [max(deadline - monotonic(), 0)]))
         except Empty:
             return False
@@ -43,7 +46,7 @@ class Permits:
 
 
 class Shares:
-    """The permits of a process."""
+    """The connection permits of one process, grouped by purpose."""
 
     def __init__(self, most: int) -> None:
         rest = most - _RESERVED
@@ -54,12 +57,15 @@ class Shares:
         self._sessions = Permits(_SESSIONS, "sessions")
 
     def take_session(self, held: list[Permits]) -> bool:
-        """Take a permit for a long time. Further pools of the process get those of transactions, except for the last one."""
+        """Acquire a permit for a long-lived connection, without waiting, and return whether that succeeded.
+
+        When the permits for sessions run out, those for transactions are used, except for the last one.
+        """
         spare = self.transactions
         return self._sessions.take(held) or (spare.free.qsize() > 1 and spare.take(held))
 
 
 def give_back(held: list[Permits]) -> None:
-    """Give back the permit in `held`, if there is one."""
+    """Release the permit in `held`, if there is one."""
     if held:
         (permits := held.pop()).free.put(permits)

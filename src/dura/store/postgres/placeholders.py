@@ -1,7 +1,8 @@
-"""Lets an application's statement have the placeholders of `sqlite3` in place of psycopg's.
+"""Converts `sqlite3` placeholders (`?`, `:name`) in the application's statements into those of psycopg.
 
-`?`, `:` and `%` are also PostgreSQL's operators for jsonb, slices and remainders. The place tells them apart: an operator follows a
-value, and a placeholder stands where a value is expected. A statement with a placeholder of psycopg is left as it is.
+`?`, `:` and `%` are also PostgreSQL's operators for jsonb, slices and remainders. The position tells them
+apart: an operator follows a value, and a placeholder appears where a value is expected. A statement that
+already has a psycopg placeholder is left unchanged.
 """
 
 from __future__ import annotations
@@ -29,7 +30,9 @@ class _Candidate(NamedTuple):
 
 
 def for_psycopg(sql: str, values: Values, *, backslashes: bool) -> tuple[str, Values]:
-    """The statement and its values as psycopg takes them. `backslashes` is that of `tokens`.
+    """Return the statement and its values with psycopg's placeholders.
+
+    `backslashes` says whether a backslash is an escape character in ordinary string literals.
 
     Raises:
         psycopg.ProgrammingError: There is no value for a `:name`.
@@ -53,7 +56,7 @@ def for_psycopg(sql: str, values: Values, *, backslashes: bool) -> tuple[str, Va
             raise psycopg.ProgrammingError(f"query parameter missing: {error.args[0]}") from None
     starts = [0, *(token.start + len(token.text) for token in chosen)]
     ends = [*(token.start for token in chosen), len(sql)]
-    # With spaces, or `LIMIT?` would become the name `LIMIT$1`.
+    # Put spaces around each placeholder, or `LIMIT?` would become the identifier `LIMIT$1`.
     between = (sql[start:end].replace("%", "%%") for start, end in zip(starts, ends, strict=True))
     return " %s ".join(between), values
 

@@ -1,7 +1,7 @@
-"""The statements that a session has prepared. Parsing and planning take the server longer than executing most of them.
+"""Decides which statements a session prepares. For most, parsing and planning cost more than executing.
 
-A plan that was made for a small index may read all of it, and the server keeps the plan until it next analyses the table. So a session
-begins anew after a number of statements.
+A plan that was made while an index was small may read the whole index, and the server keeps that plan until
+it next analyses the table. A session therefore drops its prepared statements after `_LIFETIME` executions.
 """
 
 from __future__ import annotations
@@ -13,24 +13,24 @@ from typing import Final
 from dura.store.postgres.binding import Bound
 
 STALE: Final = ("26000", "0A000")
-"""The codes for a statement that the application has deallocated, and for one whose columns an upgrade has changed."""
+"""The SQLSTATEs of a prepared statement that the application deallocated, or whose columns an upgrade changed."""
 
 _USES_BEFORE: Final = 2
 """How often a statement is sent as text before it is prepared."""
 
 _LIFETIME: Final = 5_000
-"""Statements after which a session drops those that it has prepared."""
+"""Number of executed statements after which a session drops its prepared statements."""
 
 _MOST_PREPARED: Final = 200
 
 _MOST_PARAMETERS: Final = 20
-"""A statement with more is an insert of many rows, whose text depends on their number."""
+"""Maximum parameters of a prepared statement. One with more is a multi-row insert, whose text varies."""
 
 _Key = tuple[bytes, tuple[int, ...]]
 
 
 class Prepared:
-    """Names the statements that one session executes again and again."""
+    """The prepared statements of one session, and the use counts that decide what to prepare next."""
 
     def __init__(self) -> None:
         self._names: dict[_Key, bytes] = {}
@@ -38,11 +38,14 @@ class Prepared:
         self._executed = 0
 
     def has_expired(self) -> bool:
-        """Whether it is time for new plans."""
+        """Whether the session should drop its prepared statements, so that the server plans them again."""
         return self._executed >= _LIFETIME
 
     def name_of(self, statement: Bound) -> tuple[bytes | None, bool]:
-        """The name by which to execute a statement, if any, and whether the caller has to prepare it first."""
+        """Count one use of a statement, and return its prepared name and whether it must be prepared first.
+
+        The name is None if the statement should be sent unprepared.
+        """
         text, _, types = statement
         key = text, types
         self._executed += 1
@@ -58,6 +61,6 @@ class Prepared:
         return name, True
 
     def forget(self, statement: Bound) -> None:
-        """Note that the server has not prepared a statement after all."""
+        """Forget the name of a statement that the server failed to prepare."""
         text, _, types = statement
         del self._names[text, types]

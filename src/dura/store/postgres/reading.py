@@ -1,7 +1,8 @@
-"""Reading a store on a server for the monitor, with the shared queries.
+"""Runs the monitor's queries on a PostgreSQL store, within time limits.
 
-Each read is one REPEATABLE READ, READ ONLY transaction. It needs no right but SELECT and keeps nothing in the session, so it also works
-on a replica and through a pooler. Each query is a cursor, from which `fetch_rows` (reading.sql) takes rows until the time is over.
+Each read is one REPEATABLE READ, READ ONLY transaction. It needs only the SELECT privilege and keeps no
+session state, so it also works on a replica and through a pooler. Each query is a cursor, from which
+`fetch_rows` (reading.sql) takes rows until the time limit expires.
 """
 
 from __future__ import annotations
@@ -34,33 +35,33 @@ from dura.text.display import printable
 R = TypeVar("R")
 
 _LOCK_MS: Final = 500
-"""How long a read waits for a lock, which only upgrades and compacting hold."""
+"""Milliseconds that a read waits for a lock. Only upgrades and compaction hold locks that block reads."""
 
 _OPENING_LOCK_MS: Final = 5_000
-"""The same for the first look at the store's version, which may come during an upgrade."""
+"""Milliseconds that the first read of the store's version waits for a lock, as an upgrade may be running."""
 
 _FIRST_BATCH: Final = 256
 _LARGEST_BATCH: Final = 4096
-"""Rows in one exchange. A scan begins with few, since most end after a page."""
+"""Maximum rows per fetch. A scan starts with `_FIRST_BATCH` rows, since most scans need only one page."""
 
 _MOST_UNITED: Final = 64
-"""Queries in one statement, since planning it has no time limit."""
+"""Maximum number of queries combined with UNION ALL, since the time limit does not cover planning."""
 
 _LEAST_SECONDS: Final = 0.05
-"""What a query gets when its part's time is over: enough to look up a row."""
+"""Seconds that a query gets even after its time limit has expired, which is enough to look up a row."""
 
 _INDEXES: Final = frozenset(
     ("checkpoints_unused", "dura_messages_unread", "events_emitted", "runs_failed", "runs_lost", "runs_pending", "tasks_children",
      "tasks_live", "tasks_terminal", "dura_discrepancies_noted")
 )  # fmt: skip
-"""Those that queries ask about, because older files lack them."""
+"""The indexes that queries check for, because older SQLite files lack them. PostgreSQL stores have all."""
 
 _COMMITS: Final = "SELECT CASE WHEN NOT pg_is_in_recovery() THEN pg_current_snapshot()::text END"
-"""Changes with every commit on the server. A replica has no such value."""
+"""Selects a value that changes with every commit on the server, or NULL on a replica."""
 
 
 class ServerReader:
-    """Reads one store, from any thread, one call at a time. Connects when it has to."""
+    """A read-only client of one store, which connects on demand. Calls from several threads are serialised."""
 
     def __init__(self, address: str, clock: Clock) -> None:
         self._server = Server(address, writes=False)
@@ -68,12 +69,12 @@ class ServerReader:
         self._locks: dict[int, RLock] = {}
         self._connection: ServerConnection | None = None
         self._commits: str | None = None
-        """`_COMMITS` at the last successful read."""
+        """The result of `_COMMITS` at the last successful read."""
         self._faults = ServerFaults(self._server)
 
     @property
     def _lock(self) -> RLock:
-        """One per process, since a forked child lacks the thread that may hold its parent's."""
+        """The lock for this process. A forked child needs its own, since the parent's may have been held."""
         return self._locks.setdefault(os.getpid(), RLock())
 
     def read(self, query: Callable[[ReadTransaction, ReadStatus], R]) -> R:
@@ -85,7 +86,7 @@ class ServerReader:
         return self._on_connection(lambda connection: self._read(connection, query))
 
     def read_as_engine(self, query: Callable[[ServerConnection], R]) -> R:
-        """`read`, for a query of the engine, which has no time limit."""
+        """Run one of the engine's queries in a read transaction, without the monitor's time limits."""
 
         def run(connection: ServerConnection) -> R:
             if connection.keeps_session and (not connection.prepared or connection.prepared.has_expired()):
@@ -103,7 +104,10 @@ class ServerReader:
         return self._on_connection(run)
 
     def read_any_version(self, query: Callable[[ServerConnection, int, datetime], R]) -> R:
-        """Run a query that is given the store's version and the server's time. It may use the tables, but not the store's functions."""
+        """Call `query` with a connection, the store's version and the server's time, even on an older store.
+
+        The query may use the store's tables, but not its SQL functions.
+        """
         with reporting_damage(self._server.path), closing(self._server.connect()) as connection:
             connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
             connection.execute(f"SET LOCAL lock_timeout = {_OPENING_LOCK_MS}")
@@ -127,7 +131,7 @@ class ServerReader:
                 raise
 
     def write_faults(self) -> tuple[WriteFault, ...]:
-        """What keeps the store from being written; call it after `read`."""
+        """Return the long-held lock that blocks writes to the store, if any. Call this after `read`."""
         with self._lock:
             try:
                 return self._faults.look(self._connected())
@@ -153,7 +157,7 @@ class ServerReader:
                 connection.close()
 
     def _lock_holder(self) -> str:
-        """A sentence on the session whose lock keeps even readers out; empty if none is found."""
+        """Return a sentence that names the session whose lock blocks even reads, or "" if none is found."""
         with suppress(StoreError), closing(self._server.connect()) as connection:
             if (lock := self._faults.blocker(connection)) is not None and lock.pid is not None:
                 command = f" ({printable(lock.command)})" if lock.command else ""
@@ -218,7 +222,7 @@ class ServerReadTransaction(ReadTransaction):
         self._cursors: set[int] = set()
 
     def stream(self, sql: str, values: Values = ()) -> Generator[Row]:
-        # Lookups may take as long again, since each costs an exchange.
+        # Allow twice the usual time before refusing a new query, since each lookup costs a round trip.
         if monotonic() > self._deadline + max(self._part_seconds, _LEAST_SECONDS):
             self._cut_short()
         number = max(self._cursors, default=0) + 1
@@ -257,7 +261,7 @@ class ServerReadTransaction(ReadTransaction):
         return sessions.living(self._server, pools) if pools else {}
 
     def _fetch(self, cursor: str, most: int) -> tuple[list[Any], bool]:
-        """The next rows, and whether the time was over before there were enough."""
+        """Return up to `most` rows from the cursor, and whether the time limit cut the fetch short."""
         milliseconds = int(max(self._deadline - monotonic(), _LEAST_SECONDS) * 1000)
         self._server.execute("SAVEPOINT fetching")
         self._server.execute("SELECT set_config('statement_timeout', ?, true)", (str(milliseconds),))
@@ -265,9 +269,9 @@ class ServerReadTransaction(ReadTransaction):
             text, cut_short = self._server.execute(
                 "SELECT * FROM fetch_rows(?, ?)", (cursor, most)
             ).fetchone()
-        except StatementCancelledError:  # Just before or after the function's loop.
+        except StatementCancelledError:  # The timeout hit just before or after the loop in `fetch_rows`.
             text, cut_short = "[]", True
-        # This ends the time limit. The cursor keeps its position.
+        # The rollback resets `statement_timeout`. The cursor keeps its position.
         self._server.execute("ROLLBACK TO fetching")
         self._server.execute("RELEASE fetching")
         return json.loads(text, object_pairs_hook=_Row), cut_short

@@ -1,8 +1,10 @@
-"""Whether a store hides the application's tables.
+"""Detects when the store's tables, such as `tasks`, could be mistaken for the application's.
 
-The server looks a table up in the schemas of `search_path`, by default `"$user", public`, and creates tables in the first of them.
-It skips schemas that do not exist, or that the role may not use. So a store is in the way unless its schema is not in a role's
-path, or comes last, after another one. A store that is in the way is only refused if it hides a table that exists.
+PostgreSQL looks up a table in the schemas of `search_path`, by default `"$user", public`, and creates tables
+in the first of them. It skips schemas that do not exist, or that the role may not use.
+
+A store is "in the way" if its schema is in a role's path, unless it comes last, after another usable schema.
+That causes a warning. Creating the store is only refused if it would hide an existing table.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ _PATHS: Final = """
       AND (rolname = current_user OR rolcanlogin AND has_database_privilege(r.oid, d.oid, 'CONNECT'))
     ORDER BY rolname != current_user, rolname
 """
-"""The path of this session, and those that other users of the schema get when they connect."""
+"""Selects the `search_path` of this session, and of every other login role that may use the schema."""
 
 _USABLE: Final = """
     SELECT quote_ident(nspname) FROM pg_namespace n, pg_roles r
@@ -46,16 +48,19 @@ class _Shadow(NamedTuple):
     problem: str
     remedy: str
     later: list[str]
-    """The schemas that follow the store's in the path."""
+    """The schemas that follow the store's schema in the `search_path`."""
 
 
 def is_in_the_way(connection: ServerConnection, server: Server) -> bool:
-    """Whether `notes` would warn of a store in its schema, which must exist."""
+    """Whether the store's schema could hide the application's tables for any role. The schema must exist."""
     return bool(_shadows(connection, server.schema))
 
 
 def refusal(connection: ServerConnection, server: Server, tables: Collection[str]) -> StoreError | None:
-    """The error for a new store whose tables would hide others. Its schema must exist, and the session must have its own path."""
+    """Return an error if creating `tables` in the store's schema would hide existing tables, or else None.
+
+    The schema must exist, and dura must not have changed the session's `search_path` yet.
+    """
     for shadow in _shadows(connection, server.schema):
         found = [row for later in shadow.later for row in connection.execute(_RELATIONS, (later,))]
         if not (hidden := [f"{schema}.{name}" for schema, name in found if name in tables]):
@@ -74,7 +79,10 @@ def refusal(connection: ServerConnection, server: Server, tables: Collection[str
 
 
 def notes(connection: ServerConnection, server: Server) -> tuple[str, ...]:
-    """A warning for each role that has an existing store in its way. The session must have its own path."""
+    """Return a warning for each role whose `search_path` lets the store hide the application's tables.
+
+    Call this before dura changes the session's `search_path`.
+    """
     return tuple(
         f"{server.path}: {shadow.problem}. {shadow.remedy}" for shadow in _shadows(connection, server.schema)
     )
@@ -92,7 +100,8 @@ def _shadows(connection: ServerConnection, schema: str) -> list[_Shadow]:
         )
         if others and _usable(connection, role, names) == usable:
             continue
-        # The store's schema stays in the path, since tables of the application may be in it by now.
+        # Keep the store's schema in the suggested path, since it may contain tables of the application by
+        # now.
         better = ",".join([*(others or ["app" if schema == "public" else "public"]), own])
         remedy = (
             f"Set `search_path={better}` in the options of the URL, or in PGOPTIONS"
@@ -114,6 +123,6 @@ def _shadows(connection: ServerConnection, schema: str) -> list[_Shadow]:
 
 
 def _usable(connection: ServerConnection, role: str, names: list[str]) -> list[str]:
-    """Those of the schemas that the server does not skip for a role, as SQL spells them."""
+    """Return the schemas among `names` that exist and that the role may use, quoted for SQL."""
     found = [connection.execute(_USABLE, (name, role)) for name in names]
     return [name for rows in found for (name,) in rows]

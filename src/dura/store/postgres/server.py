@@ -1,4 +1,4 @@
-"""Where a store is on a server, and how to connect to it."""
+"""Parses the URL of a PostgreSQL store, and opens connections to it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from dura.system.forks import at_fork
 _DEFAULTS: Final = {
     "fallback_application_name": "dura",
     "connect_timeout": "5",
-    # A machine that has vanished is noticed within a quarter of a minute.
+    # These TCP settings detect a vanished server machine within 15 seconds.
     "keepalives_idle": "5",
     "keepalives_interval": "2",
     "keepalives_count": "5",
@@ -34,52 +34,60 @@ _DEFAULTS: Final = {
 }
 
 _FIXED: Final = {"client_encoding": "UTF8", "autocommit": True, "prepare_threshold": None}
-"""psycopg must prepare nothing: behind PgBouncer, the next transaction may have another session."""
+"""Connection options that users cannot override.
+
+psycopg must not prepare statements, because behind PgBouncer the next transaction may get another session.
+"""
 
 _KEEPALIVES: Final = """
     SELECT set_config('tcp_keepalives_idle', :keepalives_idle, false), set_config('tcp_keepalives_interval', :keepalives_interval, false),
            set_config('tcp_keepalives_count', :keepalives_count, false), set_config('tcp_user_timeout', :tcp_user_timeout, false)
     WHERE pg_backend_pid() = :process
 """
-"""The same for the server's end, which would keep the locks and connections of a vanished machine for two hours.
+"""Sets TCP keepalives on the server's side, which would otherwise keep a vanished client's locks for two hours.
 
-It returns no row, and sets nothing, behind a pooler, which tells its clients process ids of its own.
+Behind a pooler, it sets nothing and returns no row, because a pooler gives its clients made-up process ids.
 """
 
 _OLDEST_SERVER: Final = 14
 
 IDENTITY: Final = "SELECT current_database(), extract(epoch FROM pg_postmaster_start_time())::text"
-"""Tells databases apart, also a copy from its original."""
+"""Selects the database's name and the server's start time, which tell even a copy from its original."""
 
 _DEFAULT_SCHEMAS: Final = ("dura", "dura_default")
-"""A store is created in the second if it would hide the application's tables in the first, as for a user named `dura`."""
+"""The schemas tried if the URL names none.
+
+A new store uses the second if the first would hide the application's tables, as for a user named `dura`.
+"""
 
 _OWN_OPTIONS: Final = re.compile(r"(?<=[?&])(schema|max_connections)=([^&]*)&?")
 
 _ROLE: Final = re.compile(r"(?s)(?<!\\)(?:^|\s)(?:-c\s*|--)role=((?:\\.|[^\s\\])+)")
-"""A role in libpq's `options`, where a backslash escapes the next character."""
+"""Matches a role setting in libpq's `options`, where a backslash escapes the next character."""
 
 _connections: Final[weakref.WeakSet[ServerConnection]] = weakref.WeakSet()
 
 
 class Server:
-    """A URL as libpq takes it, with two more options: `schema`, by default `dura`, and `max_connections`.
+    """The parsed URL of a PostgreSQL store, from which connections are opened.
 
     Args:
-        address: The URL.
-        writes: Whether to choose the one of its hosts that accepts writes. If not, `target_session_attrs` may choose a replica.
+        address: A libpq URL, which may also have the options `schema` (by default `dura`) and
+            `max_connections`.
+        writes: Whether to choose a host that accepts writes. If not, `target_session_attrs` may choose a
+            replica.
 
     Raises:
-        StoreError: The address cannot be read.
+        StoreError: The URL is invalid.
     """
 
     def __init__(self, address: str, *, writes: bool = True) -> None:
         self.path = without_password(address)
         own = {name: unquote(value) for name, value in reversed(_OWN_OPTIONS.findall(address))}
         self.schemas = (own["schema"],) if "schema" in own else _DEFAULT_SCHEMAS
-        """Where the store may be."""
+        """The schemas in which the store may be, in order of preference."""
         self.schema = self.schemas[0]
-        """Where it is, once `schema.require_store` has looked."""
+        """The store's schema. It is only a guess until `schema.require_store` has been called."""
         most = own.get("max_connections", str(DEFAULT_CONNECTIONS))
         if not re.fullmatch(r"[0-9]{1,4}", most) or int(most) < LEAST_CONNECTIONS:
             raise StoreError(
@@ -88,7 +96,7 @@ class Server:
             )
         self.max_connections = int(most)
         self.identity: tuple[Any, ...] = ()
-        """What `IDENTITY` has returned last."""
+        """The row that the query `IDENTITY` returned most recently."""
         self._identities: set[object] = set()
         if not re.fullmatch(r"[a-z_][a-z0-9_]{0,62}", self.schema):
             raise StoreError(
@@ -97,7 +105,8 @@ class Server:
                 path=self.path,
             )
         given, shown = _options(address), _options(self.path)
-        # libpq's messages would quote what it has taken for the host or the database, which may be a part of the password.
+        # Reject a URL that parses differently without its password. libpq may have taken part of the password
+        # for the host or the database, and would quote it in errors.
         if (
             given is None
             or shown is None
@@ -115,13 +124,16 @@ class Server:
             given.setdefault("target_session_attrs", "primary")
         roles = _ROLE.findall(given.get("options", ""))
         self.role: str | None = re.sub(r"(?s)\\(.)", r"\1", roles[-1]) if roles else None
-        """The role that `options` names."""
+        """The role that the URL's `options` parameter sets, or None."""
         self._without_role = {"options": _ROLE.sub("", given["options"]).strip()} if roles else {}
-        """PgBouncer refuses or drops a role in `options`. So it is left out until the address is known to lead to the server itself."""
+        """An override that removes the role from `options`, because PgBouncer rejects or drops it there.
+
+        The override is cleared once the address is known to lead directly to the server.
+        """
         self._options: dict[str, Any] = _DEFAULTS | given
 
     def connect(self, stopped: Callable[[], bool] = bool) -> ServerConnection:
-        """Open a connection in autocommit mode. `stopped` is that of `ServerConnection`.
+        """Open a connection in autocommit mode. Once `stopped` returns True, it stops waiting for a hung server.
 
         Raises:
             StoreError: The server cannot be used (`Unreachable`), or is too old.
@@ -129,24 +141,26 @@ class Server:
         without_role = self._without_role
         connection = self._connect(self._options | without_role, stopped)
         if not connection.keeps_session:
-            connection.local_role = self.role  # Other clients get the session between two transactions.
+            connection.local_role = self.role  # Set the role per transaction, as a pooler shares the session.
         elif without_role:
-            # Only a role in `options` is the one to which the application's RESET ROLE returns.
+            # There is no pooler, so reconnect with the role in `options`. Only then does the application's
+            # RESET ROLE return to that role.
             connection.close()
             self._without_role = {}
             return self.connect(stopped)
         return connection
 
     def leads_here(self, driver: psycopg.Connection[Any], *, as_same_user: bool = False) -> bool:
-        """Whether a connection was made with the same host, port and database."""
+        """Whether the psycopg connection was made with the store's host, port and database."""
         return self.is_at(_values(driver.pgconn.info), as_same_user=as_same_user)
 
     def is_at(self, made: dict[str, Any], *, as_same_user: bool = False) -> bool:
-        """Whether these options of libpq name the same host, port and database."""
+        """Whether the libpq options `made` name the store's host, port and database."""
         wanted = _values(pq.Conninfo.get_defaults()) | self._options
         wanted.setdefault("dbname", wanted.get("user"))
         keys = ("host", "port", "dbname", "service", *(["user"] * as_same_user))
-        # psycopg looks up the address of a host, and tries several hosts one by one.
+        # psycopg fills in `hostaddr` itself, so compare it only if the store's options set it. It also tries
+        # several hosts one by one, so any of the listed values matches.
         keys += ("hostaddr",) * ("hostaddr" in wanted)
         return all(made.get(key, "") in wanted.get(key, "").split(",") for key in keys)
 
@@ -159,7 +173,7 @@ class Server:
             driver = psycopg.connect(**options)
         except psycopg.Error as error:
             raise unreachable(self.path, str(error)) from None
-        # Ctrl-C could leave psycopg's own lock held, and the pool would use the connection again.
+        # Replace psycopg's lock, which Ctrl-C could leave held on a connection that the pool then reuses.
         driver.lock = Lock()
         connection = ServerConnection(driver, self.path)
         _connections.add(connection)
@@ -168,7 +182,7 @@ class Server:
         try:
             self._set_up(connection)
         except BaseException:
-            connection.close()  # With unsent statements it is in a cycle, and would wait for the garbage collector.
+            connection.close()  # Unsent statements form a reference cycle, which would delay closing.
             raise
         return connection
 
@@ -201,7 +215,10 @@ def _options(address: str) -> dict[str, Any] | None:
 
 
 def _close_in_child() -> None:
-    """Close a forked child's copies of all connections, without a word to the server, whose sessions are the parent's."""
+    """Close a forked child's copies of all connections without telling the server.
+
+    The sessions belong to the parent, and must stay open.
+    """
     with open(os.devnull, "rb") as nothing:
         for connection in list(_connections):
             with suppress(psycopg.Error):

@@ -1,6 +1,7 @@
-"""Work that must reach its end even if its caller is interrupted.
+"""Runs a commit on a helper thread, so that it finishes even if its caller is interrupted.
 
-The server commits what it was sent, so somebody has to wait for the result: to tell the followers, or to undo a claim.
+The server commits whatever it was sent. Some thread must therefore wait for the result, to pass it to the
+other threads of the batch, or to undo a claim.
 """
 
 from __future__ import annotations
@@ -13,11 +14,11 @@ from dura.locks import Lock
 from dura.store.core.interrupts import start_clean_up
 
 _START_SECONDS: Final = 1.0
-"""How long a new thread may take to begin."""
+"""Seconds to wait for the helper thread before the caller does the work itself, if it has not begun."""
 
 
 class Shield:
-    """Runs the work of one caller on another thread."""
+    """Runs one caller's work on a helper thread, where an interrupt of the caller cannot stop it."""
 
     def __init__(self) -> None:
         self._running = Lock()
@@ -25,7 +26,10 @@ class Shield:
         self._errors: list[BaseException] = []
 
     def run(self, work: Callable[[], None]) -> None:
-        """Wait for the work, and raise its exception. If no thread can be started, the caller's thread does it."""
+        """Run `work` on a helper thread, wait for it, and re-raise its exception.
+
+        If no thread can be started, the caller's thread does the work.
+        """
         self._work = work
         done = Lock()
         done.acquire()
@@ -33,7 +37,7 @@ class Shield:
             start_clean_up((self._run_once, (done.release,)))
             done.acquire(timeout=_START_SECONDS)
         except raised_by_dura(RuntimeError) as error:
-            if "new thread" not in str(error):  # An asynchronous exception also seems to come from dura.
+            if "new thread" not in str(error):  # An injected async exception also looks like dura's own.
                 raise
         self._run_once()
         if self._errors:

@@ -1,6 +1,7 @@
-"""Tells a slow statement of the application from a server that hangs, for which psycopg would wait for ever.
+"""Distinguishes a slow statement of the application from a hung server, for which psycopg would wait for ever.
 
-While no answer comes, the server is asked now and then, on another connection, whether the statement's session is working.
+While no answer comes, dura probes the server now and then: it asks on another connection whether the
+statement's session is still active. The code calls such a probe a "question".
 """
 
 from __future__ import annotations
@@ -24,30 +25,34 @@ from dura.system.forks import at_fork
 R = TypeVar("R")
 
 _ASK_SECONDS: Final = 10.0
-"""The time between two questions."""
+"""Seconds of silence before each probe of the server."""
 
 _REPLY_SECONDS: Final = 10
-"""How long a question waits for its connection, and then for its answer."""
+"""Seconds that a probe waits for its connection, and then again for its answer."""
 
 _DOUBT_SECONDS: Final = 600.0
-"""How long to wait if the server or its pooler is there, but has no connection left for the question."""
+"""Seconds to keep waiting if the server or its pooler responds, but has no free connection for a probe."""
 
 _WORKING: Final = """
     SELECT pid FROM pg_catalog.pg_stat_activity
     WHERE state IN ('active', 'disabled') AND COALESCE(wait_event, '') NOT IN ('ClientRead', 'ClientWrite', 'SyncRep')
 """
-"""Not sessions that wait for their silent client, or for a replica. The state is `disabled` without `track_activities`."""
+"""Selects the process ids of active sessions, except those that wait for their client or for a replica.
+
+The state is `disabled` if `track_activities` is off.
+"""
 
 
 def bounded(connection: ServerConnection, call: Callable[[], R]) -> R:
-    """Make a call of the driver inside a transaction.
+    """Return `call()`, which uses psycopg inside a transaction, but stop waiting if the server hangs.
 
     Raises:
-        psycopg.OperationalError: The server hangs. The connection is closed then.
+        psycopg.OperationalError: The server hangs. The connection is then closed.
     """
     driver, silence = connection.driver, _Silence(connection)
     try:
-        # All of the driver's waiting goes through this method, which resumes its generator ten times a second.
+        # Wrap psycopg's `wait` method. All its waiting goes through that method, which resumes the given
+        # generator ten times per second.
         vars(driver)["wait"] = lambda steps, *args, **kwargs: type(driver).wait(
             driver, silence.watch(steps), *args, **kwargs
         )
@@ -55,13 +60,17 @@ def bounded(connection: ServerConnection, call: Callable[[], R]) -> R:
         return call()
     finally:
         vars(driver).pop("wait", None)
-        # Also after Ctrl-C: the rest of an exchange would be taken for the answer to the next one.
+        # Close a connection that is still busy, as after Ctrl-C. Its pending results would be mistaken for
+        # those of the next statement.
         if driver.pgconn.transaction_status == pq.TransactionStatus.ACTIVE:
             connection.close()
 
 
 def _session(connection: ServerConnection) -> int | None:
-    """The id of the server's process. Behind a pooler it changes with each transaction, and a failed one cannot be asked."""
+    """Return the process id of the connection's backend, or None if it cannot be found out.
+
+    Behind a pooler, the id changes with each transaction, and cannot be queried in a failed transaction.
+    """
     driver = connection.driver
     if connection.keeps_session:
         return driver.info.backend_pid
@@ -72,7 +81,7 @@ def _session(connection: ServerConnection) -> int | None:
 
 
 class _Silence:
-    """The time for which one call has had no sign of life."""
+    """Tracks how long one psycopg call has had no reply, and decides when the server counts as hung."""
 
     def __init__(self, connection: ServerConnection) -> None:
         self.session: int | None = None
@@ -81,12 +90,16 @@ class _Silence:
         self._error: psycopg.OperationalError | None = None
 
     def watch(self, steps: Generator[int, Any, R]) -> Generator[Any, Any, R]:
-        """The driver's generator, which ends with an error if the server hangs. It yields the events of `selectors` that it waits for."""
+        """Wrap psycopg's I/O generator `steps`, and raise `psycopg.OperationalError` if the server hangs.
+
+        Like `steps`, this generator yields the `selectors` events that it waits for.
+        """
         try:
             wanted = next(steps)
             while self._error is None:
                 ready = yield wanted
-                # psycopg 3.2.4 also reports a socket as ready when its interval has passed.
+                # Check the socket ourselves, since psycopg 3.2.4 also reports it as ready when its poll
+                # interval has passed.
                 if self._connection.wait(0, bool(wanted & EVENT_WRITE)):
                     self._heard_at = self._working_at = self._asked_at = monotonic()
                 elif monotonic() - self._asked_at >= _ASK_SECONDS and self._hangs():
@@ -105,25 +118,28 @@ class _Silence:
         if working is not None and self.session in working:
             self._working_at = now
         late = now - self._working_at >= (_DOUBT_SECONDS if working is None else ANSWER_SECONDS)
-        # The answer may have come during the question.
+        # Check the socket once more, since the reply may have arrived during the probe.
         return (late or now - self._heard_at >= LONG_ANSWER_SECONDS) and not self._connection.wait(0)
 
 
 class _Questions:
-    """A process asks one question at a time. Threads that have waited for it share the answer."""
+    """Lets a process probe servers only one at a time. Threads that waited for a probe share its result."""
 
     def __init__(self) -> None:
         self.reset()
 
     def reset(self) -> None:
-        """Start afresh, as a forked child must."""
+        """Replace the lock and forget all results, which a forked child must do."""
         self._lock = Lock()
         self._answers: dict[str, tuple[float, set[int] | None]] = {}
 
     def working_sessions(self, connection: ServerConnection) -> set[int] | None:
-        """The sessions that work on the connection's server: none if it hangs, and None if it cannot be asked."""
+        """Return the process ids of the active sessions on the connection's server.
+
+        The set is empty if the server hangs. The result is None if the server cannot be probed.
+        """
         info, began = connection.driver.info, monotonic()
-        # Of several hosts, the one that the connection leads to.
+        # If the URL lists several hosts, probe the one that this connection uses.
         server = make_conninfo(info.dsn, host=info.host, hostaddr=info.hostaddr, port=info.port)
         let_greenlets_run(self._lock.locked)
         with self._lock:
@@ -150,14 +166,18 @@ def _ask(server: str, silent: ServerConnection) -> set[int] | None:
         try:
             return {process for (process,) in connection.execute(_WORKING)}
         except StoreError as error:
-            # A pooler keeps the question waiting while all its sessions are in use.
+            # Behind a pooler, a timeout proves nothing: the probe also waits while all sessions are in use.
             return set() if error.disconnected and silent.keeps_session else None
 
 
 def _password(silent: ServerConnection) -> str | None:
-    """The present password of the connection's user. Another user might not be allowed to see the session."""
+    """Return the current password of the connection's user.
+
+    Fresh credentials for a different user are ignored, since that user might not be allowed to see the
+    session.
+    """
     info = silent.driver.info
-    with suppress(Exception):  # The application's function.
+    with suppress(Exception):  # The application's credentials callback may raise anything.
         fresh = current_credentials(silent.path)
         if fresh.get("user", info.user) == info.user and "password" in fresh:
             return str(fresh["password"])

@@ -32,12 +32,15 @@ _BLOCKER: Final = """
     FROM blockers b LEFT JOIN pg_stat_activity a ON a.pid = b.pid WHERE NOT pg_is_in_recovery()
     ORDER BY b.blocks_all DESC, b.virtualtransaction = :known DESC, a.xact_start LIMIT 1
 """
-"""Every writer shares the advisory lock of the store. Writers wait only briefly and then try again, so a transaction that was seen to
-block one counts until it ends."""
+"""Selects one session that blocks writers: it locks the store or a table, or a writer is waiting for it.
+
+Every writer holds the store's advisory lock in shared mode. Writers wait only briefly before they retry, so a
+transaction that was once seen blocking a writer (`:known`) counts as a blocker until it ends.
+"""
 
 
 class ServerFaults:
-    """The write faults of one store on a server, from snapshot to snapshot."""
+    """Tracks the transaction that blocks writes to a store, across the monitor's snapshots."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -52,7 +55,7 @@ class ServerFaults:
         return (fault,) if fault else ()
 
     def blocker(self, connection: ServerConnection) -> WriteFault | None:
-        """Return a lock that blocks writes now, however young it is."""
+        """Return a lock that blocks writes now, however briefly it has been held, or None."""
         row = connection.execute(
             _BLOCKER, {"schema": self._server.schema, "known": self._transaction}
         ).fetchone()
