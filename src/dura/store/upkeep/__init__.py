@@ -1,1 +1,1 @@
-"""Keeping a store small and sound: cleanup, checks and repairs."""
+"""Maintenance of a store: cleanup, integrity checks and repairs."""

@@ -1,10 +1,12 @@
-"""The retentions of tasks that have their own, and the times that follow from them for one cleanup.
+"""Stores the retention rules of task names, and computes a cleanup's cutoffs from them.
 
-The rules are stored by task name. So they hold for every task of that name, however and whenever it was spawned, and for every
-program that cleans up.
+A "cutoff" is the time before which a task must have ended to be removed. Rules are stored by task name, so
+they apply to every task of that name, however and whenever it was spawned, and in every program that cleans
+up.
 
-A retention that is removed from the code, perhaps only by a rollback, still keeps the tasks that had ended by then. It only keeps them: if
-the retention that applies now is longer, that one counts.
+A retention that is removed from the code, perhaps only by a rollback, becomes a "former" retention. It still
+protects the tasks that had ended by then. It never shortens their life: if the current retention is longer,
+that one applies.
 """
 
 from __future__ import annotations
@@ -26,13 +28,13 @@ from dura.store.core.damage import fetch
 from dura.store.core.transaction import Transaction
 
 NEVER: Final = ""
-"""The cutoff of tasks that stay: none has ended before it."""
+"""The cutoff that removes nothing, because no timestamp sorts before the empty string."""
 
 STORED_RULES: Final = f"SELECT key, value FROM state WHERE namespace = '{StateNamespace.RETENTIONS}'"  # noqa: S608 - a constant
 
 
 class Option(StrEnum):
-    """An option in the code from which a rule follows."""
+    """An option in the application's code that sets a retention."""
 
     RETENTION = "retention"
     FAILURE_RETENTION = "failure_retention"
@@ -40,33 +42,33 @@ class Option(StrEnum):
 
 
 class Former(NamedTuple):
-    """A retention that was removed from the code."""
+    """A retention that was removed from the code, but still protects the tasks that had ended by then."""
 
     of_failed: bool
-    """Whether it keeps the failed tasks, or the others."""
+    """True if this retention applies to failed tasks, False if to completed and cancelled ones."""
     retention: timedelta
     until: str
-    """It keeps the tasks that ended before this time."""
+    """When the retention was removed. It only protects tasks that ended before this time."""
 
 
 class Rule(NamedTuple):
-    """How long the tasks of one name are kept. None leaves it to the program that cleans up."""
+    """How long the tasks of one name are kept. For None, the default of the program that cleans up applies."""
 
     app: str
-    """The application that has stored it."""
+    """The name of the application that stored this rule."""
     retention: timedelta | None
     failure_retention: timedelta | None
     options: frozenset[Option] = frozenset()
-    """Those that are set. They tell a retention that was removed from one that was shortened."""
+    """The options that the code sets. They distinguish a removed retention from a shortened one."""
     former: tuple[Former, ...] = ()
 
     def of(self, ended_as: str) -> timedelta | None:
-        """The retention of the tasks in a final state."""
+        """Return the retention for tasks that ended in the state `ended_as`."""
         return self.failure_retention if ended_as == State.FAILED else self.retention
 
 
 _UNREADABLE_RULE: Final = Rule("", timedelta(days=365_000), timedelta(days=365_000))
-"""Damage must not remove what should stay. The next pool that has the task replaces it."""
+"""The substitute for a damaged rule. It keeps all tasks, until a pool that has the task stores a new rule."""
 
 
 def rules_in(rows: Iterable[Any]) -> dict[str, Rule]:
@@ -75,12 +77,15 @@ def rules_in(rows: Iterable[Any]) -> dict[str, Rule]:
 
 
 def stored_rules(connection: Connection) -> dict[str, Rule]:
-    """The rules by task name."""
     return rules_in(fetch(connection, STORED_RULES))
 
 
 def changed_rules(connection: Connection, rules: Mapping[str, Rule]) -> dict[str, Rule]:
-    """The rules that differ from the stored ones. One without a retention removes only a rule of the same application."""
+    """Return the rules that differ from the stored ones, and so have to be written.
+
+    A rule without any retention is only returned if it replaces a rule of the same application, or a damaged
+    one.
+    """
     stored = stored_rules(connection)
     return {
         name: rule
@@ -93,7 +98,7 @@ def changed_rules(connection: Connection, rules: Mapping[str, Rule]) -> dict[str
 
 
 def store_rules(tx: Transaction, rules: Mapping[str, Rule]) -> None:
-    """Store rules, and remove those that keep nothing."""
+    """Store the rules by task name. A rule without any current or former retention is deleted instead."""
     state.lock_key(tx, StateNamespace.RETENTIONS)
     stored = stored_rules(tx.connection)
     for name, rule in sorted(rules.items()):
@@ -112,7 +117,7 @@ def store_rules(tx: Transaction, rules: Mapping[str, Rule]) -> None:
 
 
 class Span(NamedTuple):
-    """The times from `since` on, and before `before`."""
+    """A time interval that includes `since` and excludes `before`."""
 
     since: str
     before: str
@@ -122,22 +127,25 @@ class Cutoffs(NamedTuple):
     """The times before which tasks must have ended, and events been emitted, to be removed."""
 
     usual: str
-    """Of events, and of completed and cancelled tasks without a rule."""
+    """The cutoff for events, and for completed and cancelled tasks that have no rule."""
     failed: str
-    """Of failed tasks without a rule."""
+    """The cutoff for failed tasks that have no rule."""
     own: Mapping[str, Mapping[str, str]]
-    """By state and task name, where they differ from those, or `held` has the name."""
+    """Cutoffs by state and task name, for the names that differ from the default or appear in `held`."""
     held: Mapping[str, Mapping[str, Sequence[Span]]]
-    """By state and task name, in order: when the tasks have ended that a former retention keeps, although they are older than their cutoff."""
+    """By state and task name, the sorted spans of end times that a former retention protects despite the cutoff."""
 
     @classmethod
     def of_pool(cls, rules: Mapping[str, Rule], now: str, usual: str, failed: str) -> Cutoffs:
-        """A task's own retention holds, whether it is shorter or longer."""
+        """Return the cutoffs for a pool's automatic cleanup, where a task's own retention always applies."""
         return cls._of_rules(rules, now, usual, failed, shortens=True)
 
     @classmethod
     def on_request(cls, rules: Mapping[str, Rule], now: str, before: str) -> Cutoffs:
-        """A task stays for its own retention if that is longer. Nothing that ended later than `before` is removed."""
+        """Return the cutoffs for a manual cleanup of the tasks that ended before `before`.
+
+        A task's own retention only applies if it keeps the task longer.
+        """
         return cls._of_rules(rules, now, before, before, shortens=False)
 
     @classmethod
@@ -163,15 +171,15 @@ class Cutoffs(NamedTuple):
         return cutoffs
 
     def default(self, ended_as: str) -> str:
-        """The cutoff of the tasks in a state that have no rule."""
+        """Return the cutoff for tasks that ended in this state and have no rule."""
         return self.failed if ended_as == State.FAILED else self.usual
 
     def of(self, ended_as: str, name: str) -> str:
-        """The cutoff of the tasks in a state that have this name."""
+        """Return the cutoff for tasks with this name that ended in this state."""
         return self.own[ended_as].get(name, self.default(ended_as))
 
     def outlived(self, ended_as: str, name: str) -> list[Span]:
-        """When the tasks in a state that have this name must have ended to be removed."""
+        """Return the spans of end times in which tasks with this state and name are old enough to be removed."""
         spans, since = [], NEVER
         for held in self.held[ended_as].get(name, ()):
             spans.append(Span(since, held.since))
@@ -184,19 +192,22 @@ class Cutoffs(NamedTuple):
         return any(since <= ended_at < before for since, before in self.outlived(ended_as, name))
 
     def latest(self, ended_as: str) -> str:
-        """The cutoff of the shortest retention in a state."""
+        """Return the latest cutoff for tasks in this state, which is that of the shortest retention."""
         return max([self.default(ended_as), *self.own[ended_as].values()])
 
 
 def cutoff_of(ttl: timedelta | None, now: str) -> str:
-    """The time before which a task must have ended to have outlived a retention."""
+    """Return the time `ttl` before `now`, or `NEVER` if `ttl` is None."""
     return NEVER if ttl is None else add_seconds(now, -ttl.total_seconds())
 
 
 def _former(old: Rule, new: Rule, now: str) -> list[Former]:
-    """The former retentions once `new` has replaced `old`. An option that a task gets again applies to all tasks, as any other does."""
+    """Return the former retentions that still protect tasks after the rule `new` replaces `old`.
+
+    If an option is added again, it applies to all tasks, and its former retention is dropped.
+    """
     added, removed = new.options - old.options, old.options - new.options
-    # A task that has ended in this very microsecond has ended before the change.
+    # Add a microsecond, so that a task that ended at exactly `now` counts as having ended before the change.
     until = add_seconds(now, 1e-6)
     dropped = []
     if old.retention and Option.RETENTION in removed:
@@ -227,7 +238,8 @@ def _rule(value: str) -> Rule:
             None if found[key] is None else timedelta(seconds=found[key])
             for key in ("retention", "failure_retention")
         )
-        # Earlier releases did not store the options. With this guess, a shorter retention for failed tasks counts as a removed one.
+        # Earlier releases did not store the options, so guess them. With this guess, a shortened retention
+        # for failed tasks counts as a removed one.
         guessed = [Option.RETENTION] * bool(usual) + [Option.FAILURE_RETENTION] * (failure != usual)
         options = frozenset(map(Option, found.get("options", guessed)))
         former = tuple(

@@ -1,6 +1,7 @@
-"""The history of each task name: a row for each recent minute, and for each hour before that.
+"""Stores statistics per task name: one row, a "period", for each recent minute and each earlier hour.
 
-Cleanup does not touch it. Minutes become hours after three hours, and hours stay for nine days, so a name has at most about 460 rows.
+Cleanup does not touch these rows. Minutes are merged into hours after three hours, and hours are kept for
+nine days, so a name has at most about 460 rows.
 """
 
 from __future__ import annotations
@@ -26,33 +27,32 @@ HOURS_KEPT: Final = 9 * DAY
 
 _SHORTEST: Final = 0.001
 _PER_DOUBLING: Final = 4
-"""A histogram has this many buckets from one duration to twice that, so a percentile is within a tenth of the true one."""
+"""Histogram buckets per doubling of the duration. With four, a percentile is accurate to within 10%."""
 
 _LAST_BUCKET: Final = 200
 
 _CACHED: Final = 2_048
-"""The recorder reads the same rows every minute. Nobody changes a period or its histograms."""
+"""Size of the caches of parsed rows, which are read again every minute. Never mutate a cached histogram."""
 
 
 class Durations(Counter[int]):
-    """A histogram of durations, by the numbers of its buckets."""
+    """A histogram of durations, which maps the number of each logarithmic bucket to its count."""
 
     def add(self, seconds: float, count: int = 1) -> None:
-        """Count a duration."""
         self[round(_place_of(seconds))] += count
 
     def add_all(self, other: Durations) -> None:
-        """Count the durations of another histogram too."""
+        """Add the counts of another histogram to this one."""
         for bucket, count in other.items():
             self[bucket] = self.get(bucket, 0) + count
 
     def share_above(self, seconds: float) -> float:
-        """The part of the durations that is longer."""
+        """Return the fraction of the durations that are longer than `seconds`."""
         place = _place_of(seconds)
         return sum(count for bucket, count in self.items() if bucket > place) / max(self.total(), 1)
 
     def percentile(self, part: float) -> float | None:
-        """The seconds below which a part of the durations lies; None if there are none."""
+        """Return the duration in seconds at the quantile `part` (0 to 1), or None if the histogram is empty."""
         left = part * self.total()
         for bucket in sorted(self):
             if (left := left - self[bucket]) <= 0:
@@ -88,11 +88,11 @@ COLUMNS: Final = ", ".join(("began_at", "ended_at", *Period._fields[2:]))
 LATEST: Final = (
     f"SELECT {COLUMNS} FROM dura_series WHERE task_name = ? AND ended_at > ? ORDER BY ended_at DESC LIMIT ?"  # noqa: S608 - constants
 )
-"""The rows of a name that ended after a time, for `periods_of`."""
+"""Selects a task name's rows that ended after a given time, newest first. `periods_of` parses them."""
 
 
 def periods_of(rows: Iterable[Any]) -> list[Period]:
-    """The rows of `LATEST`, the oldest first. Damaged ones are left out."""
+    """Parse the rows of `LATEST` into periods, oldest first. Damaged rows are skipped."""
     return [*filter(None, (_period_of(*row) for row in rows))][::-1]
 
 
@@ -102,7 +102,7 @@ def durations_of(stored: Any) -> Durations:
 
 
 def merged(periods: Sequence[Period]) -> Period:
-    """One period for several. It has the sums of their counts, and the largest of their other numbers."""
+    """Merge periods into one, by adding their counts and histograms, and taking the maximum of other fields."""
     numbers = ((sum if name in _SUMS else max)(getattr(each, name) for each in periods) for name in _NUMBERS)
     ran, took = Durations(), Durations()
     for each in periods:
@@ -118,14 +118,14 @@ def by_hour(periods: Sequence[Period]) -> list[Period]:
 
 
 def rolled_up(periods: Sequence[Period], now: float) -> list[Period]:
-    """The periods with hours in place of old minutes, and without the oldest hours."""
+    """Return the periods with old minutes merged into hours, and without those older than `HOURS_KEPT`."""
     edge = (now - MINUTES_KEPT) // HOUR * HOUR
     old = [each for each in periods if now - HOURS_KEPT < each.ended <= edge]
     return [*by_hour(old), *(each for each in periods if edge < each.ended <= now)]
 
 
 def replace_periods(tx: Transaction, name: str, before: Sequence[Period], after: Sequence[Period]) -> None:
-    """Store how some periods of a name have changed."""
+    """Replace the stored periods `before` of a task name with `after`, writing only the rows that differ."""
     old, new = ({each.ended: each for each in periods} for periods in (before, after))
     tx.executemany(
         "DELETE FROM dura_series WHERE task_name = ? AND ended_at = ?",
@@ -143,12 +143,12 @@ def replace_periods(tx: Transaction, name: str, before: Sequence[Period], after:
 
 
 def seconds_at(stored: str) -> float:
-    """A stored time, in seconds since 1970."""
+    """Convert a stored timestamp to seconds since 1970."""
     return from_text(stored).timestamp()
 
 
 def text_at(seconds: float) -> str:
-    """The opposite of `seconds_at`."""
+    """Convert seconds since 1970 to a stored timestamp."""
     return to_text(datetime.fromtimestamp(seconds, UTC))
 
 

@@ -1,4 +1,7 @@
-"""What a pool asks until there is a schedule. It is apart from `schedules`, which a program without any does not load."""
+"""The query with which a worker pool watches for the first schedule.
+
+It is separate from `schedules`, so that a program without schedules does not import that module.
+"""
 
 from __future__ import annotations
 
