@@ -18,7 +18,7 @@ from dura.address import without_password
 from dura.errors import StoreError
 from dura.locks import Lock
 from dura.store.core.credentials import current_credentials
-from dura.store.postgres.connection import ServerConnection
+from dura.store.postgres.connection import ServerConnection, never_stopped
 from dura.store.postgres.faults import no_credentials, unreachable
 from dura.store.postgres.permits import DEFAULT_CONNECTIONS, LEAST_CONNECTIONS
 from dura.system.forks import at_fork
@@ -132,7 +132,7 @@ class Server:
         """
         self._options: dict[str, Any] = _DEFAULTS | given
 
-    def connect(self, stopped: Callable[[], bool] = bool) -> ServerConnection:
+    def connect(self, stopped: Callable[[], bool] = never_stopped) -> ServerConnection:
         """Open a connection in autocommit mode. Once `stopped` returns True, it stops waiting for a hung server.
 
         Raises:
@@ -158,10 +158,13 @@ class Server:
         """Whether the libpq options `made` name the store's host, port and database."""
         wanted = _values(pq.Conninfo.get_defaults()) | self._options
         wanted.setdefault("dbname", wanted.get("user"))
-        keys = ("host", "port", "dbname", "service", *(["user"] * as_same_user))
+        keys = ["host", "port", "dbname", "service"]
+        if as_same_user:
+            keys.append("user")
         # psycopg fills in `hostaddr` itself, so compare it only if the store's options set it. It also tries
         # several hosts one by one, so any of the listed values matches.
-        keys += ("hostaddr",) * ("hostaddr" in wanted)
+        if "hostaddr" in wanted:
+            keys.append("hostaddr")
         return all(made.get(key, "") in wanted.get(key, "").split(",") for key in keys)
 
     def _connect(self, options: dict[str, Any], stopped: Callable[[], bool]) -> ServerConnection:

@@ -48,7 +48,7 @@ class Shield:
         with self._running:
             self._work = None
 
-    def _run_once(self, then: Callable[[], object] = bool) -> None:
+    def _run_once(self, then: Callable[[], object] = lambda: None) -> None:
         with self._running:
             work, self._work = self._work, None
             if work is not None:

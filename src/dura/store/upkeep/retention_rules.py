@@ -240,7 +240,9 @@ def _rule(value: str) -> Rule:
         )
         # Earlier releases did not store the options, so guess them. With this guess, a shortened retention
         # for failed tasks counts as a removed one.
-        guessed = [Option.RETENTION] * bool(usual) + [Option.FAILURE_RETENTION] * (failure != usual)
+        guessed = [Option.RETENTION] if usual else []
+        if failure != usual:
+            guessed.append(Option.FAILURE_RETENTION)
         options = frozenset(map(Option, found.get("options", guessed)))
         former = tuple(
             Former(
