@@ -23,11 +23,11 @@ MEANINGS: Final = {
     Exit.STORE: "the store is missing, busy, too old or unusable, or an OS error occurred",
     Exit.INTERRUPTED: "interrupted by Ctrl-C",
 }
-"""As `dura --help` explains them."""
+"""The description of each exit code in `dura --help`."""
 
 
 class Health(IntEnum):
-    """How `dura status --check` ended."""
+    """The exit codes of `dura status --check`, which follow the convention of Nagios plugins."""
 
     OK = 0
     WARNING = 1

@@ -23,7 +23,7 @@ from dura.text.display import plural, printable
 
 
 def health_of(found: Sequence[Problem]) -> Health:
-    """The result of the check. Notices are no alarm."""
+    """Return the health that the worst problem implies. Problems of the severity "notice" count as OK."""
     severity = worst(found)
     if severity is Severity.CRITICAL:
         return Health.CRITICAL
@@ -35,7 +35,7 @@ def report(found: Sequence[Problem], headline: Cell) -> None:
 
     Args:
         found: The problems, the worst first.
-        headline: The verdict's line for a store without alarms, which begins with a sign and a space.
+        headline: The summary to print if the result is OK. Its leading symbol and space are dropped.
     """
     health = health_of(found)
     if health is Health.OK:
@@ -55,9 +55,9 @@ def report(found: Sequence[Problem], headline: Cell) -> None:
 
 @contextmanager
 def unknown_on_error(words: Sequence[str]) -> Iterator[None]:
-    """If the command line asks for a check, end it with UNKNOWN after any error in the block.
+    """If `words` is a `dura status --check` command, turn any error in the block into the result UNKNOWN.
 
-    Otherwise a wrong argument would be critical (2), and a crash a warning (1).
+    Otherwise a wrong argument would exit with 2 (critical), and a crash with 1 (warning).
     """
     options = {word.partition("=")[0] for word in takewhile(lambda word: word != "--", words)}
     try:
@@ -83,5 +83,5 @@ def unknown_on_error(words: Sequence[str]) -> Iterator[None]:
 
 
 def _say(line: str) -> None:
-    # What follows a bar would be taken for performance data.
+    # Monitoring systems would parse the text after a `|` as performance data.
     say(line.replace("|", r"\x7c"))

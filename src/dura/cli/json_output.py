@@ -1,4 +1,4 @@
-"""Prints results as JSON, in the characters that standard output has."""
+"""Prints results as JSON, escaping the characters that standard output cannot encode."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ def say_json(document: Any) -> None:
 
 
 def value_lines(text: str) -> list[str]:
-    """A stored value laid out over printable lines, which together are JSON of the same value."""
+    """Format a stored JSON value as printable lines, which together are still valid JSON for that value."""
     return json_lines(escaped(text, sys.stdout.encoding), JSON_WIDTH)
 
 
 def for_terminal(lines: list[str], whole: str = "") -> list[str]:
-    """The lines of a stored value.
+    """Return the lines of a stored value, truncated if the value is long and the output is a terminal.
 
-    On a terminal, a long value ends early with a line that says how to get the rest.
+    A truncated value ends with a line that says how to get the rest.
 
     Args:
-        lines: The value as a pipe gets it.
-        whole: The name of the call that returns the complete value. The last line mentions it if the
-            value is so long that only its beginning was read from the store.
+        lines: The formatted value, before truncation.
+        whole: The name of the call that returns the complete value. The last line mentions it if the value is
+            so long that only its beginning was read from the store.
     """
     if sum(map(len, lines)) <= _LONG or not is_terminal(sys.stdout):
         return lines

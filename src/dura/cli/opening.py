@@ -25,9 +25,10 @@ class _CompleteMonitor(Monitor):
 
 
 def open_monitor(args: Namespace, *, complete: bool = True) -> Monitor:
-    """The monitor on the store that the command line names; it hides secrets unless `--reveal` is given.
+    """Open a `Monitor` on the store that the command line names. It hides secrets unless `--reveal` is given.
 
-    Commands act on what they read, or scripts do, so each read is complete or fails: see `Want.complete`.
+    By default each read is complete or fails (see `Want.complete`), because commands and scripts act on what
+    they read.
     """
     reveal = getattr(args, "reveal", False)
     kind = _CompleteMonitor if complete else Monitor
@@ -36,7 +37,10 @@ def open_monitor(args: Namespace, *, complete: bool = True) -> Monitor:
 
 @contextmanager
 def open_engine(args: Namespace, *, writes: bool = True) -> Iterator[DurableEngine]:
-    """The engine on an existing store of this version, closed at the end; checks for permission if it `writes`."""
+    """Yield an engine on an existing store of the current version, and close it after the block.
+
+    If `writes` is true, first check that this user may write to the store.
+    """
     if writes:
         require_permission(args)
     # Loaded here, since commands that only show something do not need it.
@@ -50,9 +54,10 @@ def open_engine(args: Namespace, *, writes: bool = True) -> Iterator[DurableEngi
 
 
 def require_permission(args: Namespace, *, ask_server: bool = False) -> None:
-    """Refuse at once if this user may not write the store, before anything is read or asked.
+    """Raise `StoreError` if this user may not write to the store, before any input is read or prompt shown.
 
-    A server refuses the first write anyway. Asking it beforehand takes another connection, so only `ask_server` does.
+    A PostgreSQL server is checked only with `ask_server`, because that takes another connection, and the
+    server refuses the first write anyway.
     """
     server = None
     if ask_server and is_server(args.path):

@@ -1,4 +1,4 @@
-"""What the commands that show something share. They read through the monitor, so no file is made, changed or upgraded."""
+"""Shared code of the read-only commands. They read through `Monitor`, so no file is created or changed."""
 
 from __future__ import annotations
 
@@ -22,10 +22,11 @@ _MOST_LOOKS: Final = int(CONFIRM_SECONDS / _PAUSE) + 1
 
 
 def read_snapshot(args: Namespace, want: Want, *, complete: bool = True) -> Snapshot:
-    """Read one snapshot, and say what it leaves out."""
+    """Read a snapshot of the store, and print a note if parts of it are truncated or hidden."""
     with open_monitor(args, complete=complete) as monitor:
         snapshot = monitor.snapshot(want)
-        # Only watching tells a lock that is stuck from one that was taken a moment ago.
+        # Read again a few times if the write lock is held, to tell a stuck lock from one that was taken a
+        # moment ago.
         for _ in range(_MOST_LOOKS):
             if all(fault.confirmed for fault in snapshot.write_faults):
                 break
@@ -36,7 +37,7 @@ def read_snapshot(args: Namespace, want: Want, *, complete: bool = True) -> Snap
 
 
 def read_task(args: Namespace) -> tuple[TaskDetail, Snapshot]:
-    """Read all about the task that `args.id` names. Returns it with its snapshot."""
+    """Return the details of the task that `args.id` names, and the snapshot that they came from."""
     with open_monitor(args) as monitor:
         task_id = find_task(monitor, args.id).task.task_id
         snapshot = monitor.snapshot(Want(task_id=task_id))
@@ -46,7 +47,7 @@ def read_task(args: Namespace) -> tuple[TaskDetail, Snapshot]:
 
 
 def note_missing(snapshot: Snapshot) -> None:
-    """Say what the snapshot leaves out."""
+    """Print a note if parts of the snapshot were truncated, or secrets were hidden."""
     if snapshot.truncated:
         names = ", ".join(snapshot.truncated)
         note(f"note: reading reached a time or row limit, so these parts are incomplete: {names}")

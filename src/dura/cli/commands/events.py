@@ -25,7 +25,7 @@ from dura.reserved import RESERVED, WaitKind, wait_target
 from dura.text.display import number, plural, printable
 
 _MOST_NAMED: Final = 20
-"""Woken tasks that are listed."""
+"""Maximum number of woken tasks that `dura emit` lists."""
 
 
 def _events_arguments(parser: ArgumentParser) -> None:
@@ -43,7 +43,7 @@ def _events_arguments(parser: ArgumentParser) -> None:
     examples=("dura events orders.db", "dura events orders.db --like approved:"),
 )
 def events(args: Namespace) -> Exit:
-    """List awaited events with the runs that wait, and emitted events."""
+    """List the events that tasks wait for, and the emitted events."""
     snapshot = read_snapshot(args, replace(EVENTS.want(args.limit, ()), events_like=args.like))
     print_list(args, snapshot, EVENTS)
     return Exit.NOT_DONE if args.like and not (snapshot.awaited or snapshot.events) else Exit.DONE
@@ -97,7 +97,6 @@ def _emit_arguments(parser: ArgumentParser) -> None:
     ),
 )
 def emit(args: Namespace) -> Exit:
-    """Emit an event."""
     kind = wait_target(args.event).kind
     if kind is WaitKind.ANSWER:
         raise CommandFailed(

@@ -144,7 +144,7 @@ def answer(args: Namespace) -> Exit:
         request = Answer(target=Target(task_id=task_id), value=value, step=step, seen_event=seen)
         outcome = perform(engine, request, args.actor, args.reason)
     if not outcome.done:
-        raise CommandFailed(outcome.text)  # If there is no such question, this says why.
+        raise CommandFailed(outcome.text)  # The outcome's text also explains a missing question.
     if args.json:
         say_json(document(task_id=task_id, answer=value, by=args.actor))
     else:
@@ -184,7 +184,10 @@ def _answer_matching(args: Namespace) -> Exit:
 
 
 def _answer_to(asked: list[Question], text: str, step: str | None, doubts: tuple[str, ...]) -> dict[str, Any]:
-    """The fields of the `Answer` for one of many tasks, with an objection if the task is to be skipped."""
+    """Return the fields of the `Answer` request for one task of a `--filter` selection.
+
+    If the task must be skipped, the field `objection` says why.
+    """
     question, value, objection = asked[0], None, None
     if len(asked) > 1:
         objection = (

@@ -38,7 +38,6 @@ def _pause_arguments(parser: ArgumentParser) -> None:
     examples=("dura pause orders.db mail --reason 'the mail server is down'",),
 )
 def pause(args: Namespace) -> Exit:
-    """Pause a queue."""
     outcome = act(args, Pause(target=Target(queue=args.queue)))
     return _report_queue(args, "paused", changed=outcome.done)
 
@@ -54,13 +53,12 @@ def pause(args: Namespace) -> Exit:
     examples=("dura resume orders.db mail",),
 )
 def resume(args: Namespace) -> Exit:
-    """Resume a paused queue."""
     outcome = act(args, Resume(target=Target(queue=args.queue)))
     return _report_queue(args, "resumed", changed=outcome.done)
 
 
 def _report_queue(args: Namespace, done: str, *, changed: bool) -> Exit:
-    """Say what became of the queue, and of its tasks."""
+    """Print whether the queue was paused or resumed, with its numbers of pending and running tasks."""
     with open_monitor(args) as monitor:
         snapshot = monitor.snapshot(Want())
     paused = next((queue for queue in snapshot.paused if queue.queue == args.queue), None)

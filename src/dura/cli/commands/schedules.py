@@ -25,7 +25,7 @@ _ACTIONS: Final[dict[str, tuple[type[Request], str]]] = {
     "run": (RunSchedule, "spawned task {task_id} of"),
     "delete": (DeleteSchedule, "deleted"),
 }
-"""For each ACTION of `dura schedule`, its request and what is said once it is done."""
+"""For each ACTION of `dura schedule`, the request class and the start of the success message."""
 
 
 def _schedules_arguments(parser: ArgumentParser) -> None:
@@ -46,7 +46,7 @@ def _schedules_arguments(parser: ArgumentParser) -> None:
     examples=("dura schedules orders.db", "dura schedules orders.db --json | jq '.schedules[].next_at'"),
 )
 def schedules(args: Namespace) -> Exit:
-    """List schedules. A terminal is too narrow for their words and next times, so these follow the list there."""
+    """List schedules. On a terminal, details that do not fit into the table are printed below it."""
     snapshot = read_snapshot(args, Want(schedules=True, added_schedules=args.limit, schedules_like=args.like))
     if snapshot.more_schedules:
         note(

@@ -94,7 +94,6 @@ def _send_arguments(parser: ArgumentParser) -> None:
     ),
 )
 def send(args: Namespace) -> Exit:
-    """Send a message."""
     if args.timeout is not None and not args.watch:
         raise CommandFailed("--timeout requires --watch", Exit.USAGE)
     require_permission(args)
@@ -166,7 +165,7 @@ def _topic(args: Namespace, detail: TaskDetail) -> str:
 
 
 def _watch(args: Namespace, monitor: Monitor, snapshot: Snapshot, sent: SentMessage) -> None:
-    """Print what has come since `snapshot`, until it is the operator's turn again."""
+    """Print the task's messages and output since `snapshot`, until it ends, waits for input or times out."""
     patience = _PATIENCE if args.timeout is None else args.timeout
     ends, transcript, detail = time.monotonic() + patience, Transcript(), snapshot.task
     assert detail is not None
@@ -195,7 +194,7 @@ def _watch(args: Namespace, monitor: Monitor, snapshot: Snapshot, sent: SentMess
 
 
 def _print_news(transcript: Transcript, detail: TaskDetail, snapshot: Snapshot) -> None:
-    """On a terminal, the last line shows the end of the one that is being written."""
+    """Print the new lines of the conversation. On a terminal, also show the end of an unfinished line."""
     lines = transcript.news(detail, snapshot.taken_at)
     if is_terminal(sys.stderr):
         show_progress("")

@@ -1,4 +1,4 @@
-"""The command that asks where a running task is."""
+"""`dura stack`, which prints the stack trace of a running task."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def stack(args: Namespace) -> Exit:
 def _answer(
     monitor: Monitor, target: Target, asked_at: datetime, seconds: float
 ) -> tuple[list[StepInProgress], datetime]:
-    """Wait for stacks that were taken after the request. Returns them, and the store's time."""
+    """Wait for stack traces taken after `asked_at`. Return the steps that have one, and the store's time."""
     deadline = time.monotonic() + seconds
     while True:
         snapshot = monitor.snapshot(Want(task_id=target.task_id, pools=True))
@@ -100,7 +100,7 @@ def _answer(
 
 
 def _silence(snapshot: Snapshot, seconds: float) -> str:
-    """Why the pool of a running task has not answered."""
+    """Return an explanation of why a running task's pool has not reported a stack trace."""
     assert snapshot.task is not None
     worker = snapshot.task.attempts[-1].worker_id
     if snapshot.task.worker_gone:

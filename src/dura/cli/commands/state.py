@@ -102,7 +102,6 @@ def _set_state_arguments(parser: ArgumentParser) -> None:
     examples=("""dura set-state orders.db poller cursor --value '{"page": 3}' --reason stuck""",),
 )
 def set_state(args: Namespace) -> Exit:
-    """Set a key."""
     require_permission(args)
     value = read_value("value", args.value, args.value_file)
     act(args, SetState(target=_key(args), value=value))
@@ -123,7 +122,6 @@ def _delete_state_arguments(parser: ArgumentParser) -> None:
     examples=("dura delete-state orders.db poller cursor --reason 'read from the beginning'",),
 )
 def delete_state(args: Namespace) -> Exit:
-    """Delete a key."""
     if not act(args, DeleteState(target=_key(args))).done:
         raise CommandFailed(
             f"{args.path} has no state {f'{args.namespace}/{args.key}'!r}: nothing was deleted"

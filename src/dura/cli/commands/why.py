@@ -43,7 +43,7 @@ def _why_arguments(parser: ArgumentParser) -> None:
     examples=("dura why orders.db 7f3a9c12", "dura why orders.db 7f3a9c12 --json | jq '.why[-1].cause'"),
 )
 def why(args: Namespace) -> Exit:
-    """Show the chain of a task's reasons."""
+    """Print why a task is not finished, following the chain of tasks that it waits for."""
     found, snapshot = read_task(args)
     task, chain, now = found.task, found.why, snapshot.taken_at
     ended = (
