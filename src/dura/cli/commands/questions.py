@@ -262,4 +262,4 @@ def _say_plan(args: Namespace, task_id: str, now: datetime) -> None:
     if plan is not None:
         say("if you answer `again`:")
         for each in sentences([plan], database.path, now):
-            say(f"  {'warning: ' * each.is_warning}{each.text}")
+            say(f"  {'warning: ' if each.is_warning else ''}{each.text}")
