@@ -1,4 +1,4 @@
-"""The default actor of operators' actions."""
+"""Names the person at this terminal, who by default appears in the audit log as the actor of an action."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""The address of a store: the path of a file, or the URL of a PostgreSQL database.
+"""Parses the address of a store, which is the path of a file or the URL of a PostgreSQL database.
 
-`read_address` turns the other ways to write one into these two forms. The rest of dura only knows them.
+People also write addresses in the styles of other tools, such as `sqlite:///x.db` or `dbname=shop`.
+`read_address` converts those to a path or a URL, so the rest of dura handles only these two forms.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _SETTING: Final = r"(?s)\s*(\w+)\s*=\s*(?:'((?:[^'\\]|\\.)*)'|((?:[^\s'\\]|\\.)(
 """One setting of libpq's `key=value` form."""
 
 _LINE_END: Final = "\r\n"
-"""Follows an address that was read from a file."""
+"""Characters to strip from the end of an address, which may have been read from a file."""
 
 _INVALID: Final = (
     "is not a valid path or URL (it is not shown, since it may contain a password). Write the path of a "
@@ -43,31 +44,40 @@ _WELL_FORMED: Final = r"""(?x)
     (?: /[^?@]* )?
     (?: \? (?: (?: (?:user|host|application_name|options|pass\w+|ssl\w+)=[^&@]*@[^&]* | [^&@]* ) (?: & | \Z ) )* )?
 """
-"""A URL in which it is clear where the password ends."""
+"""Matches a URL in which it is clear where the password ends."""
 
 _SECRET_OPTION: Final = (
     r"(?s)(?<=[?&; ])(?i:[\w%]*(?:password|passwd|pwd|secret|_key|%\w+))=.*?(?:&(?=[a-z_]{4,}=)|\Z)"
 )
-"""Up to the next option, in case the value has an `&` that is not escaped. An escaped name may be that of a secret."""
+"""Matches a URL option that holds a secret, such as `password=...`.
+
+The match extends to the next option, in case the value contains an unescaped `&`. An option whose name is
+percent-encoded also matches, because it may be a secret.
+"""
 
 
 def is_server(address: str) -> bool:
-    """Whether it names a PostgreSQL database."""
+    """Return whether the address is the URL of a PostgreSQL database."""
     return address.startswith(("postgresql://", "postgres://"))
 
 
 def read_address(text: str, warn: Callable[[str], None]) -> str:
-    """Read an address as people write it: `~/x.db`, `sqlite:///x.db`, `file:x.db`, `postgresql+psycopg://…`, `dbname=shop user=me`.
+    """Convert an address, as a user wrote it, to a plain path or a PostgreSQL URL.
+
+    Accepted spellings include `~/x.db`, `sqlite:///x.db`, `file:x.db`, `postgresql+psycopg://…` and
+    `dbname=shop user=me`.
 
     Args:
         text: The address.
-        warn: Is told if a file has this very name. That file is the store then, since an earlier dura may have made it.
+        warn: Called with a warning if `text` looks like a URL but a file has exactly this name. That file is
+            then used as the store, since an earlier release of dura may have created it.
 
     Returns:
-        A path or a URL, which reads as itself.
+        A path or a URL. Passing it to this function again returns it unchanged.
 
     Raises:
-        ValueError: It looks like an address that dura cannot use. The message follows the name of the argument.
+        ValueError: `text` looks like an address that dura cannot use. The message has no subject, so that the
+            caller can put the argument's name before it.
     """
     if not is_server(text) and _usual_or_none(text) != text and os.path.isfile(text):
         warn(
@@ -79,9 +89,10 @@ def read_address(text: str, warn: Callable[[str], None]) -> str:
 
 
 def without_password(address: str) -> str:
-    """The address as it may be shown. libpq finds the password for it in PGPASSWORD or ~/.pgpass.
+    """Return the address without its password, so that it is safe to show.
 
-    If it is not clear where a password ends, everything is left out that could be a part of it.
+    To connect with the result, libpq needs the password in PGPASSWORD or ~/.pgpass. If it is not clear where
+    the password ends, everything that could be part of it is removed.
     """
     if not is_server(address):
         usual = _usual_or_none(address)
@@ -98,7 +109,7 @@ def without_password(address: str) -> str:
 
 
 def short_name(address: str) -> str:
-    """The name of the file, or of the database with the schema if the address has one: `shop.db`, `shop`, `shop.jobs`."""
+    """Return a short name for a store: its file name, or its database and any schema (`shop.jobs`)."""
     if not is_server(address):
         return os.path.basename(address)
     place, _, options = without_password(address).partition("?")
@@ -126,7 +137,7 @@ def _usual(text: str) -> str:
         return _file(url[1] or ":memory:", url[2])
     if url := re.fullmatch(r"(?is)\s*file:(?://(?:localhost)?(?=/)|(?!//))([^?#]+)(?:\?([^#]*))?", text):
         return _file(path_in_uri(url[1]), url[2])
-    # Folders of data are often named like `host=web1`.
+    # A path such as `host=web1/x.db` is not libpq's `key=value` form. Data folders often have such names.
     if re.match(_KEYWORD, text) and not re.fullmatch(r"(?!password)\S+\.(db|sqlite3?)", text):
         return _url_of_settings(text)
     if re.match(_MISTYPED, text):
@@ -136,7 +147,7 @@ def _usual(text: str) -> str:
 
 def _file(path: str, options: str | None) -> str:
     for option in filter(None, (options or "").rstrip(_LINE_END).split("&")):
-        if option != "mode=rwc":  # That is how a store is opened.
+        if option != "mode=rwc":  # dura always opens a store in this mode, so the option is harmless.
             name = option if option.startswith("mode=") else option.partition("=")[0]
             raise ValueError(
                 f"has the option {name!r:.40}, which dura does not support. Write only the file's path."
@@ -147,7 +158,7 @@ def _file(path: str, options: str | None) -> str:
 
 def _url_of_settings(text: str) -> str:
     """Write libpq's `key=value` form as a URL."""
-    from urllib.parse import quote  # It takes long to load, and most addresses are plain paths.
+    from urllib.parse import quote  # Slow to import, and most addresses are plain paths.
 
     if re.sub(_SETTING, "", text).strip() or re.search(r";\w+=", text.partition("password")[0]):
         raise ValueError(_INVALID)

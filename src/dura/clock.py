@@ -1,6 +1,6 @@
-"""Times as the store has them: UTC text of fixed width, which sorts by time.
+"""Converts between datetimes and the store's time format: fixed-width UTC text, which sorts by time.
 
-Everything that depends on the time takes `now` as an argument, which `present` gives.
+Code that depends on the current time takes it as the argument `now`. Callers get that value from `present`.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from functools import lru_cache, partial
 from typing import Any, Final
 
 Clock = Callable[[], datetime]
-"""Returns the present time; a naive datetime counts as UTC."""
+"""A function that returns the current time. A naive datetime is taken to be in UTC."""
 
 FOREVER: Final = "9999-12-31T23:59:59.999999+00:00"
-"""When a wait without a deadline is due."""
+"""The due time that is stored for a wait without a deadline."""
 
 _LAST: Final = "9999-12-31T23:59:59.999998+00:00"
 """The latest due time that is not FOREVER."""
@@ -24,16 +24,23 @@ _LAST: Final = "9999-12-31T23:59:59.999998+00:00"
 _LATEST: Final = datetime.max.replace(tzinfo=UTC)
 
 FREEZEGUN: Final = "freezegun.api"
-"""The module of freezegun. While a test is frozen, it replaces the clocks, `date` and `datetime` among the globals of all modules."""
+"""The name of freezegun's main module.
+
+While a test has frozen time, freezegun replaces the clock functions, `date` and `datetime` in the globals of
+all modules.
+"""
 
 monotonic: Final[Callable[[], float]] = partial(
     getattr(sys.modules.get(FREEZEGUN), "real_monotonic", time.monotonic)
 )
-"""`time.monotonic` for what waits in a sandbox. It keeps running under freezegun, which does not look into a `partial`."""
+"""A `time.monotonic` that keeps running under freezegun, for code that waits in a test sandbox.
+
+It is wrapped in a `partial` because freezegun does not replace a function inside one.
+"""
 
 
 def unfrozen(kind: Any) -> Any:
-    """Return `date` or `datetime` for the subclass that freezegun puts in its place, and anything else as it is."""
+    """Return the real `date` or `datetime` class if given freezegun's fake. Return anything else unchanged."""
     return kind.__bases__[0] if isinstance(kind, type) and kind.__module__ == FREEZEGUN else kind
 
 
@@ -47,18 +54,18 @@ _EPOCH: Final = datetime(1970, 1, 1)  # noqa: DTZ001 - in UTC, like all that is 
 
 @lru_cache(256)
 def _written(second: int) -> str:
-    """A second since the epoch as text. Cached, because formatting takes as long as a small statement."""
+    """Format seconds since the epoch as ISO 8601. Cached, since this takes as long as a small SQL statement."""
     return (_EPOCH + timedelta(seconds=second)).isoformat()
 
 
 @lru_cache(256)
 def _read(text: str) -> int:
-    """The second since the epoch that `_written` gives as this text."""
+    """Parse an ISO 8601 time without fraction or offset into seconds since the epoch."""
     return (datetime.fromisoformat(text) - _EPOCH) // timedelta(seconds=1)
 
 
 def present(clock: Clock) -> str:
-    """The clock's time, in the store's format."""
+    """Return the clock's current time, in the store's format."""
     if clock is not system_clock:
         return to_text(clock())
     second, nanosecond = divmod(time.time_ns(), 1_000_000_000)
@@ -70,7 +77,8 @@ def to_text(moment: datetime) -> str:
     if moment.tzinfo is not None:
         if moment.tzinfo is not UTC:
             moment = moment.astimezone(UTC)
-        # Python takes as long to write an offset as all the rest.
+        # Drop the zone and append a constant offset, since formatting an offset doubles the cost of
+        # `isoformat`.
         moment = moment.replace(tzinfo=None)
     return f"{moment.isoformat(timespec='microseconds')}+00:00"
 
@@ -81,7 +89,10 @@ def from_text(text: str) -> datetime:
 
 
 def add_seconds(moment: str, seconds: float) -> str:
-    """The time `seconds` after a time in the store's format, or before it. It stays within the calendar, and before FOREVER."""
+    """Add `seconds`, which may be negative, to a time in the store's format.
+
+    The result is clamped to the range of `datetime`, and is always earlier than `FOREVER`.
+    """
     try:
         later = _read(moment[:19]) * 1_000_000 + int(moment[20:26]) + round(seconds * 1_000_000)
         second, microsecond = divmod(later, 1_000_000)
@@ -91,7 +102,7 @@ def add_seconds(moment: str, seconds: float) -> str:
 
 
 def microseconds(moment: str) -> int:
-    """Microseconds since 1970."""
+    """Convert a time in the store's format to microseconds since the Unix epoch."""
     return _read(moment[:19]) * 1_000_000 + int(moment[20:26])
 
 
@@ -101,7 +112,7 @@ def seconds_between(earlier: str, moment: str) -> float:
 
 
 def moment_or_never(text: str | None) -> datetime | None:
-    """A stored time as a datetime; None for NULL and FOREVER."""
+    """Convert a stored time to a datetime. Return None for NULL and for `FOREVER`."""
     if text is None or text == FOREVER:
         return None
     return min(from_text(text), _LATEST)

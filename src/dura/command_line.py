@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 _NO_VALUE: Final = re.compile(r"argument (\S+): expected one argument")
 
 _DASHES: Final = "\0--"
-"""Stands for the value `--` while argparse works, which would drop it. No real argument has a NUL."""
+"""A placeholder for the value `--`, which argparse would drop. No real argument can contain a NUL."""
 
 
 class Parser(argparse.ArgumentParser):
     """A parser that raises `OSError` if its help or version cannot be printed; argparse would ignore that."""
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
-        """Parse a command line. After the first `--`, another one is a value."""
+        """Parse a command line. Any `--` after the first is treated as an ordinary value."""
         words = list(sys.argv[1:] if args is None else args)
         if "--" in words:
             start = words.index("--") + 1
@@ -53,7 +53,7 @@ def wrapped(text: str) -> str:
 
 
 def address(value: str) -> str:
-    """The type of an argument that names a store: the path of its file, or the URL of its server."""
+    """Parse an argument that is a store's path or URL. Use this function as the `type` in argparse."""
     try:
         return read_address(value, lambda warning: print(f"warning: {warning}", file=sys.stderr))  # noqa: T201
     except ValueError as error:
@@ -61,19 +61,22 @@ def address(value: str) -> str:
 
 
 def without_value(words: Sequence[str]) -> str | None:
-    """Return an option with the value `--`, such as `--name=--`. argparse would take it for the end of the options."""
+    """Return the first option whose value is `--`, such as `--name=--`, or None if there is none.
+
+    argparse would mistake that value for the end of the options.
+    """
     options = takewhile(lambda word: word != "--", words)
     return next((word for word in options if word.startswith("--") and word.partition("=")[2] == "--"), None)
 
 
 def app_option_advice(words: Sequence[str]) -> str:
-    """What to write in place of Celery's `-A`; empty if the words lack that option."""
+    """Return advice for a user who passed Celery's `-A` or `--app`, or "" if neither was passed."""
     has_option = any(re.match(r"-A|--app(=|$)", word) for word in words)
     return "pass the application as a positional argument, as in `dura worker jobs:app`" * has_option
 
 
 def advised(message: str, words: Sequence[str]) -> str:
-    """Return argparse's message; if it took the value of an option for another option, with advice how to write it."""
+    """Return argparse's error message, with advice added if it mistook a value such as `-x` for an option."""
     if re.match(r"unrecognized arguments: -[^-]", message):
         return f"{message}; if that is a name or a value and not an option, put it last, after `--`"
     found = _NO_VALUE.fullmatch(message)
@@ -85,7 +88,7 @@ def advised(message: str, words: Sequence[str]) -> str:
 
 
 def without_passwords(message: str, words: Sequence[str]) -> str:
-    """Return a message that may quote words of the command line, without the passwords of those that are addresses."""
+    """Return an error message without the passwords of any store URLs that it quotes from the command line."""
     for word in words:
         given = word.partition("=")[2] if re.match(r"--?[\w-]+=", word) else word
         if (shown := without_password(given)) != given:

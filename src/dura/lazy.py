@@ -10,7 +10,12 @@ from typing import ForwardRef
 
 
 def lazy_exports(package: str, modules: Mapping[str, Sequence[str]]) -> Callable[[str], object]:
-    """Return a `__getattr__` for the package. `modules` has the names that each of its modules exports."""
+    """Return a module-level `__getattr__` that imports the package's exported names on first use.
+
+    Args:
+        package: The name of the package.
+        modules: Maps each submodule to the names that the package exports from it.
+    """
     module_of = {
         name: module_name for module_name, names in modules.items() for name in (module_name, *names)
     }
@@ -22,7 +27,8 @@ def lazy_exports(package: str, modules: Mapping[str, Sequence[str]]) -> Callable
         try:
             module = import_module(f"{package}.{module_name}")
         except AttributeError as error:
-            # Python would take it to mean that the package lacks the name, and would drop the traceback.
+            # Python would take an AttributeError to mean that the package lacks the name, and would drop the
+            # traceback.
             raise ImportError(f"{package}.{name} could not be loaded: {error}") from error
         found = module if name == module_name else getattr(module, name)
         setattr(asked, name, found)

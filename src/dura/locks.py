@@ -1,10 +1,12 @@
-"""Locks that `with` releases wherever an interrupt comes. CONTRIBUTING.md has the rules for holding one.
+"""Locks that a `with` block always releases, even if an interrupt such as Ctrl-C arrives as it starts.
 
-Python 3.14 runs signal handlers after an `__enter__` written in C has returned, but before the `with` block protects the lock
-(python/cpython#148874). It does not run them after an `__enter__` written in Python, so there the locks are wrapped in one.
+Python 3.14 runs signal handlers after an `__enter__` written in C has returned, but before the `with` block
+protects the lock (python/cpython#148874). It does not run them after an `__enter__` written in Python, so on
+3.14 and later the locks are wrapped in a Python class. CONTRIBUTING.md has the rules for holding a lock.
 
-If gevent patches `threading` after this module was imported, threads become greenlets while these locks stay those of the system. A
-wait for one then blocks all greenlets, including the one that would release it.
+If gevent patches `threading` after this module was imported (a "late patch"), threads become greenlets while
+these locks remain operating system locks. Waiting for such a lock then blocks all greenlets, including the
+one that would release it.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ LATE_PATCH: Final = (
     "gunicorn.conf.py. Start `dura worker` as `python -m gevent.monkey --module dura worker`, in a single "
     "process without a supervisor."
 )
-"""The reason and the advice, for a message that says what would freeze the process."""
+"""The cause and the remedy, for errors about calls that would freeze the process after a late gevent patch."""
 
 _LOCK_AT_IMPORT: Final = threading.Lock
 
@@ -36,14 +38,16 @@ if TYPE_CHECKING or sys.version_info < (3, 14):
 else:
 
     class Lock:
-        """A `threading.Lock`."""
+        """A wrapper of `threading.Lock` that an interrupt at the start of a `with` block cannot leave locked."""
 
-        # The lock's own methods: an interrupt could come at the start of an `__exit__` written in Python.
+        # These slots hold the real lock's own methods. An `__exit__` written in Python could be interrupted
+        # before it releases the lock.
         __slots__ = ("__exit__", "acquire", "locked", "release")
 
         _new = threading.Lock
 
-        # Signal handlers run after a call, but not after reading an attribute.
+        # Acquire through a property, because signal handlers run after a call but not after an attribute
+        # read.
         _acquired = property(methodcaller("acquire"))
 
         def __init__(self) -> None:
@@ -55,7 +59,7 @@ else:
             return self._acquired
 
     class RLock(Lock):
-        """A `threading.RLock`."""
+        """The reentrant variant of `Lock`, which wraps `threading.RLock`."""
 
         __slots__ = ()
 
@@ -71,6 +75,9 @@ def is_patched_late() -> bool:
 
 
 def let_greenlets_run(is_taken: Callable[[], bool], deadline: float = math.inf) -> None:
-    """After a late patch, poll until a lock is free, so that taking it blocks no greenlet. The deadline is on the monotonic clock."""
+    """If gevent patched `threading` after dura was imported, yield to other greenlets until a lock is free.
+
+    Acquiring the lock then blocks no greenlet. `deadline` is a value of `time.monotonic`.
+    """
     while is_patched_late() and is_taken() and time.monotonic() < deadline:
         sys.modules["gevent"].sleep(_POLL_SECONDS)

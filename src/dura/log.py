@@ -1,10 +1,11 @@
-"""The loggers of dura. They hide secrets and escape control characters in messages and tracebacks, and never raise.
+"""dura's loggers, which hide secrets, escape control characters, and never raise.
 
-A handler's error may contain anything, and logs are kept, copied and sent on. So each record is redacted before the application's
-log handlers get it. If one of them fails, or an error cannot be formatted, the message is lost, but not the run or the worker.
+A task's error may contain anything, and logs are kept, copied and forwarded. So each record is redacted
+before the application's log handlers get it. If a log handler fails, or an error cannot be formatted, only
+the message is lost; the run and the worker continue.
 
-Nothing in an error can pass for a line of the log: a message is one line, and the lines of a `Stack` and the further lines of an error in
-a traceback are indented.
+Text in an error cannot forge a log line. Each message is a single line, and the lines of a `Stack` and the
+continuation lines of an error in a traceback are indented.
 """
 
 from __future__ import annotations
@@ -24,21 +25,25 @@ from dura.redaction import HIDE_VARIABLE, SHOW_VARIABLE, Redaction
 from dura.text.display import printable, printable_lines
 
 FAILURE_MARK: Final = "dura_failure"
-"""The attribute that the records of `log_failure` have."""
+"""The name of the attribute that marks the log records written by `log_failure`."""
 
 _LONGEST_TEXT: Final = 20_000
 _LONGEST_TRACEBACK: Final = 100_000
-"""How many characters of a message or an error's text, and of a whole traceback or stack, are logged. Redacting and escaping are slow."""
+"""Maximum characters logged of a traceback or stack. Redacting and escaping long texts is slow."""
 
 _MARGIN: Final = 4_000
-"""How far beyond a cut secrets are looked for. Some are only recognised by what follows them, such as the password in a URL."""
+"""How many characters past the truncation point are still searched for secrets.
+
+Some secrets are only recognised by what follows them, such as the password in a URL.
+"""
 
 _MOST_SUBJECTS: Final = 10_000
 
 _CANARY: Final = logging.getLogger("dura._canary")
-"""Is disabled once `dictConfig` or `fileConfig` has disabled all existing loggers, as they do by default.
+"""An unused logger that reveals whether `dictConfig` or `fileConfig` has disabled all existing loggers.
 
-That must not hide failed tasks. Otherwise, a logger is disabled because the application has singled it out.
+They do that by default, which must not hide failed tasks, so `Log` enables its logger again. If the canary is
+still enabled, the application has disabled a logger deliberately, and it stays disabled.
 """
 
 
@@ -54,7 +59,7 @@ class Log(logging.LoggerAdapter[logging.Logger]):
         except Exception as error:  # noqa: BLE001 - handlers and filters are the application's
             if logging.raiseExceptions and sys.stderr is not None:
                 with suppress(Exception):
-                    # The error that was to be logged is often its context.
+                    # Redact this traceback too, since it often includes the error that was being logged.
                     trace, _ = _redacted_trace(_present_rules(), traceback.format_exception(error))
                     sys.stderr.writelines(f"{line}\n" for line in printable_lines(trace))
 
@@ -70,20 +75,23 @@ class Once:
 
     def is_first(self, subject: Hashable) -> bool:
         """Return True to the first caller that names this subject, on whichever thread."""
-        if len(self._first) > _MOST_SUBJECTS:  # A program may generate the names of its tasks.
+        if len(self._first) > _MOST_SUBJECTS:  # Bound the memory, since task names may be generated.
             self._first.clear()
         caller = object()
         return self._first.setdefault(subject, caller) is caller
 
 
 class Stack(str):
-    """The last argument of a message that ends with `%s`. It is printed below the message, on indented lines."""
+    """Marks a log argument as a stack trace, which is printed below the message on indented lines.
+
+    It must be the last argument, and the message must end with `%s`.
+    """
 
     __slots__ = ()
 
 
 def logger_of(name: str) -> Log:
-    """Return the logger with this name; it hides secrets."""
+    """Return the logger with this name, set up to hide secrets."""
     logger = logging.getLogger(name)
     logger.addFilter(_make_safe)
     return Log(logger, {})
@@ -92,9 +100,18 @@ def logger_of(name: str) -> Log:
 def log_failure(
     name: str, task_id: str, why: object, *, step: str | None = None, asks: bool = False, exc_info: Any = None
 ) -> None:
-    """Log that a task, or one of its steps, gets no further attempt. `asks`: whether the task asks before undo.
+    """Log that a task, or one of its steps, has failed permanently.
 
-    The hooks hear of the failure if it ends the task. The record is marked, so that an error tracker does not report it twice.
+    The record is marked with `FAILURE_MARK`. Hooks are also told of a failure that ends a task, and the mark
+    keeps an error tracker from reporting it twice.
+
+    Args:
+        name: The task's name.
+        task_id: The task's id.
+        why: The error, or a description of it.
+        step: The name of the failed step, or None if the task itself has failed.
+        asks: True if the task now waits for an operator to choose between resuming and undoing.
+        exc_info: The exception whose traceback is logged, as for `logging`.
     """
     log = Log(logger_of("dura.app").logger, {FAILURE_MARK: True})
     write = partial(log.log, exc_info=exc_info, stacklevel=3)
@@ -106,7 +123,7 @@ def log_failure(
 
 
 def _make_safe(record: logging.LogRecord) -> bool:
-    """Redact and escape a log record. It is a filter that lets every record pass."""
+    """Redact and escape a log record in place. This is a logging filter that always returns True."""
     rules = _present_rules()
     message = record.getMessage()
     stack = record.args[-1] if isinstance(record.args, tuple) and record.args else None
@@ -129,15 +146,19 @@ def _make_safe(record: logging.LogRecord) -> bool:
 
 
 def _redacted(rules: Redaction, text: str, longest: int = _LONGEST_TEXT) -> str:
-    """Hide secrets, and leave out the end of a long text. The end cannot be kept, since the name of a secret in it may be cut off."""
+    """Return the text with its secrets hidden, truncated to about `longest` characters.
+
+    Only the beginning is kept. The end could contain a secret whose name was cut off, which would then not be
+    recognised.
+    """
     if len(text) <= longest + _MARGIN:
         return rules.text(text)
     return f"{rules.text(text[: longest + _MARGIN])[:-_MARGIN]} ... (cut from {len(text)} characters)"
 
 
 def _redacted_trace(rules: Redaction, pieces: list[str]) -> tuple[str, bool]:
-    """Join the pieces of a traceback. Also returns whether all of it was searched for secrets, and has none."""
-    # Each piece is cut by itself, so that a long error does not displace the later ones of its chain.
+    """Return a redacted traceback, and whether the original was searched in full and had no secrets."""
+    # Truncate each piece separately, so that one long error does not crowd out the later errors of its chain.
     short = [
         f"{_redacted(rules, each)}\n" if len(each) > _LONGEST_TEXT + _MARGIN else each for each in pieces
     ]
@@ -147,17 +168,18 @@ def _redacted_trace(rules: Redaction, pieces: list[str]) -> tuple[str, bool]:
 
 
 def _indented(trace: list[str]) -> str:
-    """Join the pieces of a traceback, with the notes of each error and the further lines of its message indented."""
+    """Join the pieces of a traceback, indenting each error's notes and the continuation lines of its message."""
     pieces, after_message = [], False
     for piece in trace:
-        if piece.startswith("\n") and piece.strip():  # Python's sentence between two errors of a chain.
+        # This is the sentence that Python prints between two chained errors.
+        if piece.startswith("\n") and piece.strip():
             pieces.append(piece)
             after_message = False
         elif after_message or not piece.startswith((" ", "Traceback (")):
             pieces.append("    " * after_message + piece.removesuffix("\n").replace("\n", "\n    ") + "\n")
             after_message = True
         else:
-            # A `SyntaxError` has the application's text among the frames.
+            # Indent here too, because a `SyntaxError` puts the application's text among the frames.
             pieces.append(re.sub(r"\n(?=[^ ])", "\n    ", piece))
     return "".join(pieces).rstrip()
 
@@ -168,7 +190,10 @@ def _present_rules() -> Redaction:
 
 @lru_cache(maxsize=1)
 def _rules(hide: str, show: str) -> Redaction:
-    """Return the rules in the environment; the built-in ones if a pattern is invalid, since logging must not fail."""
+    """Return the redaction rules for these patterns, or the built-in rules if a pattern is invalid.
+
+    Logging must not fail because of a wrong environment variable.
+    """
     try:
         return Redaction.from_environment({HIDE_VARIABLE: hide, SHOW_VARIABLE: show})
     except InvalidValue:

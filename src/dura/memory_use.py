@@ -1,4 +1,4 @@
-"""How much memory a value takes, and how much this process may use."""
+"""Estimates how much memory a value takes, and finds how much memory this process may use."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def bytes_of(item: Any) -> int:
 
 
 def usable_memory() -> int:
-    """Return the bytes of the machine, or the limit of the container or the process if that is lower."""
+    """Return the machine's memory in bytes, or the limit of the container or process if that is lower."""
     limits = [*memory_limits(), *map(_limit_in, _CONTAINER_LIMITS)]
     return min(limit for limit in limits if limit > 0)
 
@@ -53,7 +53,7 @@ def _parts_of(value: Any) -> Iterable[Any]:
 
 
 def _limit_in(path: str) -> int:
-    """Return 0 if the file is missing, or says "max"."""
+    """Return the memory limit in a cgroup file in bytes, or 0 if the file is missing or says "max"."""
     try:
         with open(path, "rb") as file:
             return int(file.read())

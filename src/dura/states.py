@@ -13,13 +13,16 @@ class State(StrEnum):
     """The state of a run and its task."""
 
     PENDING = "pending"
-    """Claimable now. Entered by spawn, retry, an event, a due time, a reclaim or an operator's wake."""
+    """A worker may claim the run now.
+
+    A spawn, a retry, an event, a due time, a reclaim or an operator's wake leads to this state.
+    """
     RUNNING = "running"
-    """Held by a worker until its lease expires. Entered by claim."""
+    """A worker has claimed the run, and holds it until its lease expires."""
     SLEEPING = "sleeping"
-    """Parked until a time or an event; `SleepCause` says which. Holds no worker."""
+    """The run is suspended until a time or an event, and occupies no worker. `SleepCause` gives the reason."""
     COMPLETED = "completed"
-    """The handler returned. Final."""
+    """The handler has returned. This state is final."""
     FAILED = "failed"
     """For a run: this attempt failed. For a task: no attempt is left. Final unless an operator requeues the task."""
     CANCELLED = "cancelled"
@@ -27,7 +30,7 @@ class State(StrEnum):
 
 
 LIVE: Final = (State.PENDING, State.RUNNING, State.SLEEPING)
-"""States from which a task can still move by itself."""
+"""The states of a task that has not ended."""
 
 TERMINAL: Final = (State.COMPLETED, State.FAILED, State.CANCELLED)
 """States in which a task stays until an operator requeues it or cleanup removes it."""
@@ -37,28 +40,28 @@ class SleepCause(StrEnum):
     """Why a run sleeps, and therefore what ends its sleep."""
 
     DELAY = "delay"
-    """Spawned with `available_after`; due at that time."""
+    """The task was spawned with `available_after`, and is due at that time."""
     BACKOFF = "backoff"
-    """The attempt before it failed; due after the retry strategy's delay."""
+    """The previous attempt failed. The run is due after the retry strategy's delay."""
     EVENT = "event"
     """A step waits for an event; ends with the event or at the step's deadline."""
     SLEEP = "sleep"
     """A step sleeps durably; due at the step's deadline."""
     DEFERRED = "deferred"
-    """The worker that claimed it has no handler of its name; another worker may."""
+    """The worker that claimed the run has no handler for the task's name, and left it for another worker."""
 
 
 WAKEABLE: Final = (SleepCause.DELAY, SleepCause.BACKOFF, SleepCause.DEFERRED)
-"""Sleeps that an operator may end early; the other two belong to a step's own deadline."""
+"""The sleeps that an operator may end early. `EVENT` and `SLEEP` are excluded, since a step set their deadline."""
 
 
 class OutcomeKind(StrEnum):
-    """What a step's stored outcome is. A plain value has no kind."""
+    """The kind of a step's stored outcome. An ordinary return value has no kind."""
 
     FAILURE = "failure"
-    """The step has failed for good."""
+    """The step has failed permanently."""
     UNDO_FAILURE = "undo_failure"
-    """An undo step has failed for good."""
+    """An undo step has failed permanently."""
     TIMEOUT = "timeout"
     """A wait has reached its deadline."""
     ANSWER = "answer"
@@ -70,18 +73,18 @@ class OutcomeKind(StrEnum):
     STEP_SPAWN = "step_spawn"
     """The id of a task that was spawned inside a step."""
     RESULT = "result"
-    """The end of another task that has completed, or was removed."""
+    """The awaited task has completed, or was removed."""
     FAILED_RESULT = "failed_result"
-    """The end of another task that has failed or was cancelled."""
+    """The awaited task has failed or was cancelled."""
     GROUP = "group"
     """`map` has begun to spawn its tasks."""
     GROUP_RESULT = "group_result"
-    """All of them have completed."""
+    """All tasks that a `map` call spawned have completed."""
     FAILED_GROUP = "failed_group"
-    """All of them have ended, and some did not complete."""
+    """All tasks that a `map` call spawned have ended, and some of them did not complete."""
     CANCELLED = "cancelled"
     """An async function has cancelled the call."""
     TIMER = "timer"
     """A timer of asyncio has fired between the steps of an async function."""
     WRITE = "write"
-    """What a call between the steps has returned that changes the store, such as `emit` or `cancel`."""
+    """The return value of a call outside any step that changes the store, such as `emit` or `cancel`."""
