@@ -28,6 +28,8 @@ FAILURE_MARK: Final = "dura_failure"
 """The name of the attribute that marks the log records written by `log_failure`."""
 
 _LONGEST_TEXT: Final = 20_000
+"""Maximum characters logged of a message or of an error's text."""
+
 _LONGEST_TRACEBACK: Final = 100_000
 """Maximum characters logged of a traceback or stack. Redacting and escaping long texts is slow."""
 
