@@ -1,7 +1,11 @@
-"""Python values as JSON values, and back, by their annotations.
+"""Converts Python values to JSON values and back, guided by their type annotations.
 
-Functions return typed values, which are stored as JSON. Every value comes back equal and of the same type, also after a restart. A value
-for which this is impossible is refused at the first call.
+Tasks and steps take and return typed values, but the store holds JSON. A `Codec` converts the values of one
+type. Every value must come back equal and of the same type, also after a restart. A value for which this is
+impossible is rejected when it is first stored.
+
+A "note" is extra data in a JSON value that is needed to restore it exactly (see `dura.stored_json.notes`). A
+"form" is a JSON Schema (see `dura.forms`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Types that are stored as another one: those that an application registers, and the scalars of numpy and pandas."""
+"""Codecs for the types that an application registers, and for the scalars of numpy and pandas."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ _ENCODED: Final = plain_codec(None)
 
 
 def registered_codec(cls: type, conversion: Conversion) -> Codec:
-    """Return the codec for a registered type. Each value is decoded once before it is stored, so that nothing unreadable is."""
+    """Return the codec for a type that was passed to `register_type`.
+
+    The codec decodes each value once before storing it, so that no unreadable value is stored.
+    """
     name = cls.__name__
 
     def convert(value: Any) -> Any:

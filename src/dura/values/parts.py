@@ -1,4 +1,4 @@
-"""What is inside the values that have no JSON type, so that their size is known before they are converted."""
+"""Lists the contents of non-JSON values such as dataclasses, so that they can be measured before conversion."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from dura.values.registry import registered
 
 
 def parts_of(value: Any) -> Collection[Any] | int | None:
-    """See `dura.stored_json.bounds.Parts`."""
+    """Return the values inside a non-JSON object, or the length of its text, or None if neither is known."""
     kind: Any = type(value)
     if kind in registered:
         return None
@@ -34,7 +34,7 @@ def parts_of(value: Any) -> Collection[Any] | int | None:
 
 
 def parts_of_models(value: Any) -> Collection[Any] | int | None:
-    """`parts_of` for a value that pydantic may write, which would use up an iterator, or never come to its end."""
+    """Return `parts_of(value)`, but reject iterators, which pydantic would consume or iterate over forever."""
     if isinstance(value, Iterator) and type(value) not in registered:
         raise OutOfBoundsError(
             f"it contains an iterator ({type(value).__name__}). Convert the iterator to a list."

@@ -1,4 +1,4 @@
-"""Values without a declared type: plain JSON, which comes back equal."""
+"""The codec for values without a declared type, which must be plain JSON so that they come back equal."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def plain_codec(advice: str | None, *, shows_type: bool = False) -> Codec:
 
 
 def unchanged(stored: Any) -> Any:
-    """Load a value that was stored without a type. Containers skip the loop if they have this for their items."""
+    """Return the value unchanged. Container codecs recognise this function, and then skip their loop over items."""
     return stored
 
 

@@ -30,7 +30,7 @@ class Skipped(NamedTuple):
     cls: type
     method: str
     problem: Exception
-    """The refusal. Its cause is what the method has raised."""
+    """The error that describes the failure. Its `__cause__` is the exception that the method raised."""
     has_all_fields: bool
 
     def is_complete(self) -> bool:
@@ -47,8 +47,10 @@ skipped: Final[ContextVar[list[Skipped] | None]] = ContextVar("dura_skipped", de
 refused."""
 
 reread_classes: Final[set[type]] = set()
-"""The classes for which a replay has received incomplete instances. The replay must still be able to pass
-these instances to the spawns that it repeats."""
+"""The classes of which a replay has received instances that may lack attributes, as `__post_init__` failed.
+
+The replay must still be able to pass these instances to the spawns that it repeats.
+"""
 
 
 def reread(
@@ -58,16 +60,17 @@ def reread(
     refusal: Unfit | None = None,
     accept: Callable[[Unfit], None] | None = None,
 ) -> R:
-    """Load a value that has passed the code of its classes before.
+    """Load a stored value, skipping any `__init__` or `__post_init__` that accepted it earlier but now raises.
 
     Args:
-        load: Loads the value.
+        load: The function that loads the value.
         args: The arguments of `load`.
-        refusal: What `load` has raised, if the caller has tried it already.
-        accept: Allows instances that are not complete, and is called with the error if there are any.
+        refusal: The error that `load` raised, if the caller has tried it already.
+        accept: If given, instances that may lack attributes are allowed, and this function is called with the
+            error if there are any.
 
     Raises:
-        Unfit: The value does not fit its type, or it is not complete and `accept` is None.
+        Unfit: The value does not fit its type, or it may lack attributes and `accept` is None.
     """
     try:
         if refusal is not None:
@@ -90,9 +93,9 @@ def reread(
 
 
 def skipping(found: list[Skipped] | None, load: Callable[..., R], /, *args: Any) -> R:
-    """Call `load`, and add to `found` the instances that it makes without running their code.
+    """Call `load`, and append to `found` each instance that it creates without its failing constructor.
 
-    If `found` is None, such instances are refused.
+    If `found` is None, a failing constructor makes `load` fail.
     """
     context = copy_context()
     context.run(skipped.set, found)
@@ -117,7 +120,7 @@ def is_generated(code: CodeType) -> bool:
 
 def _only_uses(code: CodeType, names: set[str]) -> bool:
     """Whether one of `names` follows every use of `self`, as in `self.size` or `setattr(self, "size", 0)`."""
-    from dura.system.interpreter import is_known_python  # A spawn does not need it.
+    from dura.system.interpreter import is_known_python  # Imported late, to keep spawning light.
 
     if not code.co_argcount or (own := code.co_varnames[0]) in code.co_cellvars:
         return False
@@ -134,9 +137,13 @@ def _only_uses(code: CodeType, names: set[str]) -> bool:
 
 
 def _source_only_uses(code: CodeType, own: str, names: set[str]) -> bool:
-    """Read the same from the source. A guess would either fail a correct task or give it an incomplete value."""
+    """Do the check of `_only_uses` on the source code, for Python versions whose bytecode dura does not know.
+
+    Guessing would either fail a correct task or give it an incomplete value.
+    """
     try:
-        nodes = list(ast.walk(ast.parse(f"if True:\n{inspect.getsource(code)}")))  # A method is indented.
+        # The `if True:` lets the indented source of a method parse.
+        nodes = list(ast.walk(ast.parse(f"if True:\n{inspect.getsource(code)}")))
     except raised_by_dura(OSError, SyntaxError):
         return False
     uses: set[ast.AST] = {each for each in nodes if isinstance(each, ast.Name) and each.id == own}

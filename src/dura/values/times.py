@@ -1,6 +1,7 @@
-"""Times as text: ISO 8601, followed by what that leaves out.
+"""Converts datetimes and times to ISO 8601 text and back, with suffixes for the zone's name and `fold`.
 
-Text without seconds was not written here, but typed by somebody. Python would read `14.30` as 14:00:00.3.
+dura always writes seconds, so text without them was typed by a person. Such text goes to dura's own parser,
+because Python would read `14.30` as 14:00:00.3.
 """
 
 from __future__ import annotations
@@ -16,12 +17,12 @@ from dura.values.codecs import WrongTypeError
 T = TypeVar("T", datetime, time)
 
 _NO_NAME: Final = re.compile(r"(UTC)?([-+][\d:.]+)?|.*].*")
-"""Names of zones that only repeat the offset, or that a tag cannot hold."""
+"""Matches zone names that are not stored, because they only repeat the offset or contain a `]`."""
 
 
 def write_datetime(value: datetime) -> str:
-    """Write a time with its zone's name, as in RFC 9557, since adding a day needs more than the offset."""
-    key = getattr(value.tzinfo, "key", None)  # Only a ZoneInfo has it.
+    """Format a datetime with its zone's name, as in RFC 9557. The offset alone is not enough for date arithmetic."""
+    key = getattr(value.tzinfo, "key", None)  # Only a ZoneInfo has a `key`.
     if not key:
         return _tagged(value)
     text = f"{value.isoformat()}[{key}]"
@@ -35,28 +36,31 @@ def read_datetime(text: str) -> datetime:
     text, _, key = text.partition("[")
     value = datetime.fromisoformat(text) if text[13:17:3] == "::" else parse_moment(text)
     if key:
-        from zoneinfo import ZoneInfo  # Takes long to load, and few times need it.
+        from zoneinfo import ZoneInfo  # Slow to import, and rarely needed.
 
         value = _in_zone(value, value.replace(tzinfo=ZoneInfo(key.removesuffix("]"))))
     return _with_tags_applied(value, tags)
 
 
 def write_time(value: time) -> str:
-    """Write a time of day."""
+    """Format a time of day as ISO 8601. Its zone, if any, must have a fixed offset."""
     if value.tzinfo is not None and value.utcoffset() is None:
         raise WrongTypeError(value, "a time without a zone, or with a fixed offset")
     return _tagged(value)
 
 
 def read_time(text: str) -> time:
-    """Read a time of day."""
+    """Parse a time of day that `write_time` wrote or a person typed."""
     text, tags = split_tags(text)
     value = time.fromisoformat(text) if text[2:6:3] == "::" else parse_time_of_day(text)
     return _with_tags_applied(value, tags)
 
 
 def _in_zone(value: datetime, local: datetime) -> datetime:
-    """Keep the clock time if the zone has the offset for it. `astimezone` would move a time that the clocks skip."""
+    """Return `value` in the zone of `local`, with the same wall-clock time if the zone's offset matches.
+
+    `astimezone` is only the fallback, because it would shift a time that a daylight saving change skips.
+    """
     for reading in (local, local.replace(fold=1)):
         if reading.utcoffset() == value.utcoffset():
             return reading
