@@ -1,1 +1,1 @@
-"""Reading what people type, and writing text for them. Nothing here knows of stores or tasks."""
+"""Parses text that people type, and formats text for them to read. Nothing here knows of stores or tasks."""

@@ -1,4 +1,4 @@
-"""Booleans as people type them and spreadsheets save them: `yes`, `off`, `1`, `TRUE`, `FALSCH`."""
+"""Parses booleans as people type them and spreadsheets save them: `yes`, `off`, `1`, `TRUE`, `FALSCH`."""
 
 from __future__ import annotations
 

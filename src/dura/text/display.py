@@ -11,23 +11,28 @@ import unicodedata
 from typing import Final
 
 _SHORT_ESCAPES: Final = {"\n": "\\n", "\r": "\\r", "\t": "\\t"}
-# Control, format (bidirectional overrides, zero width), surrogate, private and unassigned characters, line and paragraph
-# separators: a terminal may obey or drop them, or draw them at an unexpected width.
+# These Unicode categories are control, format (bidirectional overrides, zero width), surrogate, private and
+# unassigned characters, and line and paragraph separators. A terminal may act on them, drop them, or draw
+# them at an unexpected width.
 _UNPRINTABLE: Final = frozenset({"Cc", "Cf", "Cs", "Co", "Cn", "Zl", "Zp"})
 
 _ORDINARY: Final = (
-    # The flag of a region, a keycap, and a variation selector or joiner after a visible character that is not ASCII.
+    # The three patterns match a regional flag, a keycap, and a variation selector or joiner after a visible
+    # non-ASCII character.
     r"(?<=\U0001f3f4)[\U000e0030-\U000e007a]{3,7}\U000e007f"
     r"|(?<=[0-9#*])\ufe0f(?=\u20e3)"
     r"|(?<=[^\x00-\xa0\u180e\u2000-\u200f\ufe00-\ufe0f])(?:[\ufe00-\ufe0f]\u200d?|[\u180e\u200c\u200d])"
 )
-"""Invisible characters where they belong to ordinary writing. Elsewhere they could make two names look the same."""
+"""Matches invisible characters in positions where they are part of normal writing, and so need no escape.
+
+Elsewhere, they could make two different names look the same.
+"""
 
 _DIRECTION_MARKS: Final = "\u061c\u200e\u200f"
-"""They belong to text that is written from right to left. Unlike overrides, they cannot reverse letters."""
+"""Direction marks, which are normal in right-to-left text. Unlike overrides, they cannot reverse letters."""
 
 _HINTS: Final = frozenset(f"\xad\u200b\u200c\u200d\u2060\ufeff{_DIRECTION_MARKS}")
-"""Where to break or join words. Sentences are as clear without them."""
+"""Invisible layout hints, such as the soft hyphen. They can be dropped from prose without changing its meaning."""
 
 
 def printable(text: str) -> str:
@@ -64,7 +69,7 @@ def prose_lines(text: str) -> list[str]:
 
 
 def folded(text: str) -> str:
-    """Return `prose_lines` on one line, for a list, with `↵` between them."""
+    """Return multi-line prose as one printable line for a table cell, with `↵` at each line break."""
     if text.isascii() and text.isprintable():
         return text
     return " ↵ ".join(filter(None, map(str.strip, prose_lines(text))))
@@ -82,7 +87,7 @@ def _is_right_to_left(character: str) -> bool:
 
 def _escape(character: str) -> str:
     if unicodedata.category(character) not in _UNPRINTABLE:
-        # A variation selector that has nothing to select would only confuse the count of cells.
+        # Drop a stray variation selector, which would only make the width in terminal cells wrong.
         return "" if "\ufe00" <= character <= "\ufe0f" else character
     if character in _SHORT_ESCAPES:
         return _SHORT_ESCAPES[character]
@@ -93,7 +98,7 @@ def _escape(character: str) -> str:
 
 
 def common_prefix(texts: list[str]) -> str:
-    """Return the longest text with which all of these begin. There must be at least one."""
+    """Return the longest common prefix of the strings. The list must not be empty."""
     first, last = min(texts), max(texts)
     return next((first[:index] for index, each in enumerate(first) if each != last[index]), first)
 

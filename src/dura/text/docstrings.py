@@ -1,4 +1,4 @@
-"""What operators see of a function's docstring."""
+"""Extracts the line of a function's docstring that dura shows to operators."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Durations as people write and read them: `90s`, `1h 30m`, `5min`, `30 days`, `PT15M`, `1:30:00`."""
+"""Parses and formats durations such as `90s`, `1h 30m`, `5min`, `30 days`, `PT15M` and `1:30:00`."""
 
 from __future__ import annotations
 
@@ -36,20 +36,22 @@ _UNITS: Final = {
 _NUMBER: Final = r"[.,]?\d(?:[\d.,]*\d)?"
 _PART: Final = rf"({_NUMBER})\s*([^\W\d_]+)(?:[\s,]+(?i:and\s+)?)?"
 _CLOCK: Final = r"(?<![\d.,:])(\d+):([0-5]\d):([0-5]\d(?:\.\d+)?)$"
-"""How Python and PostgreSQL print the hours of a duration."""
+"""Matches `H:MM:SS` at the end of a duration, as Python and PostgreSQL print it."""
 
 _ARITHMETIC: Final = Context(prec=28, traps=[])
-"""The thread's own context belongs to the application, which may round to a few digits."""
+"""A private `decimal` context, because the application may have set the thread's context to a low precision."""
 
 _LONGEST: Final = int(timedelta.max.total_seconds()) - 1
 _LONGEST_TEXT: Final = 1_000
 
 
 def in_seconds(duration: Any) -> Any:
-    """Convert a duration that a program has given. What is not a duration is returned as it is, for the caller to refuse.
+    """Convert a number, timedelta or duration string to seconds.
+
+    Any other value is returned unchanged, for the caller to reject.
 
     Raises:
-        ValueError: It is text that `parse_duration` cannot read.
+        ValueError: The value is a string that `parse_duration` cannot read.
     """
     if isinstance(duration, int | float):
         return duration
@@ -57,7 +59,8 @@ def in_seconds(duration: Any) -> Any:
         return duration.total_seconds()
     if isinstance(duration, str):
         return parse_duration(duration, bare_seconds=True)
-    if hasattr(duration, "dtype"):  # numpy's timedelta64 is an integer to Python, in a unit of its own.
+    # Check the dtype, because numpy's timedelta64 looks like an integer but has its own unit.
+    if hasattr(duration, "dtype"):
         return float(duration) if duration.dtype.kind in "iuf" and not duration.shape else duration
     return float(duration) if isinstance(duration, Decimal) and duration.is_finite() else duration
 
@@ -110,14 +113,14 @@ def is_unit(text: str) -> bool:
 
 
 def _in_units(text: str) -> str:
-    """Write the forms of ISO 8601, those of a clock, and `1h30` with units."""
+    """Rewrite a duration such as `PT15M`, `1:30:00` or `1h30` so that every number has a unit."""
     if iso := re.fullmatch(r"P((?:[\d.,]+[YMWD])*)(?:T((?:[\d.,]+[HMS])+))?", text.upper()):
         return iso[1].replace("M", "mo") + (iso[2] or "").replace("M", "min")
     return re.sub(_CLOCK, r"\1h\2m\3s", re.sub(r"(?i)^(\d+h[0-5]\d)$", r"\1m", text))
 
 
 def _parts(text: str, in_units: str) -> list[tuple[str, str]]:
-    """The numbers with their units."""
+    """Split a duration into `(number, unit)` pairs. `text` is the original input, for the error message."""
     parts = [] if re.sub(_PART, "", in_units) else re.findall(_PART, in_units)
     if not parts or any(unit.lower() not in _UNITS for _, unit in parts):
         raise ValueError(f"{text!r} is not a duration: write for example 90s, 15m, 12h, 30d or 1h30m")
@@ -125,7 +128,10 @@ def _parts(text: str, in_units: str) -> list[tuple[str, str]]:
 
 
 def _unit(text: str, parts: list[tuple[str, str]], index: int, short: bool) -> Decimal:
-    """The seconds of a part's unit. Whether an `M` means minutes or months depends on the units around it."""
+    """Return the length in seconds of the unit of `parts[index]`.
+
+    Whether an `M` means minutes or months depends on the units around it.
+    """
     count, unit = parts[index]
     if unit.lower() != "m" or short:
         return _UNITS[unit.lower()]
@@ -143,7 +149,10 @@ def _unit(text: str, parts: list[tuple[str, str]], index: int, short: bool) -> D
 
 
 def duration(seconds: float) -> str:
-    """Write a duration in at most two units: `320ms`, `42s`, `5m 00s`, `12m`, `3h 05m`, `4d 3h`. Negative ones are `0s`."""
+    """Format a duration in at most two units: `320ms`, `42s`, `5m 00s`, `12m`, `3h 05m`, `4d 3h`.
+
+    A negative duration is shown as `0s`.
+    """
     seconds = max(seconds, 0.0)
     if seconds < 1:
         return f"{int(seconds * 1000)}ms" if seconds else "0s"
@@ -153,7 +162,7 @@ def duration(seconds: float) -> str:
     if not minutes:
         return f"{over_minutes}s"
     if minutes < 10:
-        return f"{minutes}m {over_minutes:02d}s"  # Also `00s`, so that a countdown keeps its width.
+        return f"{minutes}m {over_minutes:02d}s"  # Show even `00s`, so that a countdown keeps its width.
     if not hours:
         return f"{minutes}m"
     if not days:

@@ -1,8 +1,9 @@
-r"""Finds text in any letter case, in any script.
+r"""Implements case-insensitive search for text in any script.
 
-Neither database can do that by itself: both fold only ASCII letters, and neither knows that `ö`, `o` with a combining mark and
-JSON's `\u00f6` are the same. So what is searched for becomes a regular expression with all spellings of each letter, in the
-syntax that Python and PostgreSQL share. The match must ignore the case of ASCII letters.
+Neither SQLite nor PostgreSQL can do that by itself: both fold only ASCII letters, and neither knows that `ö`,
+`o` with a combining mark, and JSON's `\u00f6` are the same. So the search text becomes a regular expression
+that lists all spellings of each letter, in the syntax that Python and PostgreSQL share. The expression must
+be matched with ASCII case folding switched on.
 """
 
 from __future__ import annotations
@@ -27,19 +28,29 @@ _ALIKE: Final = {
     for group in ("ss ß ẞ", "i ı İ i\u0307", "σ ς", "α ά", "ε έ", "η ή", "ι ί ϊ ΐ", "ο ό", "υ ύ ϋ ΰ", "ω ώ")  # noqa: RUF001
     for spelling in group.split()
 }
-"""Letters that changing the case back and forth does not restore. Greek loses its accents in capitals."""
+"""Groups of letters that count as equal although case conversion does not map them to each other.
+
+For example, Greek loses its accents in upper case.
+"""
 
 _SMALL_ASCII: Final = str.maketrans(ascii_uppercase, ascii_lowercase)
 
 
 def contains(text: str, part: str, *, wildcard: bool = False) -> bool:
-    """Return whether the text has this part, in any case. With `wildcard`, a part with `*` must match the whole text."""
+    """Return whether `text` contains `part`, ignoring case.
+
+    With `wildcard`, a `part` that contains `*` is a pattern, and must match the whole text.
+    """
     return any(search(expression(pieces), text) for pieces in readings(part, wildcard))
 
 
 @lru_cache(64)
 def readings(part: str, wildcard: bool = False) -> tuple[tuple[tuple[Letter, ...], ...], ...]:
-    """Return the letters of a text, as it is and composed; with `wildcard`, in the pieces between its `*`."""
+    """Split a search text into letters, each with all its spellings.
+
+    The result has one "reading" for the text as given, and a second if its NFC form differs. A reading is a
+    tuple of pieces: the parts between the `*` if `wildcard` is true, or else the whole text.
+    """
     return tuple(
         tuple(
             tuple(map(_spellings, _LETTER.findall(piece)))
@@ -51,13 +62,21 @@ def readings(part: str, wildcard: bool = False) -> tuple[tuple[tuple[Letter, ...
 
 @lru_cache(64)
 def expression(pieces: tuple[tuple[Letter, ...], ...]) -> str:
-    """Return the regular expression for a reading. One piece may be anywhere in a text; several must span it."""
+    """Return the regular expression for one item of `readings`.
+
+    A single piece matches anywhere in a text. Several pieces, which come from a `*` pattern, must match the
+    whole text.
+    """
     found = _ANYTHING.join("".join(map(_any_spelling, piece)) for piece in pieces)
     return found if len(pieces) == 1 else rf"\A{found}\Z"
 
 
 def search(pattern: str, text: str | bytes | None) -> bool:
-    """Return whether an `expression` matches. Its pieces are found one after the other, so that many `*` cannot make it slow."""
+    """Return whether a pattern from `expression` matches the text.
+
+    The pieces between wildcards are searched for one after another, so that many `*` cannot cause slow
+    backtracking.
+    """
     if text is None:
         return False
     if isinstance(text, bytes):

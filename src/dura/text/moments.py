@@ -1,6 +1,7 @@
-"""Dates and times as people write them: `2026-12-25 11:36:06 UTC`, `25.12.2026 9:30`, `Dec 25, 2026 2:30 pm`, and ISO 8601.
+"""Parses dates and times such as `2026-12-25 11:36:06 UTC`, `25.12.2026 9:30` and `Dec 25, 2026 2:30 pm`.
 
-Each function raises ValueError for text that it cannot read, and `AmbiguousError` if there are several readings.
+ISO 8601 is accepted too. Each function raises ValueError for text that it cannot read, and `AmbiguousError`
+for text that has several possible meanings.
 """
 
 from __future__ import annotations
@@ -43,16 +44,19 @@ _OFFSET: Final = (
 )
 
 _SEPARATOR: Final = r"(?i),?\s+(?:at\s+)?|[T_]|[^-+\d](?=\d\d)|-(?=\d\d:\d\d:)"
-"""Between date and time. A sign is none: `2026-12-25+02:00` has an offset, and no time."""
+"""Matches the separator between a date and a time.
+
+A sign is excluded, since in `2026-12-25+02:00` it starts an offset.
+"""
 
 _HAS_DATE: Final = r"\d[-/.]\d\d?[-/.]\d|\d{8}T|(?i:\b(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec))"
-"""Tells a time from a duration."""
+"""Matches text that contains a date, which distinguishes a point in time from a duration."""
 
 _LONGEST_TEXT: Final = 200
 
 
 def parse_date(text: str) -> date:
-    """Read a date. With dots, the day comes first; with slashes, only the numbers can tell."""
+    """Parse a date. In `25.12.2026` the day comes first; `12/25/2026` is accepted only if the order is unambiguous."""
     found = re.fullmatch(_DATE, _bare(text))
     if found is None:
         raise ValueError(f"{text!r} is not a date: write for example 2026-01-31")
@@ -88,7 +92,10 @@ def parse_moment(text: str, now: datetime | None = None) -> datetime:
 
 
 def parse_pause(pause: object) -> float | datetime:
-    """Read how long to wait, as seconds, or until when. Text may be in either form of HTTP's `Retry-After` header."""
+    """Parse a wait, and return either its length in seconds or the datetime at which it ends.
+
+    A string may be in either form of HTTP's `Retry-After` header.
+    """
     if isinstance(pause, bytes):
         pause = pause.decode("latin-1")
     if isinstance(pause, str) and re.search(_HAS_DATE, pause):
@@ -109,7 +116,7 @@ def parse_pause(pause: object) -> float | datetime:
 def _http_date(text: str) -> datetime | None:
     """Read the two obsolete forms of dates that RFC 9110 lets servers send. Both are in UTC."""
     if re.fullmatch(r"\w+, \d\d-\w{3}-\d\d [\d:]{8} GMT|\w{3} \w{3} [ \d]\d [\d:]{8} \d{4}", text.strip()):
-        from email.utils import parsedate_to_datetime  # Takes long to load.
+        from email.utils import parsedate_to_datetime  # Slow to import.
 
         return parsedate_to_datetime(text).replace(tzinfo=UTC)
     return None
@@ -172,7 +179,7 @@ def _month(words: str) -> int:
 
 
 def _time(text: str) -> time:
-    """Read a time of day. Its zone may be one with summer time."""
+    """Parse a time of day. Unlike `parse_time_of_day`, this accepts a named zone such as `Europe/Berlin`."""
     found = re.fullmatch(_TIME, re.sub(r"(?i)^(\d\d?)\s?h$", r"\1", text))
     wrong = ValueError(f"{text!r} is not a time of day: write for example 09:30 or 14:30:15")
     if found is None:
@@ -201,7 +208,8 @@ def _combine(day: date, text: str) -> datetime:
             raise ValueError(f"the end of {day} is outside the supported range of dates")
         day, text = day + timedelta(days=1), "00" + text[midnight.end() :]
     moment = datetime.combine(day, _time(text))
-    if named := re.search(r"(?i)(?:z|[-+][\d:.]+)(\[.*\])$", text):  # RFC 9557: an offset, then a zone.
+    # RFC 9557 puts a zone's name after the offset.
+    if named := re.search(r"(?i)(?:z|[-+][\d:.]+)(\[.*\])$", text):
         try:
             return moment.astimezone(_zone(named[1]))
         except OverflowError:
@@ -225,7 +233,7 @@ def _zone(text: str) -> tzinfo:
         if length < timedelta(days=1):
             return timezone(-length if sign == "-" else length)
     elif "/" in name:
-        from zoneinfo import ZoneInfo  # Takes long to load.
+        from zoneinfo import ZoneInfo  # Slow to import.
 
         with suppress(LookupError, ValueError, OSError):
             return ZoneInfo(name)

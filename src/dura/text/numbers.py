@@ -1,4 +1,4 @@
-"""Numbers as people write them: `1234.5`, `1,234.50`, `1.234,50`, `12,50`, `1 234`."""
+"""Parses numbers as people write them: `1234.5`, `1,234.50`, `1.234,50`, `12,50`, `1 234`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from decimal import Decimal, InvalidOperation
 from typing import Final
 
 _MOST_DIGITS: Final = 4_300
-"""Python converts no longer integer from or to text."""
+"""Python's default limit on the digits of an integer that is converted from or to a string."""
 
 _GROUPED: Final = r"""(?x)
     (?P<sign> [-+]? )
@@ -19,11 +19,11 @@ _GROUPED: Final = r"""(?x)
 
 
 class ReadingError(ValueError):
-    """A text has the form of a value, but does not stand for exactly one. The message says why."""
+    """A text looks like a value, but is impossible or ambiguous. The message says why."""
 
 
 class AmbiguousError(ReadingError):
-    """A text has several readings, which the message names."""
+    """A text has several possible meanings, which the message lists."""
 
 
 def parse_number(text: str) -> Decimal:

@@ -1,7 +1,8 @@
-r"""Writes commands that people paste into a shell.
+r"""Quotes the commands that dura prints for people to paste into a shell.
 
-Names and paths can contain anything. A shell reads each word back unchanged, and the line has no character that a terminal could
-obey. Such characters are written as `$'\033'`, which bash, zsh and ksh read, and which POSIX has since 2024. For cmd.exe and PowerShell,
+Names and paths can contain anything. The quoting ensures that a shell reads each word back unchanged, and
+that the line has no control characters that a terminal could act on. Such characters are written as
+`$'\033'`, which bash, zsh and ksh read, and which has been in POSIX since 2024. For cmd.exe and PowerShell,
 see `windows_shell`.
 """
 
@@ -20,7 +21,7 @@ _OPTION: Final = re.compile(r"--[a-z][a-z-]*=", re.ASCII)
 _WORD: Final = re.compile(r"""(?:[^\s'"]|'[^']*'|"[^"]*")+""")
 
 _LONGEST_ARGUMENT: Final = 128 * 1024 - 1
-"""Bytes. Linux refuses to start a program with a longer one."""
+"""Maximum length of one argument in bytes. Linux refuses to start a program with a longer argument."""
 
 
 def command(*words: str) -> str:
@@ -29,7 +30,7 @@ def command(*words: str) -> str:
 
 
 def quoted(word: str) -> str:
-    """Return a word as a shell reads it back. Of `--option=value`, only the value is quoted."""
+    """Quote a word for the user's shell. In `--option=value`, only the value is quoted."""
     option, value = _option_and_value(word)
     if is_windows_shell():
         return shared_quoting(option, value) or powershell_quoting(word)
@@ -41,19 +42,22 @@ def quoted(word: str) -> str:
 
 
 def quoted_path(path: str) -> str:
-    """Return a store's path or address as a word that no program takes for an option, or for a home folder."""
+    """Quote a store's path or URL, adding `./` if it would be mistaken for an option or a home directory."""
     return quoted(f"./{path}" if path.startswith(("-", "~")) else path)
 
 
 def example(line: str) -> str:
-    """Return a line that was written for sh with the quotes of the user's shell."""
+    """Convert the quoting of an example command, which is written for sh, to that of the user's shell."""
     if not is_windows_shell():
         return line
     return _WORD.sub(lambda word: command(*shlex.split(word[0])) if "'" in word[0] else word[0], line)
 
 
 def json_word(text: str) -> str:
-    """Return JSON of the same value that `can_be_passed`, if its characters are printable and it is not too long."""
+    """Return equivalent JSON text without the characters that Windows shells misread. Elsewhere, return `text`.
+
+    The result satisfies `can_be_passed` if its characters are printable and it is not too long.
+    """
     return portable_json(text) if is_windows_shell() else text
 
 
@@ -83,6 +87,6 @@ def _escaped(character: str) -> str:
     # Interactive shells look for `!` before they read `\'`, and would lose track of the quotes.
     if character not in "'!" and printable(character) == character:
         return character
-    # Python has the bytes of a path that is not UTF-8 as these surrogates.
+    # Python represents the bytes of a path that is not UTF-8 as these surrogates.
     errors = "surrogateescape" if "\udc80" <= character <= "\udcff" else "surrogatepass"
     return "".join(f"\\{byte:03o}" for byte in character.encode(errors=errors))

@@ -1,6 +1,7 @@
-"""Times in the zone that this process shows: UTC, unless a screen has chosen the machine's own.
+"""Formats times in the display zone, which is UTC unless `show_local` has selected the machine's zone.
 
-Each moment gets the offset that applied at that moment, so times on both sides of a change of daylight saving time are right.
+Each time gets the offset that applied at that moment, so times on both sides of a daylight saving change are
+right.
 """
 
 from __future__ import annotations
@@ -13,7 +14,10 @@ from typing import Final
 from dura.system.time_zones import to_local
 
 _ABBREVIATION: Final = re.compile(r"(?!UTC|GMT)([A-Z]{3,5}|ChST)")
-"""Many zones have none. `TZ=UTC+2` makes one that calls itself UTC, and is not."""
+"""Matches a real zone abbreviation such as `CEST`, which many zones lack.
+
+`UTC` and `GMT` are excluded, because `TZ=UTC+2` creates a zone that calls itself UTC but has an offset.
+"""
 
 _is_local = False
 
@@ -30,7 +34,7 @@ def is_local() -> bool:
 
 
 def in_zone(moment: datetime) -> datetime:
-    """A moment in the zone that is shown; unchanged if that would put it outside the calendar."""
+    """Convert a datetime to the display zone. It is not converted if the result would be out of range."""
     moment = moment if moment.tzinfo else moment.replace(tzinfo=UTC)
     with suppress(OverflowError, ValueError, OSError):
         return to_local(moment) if _is_local else moment.astimezone(UTC)
@@ -47,20 +51,20 @@ def zone(moment: datetime) -> str:
 
 
 def time_of_day(moment: datetime, *, seconds: bool = True) -> str:
-    """`14:30:05 CET`."""
+    """Format a time of day in the display zone, such as `14:30:05 CET`."""
     return f"{in_zone(moment):{'%H:%M:%S' if seconds else '%H:%M'}} {zone(moment)}"
 
 
 def date_and_time(moment: datetime) -> str:
-    """`2026-01-31 14:30:05 CET`."""
+    """Format a date and time in the display zone, such as `2026-01-31 14:30:05 CET`."""
     return f"{in_zone(moment):%Y-%m-%d %H:%M:%S} {zone(moment)}"
 
 
 def as_typed(moment: datetime) -> datetime:
-    """What somebody means who types this time: if it has no zone, it is in the one that is shown.
+    """Return a datetime that a user typed as an aware datetime. A naive one is taken to be in the display zone.
 
     Raises:
-        ValueError: The clocks skip that time or pass it twice, or it is outside the calendar.
+        ValueError: A daylight saving change skips or repeats that time, or it is out of range.
     """
     if moment.tzinfo is not None or not _is_local:
         return moment.replace(tzinfo=moment.tzinfo or UTC)

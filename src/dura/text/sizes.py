@@ -1,4 +1,4 @@
-"""Amounts of memory, as people write them."""
+"""Parses and formats amounts of memory, such as `500M`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,9 @@ _SIZE: Final = re.compile(
 
 
 def parse_size(text: str) -> int:
-    """Return the bytes of a size. `500M` and `500MiB` are powers of 1024, as in Docker and systemd; `500MB` is a power of 1000.
+    """Parse a size such as `500M`, and return it in bytes.
+
+    `500M` and `500MiB` use powers of 1024, as in Docker and systemd. `500MB` uses powers of 1000.
 
     Raises:
         ValueError: The text is not a size of at least one byte.

@@ -1,7 +1,8 @@
-"""Reads a table in Windows-1252, which Excel writes for "CSV" in Western Europe and the Americas.
+"""Decodes CSV files in Windows-1252, which Excel writes in Western Europe and the Americas.
 
-Nothing in a file names its code page, and every code page can decode almost any bytes. So each character outside ASCII has to stand
-where a Western language would put it. Other code pages then show themselves: `Dvořák` reads as `Dvoøák`, and `Иванов` as `Èâàíîâ`.
+A file does not name its code page, and every code page can decode almost any bytes. So this module checks
+that each non-ASCII character appears where a Western language would use it. Files in other code pages fail
+this check: `Dvořák` is decoded as `Dvoøák`, and `Иванов` as `Èâàíîâ`.
 """
 
 from __future__ import annotations
@@ -13,13 +14,15 @@ _LETTER: Final = r"[^\W\d_]"
 _CONSONANT: Final = "[b-df-hj-np-tv-xz]"
 
 _EXPECTED: Final = (
-    # These are the same in Central Europe's code page, or rare there. DOS has ß in the place of á.
+    # These letters have the same bytes in the Central European code page, or their bytes are rare there. The
+    # rule for á is stricter, because DOS uses its byte for ß.
     "[äöüßéíóúâîôëçàå]|(?<![aeo])á",
-    # These are common letters there, but have other neighbours.
+    # The bytes of these letters are common letters in the Central European code page, so the adjacent letters
+    # must fit too.
     f"è(?={_CONSONANT}{{1,2}}e|s\\b)|ê(?=t\\b|t[ers]|[mnv]e|ch)|(?<=o)[ùû]|(?<=[aeo])ï|œ(?=u|il)",
     "ñ(?=[aeiouáéíóú])|ã(?=[oe])|õ(?=e)",
     f"(?<={_CONSONANT})[æø](?![aeiouyáéíóú])",
-    # Other code pages have letters in the places of signs, so a sign must not be part of a word.
+    # Other code pages use the bytes of these symbols for letters, so a symbol must not be part of a word.
     f"(?:(?<=m)[²³]|(?<=[\\dn.])[ºª]|[®™°])(?!{_LETTER})",
     f"(?<!{_LETTER})[€£¥¢§©±×÷¼½¾‰•·](?!{_LETTER})",  # noqa: RUF001
     f"(?<!{_LETTER})(?:[„‚¡µ°]|¿(?=[^?\\n]{{1,200}}\\?))",  # noqa: RUF001
@@ -29,10 +32,13 @@ _EXPECTED: Final = (
 _UNEXPECTED: Final = re.compile(f"(?=[^\\0-\\x7f])(?!{'|'.join(_EXPECTED)})", re.IGNORECASE)
 
 _OTHER_ALPHABET: Final = re.compile(r"(?i)(?![äöüß]+(?![à-ÿß]))(?:[à-ÿß]{3}|\b[à-ÿß]{2}\b)")
-"""A word with hardly any ASCII letters."""
+"""Matches a run of accented letters, which suggests a word in another alphabet, such as Cyrillic."""
 
 _UTF_8: Final = re.compile(rb"\xef\xbb\xbf|[\xc2-\xc5\xd0\xd1][\x80-\xbf]|\xe2[\x80-\x84][\x80-\xbf]")
-"""Its byte order mark, and its most common characters. A file that has them is damaged, or joined from two files."""
+"""Matches UTF-8's byte order mark and its most common multi-byte characters.
+
+A file that contains them but is not valid UTF-8 is damaged, or was joined from two files.
+"""
 
 
 def decode_windows_1252(content: bytes) -> str:
@@ -41,7 +47,7 @@ def decode_windows_1252(content: bytes) -> str:
     Raises:
         ValueError: It does not read like Western text. The message begins with "it", to follow the name of the file.
     """
-    text = content.decode("cp1252", "replace")  # One character for each byte.
+    text = content.decode("cp1252", "replace")  # Each byte becomes one character, so the indexes match.
     if _UTF_8.search(content):
         why = "it mixes UTF-8 with another encoding"
     elif found := _UNEXPECTED.search(text) or _OTHER_ALPHABET.search(text):

@@ -1,8 +1,8 @@
-"""Writes a word so that cmd.exe and PowerShell read it alike, since a program cannot tell into which it will be pasted.
+"""Quotes a word so that cmd.exe and PowerShell read it alike, since the user may paste it into either.
 
-Both take double quotes, and `""` inside them for one quote. Inside them, cmd.exe still replaces `%NAME%`, and PowerShell
-`$NAME`, so the quotes are interrupted after such a sign: `--reason="costs $"5`. Windows PowerShell 5.1 reads the words too,
-but does not pass on a quote or an empty word to a program.
+Both shells accept double quotes, and `""` inside them for one quote. Inside quotes, cmd.exe still expands
+`%NAME%` and PowerShell expands `$NAME`, so the quotes are closed after such a sign: `--reason="costs $"5`.
+Windows PowerShell 5.1 reads the words too, but does not pass a quote or an empty word on to a program.
 """
 
 from __future__ import annotations
@@ -13,19 +13,22 @@ from typing import Final
 from dura.text.display import printable
 
 LONGEST_LINE: Final = 8191
-"""Characters. cmd.exe refuses a longer one."""
+"""Maximum length of a command line in characters. cmd.exe rejects a longer line."""
 
 # PowerShell splits a word such as `-a.b` unless it is quoted.
 _PLAIN: Final = re.compile(r"-*[\w-]+|[\w./\\][\w./\\:@+=-]*")
 
 _OUTSIDE_QUOTES: Final = re.compile(r"((?<=\$)\w+|(?<=%)[^\W\d]\w*(?=.*[%:])|\\+\Z)")
-"""The names of variables; and backslashes at the end, which would escape the closing quote."""
+"""Matches what must stay outside quotes: variable names, and final backslashes, which would escape the quote."""
 
 _ONLY_POWERSHELL: Final = re.compile(r'[`\u201c-\u201e]|\$[$({?^:]|\\"')
 
 
 def shared_quoting(option: str, value: str) -> str | None:
-    """Return a value as both shells read it, after `option`, which is `--name=` or empty. None if there is no such way."""
+    """Return `option` followed by `value`, quoted so that cmd.exe and PowerShell both read it correctly.
+
+    `option` is `--name=` or empty. Return None if no quoting works in both shells.
+    """
     if _PLAIN.fullmatch(value):
         return option + value
     if printable(value) != value or _ONLY_POWERSHELL.search(value) or option + value == "--%":
@@ -34,7 +37,8 @@ def shared_quoting(option: str, value: str) -> str | None:
     if len(pieces) == 1:
         return option + _in_quotes(value)
     if not option:
-        # PowerShell ends a word that begins with a quote at the closing one.
+        # If a word begins with a quote, PowerShell ends the word at the closing quote. So the word must begin
+        # unquoted.
         if pieces[0] in ("$", "%") and len(pieces) == 3 and not value.endswith("\\"):
             return value[0] + _in_quotes(value[1:])
         if not (start := re.match(r"[\w./\\]*[\w./]", pieces[0])):
@@ -46,12 +50,16 @@ def shared_quoting(option: str, value: str) -> str | None:
 
 
 def powershell_quoting(word: str) -> str:
-    """Return any word as PowerShell reads it. Unlike single quotes, this keeps cmd.exe from obeying an `&` in it."""
+    """Quote any word for PowerShell.
+
+    This uses double quotes, because single quotes would let cmd.exe treat an `&` in the word as a command
+    separator.
+    """
     return _in_quotes("".join(map(_escaped, word)))
 
 
 def portable_json(text: str) -> str:
-    """Return JSON of the same value, with JSON's escapes for what the two shells read differently."""
+    """Return equivalent JSON text in which the characters that cmd.exe and PowerShell read differently are escaped."""
     return re.sub(r'\\[\\"]|[$%`\u201c-\u201e]', lambda found: f"\\u{ord(found[0][-1]):04x}", text)
 
 
