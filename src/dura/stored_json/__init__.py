@@ -1,1 +1,1 @@
-"""Values as the JSON that a store holds: writing it, reading it, and its limits."""
+"""Encodes and decodes the JSON that a store holds, and enforces the limits on its size and depth."""

@@ -1,7 +1,8 @@
-"""The limits of a value's size and nesting.
+"""Enforces the limits on the size and nesting depth of a value that is to be stored.
 
-A value is measured before it is converted or encoded, because a small one can stand for a huge text: its parts may be shared. Each
-shared part is measured once. What is stored already is never measured.
+A value is measured before it is converted or encoded, because a small object can expand to a huge text if it
+refers to the same parts many times. Each shared part is measured once. Values that are already stored are
+never measured.
 """
 
 from __future__ import annotations
@@ -18,62 +19,67 @@ from dura.memory_use import bytes_of, usable_memory
 T = TypeVar("T")
 
 LONGEST: Final = 200_000_000
-"""Characters of a value as JSON. SQLite's limit for a row is 1 GB, and a character takes up to four bytes."""
+"""Maximum characters of a value as JSON. SQLite limits a row to 1 GB, and a character takes up to four bytes."""
 
 DEEPEST: Final = 1_000
-"""Levels of lists and objects."""
+"""Maximum nesting depth of lists and objects."""
 
 MOST_DIGITS: Final = 4_300
-"""Digits of an int. By default, Python reads no more."""
+"""Maximum digits of an int. By default, Python cannot parse a longer one."""
 
 MOST_ITEMS: Final = 5_000_000
-"""Items that are taken from an iterator."""
+"""Maximum number of items that `as_list` takes from an iterator."""
 
 _ITEMS_SHARE: Final = 3
-"""Those items may take a third of the memory, since the tasks that are made of them need more than that again."""
+"""`as_list` may use the process's memory divided by this number. The tasks made from the items need even more."""
 
 _SPARE: Final = 10_000_000
-"""Bytes that every process can spare."""
+"""The bytes that `as_list` may use before it checks how much memory the process has."""
 
 _LARGEST_INT: Final = 10**MOST_DIGITS - 1
 _SMALLEST_INT: Final = -_LARGEST_INT
 
 SHORT: Final = 10_000
-"""Characters of a text, and bits of an int, that are far from the limits."""
+"""A length that is far below the limits, in characters for a string and in bits for an int."""
 
 _TEXT: Final = frozenset({str})
 
 _FEW: Final = 100
 
 _UNDERESTIMATE: Final = 8
-"""How many times longer than its estimate a text can be, because of escapes and the digits of floats."""
+"""The factor by which JSON text can exceed its estimated length, because of escapes and the digits of floats."""
 
 _PIECE: Final = 1_000_000
-"""Characters that are escaped at once to count them."""
+"""How many characters of a long string are escaped at a time in order to measure it."""
 
 _FRAMES: Final = 8 * DEEPEST
-"""Frames that the conversion of the deepest value may need."""
+"""The number of stack frames that converting the most deeply nested value may need."""
 
 _recursion_limit_lock: Final = RLock()
 
 Parts = Callable[[Any], Collection[Any] | int | None]
-"""Returns the values inside an object that is not a JSON value, or the length of the text that it is stored as; None if unknown."""
+"""A function that tells `check_bounds` what a non-JSON object contains.
+
+It returns the values inside the object, or the length of the text that the object is stored as, or None if
+neither is known.
+"""
 
 
 class OutOfBoundsError(Exception):
-    """A value is past a limit. The text says which, and continues the value's name."""
+    """A value exceeds a limit. The message says which limit, and is worded to follow the value's name."""
 
     def of(self, what: str) -> NotStorable:
-        """Return the error for the caller. `what` names the value."""
+        """Return this error as a public `NotStorable`, whose message names the value as `what`."""
         return NotStorable(f"{what} cannot be stored: {self}")
 
 
 def check_bounds(value: Any, parts: Parts | None = None) -> None:
-    """Check that a value is not certainly past a limit. Only `check_length` knows the length exactly.
+    """Reject a value that certainly exceeds a limit. The exact length is checked later, by `check_length`.
 
     Raises:
-        OutOfBoundsError: It is too large, has too many levels, contains itself, or has an int with too many digits.
-        RecursionError: The caller's stack is too short for its levels; see `with_deep_stack`.
+        OutOfBoundsError: The value is too large or too deep, contains itself, or has an int with too many
+            digits.
+        RecursionError: The value is too deep for the remaining stack; see `with_deep_stack`.
     """
     if type(value) is float or (type(value) is dict and _is_small(value)):
         return
@@ -84,7 +90,7 @@ def check_bounds(value: Any, parts: Parts | None = None) -> None:
 
 
 def check_length(characters: int) -> None:
-    """Check the length of JSON text."""
+    """Raise `OutOfBoundsError` if JSON text of this many characters is too long to store."""
     if characters > LONGEST:
         raise OutOfBoundsError(
             f"it is too large: as JSON it has more than {LONGEST:,} characters. Keep the data elsewhere, "
@@ -93,7 +99,10 @@ def check_length(characters: int) -> None:
 
 
 def _is_small(value: dict[Any, Any]) -> bool:
-    """Whether a dict has only a few short scalars, as most params and results do. This takes half as long as measuring it."""
+    """Return whether a dict has only a few short scalars, as most params and results do.
+
+    This shortcut takes half as long as measuring the dict.
+    """
     if len(value) > _FEW:
         return False
     for key, item in value.items():
@@ -114,7 +123,7 @@ def _is_small(value: dict[Any, Any]) -> bool:
 def _measure(
     items: Collection[Any], level: int, known: dict[int, Any], parts: Parts | None, *, exact: bool
 ) -> tuple[int, int]:
-    """Return at least how many characters the items of a container take, and how many levels are below it."""
+    """Return a lower bound for the JSON length of a container's items, and the nesting depth below the container."""
     if level > DEEPEST:
         raise _too_deep()
     size = below = 0
@@ -155,14 +164,14 @@ def _measure(
 def _measure_object(
     value: Any, level: int, known: dict[int, Any], parts: Parts | None, *, exact: bool
 ) -> tuple[int, int]:
-    """Return the characters and the levels of an item of a container."""
+    """Return the estimated JSON length and the nesting depth of one item that is not a plain scalar."""
     key, is_json = id(value), isinstance(value, (dict, list, tuple))
     if key in known:
         found: tuple[int, int] | None = known[key]
         if found is None:
             if is_json:
                 raise OutOfBoundsError("it contains itself.")
-            return 1, 0  # Its class may know how to store that.
+            return 1, 0  # Allow the cycle, since the object's class may know how to store it.
         if level + found[1] > DEEPEST:
             raise _too_deep()
         return found
@@ -190,9 +199,9 @@ def _too_deep() -> OutOfBoundsError:
 
 
 def with_deep_stack(function: Callable[..., T], /, *args: Any) -> T:
-    """Call a function that recurses into a value. If Python's recursion limit stops it, call it again with room for `DEEPEST` levels.
+    """Call a recursive function, and on RecursionError retry with a limit that allows `DEEPEST` levels.
 
-    So what can be stored and read does not depend on how deep the caller's stack is.
+    As a result, what can be stored and read does not depend on how deep the caller's stack is.
     """
     try:
         return function(*args)
@@ -208,11 +217,11 @@ def with_deep_stack(function: Callable[..., T], /, *args: Any) -> T:
 
 
 def as_list(items: Iterable[T], what: str) -> list[T]:
-    """Return the items as a list.
+    """Collect the items in a list, and guard against an iterator that never ends.
 
     Raises:
-        InvalidValue: They come from an iterator or a range, and there are more than `MOST_ITEMS`, or they take more than a
-            third of the memory that the process may use.
+        InvalidValue: `items` is an iterator or a range that has more than `MOST_ITEMS` items, or whose items
+            take more than a third of the memory that the process may use.
     """
     if isinstance(items, Sized) and not isinstance(items, range):
         return list(items)
@@ -221,7 +230,7 @@ def as_list(items: Iterable[T], what: str) -> list[T]:
     for item in items:
         found.append(item)
         if len(found) > MOST_ITEMS:
-            found.clear()  # The traceback keeps this frame.
+            found.clear()  # Free the items, since the traceback keeps this frame alive.
             raise InvalidValue(
                 f"{what} has more than {MOST_ITEMS:,} items, and may be infinite. Split the items into "
                 "batches, or pass a list."

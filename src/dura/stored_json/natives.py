@@ -1,4 +1,7 @@
-"""Scalars of other libraries as Python's own values. No library is imported: a program that has such a value has loaded it."""
+"""Converts the scalars of libraries such as numpy and pandas to Python's built-in types.
+
+No library is imported here. If a program has such a value, the library is already in `sys.modules`.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,10 @@ from dura.clock import FREEZEGUN, unfrozen
 
 
 def native(value: Any) -> Any:
-    """Return Python's equal of a library's scalar. Other values, and those that would lose something, are returned as they are."""
+    """Convert a numpy, pandas or freezegun scalar to the equal value of Python's own type.
+
+    Any other value, or a scalar that cannot be converted exactly, is returned unchanged.
+    """
     if type(value).__module__ == FREEZEGUN and isinstance(value, date):
         if isinstance(value, datetime):
             return unfrozen(datetime).combine(value, value.timetz())
@@ -36,7 +42,7 @@ def native_type(cls: type) -> type | None:
         return None
     for module, name, kind in (
         ("numpy", "bool_", bool),
-        ("numpy", "timedelta64", timedelta),  # Before `integer`, which is its base class.
+        ("numpy", "timedelta64", timedelta),  # Must come before `integer`, which is its base class.
         ("numpy", "integer", int),
         ("numpy", "floating", float),
         ("numpy", "str_", str),
@@ -51,9 +57,10 @@ def native_type(cls: type) -> type | None:
 
 
 def as_base(value: Any) -> Any:
-    """Return the plain value of Django's `SafeString`, or of an enum's member that equals it and prints like it; else the value.
+    """Convert a Django `SafeString`, or an enum member that acts like its value, to a plain `str` or `int`.
 
-    Other subclasses act unlike their base: `Markup` escapes what is added to it, and `Counter.update` adds.
+    Any other value is returned unchanged, because other subclasses behave unlike their base: `Markup` escapes
+    what is added to it, and `Counter.update` adds.
     """
     if is_safe_string(value):
         return str.__str__(value)
@@ -63,7 +70,7 @@ def as_base(value: Any) -> Any:
 
 
 def is_safe_string(value: Any) -> bool:
-    """Whether a value is the kind of text that Django's templates return, which even `str` leaves as it is."""
+    """Return whether a value is a Django `SafeString`, which even `str()` does not convert to a plain string."""
     return type(value) is getattr(sys.modules.get("django.utils.safestring"), "SafeString", None)
 
 

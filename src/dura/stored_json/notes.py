@@ -1,7 +1,10 @@
-"""Notes in a JSON value: what the plain JSON of a value does not say, such as the fields of a model that were set.
+"""Adds and removes "notes": extra data in a JSON value that is needed to restore the Python value exactly.
 
-A note is only added where it is needed, and changes nothing around it. So `without_notes` gives the JSON that releases without notes
-stored for the same value, and comparisons with stored values can recognise those.
+For example, a note records which fields of a pydantic model were set. An object has its note under the key
+`$dura`, and the text of a time has suffixes ("tags") such as `[_dura-fold=1]`.
+
+A note is only added where it is needed, and changes nothing around it. So `without_notes` returns the JSON
+that releases without notes stored for the same value, which lets comparisons recognise those older values.
 """
 
 from __future__ import annotations
@@ -16,11 +19,11 @@ Note = dict[str, Any]
 _KEY: Final = "$dura"
 _VALUE: Final = "$value"
 _TAG: Final = re.compile(r"\[_dura-(\w+)=([^]]*)]")
-"""A note at the end of a time, spelled like the suffixes of RFC 9557."""
+"""Matches a tag such as `[_dura-fold=1]` at the end of a time. The syntax follows the suffixes of RFC 9557."""
 
 
 def with_note(stored: Any, note: Note) -> Any:
-    """Add a note to a JSON value. One that is not an object is wrapped in one."""
+    """Return the JSON value with `note` under the key `$dura`. A value that is not an object is wrapped in one."""
     if not note:
         return stored
     has_room = type(stored) is dict and _KEY not in stored and _VALUE not in stored
@@ -28,7 +31,7 @@ def with_note(stored: Any, note: Note) -> Any:
 
 
 def split_note(stored: Any) -> tuple[Any, Note]:
-    """Undo `with_note`."""
+    """Separate a JSON value from the note that `with_note` added, and return both. The note may be empty."""
     if type(stored) is not dict or type(stored.get(_KEY)) is not dict:
         return stored, {}
     rest = stored.copy()
@@ -37,12 +40,12 @@ def split_note(stored: Any) -> tuple[Any, Note]:
 
 
 def with_tags(text: str, tags: dict[str, str]) -> str:
-    """Add notes to the text of a time."""
+    """Append a suffix such as `[_dura-fold=1]` to the text of a time for each tag."""
     return text + "".join(f"[_dura-{name}={value}]" for name, value in tags.items())
 
 
 def split_tags(text: str) -> tuple[str, dict[str, str]]:
-    """Undo `with_tags`."""
+    """Separate the text of a time from the tags that `with_tags` appended, and return both."""
     return (_TAG.sub("", text), dict(_TAG.findall(text))) if "[_dura-" in text else (text, {})
 
 
@@ -52,7 +55,7 @@ def may_have_notes(text: str) -> bool:
 
 
 def text_without_notes(text: str) -> str:
-    """`without_notes` for JSON text that is to be shown. Text that cannot be read stays as it is."""
+    """Return JSON text without dura's notes, for display. Text that is not valid JSON is returned unchanged."""
     if may_have_notes(text):
         with suppress(ValueError, RecursionError):
             return json.dumps(without_notes(json.loads(text)), ensure_ascii=False)
