@@ -48,7 +48,7 @@ LIMITS: Final[dict[str, tuple[Callable[[Any, Any], bool], str]]] = {
 
 
 def describe(form: Form) -> str:
-    """Say in a few words what a form wants.
+    """Return a short description of the answers that a form accepts.
 
     Examples are `yes or no`, `one of: red, green` and `amount (number), note (text, optional)`.
     """
@@ -67,7 +67,7 @@ def shown_choices(form: Form) -> dict[str, Any]:
 
 
 def shown_answer(form: Form, value: Any) -> str:
-    """Write an answer as people would type it, so that they can check how theirs was read."""
+    """Format an answer as a user would type it, so that the user can check how the input was understood."""
     for simple in alternatives(form, {}):
         for name, choice in shown_choices(simple).items():
             if type(choice) is type(value) and choice == value:

@@ -1,4 +1,4 @@
-"""The values of a form's `format`: what an answer must look like in the store, and what people may type for it."""
+"""Parsers for each value of a form's `format` keyword: strict for stored answers, lenient for typed ones."""
 
 from __future__ import annotations
 
@@ -15,13 +15,16 @@ from dura.text.numbers import parse_number
 T = TypeVar("T")
 
 MIDNIGHT: Final = "date at midnight"
-"""Not a format of forms, but another way to type a `date`: pandas and spreadsheets add the time 00:00."""
+"""An internal pseudo-format for a `date` that is followed by 00:00, as pandas and spreadsheets write it."""
 
 _ZONE: Final = r"([-+]\d\d:[\d:]+)\[[\w/+-]+]$"
 
 
 def _agreed(iso: Callable[[str], T], parse: Callable[[str], T]) -> Callable[[str], T]:
-    """Read ISO 8601 only where Python reads what people mean. It takes `14.30` for 14:00:00.3."""
+    """Return a parser that accepts a text only if Python's ISO parser and dura's own parser agree on its value.
+
+    On its own, Python would read `14.30` as 14:00:00.3.
+    """
 
     def read(text: str) -> T:
         if (value := iso(text)) != parse(text):
@@ -39,7 +42,7 @@ def _read_decimal(text: str) -> Decimal:
 
 
 def _read_uuid(text: str) -> None:
-    from uuid import UUID  # Takes long to load.
+    from uuid import UUID  # Slow to import.
 
     UUID(text)
 
@@ -51,7 +54,7 @@ def _read_base64(text: str) -> None:
 
 
 def _read_duration(text: str) -> None:
-    """ISO 8601, or the clock of a timedelta, which pydantic reads too."""
+    """Raise ValueError unless the text is a duration that pydantic reads: ISO 8601, or the `H:MM:SS` style."""
     if re.fullmatch(r"[-+]?(P.*|.*:\d\d:.*)", text) is None:
         raise ValueError
     parse_duration(text.lstrip("-+"))
@@ -78,7 +81,7 @@ STORED: Final[dict[str, Callable[[str], object]]] = {
     "uuid": _read_uuid,
     "base64": _read_base64,
 }
-"""Read text as it is stored, or raise an error."""
+"""Maps each format to a function that checks its stored spelling, and raises an error for any other text."""
 
 TYPED: Final[dict[str, Callable[[str], Any]]] = {
     "date": lambda text: parse_date(text).isoformat(),
@@ -89,4 +92,4 @@ TYPED: Final[dict[str, Callable[[str], Any]]] = {
     "duration": lambda text: f"PT{_seconds(text):f}S",
     "seconds": _seconds,
 }
-"""Turn what people type into what is stored, or raise ValueError."""
+"""Maps each format to a function that converts typed text to the stored value, or raises ValueError."""

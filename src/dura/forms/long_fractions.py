@@ -1,4 +1,4 @@
-"""Keeps all digits of a typed JSON number where a form wants a `Decimal`. Everywhere else, it becomes the nearest float."""
+"""Preserves all digits of a JSON number that a user typed for a `Decimal`, which a float would round."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dura.forms.parts import Form, alternatives, field_form, item_form, resolved
 from dura.stored_json.bounds import with_deep_stack
 
 _LONG: Final = re.compile(r"[\d.]{16}")
-"""A float keeps every number of up to 15 digits."""
+"""Matches a number that may be too long for a float, which is only exact up to 15 digits."""
 
 
 def with_all_digits(form: Form, value: Any, text: str) -> Any:

@@ -19,7 +19,7 @@ def form_of(kind: Any = bool) -> dict[str, Any]:
     Raises:
         InvalidValue: Values of this type cannot be stored, or it contains itself.
     """
-    from dura.values import codec_of  # The monitor and the commands only need the other functions.
+    from dura.values import codec_of  # Imported late, since the monitor and the commands never need it.
 
     try:
         return codec_of(kind).schema()
@@ -31,7 +31,7 @@ def form_of(kind: Any = bool) -> dict[str, Any]:
 
 
 def closed(form: Form) -> Form:
-    """Return a form that refuses the fields that it does not name, unless it allows them expressly."""
+    """Return a copy of a form that rejects unknown fields, except where it explicitly allows them."""
     return json.loads(json.dumps(form), object_hook=_closed)  # type: ignore[no-any-return]
 
 

@@ -8,14 +8,17 @@ from typing import Any, Final
 Form = Mapping[str, Any]
 
 HINTS: Final = "x-hints"
-"""In the form of a task's parameters: forms by name that say how to read what people type, but refuse no value."""
+"""The keyword in the form of a task's parameters that holds extra forms, by parameter name.
+
+These forms only guide how typed input is parsed, and never reject a value.
+"""
 
 CHOICE_NAMES: Final = "x-enum-varnames"
 """This keyword of a form gives the names of its choices."""
 
 
 def resolved(form: Form | bool, definitions: Form) -> tuple[Form, Form]:
-    """Return a form with what its `$ref` names, and the definitions that are known inside it."""
+    """Return the form with its `$ref` resolved, and the `$defs` that are in scope inside it."""
     found: Form = {} if isinstance(form, bool) else form
     definitions = {**definitions, **found.get("$defs", {})}
     while "$ref" in found:
@@ -25,7 +28,7 @@ def resolved(form: Form | bool, definitions: Form) -> tuple[Form, Form]:
 
 
 def alternatives(form: Form | bool, definitions: Form) -> Iterator[Form]:
-    """Yield the forms of one type that an answer can have."""
+    """Yield each alternative of a form, by expanding `anyOf`, `oneOf` and lists of types."""
     form, definitions = resolved(form, definitions)
     if any_of := form.get("anyOf") or form.get("oneOf"):
         for part in any_of:

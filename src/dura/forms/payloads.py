@@ -1,8 +1,9 @@
-"""The check of a payload that a person gives to an event.
+"""Checks a payload that a person gives to an event against the types that the waiting tasks expect.
 
-An event is emitted once, so a payload that no waiting task can read would strand them all. But types read more than their forms describe,
-such as `true` for an `int`, and what they read must never be refused. So a payload passes if it fits the form as an answer would, or if
-the type may read it as it is.
+An event is emitted only once, so a payload that no waiting task can read would strand them all. But a type
+accepts more than its form describes, such as `true` for an `int`, and a payload that it accepts must never be
+rejected. So a payload passes if it fits the form as an answer would, or if the type might accept it
+unchanged.
 """
 
 from __future__ import annotations
@@ -25,11 +26,14 @@ _SCALARS: Final[dict[str, Any]] = {
     "null": None, "boolean": bool, "integer": int, "number": float, "string": str, "base64": bytes, "date": date,
     "date-time": datetime, "time": time, "seconds": timedelta, "uuid": UUID, "decimal": Decimal,
 }  # fmt: skip
-"""The type behind each `format` and `type`."""
+"""Maps each `format` and `type` of a form to the Python type that it describes."""
 
 
 def payload_objection(forms: Iterable[str], payload: Any) -> str | None:
-    """Say what is wrong with a payload that none of these forms (JSON) can take; None if one may, or if there are none."""
+    """Return why a payload fits none of the forms, or None if it may fit one or there are no forms.
+
+    Each form is JSON text.
+    """
     objections = []
     for form in forms:
         if (objection := _objection(form, payload)) is None:
@@ -39,7 +43,7 @@ def payload_objection(forms: Iterable[str], payload: Any) -> str | None:
 
 
 def describe_payload(form: str) -> str:
-    """Say in a few words which JSON value a form (JSON) wants."""
+    """Return a short description of the payloads that a form, given as JSON text, accepts."""
     return _for_json(describe(json.loads(form)))
 
 
@@ -58,15 +62,18 @@ def _objection(text: str, payload: Any) -> str | None:
 
 
 def _for_json(words: str) -> str:
-    """Answers are typed as words, but payloads as JSON."""
+    """Reword a message about a typed answer so that it suits a JSON payload: "yes or no" becomes "true or false"."""
     return words.replace("yes or no", "true or false").replace(", not None", ", not null")
 
 
 def _may_read(form: Form, value: Any) -> bool:
-    """Whether the type that has this form may read a value without respelling it. This follows the codecs of `dura.values`."""
+    """Return whether the type behind this form might accept the value unchanged.
+
+    The rules mirror the codecs of `dura.values`.
+    """
     form = form.get(OUTLINE, form)
     if "anyOf" in form:
-        # The name of a member may be stored with its value.
+        # A union's value may be tagged with the name of its type, as in `{"$date": ...}`.
         is_tagged = type(value) is dict and len(value) == 1 and next(iter(value)).startswith("$")
         readings = [value, *value.values()] if is_tagged else [value]
         return any(_may_read(member, each) for member in form["anyOf"] for each in readings)

@@ -1,4 +1,4 @@
-"""The check of a result that a person gives to a step."""
+"""Checks a step result that an operator enters manually."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from dura.stored_json.notes import without_notes
 
 
 def fit_result(form: Form, value: Any) -> Any:
-    """`fit_answer` for the result of a step. Fields that the form does not name are refused.
+    """Check a manually entered step result like `fit_answer`, and return it as it is stored.
 
     Raises:
-        InvalidValue: It does not fit the form.
+        InvalidValue: The value does not fit the form, or has a field that the form does not name.
     """
     return fit_answer({"properties": {"result": closed(form)}}, {"result": without_notes(value)})["result"]

@@ -41,7 +41,7 @@ def without_unknown(stored: Any, own: Any) -> Any:
 
 
 def unknown_type(stored: Any, own: Any, what: str) -> str | None:
-    """Return the note about a `type` in a stored form that neither dura nor the code's `own` form has, or else None."""
+    """Return a message if a stored form has a `type` that neither dura nor the code's `own` form knows; else None."""
     known = [*_TYPES, *_types_in(own)]
     return next(filter(None, (unknown_word(each, known, what) for each in _types_in(stored))), None)
 
