@@ -47,7 +47,9 @@ class Parser(argparse.ArgumentParser):
 def wrapped(text: str) -> str:
     """Break the lines of a help text for a terminal of 80 columns. Lines that begin with `- ` are items of a list."""
     return "\n".join(
-        textwrap.fill(line, 79, subsequent_indent="  " * line.startswith("- "), break_on_hyphens=False)
+        textwrap.fill(
+            line, 79, subsequent_indent="  " if line.startswith("- ") else "", break_on_hyphens=False
+        )
         for line in text.splitlines()
     )
 
@@ -72,7 +74,7 @@ def without_value(words: Sequence[str]) -> str | None:
 def app_option_advice(words: Sequence[str]) -> str:
     """Return advice for a user who passed Celery's `-A` or `--app`, or "" if neither was passed."""
     has_option = any(re.match(r"-A|--app(=|$)", word) for word in words)
-    return "pass the application as a positional argument, as in `dura worker jobs:app`" * has_option
+    return "pass the application as a positional argument, as in `dura worker jobs:app`" if has_option else ""
 
 
 def advised(message: str, words: Sequence[str]) -> str:

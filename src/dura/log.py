@@ -178,7 +178,8 @@ def _indented(trace: list[str]) -> str:
             pieces.append(piece)
             after_message = False
         elif after_message or not piece.startswith((" ", "Traceback (")):
-            pieces.append("    " * after_message + piece.removesuffix("\n").replace("\n", "\n    ") + "\n")
+            indent = "    " if after_message else ""
+            pieces.append(indent + piece.removesuffix("\n").replace("\n", "\n    ") + "\n")
             after_message = True
         else:
             # Indent here too, because a `SyntaxError` puts the application's text among the frames.
