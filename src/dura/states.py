@@ -48,7 +48,7 @@ class SleepCause(StrEnum):
     SLEEP = "sleep"
     """A step sleeps durably; due at the step's deadline."""
     DEFERRED = "deferred"
-    """The worker that claimed the run has no handler for the task's name, and left it for another worker."""
+    """The worker that claimed the run lacks the code to handle it, and left it for another worker."""
 
 
 WAKEABLE: Final = (SleepCause.DELAY, SleepCause.BACKOFF, SleepCause.DEFERRED)
