@@ -85,13 +85,15 @@ class MaintenanceCalls(OpenedStore):
     def check(self, *, repair: bool = False) -> tuple[Finding, ...]:
         """Look for damage in the store, as `dura check` does.
 
-        The call runs SQLite's own integrity check, and then checks every invariant of the store. It reads the whole file.
+        The call runs SQLite's own integrity check, and then checks every invariant of the store. It reads the
+        whole file.
 
         Args:
             repair: Whether to correct wrong counters. Nothing else is ever changed.
 
         Returns:
-            A `Finding` for each problem, as the store was before any repair. The result is empty if the store is sound.
+            A `Finding` for each problem, as the store was before any repair. The result is empty if the store
+                is sound.
         """
         found = self.database.findings()
         if repair and any(finding.rule == invariants.COUNTERS for finding in found):
@@ -101,8 +103,9 @@ class MaintenanceCalls(OpenedStore):
     def compact(self) -> tuple[int, int]:
         """Rewrite the store's file without its free pages, so that the file shrinks.
 
-        Nobody else may use the store meanwhile. Afterwards, cleanups return their free pages to the file system. If the file also
-        holds your own tables, the call may renumber the `rowid` of those that have no `INTEGER PRIMARY KEY`.
+        Nobody else may use the store meanwhile. Afterwards, cleanups return their free pages to the file
+        system. If the file also holds your own tables, the call may renumber the `rowid` of those that have
+        no `INTEGER PRIMARY KEY`.
 
         Returns:
             The file's size before and after, in bytes.

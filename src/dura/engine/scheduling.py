@@ -96,7 +96,9 @@ class SchedulingCalls(OpenedStore):
         )
 
     def run_schedule(self, name: str, *, actor: str | None = None, reason: str | None = None) -> TaskRef:
-        """Spawn the task of a schedule now, even if it is paused or its last task has not ended. Its next due time stays as it is.
+        """Spawn the task of a schedule now, even if it is paused or its last task has not ended.
+
+        Its next due time stays as it is.
 
         The task's `ctx.scheduled_for` is the present time.
 

@@ -8,7 +8,10 @@ from datetime import datetime
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class KnownWords:
-    """Words that a user may want in a filter. They come from at most 500 recent rows of each kind, and are in alphabetical order."""
+    """Words that a user may want in a filter.
+
+    They come from at most 500 recent rows of each kind, and are in alphabetical order.
+    """
 
     steps: tuple[str, ...]
     """The names of steps."""

@@ -49,7 +49,10 @@ class MessageRow:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Passage:
-    """A part of a stream. It is either the strings that one step has published in a row, or one item that is not a string."""
+    """A part of a stream.
+
+    It is either the strings that one step has published in a row, or one item that is not a string.
+    """
 
     stream: str
     step_name: str | None

@@ -26,8 +26,9 @@ class Expectation:
     seconds: float
     """The declared duration."""
     late_seconds: float | None = None
-    """The longest time that one of the late tasks has taken or, for `every`, the time without a new task. The true time may
-    be longer. It is None if the expectation is met.
+    """The longest time that one of the late tasks has taken or, for `every`, the time without a new task.
+
+    The true time may be longer. It is None if the expectation is met.
     """
     tasks: int = 0
     """How many tasks are late."""

@@ -20,11 +20,15 @@ class HistoryQuery:
     name: str
     """The name of the tasks."""
     period: HistoryPeriod = "1h"
-    """How far back the history goes: `"1h"`, `"24h"` or `"7d"`. A point of the history covers a minute for `"1h"`, and an hour for the
-    longer periods.
+    """How far back the history goes: `"1h"`, `"24h"` or `"7d"`.
+
+    A point of the history covers a minute for `"1h"`, and an hour for the longer periods.
     """
     most_points: int = 168
-    """The largest number of points. If there would be more, each point covers a longer time. There are always at least 12 points."""
+    """The largest number of points.
+
+    If there would be more, each point covers a longer time. There are always at least 12 points.
+    """
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -49,8 +53,9 @@ class HistoryPoint:
     """How many attempts failed."""
     cancelled: int
     ran_median: float | None
-    """The median of how many seconds the completed tasks ran, without waits for people and timers. It is exact to within a tenth, and
-    None if no task completed.
+    """The median of how many seconds the completed tasks ran, without waits for people and timers.
+
+    It is exact to within a tenth, and None if no task completed.
     """
     ran_p95: float | None
     """The 95th percentile of the times that `ran_median` describes."""
@@ -67,7 +72,10 @@ class HistoryPoint:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class History:
-    """The recorded history of a task name, up to the present. To see when pools were started in that period, also ask for `pools`."""
+    """The recorded history of a task name, up to the present.
+
+    To see when pools were started in that period, also ask for `pools`.
+    """
 
     query: HistoryQuery
     points: tuple[HistoryPoint, ...]
@@ -75,6 +83,9 @@ class History:
     total: HistoryPoint
     """One `HistoryPoint` for the whole period."""
     latest_at: datetime | None
-    """When the latest recording for this name ended, even if that was before the period. It is None if nothing was recorded."""
+    """When the latest recording for this name ended, even if that was before the period.
+
+    It is None if nothing was recorded.
+    """
     supported: bool
     """False if the store's format is too old to have a history."""

@@ -36,14 +36,17 @@ class TaskTimes:
     capped: bool
     """True if more tasks have completed than were measured."""
     wait_median: float
-    """The median time from being due to the start of the attempt that completed. Time behind a `Limit` or a `Rate` is left out, and a
-    task that was suspended in that attempt counts as zero.
+    """The median time from being due to the start of the attempt that completed.
+
+    Time behind a `Limit` or a `Rate` is left out, and a task that was suspended in that attempt counts as
+    zero.
     """
     wait_p95: float
     """The 95th percentile of the times that `wait_median` describes."""
     run_median: float
-    """The median time from the start of the attempt that completed to its end. Time in which the task was suspended, for example for
-    an answer, is left out.
+    """The median time from the start of the attempt that completed to its end.
+
+    Time in which the task was suspended, for example for an answer, is left out.
     """
     run_p95: float
     """The 95th percentile of the times that `run_median` describes."""
@@ -71,8 +74,8 @@ class FailureBurst:
 class FailureGroup:
     """The attempts of tasks that failed with the same type of error, or in the same step.
 
-    An attempt counts for the step that its failure names. If the failure names no step, the attempt counts for the first declared
-    step that had not finished, or else for whatever came after the last finished step.
+    An attempt counts for the step that its failure names. If the failure names no step, the attempt counts
+    for the first declared step that had not finished, or else for whatever came after the last finished step.
     """
 
     by: str
@@ -85,12 +88,14 @@ class FailureGroup:
     names: tuple[str, ...]
     """The names of their tasks."""
     hour: tuple[int | None, ...]
-    """The number of failed attempts in each of the last 12 periods of five minutes, oldest first. The last period is not over yet. A
-    period that was not counted has None.
+    """The number of failed attempts in each of the last 12 periods of five minutes, oldest first.
+
+    The last period is not over yet. A period that was not counted has None.
     """
     day: tuple[int | None, ...]
-    """The number of failed attempts in each of the last 24 hours, oldest first. Each begins on the hour, and has None if it was not
-    counted.
+    """The number of failed attempts in each of the last 24 hours, oldest first.
+
+    Each begins on the hour, and has None if it was not counted.
     """
     latest_at: datetime | None
     latest_task_id: str

@@ -1,11 +1,12 @@
 """Tracks a task's position: the calls that it has begun but not finished, and its last finished call.
 
-dura writes nothing before an ordinary step, so no single table lists the open calls. Six sources each know some of
-them (see `Source`). `OpenCalls` lists the calls by source, and each reader names the sources that it needs.
+dura writes nothing before an ordinary step, so no single table lists the open calls. Six sources each know
+some of them (see `Source`). `OpenCalls` lists the calls by source, and each reader names the sources that it
+needs.
 
-A source can still list a call that has finished, or that the function has left behind. `OpenCalls.names` includes
-such calls, and `OpenCalls.current` leaves them out as far as that is recorded. The calls of a past that a requeue has
-discarded are in neither.
+A source can still list a call that has finished, or that the function has left behind. `OpenCalls.names`
+includes such calls, and `OpenCalls.current` leaves them out as far as that is recorded. The calls of a past
+that a requeue has discarded are in neither.
 
 This is what the sources hold for a task that charges a card, ships the order, and waits for its delivery:
 
@@ -19,8 +20,8 @@ This is what the sources hold for a task that charges a card, ships the order, a
 | A deploy removes that wait, and the task waits for "receipt". | `WAITS` has both, but only "receipt" is current. |
 | The task is cancelled, and requeued from scratch. | Only `ATTEMPTS` can still have a call: one whose effect is in doubt. |
 
-`store/operations/steps/open_calls.py` reads the sources from the store. A replay has most of them in its `History`, and
-only reads the failed calls when it needs them.
+`store/operations/steps/open_calls.py` reads the sources from the store. A replay has most of them in its
+`History`, and only reads the failed calls when it needs them.
 """
 
 from __future__ import annotations

@@ -26,8 +26,9 @@ class RateWait:
     missed_deadline: datetime | None
     """The task's deadline if it comes before `turn_at`, so that the task will fail. Otherwise None."""
     waiting: int | None = None
-    """How many calls wait under this key, including this call. They are counted only in the last reason of a task's `why`, and the
-    field is None elsewhere.
+    """How many calls wait under this key, including this call.
+
+    They are counted only in the last reason of a task's `why`, and the field is None elsewhere.
     """
     waiting_capped: bool = False
     """True if more calls may wait. At most 10,000 are counted."""

@@ -67,8 +67,10 @@ class QueueRow:
     oldest_due: datetime | None
     """Since when the run that has waited longest could have been claimed."""
     in_per_minute: float
-    """How many tasks were spawned in the last minute. If the last five minutes had at most ten, this is their average per minute. If the
-    newest 2,000 tasks cover less than a minute, it is their rate. Tasks that cleanup has removed are not counted.
+    """How many tasks were spawned in the last minute.
+
+    If the last five minutes had at most ten, this is their average per minute. If the newest 2,000 tasks
+    cover less than a minute, it is their rate. Tasks that cleanup has removed are not counted.
     """
     out_per_minute: float
     """How many tasks ended per minute, in any state. It is measured like `in_per_minute`."""
@@ -111,7 +113,10 @@ class ScheduledTask:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ScheduleRow:
-    """A schedule, with its next due time and its latest tasks. If it is damaged, the fields that cannot be read are None."""
+    """A schedule, with its next due time and its latest tasks.
+
+    If it is damaged, the fields that cannot be read are None.
+    """
 
     name: str
     app: str | None

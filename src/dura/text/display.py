@@ -1,7 +1,7 @@
 """Formats stored text, counts and sizes for the terminal.
 
-Names, payloads and errors can contain anything. `printable` escapes control characters, so that none of them can move the cursor,
-change colours or hide what follows.
+Names, payloads and errors can contain anything. `printable` escapes control characters, so that none of them
+can move the cursor, change colours or hide what follows.
 """
 
 from __future__ import annotations

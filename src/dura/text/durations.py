@@ -69,7 +69,8 @@ def parse_duration(text: str, *, bare_seconds: bool = False, short: bool = False
     """Read a duration. A month has 30 days, and a year 365.
 
     Args:
-        text: Numbers with units, for example `90s`, `1.5h`, `1h 30m` or `30 days`; `1:30:00`; ISO 8601's `PT15M`; or `0`.
+        text: Numbers with units, for example `90s`, `1.5h`, `1h 30m` or `30 days`; `1:30:00`; ISO 8601's
+            `PT15M`; or `0`.
         bare_seconds: Whether a number without a unit means seconds.
         short: Whether months make no sense here, so that `5M` means minutes.
 

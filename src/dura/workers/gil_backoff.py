@@ -1,9 +1,9 @@
 """Backing off while a handler computes: a process of a pool leaves the claiming to the other processes.
 
-Beside a handler that computes in Python, each statement of another thread waits for the interpreter lock (the GIL). In the middle
-of a transaction that thread keeps SQLite's write lock meanwhile, and blocks every other process. So after a slow claim a worker
-measures whether another thread holds the interpreter lock. While one does, the workers of the process claim one at a time, and
-pause after each claim.
+Beside a handler that computes in Python, each statement of another thread waits for the interpreter lock (the
+GIL). In the middle of a transaction that thread keeps SQLite's write lock meanwhile, and blocks every other
+process. So after a slow claim a worker measures whether another thread holds the interpreter lock. While one
+does, the workers of the process claim one at a time, and pause after each claim.
 """
 
 from __future__ import annotations

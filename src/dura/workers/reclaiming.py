@@ -1,11 +1,13 @@
 """Decides which expired leases a pool leaves alone, so that a laptop that wakes does not run a step twice.
 
-The decision is made in the transaction that would reclaim the runs, so it does not matter which thread wakes first.
+The decision is made in the transaction that would reclaim the runs, so it does not matter which thread wakes
+first.
 
 - A pool that renews leases never reclaims a run that it is executing. It renews the lease instead.
-- A lease also expires when the whole machine sleeps, or when the clock is set forward. Its holder has then had no chance to renew it.
-  So for a few seconds after a gap in the store's time, a pool leaves the runs of other living pools alone. A pool's start counts as
-  a gap, since it may have been started by the waking. A frozen pool does not use those seconds, and loses its runs after them.
+- A lease also expires when the whole machine sleeps, or when the clock is set forward. Its holder has then
+  had no chance to renew it. So for a few seconds after a gap in the store's time, a pool leaves the runs of
+  other living pools alone. A pool's start counts as a gap, since it may have been started by the waking. A
+  frozen pool does not use those seconds, and loses its runs after them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Runs the demo store in a process of its own, as the workers of a real store are.
 
-The monitor loads while the store is being made, and Ctrl-Z stops no worker in the middle of a write. The process reports on its standard
-output. It removes the store and ends when its standard input closes, so it also does that if the monitor is killed.
+The monitor loads while the store is being made, and Ctrl-Z stops no worker in the middle of a write. The
+process reports on its standard output. It removes the store and ends when its standard input closes, so it
+also does that if the monitor is killed.
 """
 
 from __future__ import annotations

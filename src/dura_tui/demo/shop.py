@@ -196,7 +196,10 @@ def plan_delivery(ctx: Context, order: str) -> Delivery | None:
 
 @app.task(queue="catalog")
 def import_catalog(ctx: Context, supplier: str) -> int:
-    """Takes a minute, and says how far it is. If its worker dies, another one goes on with the chunk that was not finished."""
+    """Takes a minute, and says how far it is.
+
+    If its worker dies, another one goes on with the chunk that was not finished.
+    """
     total = CHUNKS * _CHUNK_ROWS
 
     def read(chunk: int) -> None:

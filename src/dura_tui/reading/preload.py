@@ -1,7 +1,7 @@
 """The first read of a store, before Textual is loaded.
 
-If a store cannot be shown, the error appears in the shell. The first screen shows the data of this read. A read on the feed's thread would
-take several times as long, because the screen is built at the same time.
+If a store cannot be shown, the error appears in the shell. The first screen shows the data of this read. A
+read on the feed's thread would take several times as long, because the screen is built at the same time.
 """
 
 from __future__ import annotations

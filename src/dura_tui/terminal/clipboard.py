@@ -1,8 +1,8 @@
 """Copying text to the user's clipboard, through SSH and tmux, or into a file.
 
-The sequence OSC 52 asks the terminal to take a text into its clipboard. It passes through SSH unchanged. tmux obeys it if
-`set-clipboard` is `on`, and passes it on in a wrapping of its own if `allow-passthrough` is `on`. A program cannot ask for
-these settings, so both forms are sent: tmux drops the one that it does not allow.
+The sequence OSC 52 asks the terminal to take a text into its clipboard. It passes through SSH unchanged. tmux
+obeys it if `set-clipboard` is `on`, and passes it on in a wrapping of its own if `allow-passthrough` is `on`.
+A program cannot ask for these settings, so both forms are sent: tmux drops the one that it does not allow.
 """
 
 from __future__ import annotations

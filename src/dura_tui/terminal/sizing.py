@@ -1,10 +1,12 @@
 """A screen that tells each widget of every change of its size.
 
-Textual sends `Resize` to the widgets whose sizes differ from those in its map of the screen. But after scrolling, or after
-a hidden widget was refreshed, it renews that map as soon as anybody asks for a size. The next layout then finds no
-difference, so a table that was just shown would never choose its columns, and would stay blank.
+Textual sends `Resize` to the widgets whose sizes differ from those in its map of the screen. But after
+scrolling, or after a hidden widget was refreshed, it renews that map as soon as anybody asks for a size. The
+next layout then finds no difference, so a table that was just shown would never choose its columns, and would
+stay blank.
 
-This module uses Textual's private compositor. If a release renames its parts, the screen behaves as Textual's own does.
+This module uses Textual's private compositor. If a release renames its parts, the screen behaves as Textual's
+own does.
 """
 
 from __future__ import annotations

@@ -24,18 +24,19 @@ _functions: Final[dict[str, Credentials]] = {}
 def register_credentials(address: str | os.PathLike[str], function: Credentials) -> None:
     """Supply PostgreSQL logins that expire, such as IAM tokens.
 
-    The engines and monitors of this process call `function` before each new connection to `address`, and they may call it on any
-    thread. If the function raises an exception, dura treats the server as unreachable. Define the function at the top level of a
-    module, because a pool of several processes pickles it.
+    The engines and monitors of this process call `function` before each new connection to `address`, and they
+    may call it on any thread. If the function raises an exception, dura treats the server as unreachable.
+    Define the function at the top level of a module, because a pool of several processes pickles it.
 
-    If the login has to assume the role that owns the store, put `?options=-c%20role%3DNAME` into the address, with the role in
-    place of `NAME`. This also works behind PgBouncer, where dura sets the role in each transaction.
+    If the login has to assume the role that owns the store, put `?options=-c%20role%3DNAME` into the address,
+    with the role in place of `NAME`. This also works behind PgBouncer, where dura sets the role in each
+    transaction.
 
     Args:
         address: The PostgreSQL address, as you give it to `Dura`, `DurableEngine` or `Monitor`.
-        function: A function without parameters that returns a dict of libpq's connection parameters, such as `{"user": ...,
-            "password": ...}`. They replace those of the address, except that `host`, `hostaddr`, `port`, `dbname`, `service`,
-            `target_session_attrs` and `options` are ignored.
+        function: A function without parameters that returns a dict of libpq's connection parameters, such as
+            `{"user": ..., "password": ...}`. They replace those of the address, except that `host`,
+            `hostaddr`, `port`, `dbname`, `service`, `target_session_attrs` and `options` are ignored.
 
     Raises:
         InvalidValue: The address is not that of a server, or the function cannot be called.

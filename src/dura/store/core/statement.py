@@ -1,6 +1,7 @@
 """Statements that differ between the databases, because a plan, a lock or a counter does.
 
-All others are written once, for SQLite, and `postgres/dialect.py` replaces the words that PostgreSQL spells differently.
+All others are written once, for SQLite, and `postgres/dialect.py` replaces the words that PostgreSQL spells
+differently.
 """
 
 from __future__ import annotations
@@ -44,7 +45,8 @@ _FRAGMENTS: Final = {
     # SQLite uses to find damaged rows.
     "join_to_lock": Statement(sqlite="LEFT JOIN", postgres="JOIN"),
     "skip_locked": Statement(sqlite="", postgres="FOR UPDATE OF t SKIP LOCKED"),
-    # A column that locks the task `t`. It is false if another transaction has locked the task, or has changed it during the statement.
+    # A column that locks the task `t`. It is false if another transaction has locked the task, or has changed
+    # it during the statement.
     "got_lock": Statement(
         sqlite="1",
         postgres="(SELECT 1 FROM tasks l WHERE l.task_id = t.task_id AND l.xmin = t.xmin FOR UPDATE SKIP LOCKED) IS NOT NULL",

@@ -1,10 +1,10 @@
 """Finds tasks by name, state and metadata, for `app.find`.
 
-Tasks are ordered by their ids, which begin with the time of the spawn. Unlike `enqueue_at`, an id is unique and never changes, and
-unlike a rowid, it still marks a position after its task was removed.
+Tasks are ordered by their ids, which begin with the time of the spawn. Unlike `enqueue_at`, an id is unique
+and never changes, and unlike a rowid, it still marks a position after its task was removed.
 
-No index covers names or metadata, so a search reads ranges of ids until its page is full. Each range is a read of its own, so that no
-statement or snapshot lasts longer as the store grows.
+No index covers names or metadata, so a search reads ranges of ids until its page is full. Each range is a
+read of its own, so that no statement or snapshot lasts longer as the store grows.
 """
 
 from __future__ import annotations

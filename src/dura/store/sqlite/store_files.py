@@ -1,7 +1,7 @@
 """The files of a store: the database and what SQLite keeps beside it.
 
-Two equal `StoreFiles` mean that nothing was written in between. No file is opened for this, because closing one would drop all locks that
-this process has on it, including those of an engine.
+Two equal `StoreFiles` mean that nothing was written in between. No file is opened for this, because closing
+one would drop all locks that this process has on it, including those of an engine.
 """
 
 from __future__ import annotations

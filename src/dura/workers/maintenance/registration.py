@@ -226,7 +226,9 @@ class FaultReport:
 
 
 def register_stop(database: Backend, pids: Sequence[int]) -> bool:
-    """Record that a supervisor has asked these processes to stop. Returns False if the store could not be written at once.
+    """Record that a supervisor has asked these processes to stop.
+
+    Returns False if the store could not be written at once.
 
     They cannot be relied on to do that themselves, since a step may keep the interpreter lock.
     """
