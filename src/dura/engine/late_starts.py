@@ -41,7 +41,8 @@ def late_start(name: str, setting: str, seconds: float, deadline: float | None) 
     if deadline is None or seconds < deadline:
         return ""
     return (
-        f"{name} has a {setting} of {duration(seconds)}, but its deadline of {duration(deadline)} counts from the spawn, so the "
+        f"{name} has a {setting} of {duration(seconds)}, but its deadline of {duration(deadline)} counts "
+        "from the spawn, so the "
         f"task will fail without starting. Lengthen the deadline, or shorten the {setting}."
     )
 

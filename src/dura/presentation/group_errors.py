@@ -29,7 +29,10 @@ def main_error(errors: ErrorCounts, tasks: int = 0, *, without: str = "") -> str
     text = _one_line(error.removeprefix(f"{without}: "))
     if errors.different == 1:
         return text
-    return f"{at_least(number(count), errors.tasks < tasks)}{_TIMES} {text}, and {plural(errors.different - 1, 'other message')}"
+    return (
+        f"{at_least(number(count), errors.tasks < tasks)}{_TIMES} {text}, and "
+        f"{plural(errors.different - 1, 'other message')}"
+    )
 
 
 def counted_errors(errors: ErrorCounts, tasks: int) -> list[Cell]:

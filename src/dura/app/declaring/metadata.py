@@ -25,7 +25,8 @@ def check_meta(meta: Mapping[str, str]) -> None:
     for key, value in meta.items():
         if len(check_name(key, "a key of meta")) > _LONGEST_KEY or key.startswith(RESERVED):
             raise InvalidValue(
-                f"a key of meta must have at most {_LONGEST_KEY} characters, and not begin with {RESERVED!r}: {key[:50]!r}"
+                f"a key of meta must have at most {_LONGEST_KEY} characters, and not begin with "
+                f"{RESERVED!r}: {key[:50]!r}"
             )
         if not isinstance(value, str):
             raise InvalidValue(f"meta[{key!r}] must be a string, not {type(value).__name__}")

@@ -116,7 +116,8 @@ def emit(args: Namespace) -> Exit:
     if (emitted := outcome.emitted) is None:
         raise CommandFailed(
             f"{printable(outcome.text)}.\n"
-            "Nothing was emitted. Correct --payload, or add --force if a deploy has changed the type since the tasks last ran.",
+            "Nothing was emitted. Correct --payload, or add --force if a deploy has changed the type since "
+            "the tasks last ran.",
             Exit.USAGE,
         )
     if args.json:

@@ -31,9 +31,12 @@ def check_store(options: dict[str, Any]) -> Iterator[Any]:
         return
     if alias != DEFAULT_DB_ALIAS and connections.settings[DEFAULT_DB_ALIAS]["NAME"]:
         yield checks.Info(
-            f'Tasks are kept in the database "{alias}", so a rollback on "default" does not remove them, and a worker may '
+            f'Tasks are kept in the database "{alias}", so a rollback on "default" does not remove them, and '
+            'a worker may '
             "start one before the commit.",
-            hint='Call enqueue in transaction.on_commit, and add "dura.I001" to SILENCED_SYSTEM_CHECKS.', id="dura.I001",
+            hint=(
+                'Call enqueue in transaction.on_commit, and add "dura.I001" to SILENCED_SYSTEM_CHECKS.'
+            ), id="dura.I001",
         )  # fmt: skip
     connection = connections[alias]
     check = _check_file if connection.vendor == "sqlite" else _check_server

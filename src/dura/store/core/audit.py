@@ -125,7 +125,8 @@ def _list_target(tx: Transaction, bulk: BulkAction, target: str) -> None:
     key = _targets_key(bulk, bulk.changed)
     tx.execute(
         "INSERT INTO state (namespace, key, value, updated_at) VALUES (?, ?, json_array(?), ?) "
-        "ON CONFLICT (namespace, key) DO UPDATE SET value = substr(state.value, 1, length(state.value) - 1) || ',' || json_quote(?) || ']', "
+        "ON CONFLICT (namespace, key) DO UPDATE SET value = substr(state.value, 1, length(state.value) - 1) "
+        "|| ',' || json_quote(?) || ']', "
         "updated_at = excluded.updated_at",
         (StateNamespace.AUDIT_TARGETS, key, target, tx.now, target),
     )

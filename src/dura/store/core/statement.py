@@ -49,7 +49,10 @@ _FRAGMENTS: Final = {
     # it during the statement.
     "got_lock": Statement(
         sqlite="1",
-        postgres="(SELECT 1 FROM tasks l WHERE l.task_id = t.task_id AND l.xmin = t.xmin FOR UPDATE SKIP LOCKED) IS NOT NULL",
+        postgres=(
+            "(SELECT 1 FROM tasks l WHERE l.task_id = t.task_id AND l.xmin = t.xmin FOR UPDATE SKIP LOCKED) "
+            "IS NOT NULL"
+        ),
     ),
     # These two read text as bytes, because text in a SQLite file may not be valid UTF-8.
     "strategy_bytes": Statement(

@@ -98,7 +98,8 @@ def arrives_when_woken(tx: Transaction, key: str) -> bool:
 def arrive(tx: Transaction, task_id: str, run_id: str, queue: str, name: str) -> None:
     """Put a pending task to sleep until the next claim, which then takes the task's slot for it."""
     tx.execute(
-        "UPDATE runs SET state = 'sleeping', sleep_cause = 'delay', available_at = min(available_at, ?) WHERE run_id = ?",
+        "UPDATE runs SET state = 'sleeping', sleep_cause = 'delay', available_at = min(available_at, ?) "
+        "WHERE run_id = ?",
         (tx.now, run_id),
     )
     tx.execute("UPDATE tasks SET state = 'sleeping' WHERE task_id = ?", (task_id,))

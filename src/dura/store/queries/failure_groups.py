@@ -118,7 +118,7 @@ def _counted(tx: ReadTransaction, asking: Sequence[Row], *, describes: bool) -> 
     groups = []
     for error, parts in names.items():
         # The run may be missing, because cleanup can remove the latest attempt and leave earlier ones.
-        run = tx.first(f"SELECT r.task_id, {MESSAGE} FROM runs r WHERE r.run_id = ?", latest[error][1:])  # noqa: S608 - a constant
+        run = tx.first((f"SELECT r.task_id, {MESSAGE} FROM runs r WHERE r.run_id = ?"), latest[error][1:])  # noqa: S608 - a constant
         task_id, message = run or ("", "")
         groups.append(_group(tx, "error", error or NO_TYPE, parts, periods[error], task_id, (error, message)))
     oldest = tx.first("SELECT min(failed_at) FROM runs WHERE state = 'failed'")

@@ -33,7 +33,8 @@ def key_limit(tx: ReadTransaction, task_id: str) -> KeyLimit | None:
         return None
     holders = tx.rows(
         with_fragments(
-            "SELECT task_id FROM tasks WHERE limit_key = ? AND has_place = 1 AND terminal_at IS NULL ORDER BY @sorted_rowid LIMIT ?"
+            "SELECT task_id FROM tasks WHERE limit_key = ? AND has_place = 1 AND terminal_at IS NULL ORDER "
+            "BY @sorted_rowid LIMIT ?"
         ),
         (row["key"], _MOST_HOLDERS),
     )
@@ -57,7 +58,7 @@ def cancelled_holders(tx: ReadTransaction, key: str) -> list[str]:
     A slot that is reserved for the next task appears as an empty id.
     """
     rows = tx.rows(
-        f"SELECT json_extract(value, '$.task_id') FROM state WHERE {HELD_FOR_KEY} = ? LIMIT ?",  # noqa: S608 - a constant
+        (f"SELECT json_extract(value, '$.task_id') FROM state WHERE {HELD_FOR_KEY} = ? LIMIT ?"),  # noqa: S608 - a constant
         (key, _MOST_HOLDERS),
     )
     return sorted(str(row[0]) for row in rows)

@@ -193,7 +193,7 @@ def throughput(tx: ReadTransaction, period: Period = "10m") -> Throughput:
 def _removed_by_hour(tx: ReadTransaction, edges: list[str]) -> list[tuple[int, str]]:
     """Return the stored counts of what cleanup has removed (see `retention`), each with its bucket."""
     rows = tx.rows(
-        f"SELECT key, value FROM state WHERE namespace = '{StateNamespace.HISTORY}' AND key >= ?",  # noqa: S608 - constants
+        (f"SELECT key, value FROM state WHERE namespace = '{StateNamespace.HISTORY}' AND key >= ?"),  # noqa: S608 - constants
         (edges[-1][:13],),
     )
     buckets = {edge[:13]: bucket for bucket, edge in enumerate(edges[1:])}
@@ -206,7 +206,10 @@ def _removed_lately(tx: ReadTransaction, edges: list[str]) -> list[tuple[int, st
     A stored count covers ten seconds, and belongs to the bucket in which those seconds begin.
     """
     rows = tx.rows(
-        f"SELECT key, value FROM state WHERE namespace = '{StateNamespace.HISTORY_RECENT}' AND key > ? AND key <= ?",  # noqa: S608 - constants
+        (
+            f"SELECT key, value FROM state WHERE namespace = '{StateNamespace.HISTORY_RECENT}' AND key > ? "  # noqa: S608
+            "AND key <= ?"
+        ),
         (edges[-1], edges[0]),
     )
     return [(sum(edge >= start for edge in edges) - 1, value) for start, value in rows]

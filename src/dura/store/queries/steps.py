@@ -139,11 +139,15 @@ def result_forms(tx: ReadTransaction, task_id: str) -> tuple[ResultForm, ...]:
     """
     if not tx.records_steps:
         return ()
-    forms = "SELECT step_name, result_form FROM step_attempts WHERE task_id = ? AND result_form IS NOT NULL ORDER BY step_name"
+    forms = (
+        "SELECT step_name, result_form FROM step_attempts WHERE task_id = ? AND result_form IS NOT NULL "
+        "ORDER BY step_name"
+    )
     if not (rows := tx.rows(forms, (task_id,))):
         return ()
     outcomes = tx.rows(
-        "SELECT COALESCE(was, checkpoint_name) AS first_name, checkpoint_name AS name, kind IS NULL AND given_by IS NULL AS is_own "
+        "SELECT COALESCE(was, checkpoint_name) AS first_name, checkpoint_name AS name, kind IS NULL AND "
+        "given_by IS NULL AS is_own "
         "FROM checkpoints WHERE task_id = ?",
         (task_id,),
     )
@@ -188,7 +192,10 @@ def _unfinished(tx: ReadTransaction, task_ids: list[str]) -> defaultdict[str, li
     if not rows:
         return found
     # The attempts of a renamed step are kept under its former name.
-    former = "SELECT c.task_id, c.was FROM json_each(?) pick CROSS JOIN checkpoints c ON c.task_id = pick.value WHERE c.was IS NOT NULL"
+    former = (
+        "SELECT c.task_id, c.was FROM json_each(?) pick CROSS JOIN checkpoints c ON c.task_id = pick.value "
+        "WHERE c.was IS NOT NULL"
+    )
     finished = {tuple(row) for row in tx.rows(former, chosen)}
     owed = _undo_steps(tx, chosen)
     for row in sorted(rows, key=lambda row: (str(row["due_at"] or ""), str(row["step_name"]))):
@@ -203,7 +210,10 @@ def _undo_steps(tx: ReadTransaction, chosen: tuple[str]) -> dict[str, set[str]]:
 
     Such tasks call no other steps. `chosen` holds one JSON array of task ids.
     """
-    undoing = "SELECT t.task_id, t.owed FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value WHERE t.ending IS NOT NULL"
+    undoing = (
+        "SELECT t.task_id, t.owed FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value WHERE "
+        "t.ending IS NOT NULL"
+    )
     found = {}
     for row in tx.rows(undoing, chosen):
         owed = json_of(row["owed"])

@@ -123,6 +123,7 @@ def status(file: str, path: str) -> os.stat_result | None:
         return None
     except raised_by_dura(OSError) as error:
         raise StoreError(
-            f"{path}: the file cannot be examined ({error.strerror}). Check the path, and this user's permission for its folder.",
+            f"{path}: the file cannot be examined ({error.strerror}). Check the path, and this user's "
+            "permission for its folder.",
             path=path,
         ) from error

@@ -86,7 +86,7 @@ _SUMS: Final = frozenset({"arrived", "completed", "failed", "failed_attempts", "
 COLUMNS: Final = ", ".join(("began_at", "ended_at", *Period._fields[2:]))
 
 LATEST: Final = (
-    f"SELECT {COLUMNS} FROM dura_series WHERE task_name = ? AND ended_at > ? ORDER BY ended_at DESC LIMIT ?"  # noqa: S608 - constants
+    f"SELECT {COLUMNS} FROM dura_series WHERE task_name = ? AND ended_at > ? ORDER BY ended_at DESC LIMIT ?"  # noqa: S608
 )
 """Selects a task name's rows that ended after a given time, newest first. `periods_of` parses them."""
 

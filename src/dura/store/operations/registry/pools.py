@@ -131,7 +131,8 @@ def register(tx: Transaction, pool: PoolFacts, *, stopped: bool = False) -> None
     """Record that a pool is alive or has stopped, and insert its row if that is missing."""
     stopped_at = tx.now if stopped else None
     if not tx.changes(
-        "UPDATE dura_pools SET seen_at = ?, stopped_at = ?, missed_at = NULL, blocked = ?, schedules = ?, draining_at = ?, "
+        "UPDATE dura_pools SET seen_at = ?, stopped_at = ?, missed_at = NULL, blocked = ?, schedules = ?, "
+        "draining_at = ?, "
         "stop_asked_at = COALESCE(stop_asked_at, ?), serving_failure = ? WHERE pool_id = ?",
         (
             tx.now,
@@ -239,7 +240,8 @@ def newer_pools(
     """
     rows = fetch(
         connection,
-        "SELECT pool_id, lock_number, seen_at, COALESCE(stopped_at, missed_at, draining_at), file, queues, fingerprints "
+        "SELECT pool_id, lock_number, seen_at, COALESCE(stopped_at, missed_at, draining_at), file, queues, "
+        "fingerprints "
         "FROM dura_pools WHERE fingerprints IS NOT NULL ORDER BY started_at DESC, rowid DESC",
     )
     found: list[Trace] = []
@@ -315,7 +317,8 @@ def heartbeat_ended(connection: Connection, workers: Collection[str | None], now
     found: dict[str, bool] = {}
     if any(workers):
         pools = connection.execute(
-            "SELECT workers, stopped_at IS NOT NULL OR (lock_number IS NULL AND seen_at < ?) FROM dura_pools ORDER BY rowid",
+            "SELECT workers, stopped_at IS NOT NULL OR (lock_number IS NULL AND seen_at < ?) FROM "
+            "dura_pools ORDER BY rowid",
             (add_seconds(now, -SILENT_SECONDS),),
         )
         for ids, has_ended in pools.fetchall():

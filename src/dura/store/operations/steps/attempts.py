@@ -120,7 +120,8 @@ def note_return(tx: Transaction, task_id: str, step: str, *, is_supervised: bool
     """Record that an abandoned call has returned. Return False if a requeue or restart has deleted its record."""
     return bool(
         tx.changes(
-            "UPDATE step_attempts SET abandoned = abandoned - 1, abandoned_until = CASE WHEN abandoned > 1 AND ? = 0 THEN abandoned_until END "
+            "UPDATE step_attempts SET abandoned = abandoned - 1, abandoned_until = CASE WHEN abandoned > 1 "
+            "AND ? = 0 THEN abandoned_until END "
             "WHERE task_id = ? AND step_name = ? AND abandoned > 0",
             (int(is_supervised), task_id, step),
         )

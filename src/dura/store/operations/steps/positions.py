@@ -179,7 +179,8 @@ def _unread(connection: Connection, task_id: str) -> list[tuple[str, str]]:
 
 def _children(connection: Connection, task_id: str) -> list[ChildResult]:
     rows = connection.execute(
-        "SELECT task_id, task_name, parent_step, completed_payload FROM tasks WHERE parent_id = ? AND +state = 'completed' LIMIT ?",
+        "SELECT task_id, task_name, parent_step, completed_payload FROM tasks WHERE parent_id = ? AND "
+        "+state = 'completed' LIMIT ?",
         (task_id, _MOST_CHILDREN),
     )
     return [ChildResult(*row) for row in rows.fetchall()]

@@ -96,6 +96,7 @@ def set_aside(tx: Transaction, receiving: Wait, why: str) -> None:
     forget(tx, task_id, step)
     deadline = mailbox.refuse(tx, task_id, receiving.refuser or mailbox.Refuser(step), why)
     tx.execute(
-        "INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at) VALUES (?, ?, ?, ?, ?) ON CONFLICT DO NOTHING",
+        "INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at) VALUES (?, ?, ?, ?, ?) ON "
+        "CONFLICT DO NOTHING",
         (receiving.run_id, step, task_id, receiving.event, deadline),
     )

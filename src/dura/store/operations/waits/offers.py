@@ -46,7 +46,8 @@ class Cursor(NamedTuple):
 def due(connection: Connection, now: str, offset: int = 0) -> list[Key]:
     """Return up to `BATCH` rejected messages whose tasks are due to be woken to try them again."""
     rows = connection.execute(
-        "SELECT task_id, number FROM dura_messages INDEXED BY dura_messages_wake WHERE wake_at <= ? ORDER BY wake_at LIMIT ? OFFSET ?",
+        "SELECT task_id, number FROM dura_messages INDEXED BY dura_messages_wake WHERE wake_at <= ? ORDER "
+        "BY wake_at LIMIT ? OFFSET ?",
         (now, BATCH, offset),
     )
     return [Key(*row) for row in rows.fetchall()]

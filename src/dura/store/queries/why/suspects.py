@@ -37,7 +37,7 @@ _WAITS_FOR_TASKS: Final = f"""
 """  # noqa: S608 - constants
 
 _IS_AWAITED: Final = (
-    f"(SELECT 1 FROM waits x WHERE x.task_id = t.task_id AND x.step_name = '{AWAITED}') IS NOT NULL"  # noqa: S608 - a constant
+    f"(SELECT 1 FROM waits x WHERE x.task_id = t.task_id AND x.step_name = '{AWAITED}') IS NOT NULL"  # noqa: S608
 )
 
 _KEYS: Final = f"""
@@ -58,7 +58,10 @@ _KEYS: Final = f"""
 It is a skip scan from one key to the next, so its cost does not grow with the number of waits per key.
 """
 
-_WAITS: Final = "SELECT task_id, event_name FROM waits WHERE event_name >= ? AND event_name < ? ORDER BY event_name LIMIT ?"
+_WAITS: Final = (
+    "SELECT task_id, event_name FROM waits WHERE event_name >= ? AND event_name < ? ORDER BY event_name "
+    "LIMIT ?"
+)
 
 _CHILDREN: Final = """
     SELECT task_id, state, limit_key, has_place FROM tasks WHERE parent_id = ? AND parent_step = ? AND terminal_at IS NULL LIMIT ?
@@ -109,7 +112,8 @@ def waiting_children(tx: ReadTransaction, groups: Sequence[tuple[str, str]]) -> 
         [(*group, _MOST_SEARCHED, _MOST_FOUND + 1) for group in groups],
     )
     sizes = tx.counts(
-        "SELECT count(*) FROM (SELECT 1 FROM tasks WHERE parent_id = ? AND parent_step = ? AND terminal_at IS NULL LIMIT ?) t",
+        "SELECT count(*) FROM (SELECT 1 FROM tasks WHERE parent_id = ? AND parent_step = ? AND terminal_at "
+        "IS NULL LIMIT ?) t",
         [(*group, _MOST_SEARCHED + 1) for group in groups],
     )
     tx.truncated |= len(rows) > _MOST_FOUND or any((size or 0) > _MOST_SEARCHED for size in sizes)
