@@ -27,10 +27,10 @@ from dura.text.display import printable, printable_lines
 FAILURE_MARK: Final = "dura_failure"
 """The name of the attribute that marks the log records written by `log_failure`."""
 
-_LONGEST_TEXT: Final = 20_000
+_MAX_TEXT_CHARS: Final = 20_000
 """Maximum characters logged of a message or of an error's text."""
 
-_LONGEST_TRACEBACK: Final = 100_000
+_MAX_TRACEBACK_CHARS: Final = 100_000
 """Maximum characters logged of a traceback or stack. Redacting and escaping long texts is slow."""
 
 _MARGIN: Final = 4_000
@@ -39,7 +39,7 @@ _MARGIN: Final = 4_000
 Some secrets are only recognised by what follows them, such as the password in a URL.
 """
 
-_MOST_SUBJECTS: Final = 10_000
+_MAX_SUBJECTS: Final = 10_000
 
 _CANARY: Final = logging.getLogger("dura._canary")
 """An unused logger that reveals whether `dictConfig` or `fileConfig` has disabled all existing loggers.
@@ -77,7 +77,7 @@ class Once:
 
     def is_first(self, subject: Hashable) -> bool:
         """Return True to the first caller that names this subject, on whichever thread."""
-        if len(self._first) > _MOST_SUBJECTS:  # Bound the memory, since task names may be generated.
+        if len(self._first) > _MAX_SUBJECTS:  # Bound the memory, since task names may be generated.
             self._first.clear()
         caller = object()
         return self._first.setdefault(subject, caller) is caller
@@ -130,7 +130,7 @@ def _make_safe(record: logging.LogRecord) -> bool:
     message = record.getMessage()
     stack = record.args[-1] if isinstance(record.args, tuple) and record.args else None
     if isinstance(stack, Stack):
-        lines = printable_lines(_redacted(rules, stack.rstrip(), _LONGEST_TRACEBACK))
+        lines = printable_lines(_redacted(rules, stack.rstrip(), _MAX_TRACEBACK_CHARS))
         shown = "\n  ".join([printable(_redacted(rules, message.removesuffix(stack))), *lines])
     else:
         shown = printable(_redacted(rules, message))
@@ -147,7 +147,7 @@ def _make_safe(record: logging.LogRecord) -> bool:
     return True
 
 
-def _redacted(rules: Redaction, text: str, longest: int = _LONGEST_TEXT) -> str:
+def _redacted(rules: Redaction, text: str, longest: int = _MAX_TEXT_CHARS) -> str:
     """Return the text with its secrets hidden, truncated to about `longest` characters.
 
     Only the beginning is kept. The end could contain a secret whose name was cut off, which would then not be
@@ -162,10 +162,10 @@ def _redacted_trace(rules: Redaction, pieces: list[str]) -> tuple[str, bool]:
     """Return a redacted traceback, and whether the original was searched in full and had no secrets."""
     # Truncate each piece separately, so that one long error does not crowd out the later errors of its chain.
     short = [
-        f"{_redacted(rules, each)}\n" if len(each) > _LONGEST_TEXT + _MARGIN else each for each in pieces
+        f"{_redacted(rules, each)}\n" if len(each) > _MAX_TEXT_CHARS + _MARGIN else each for each in pieces
     ]
     trace = _indented(short)
-    hidden = _redacted(rules, trace, _LONGEST_TRACEBACK)
+    hidden = _redacted(rules, trace, _MAX_TRACEBACK_CHARS)
     return hidden, hidden is trace and short == pieces
 
 

@@ -16,7 +16,7 @@ import dura.cli
 import dura_tui.cli
 from dura import DurableEngine, WorkflowSuspended
 from dura.redaction import MARK
-from dura.stored_json.bounds import DEEPEST
+from dura.stored_json.bounds import MAX_DEPTH
 from dura.text.display import printable
 from support.claims import started
 from support.odd_values import odd_text, odd_value
@@ -99,7 +99,7 @@ def test_piped_state_can_be_stored_again_unchanged(engine: DurableEngine, path: 
 
 
 def test_the_deepest_value_is_read_and_printed(engine: DurableEngine, path: Address) -> None:
-    deepest = "[" * DEEPEST + '"\\u00ad"' + "]" * DEEPEST
+    deepest = "[" * MAX_DEPTH + '"\\u00ad"' + "]" * MAX_DEPTH
     assert dura.cli.main(["set-state", str(path), "a", "b", "--value", deepest]) == 0
     for form in ((), ("--json",)):
         with redirect_stdout(io.StringIO()) as pipe:

@@ -15,7 +15,7 @@ from dura import AsyncContext, Context, Dura
 from dura.contrib.opentelemetry import Tracing
 from dura.store.lifecycle import holders
 
-holders._MOST_DOUBLINGS = 0  # The run is resumed at once after each kill.
+holders._MAX_DOUBLINGS = 0  # The run is resumed at once after each kill.
 
 folder, app = Path(sys.argv[1]), Dura(sys.argv[2])
 app.hook(Tracing())

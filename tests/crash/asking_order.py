@@ -32,7 +32,7 @@ from support.stores import plain
 from support.waiting import wait_until
 
 # The run is resumed at once after each kill.
-holders._MOST_DOUBLINGS = 0
+holders._MAX_DOUBLINGS = 0
 
 folder, kind, store, phase = Path(sys.argv[1]), *sys.argv[2:]
 app = Dura(store, ask_before_undo=True, attempts=1)

@@ -85,7 +85,7 @@ def test_a_claimed_task_that_its_caller_has_altered_is_counted_as_what_it_is(
 def test_counters_go_by_every_name_that_a_task_or_queue_can_have(
     either: DurableEngine, path: Address, monkeypatch: pytest.MonkeyPatch, most: int
 ) -> None:
-    monkeypatch.setattr(transaction, "_MOST_COUNTER_KEYS", most)
+    monkeypatch.setattr(transaction, "_MAX_COUNTER_KEYS", most)
     names = ['"', "\\", "\x01\n\t\x7f", "\u2028", "/", "é", "😀", "[1, 2]", "null", "'"]
     if not is_server(str(path)):
         names += ["\x00a", "a\x00b"]

@@ -21,7 +21,7 @@ from support.threads import together
 @pytest.fixture(params=[64, 1], ids=["in batches", "each alone"])
 def batches(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whether one commit may serve several threads."""
-    monkeypatch.setattr(write_queue, "_LARGEST_BATCH", request.param)
+    monkeypatch.setattr(write_queue, "_MAX_BATCH_OPERATIONS", request.param)
 
 
 @pytest.mark.usefixtures("batches")

@@ -12,7 +12,7 @@ import pytest
 
 from dura import DurableEngine, TaskNotFound
 from dura.records import FullTaskInfo
-from dura.store.operations.task_info import MOST_RUNS, full_info
+from dura.store.operations.task_info import MAX_RUNS, full_info
 from dura.workers.executor import process_task
 
 pytestmark = pytest.mark.core
@@ -111,9 +111,9 @@ def test_reason_without_a_class_gets_one_that_fits(
 
 def test_only_the_latest_attempts_are_listed(engine: DurableEngine) -> None:
     task_id = engine.spawn_task(name="job", params=None, max_attempts=1000).task_id
-    for _ in range(MOST_RUNS + 1):
+    for _ in range(MAX_RUNS + 1):
         execute(engine, ValueError())
-    assert [run.attempt for run in info_of(engine, task_id).runs] == list(range(3, MOST_RUNS + 3))
+    assert [run.attempt for run in info_of(engine, task_id).runs] == list(range(3, MAX_RUNS + 3))
 
 
 def test_only_the_last_failure_of_a_handler_is_logged_as_an_error(

@@ -16,7 +16,7 @@ from dura.actions.events import Emit
 from dura.actions.tasks import Wake
 from dura.cli.commands import COMMANDS
 from dura.text import shell
-from dura.text.windows_shell import LONGEST_LINE
+from dura.text.windows_shell import MAX_LINE_CHARS
 from dura_tui.actions.requests import Target
 from dura_tui.actions.shell_commands import commands
 from support.odd_values import odd_text, odd_value
@@ -91,7 +91,7 @@ def test_every_json_value_can_be_copied() -> None:
         assert json.loads(payload.removeprefix("--payload=")) == value
 
 
-@pytest.mark.parametrize("reason", ["$(calc)", "a`b", "two\nlines", "x" * LONGEST_LINE], ids=range(4))
+@pytest.mark.parametrize("reason", ["$(calc)", "a`b", "two\nlines", "x" * MAX_LINE_CHARS], ids=range(4))
 def test_no_command_is_copied_that_one_of_them_would_misread(reason: str) -> None:
     assert commands([Wake(target=Target(run_id="r"))], "s.db", reason=reason) is None
 
@@ -100,7 +100,7 @@ def test_many_runs_are_divided_into_lines_that_cmd_takes() -> None:
     runs = [f"{number:050}" for number in range(200)]
     requests = [Wake(target=Target(run_id=run)) for run in runs]
     lines = (commands(requests, "s.db") or "").splitlines()
-    assert max(map(len, lines)) <= LONGEST_LINE
+    assert max(map(len, lines)) <= MAX_LINE_CHARS
     assert [word for line in lines for word in split(line) if word.isdigit()] == runs
 
 

@@ -115,8 +115,8 @@ def test_labels_hold_no_ids_keys_or_values_and_promtool_accepts_them(path: Addre
 def test_queues_and_names_beyond_the_limit_share_their_series(
     engine: DurableEngine, path: Address, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gauges, "_MOST_QUEUES", 1)
-    monkeypatch.setattr(gauges, "_MOST_NAMES", 1)
+    monkeypatch.setattr(gauges, "_MAX_QUEUES", 1)
+    monkeypatch.setattr(gauges, "_MAX_TASK_NAMES", 1)
     for queue in "abc":
         engine.spawn_task(name="send", params=None, queue=queue)
         clock.advance(10)

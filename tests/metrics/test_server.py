@@ -68,7 +68,7 @@ def test_a_port_in_use_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[st
 def test_silent_clients_are_dropped_and_more_scrapes_than_slots_are_answered(
     empty_store: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server, "_MOST_CONNECTIONS", 2)
+    monkeypatch.setattr(server, "_MAX_CONNECTIONS", 2)
     listening = server.MetricsServer(StoreCollector(empty_store, timeout=60), "127.0.0.1", 0)
     threading.Thread(target=listening.serve_forever, args=(0.01,), daemon=True).start()
     with listening, ExitStack() as stack:

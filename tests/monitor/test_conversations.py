@@ -94,7 +94,7 @@ def test_a_secret_is_hidden_whose_name_is_in_another_step_or_was_not_read(engine
     publish(engine, task, "two", "hunter2", " is safe")
     assert texts(read(engine, path, task.task_id)) == ["the password: ", "[hidden] is safe"]
     monkeypatch.setattr(conversation, "_PAGE", 2)
-    monkeypatch.setattr(conversation, "_MOST_ITEMS", 4)
+    monkeypatch.setattr(conversation, "_MAX_ITEMS", 4)
     publish(engine, task, "three", "token=", "hun", "ter2", "\nnext", " line")
     assert texts(read(engine, path, task.task_id)) == ["[hidden]\nnext line"]
 
@@ -130,7 +130,7 @@ def test_only_the_end_of_a_long_conversation_is_read(engine, path) -> None:
 def test_a_transcript_gives_each_line_once_and_tells_of_withdrawals(engine, path, monkeypatch) -> None:
     task, transcript = publisher(engine), Transcript()
     monkeypatch.setattr(conversation, "_PAGE", 4)
-    monkeypatch.setattr(conversation, "_MOST_ITEMS", 8)
+    monkeypatch.setattr(conversation, "_MAX_ITEMS", 8)
 
     def news(*tokens: str) -> list[str]:
         if tokens:

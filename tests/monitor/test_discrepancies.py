@@ -88,7 +88,7 @@ def test_the_notice_lists_its_tasks(engine, path, clock, capsys, count, rest):
 
 
 def test_the_notice_says_at_least_if_it_has_not_read_all(engine, monkeypatch):
-    monkeypatch.setattr("dura.store.queries.discrepancies._MOST_OF_STORE", 2)
+    monkeypatch.setattr("dura.store.queries.discrepancies._MAX_STORE_DISCREPANCIES", 2)
     for _ in range(3):
         with_other_arguments(engine)
     assert "in the latest of at least 2 such tasks" in plain(notices(engine)[0].text)

@@ -120,8 +120,8 @@ def test_a_wait_for_a_message_names_the_topic_to_send_on_and_what_is_unread(site
 
 
 def test_nobody_is_advised_to_send_to_a_full_mailbox(site, account, monkeypatch):
-    monkeypatch.setattr("dura.store.operations.waits.messages.MOST_UNREAD", 2)
-    monkeypatch.setattr("dura.presentation.task.why.MOST_UNREAD", 2)
+    monkeypatch.setattr("dura.store.operations.waits.messages.MAX_UNREAD_MESSAGES", 2)
+    monkeypatch.setattr("dura.presentation.task.why.MAX_UNREAD_MESSAGES", 2)
     for topic in ("a", "b"):
         account.send(1, topic=topic)
     with pytest.raises(ActionRefused, match="dura why"):

@@ -91,7 +91,7 @@ def test_spawns_count_that_only_the_series_still_knows(shop: Shop) -> None:
 def test_more_usual_ones_than_are_read_hide_no_other_failure(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(open_failures, "_MOST", 2)
+    monkeypatch.setattr(open_failures, "_MAX_FAILED_TASKS", 2)
     shop.end("charge", KeyError)
     shop.end("billing", GiveUp)
     shop.clock.advance(3_600)

@@ -19,10 +19,10 @@ MANY = 8
 @pytest.fixture(autouse=True)
 def low_limits(monkeypatch):
     for limit in (
-        "runs.MOST_LEASES",
-        "open_failures._MOST",
-        "why.suspects._MOST_KEYS",
-        "why.suspects._MOST_PARENTS",
+        "runs.MAX_LEASES",
+        "open_failures._MAX_FAILED_TASKS",
+        "why.suspects._MAX_KEYS",
+        "why.suspects._MAX_PARENTS",
     ):
         monkeypatch.setattr(f"dura.store.queries.{limit}", MANY - 3)
 
@@ -141,7 +141,7 @@ def test_an_unknown_name_is_found(crowd):
 
 
 def test_a_missed_deadline_is_found_before_later_waits(site, monkeypatch):
-    monkeypatch.setattr("dura.store.queries.why.holdups._MOST_WAITS", 5)
+    monkeypatch.setattr("dura.store.queries.why.holdups._MAX_RATE_WAITS", 5)
 
     @site.app.task(name="wait")
     def wait(ctx: Context) -> None:
@@ -184,7 +184,7 @@ def test_many_failures_of_one_name_do_not_hide_earlier_ones_of_another(site, err
 
 
 def test_the_search_behind_an_alarm_is_bounded(site, monkeypatch):
-    monkeypatch.setattr("dura.store.queries.open_failures._MOST_SEARCHED", MANY)
+    monkeypatch.setattr("dura.store.queries.open_failures._MAX_SEARCHED_TASKS", MANY)
     for error in ["EOFError", *["KeyError"] * MANY, "OSError", *["KeyError"] * MANY]:
         fail(site, error)
     assert {each.key for each in alarms(site.problems())} == {"KeyError", "OSError"}
@@ -208,7 +208,7 @@ def test_a_failure_is_found_before_the_children_of_an_acknowledged_parent(site):
     assert found(site) == [("failed", "warning")]
 
 
-@pytest.mark.parametrize("limit", ["_MOST_SEARCHED_KEYS", "_MOST_SEARCHED"])
+@pytest.mark.parametrize("limit", ["_MAX_SEARCHED_KEYS", "_MOST_SEARCHED"])
 def test_a_search_that_ends_early_says_so(crowd, monkeypatch, limit):
     monkeypatch.setattr(f"dura.store.queries.why.suspects.{limit}", MANY)
     assert truncated(crowd) == ()

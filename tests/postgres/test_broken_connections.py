@@ -36,7 +36,7 @@ from support.waiting import wait_until
 @pytest.fixture(autouse=True)
 def unprepared(monkeypatch: pytest.MonkeyPatch) -> None:
     """The proxy recognises statements by their text, which is not sent for a prepared one."""
-    monkeypatch.setattr("dura.store.postgres.prepared._MOST_PREPARED", 0)
+    monkeypatch.setattr("dura.store.postgres.prepared._MAX_PREPARED_STATEMENTS", 0)
 
 
 @pytest.fixture

@@ -145,7 +145,7 @@ def look(monitor: Monitor) -> None:
 def prepared_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """A session then keeps the plans that it makes while the tables are small."""
     monkeypatch.setattr(prepared, "_USES_BEFORE", 0)
-    monkeypatch.setattr(prepared, "_MOST_PREPARED", math.inf)
+    monkeypatch.setattr(prepared, "_MAX_PREPARED_STATEMENTS", math.inf)
     monkeypatch.setattr(prepared, "_LIFETIME", math.inf)
 
 

@@ -57,7 +57,7 @@ def test_a_count_that_was_cut_says_at_least(
     for _ in range(6):
         fail(engine, "imports", "KeyError", "'day'")
     monkeypatch.setattr("dura.store.queries.failure_groups._SAMPLE", 4)
-    monkeypatch.setattr("dura.store.queries.open_failures._MOST", 4)
+    monkeypatch.setattr("dura.store.queries.open_failures._MAX_FAILED_TASKS", 4)
     assert lines(look()) == ["imports: at least 4 tasks failed: KeyError: 'day' (within 1s)"]
 
 

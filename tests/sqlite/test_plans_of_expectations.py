@@ -27,7 +27,7 @@ def test_only_declarations_cost_more_than_one_statement_and_none_walks_a_table(
     engine.complete_run(run_id=done.run_id, claim_token=done.claim_token)
     job.spawn()
     clock.advance(60)
-    monkeypatch.setattr("dura.store.queries.expectations._MOST_LIVE", 1)
+    monkeypatch.setattr("dura.store.queries.expectations._MAX_LIVE_TASKS", 1)
     found = plans(path, clock, lambda tx: expectations(tx, counts, ()))
     assert len(found) == 7
     clock.advance(600)

@@ -221,7 +221,7 @@ def test_who_waits_while_its_operation_is_being_run_learns_how_it_ended(
     monkeypatch.setattr(WriteRequest, "taken", is_taken)
     monkeypatch.setattr(engine.database._queue, "wait", wait_impatiently)
     # However long the leader's own operation takes, it serves the follower too.
-    monkeypatch.setattr(database_module, "_LONGEST_BATCH", 3600.0)
+    monkeypatch.setattr(database_module, "_MAX_BATCH_SECONDS", 3600.0)
     held = Held(engine)
     leader = held.call(lambda: engine.database.write(slow))
     follower = held.call(spawner(engine, "follower"))

@@ -22,10 +22,10 @@ BYTE_ORDER_MARK: Final = "\ufeff"
 _FIRST_RECORDS: Final = 50
 """The number of non-empty records at the start of a file that are searched for the header."""
 
-_LONGEST_HEADER: Final = 100_000
+_MAX_HEADER_CHARS: Final = 100_000
 """Maximum length, in characters, of a record that may be the header."""
 
-_MOST_CELLS: Final = 1_000_000
+_MAX_CELLS: Final = 1_000_000
 """Maximum number of cells in one line. This bounds memory, since a short cell takes twenty times its text."""
 
 _LINE: Final = re.compile(r"[^\r\n]*(?:\r\n?|\n)|[^\r\n]+")
@@ -81,7 +81,7 @@ def records_from(text: str, line: int, separator: str, *, is_padded: bool) -> It
             ) from None
         except OverflowError:
             raise InvalidValue(
-                f"line {line}: the row has more than {_MOST_CELLS:,} cells. Put each row on a line of its own"
+                f"line {line}: the row has more than {_MAX_CELLS:,} cells. Put each row on a line of its own"
             ) from None
         if any(map(str.strip, cells)):
             yield Record(line=line, last_line=line + len(taken) - 1, text="".join(taken), cells=cells)
@@ -112,12 +112,12 @@ def _tolerant_records(text: str, separator: str) -> Iterator[Record]:
             try:
                 taken, cells = _parse(found[0], rest, separator, is_padded=True)
             except csv.Error:
-                if len(found[0]) <= _LONGEST_HEADER:
+                if len(found[0]) <= _MAX_HEADER_CHARS:
                     cells = cells_of(found[0], separator, is_padded=True)
             except OverflowError:
                 pass
         record = "".join(taken)
-        if len(record) > _LONGEST_HEADER:
+        if len(record) > _MAX_HEADER_CHARS:
             yield Record(line=line, last_line=line + len(taken) - 1, text=taken[0][:100], cells=[])
         elif any(map(str.strip, cells)):
             yield Record(line=line, last_line=line + len(taken) - 1, text=record, cells=cells)
@@ -147,7 +147,7 @@ def _parse(
 
 
 def _check_width(line: str, separator: str) -> None:
-    if len(line) > _MOST_CELLS and line.count(separator) > _MOST_CELLS:
+    if len(line) > _MAX_CELLS and line.count(separator) > _MAX_CELLS:
         unquoted = (part[1] for part in _QUOTED_OR_NOT.finditer(line) if part[1])
-        if sum(part.count(separator) for part in unquoted) > _MOST_CELLS:
+        if sum(part.count(separator) for part in unquoted) > _MAX_CELLS:
             raise OverflowError

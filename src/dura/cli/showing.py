@@ -18,7 +18,7 @@ from dura.redaction import MARK
 from dura.store.queries.lock_watch import CONFIRM_SECONDS
 
 _PAUSE: Final = 0.5
-_MOST_LOOKS: Final = int(CONFIRM_SECONDS / _PAUSE) + 1
+_MAX_REREADS: Final = int(CONFIRM_SECONDS / _PAUSE) + 1
 
 
 def read_snapshot(args: Namespace, want: Want, *, complete: bool = True) -> Snapshot:
@@ -27,7 +27,7 @@ def read_snapshot(args: Namespace, want: Want, *, complete: bool = True) -> Snap
         snapshot = monitor.snapshot(want)
         # Read again a few times if the write lock is held, to tell a stuck lock from one that was taken a
         # moment ago.
-        for _ in range(_MOST_LOOKS):
+        for _ in range(_MAX_REREADS):
             if all(fault.confirmed for fault in snapshot.write_faults):
                 break
             sleep(_PAUSE)

@@ -9,7 +9,7 @@ from dura.presentation.text import at_least
 from dura.records.error_counts import ErrorCounts
 from dura.text.display import number, plural, printable
 
-_LONGEST: Final = 120
+_MAX_ERROR_CHARS: Final = 120
 """Maximum number of characters shown per error, so that three errors fit into a dialog."""
 
 _TIMES: Final = "\N{MULTIPLICATION SIGN}"
@@ -46,7 +46,7 @@ def counted_errors(errors: ErrorCounts, tasks: int) -> list[Cell]:
     lines: list[Cell] = [
         (
             (f"{number(count):>{width}}{_TIMES} ", "bold"),
-            (_one_line(error[:_LONGEST]) + ("…" if len(error) > _LONGEST else ""), "red"),
+            (_one_line(error[:_MAX_ERROR_CHARS]) + ("…" if len(error) > _MAX_ERROR_CHARS else ""), "red"),
         )
         for error, count in errors.commonest
     ]

@@ -34,7 +34,7 @@ _ROUND_SECONDS: Final = (
     *(3_600 * hours for hours in (1, 2, 4, 6, 12, 24)),
 )
 
-_LEAST_SHARE: Final = 10.0
+_MIN_SCALE_PERCENT: Final = 10.0
 """Minimum top of the failure chart's scale, in percent, so that a rare failure does not fill the chart."""
 
 
@@ -151,7 +151,7 @@ def _failing(points: Sequence[HistoryPoint], read: HistoryPoint) -> Plot:
         dotted=shares,
         style="red",
         dotted_style="yellow",
-        top=_round_up(max(*shares, *(each or 0 for each in for_good), _LEAST_SHARE)),
+        top=_round_up(max(*shares, *(each or 0 for each in for_good), _MIN_SCALE_PERCENT)),
         label=lambda value: f"{value:g}%",
         reading=reading if attempts else _nothing("no attempt ended", read),
     )

@@ -8,20 +8,20 @@ from typing import Final
 from dura.text.display import number, plural, printable, short_id
 from dura.text.shell import quoted_path
 
-_FEW: Final = 20
+_MAX_SHORT_IDS: Final = 20
 """Maximum number of tasks named by short ids. Resolving a short id costs a search, so longer lists use full ids."""
 
-_FEW_STEPS: Final = 5
+_MAX_NAMED_STEPS: Final = 5
 """Maximum number of undo steps named in a dialog."""
 
-_IN_ONE_COMMAND: Final = 200
+_MAX_IDS_PER_COMMAND: Final = 200
 """Maximum number of full task ids per command, so that the command fits into a Windows command line."""
 
 
 def requeue_commands(path: str, task_ids: Sequence[str]) -> str:
     """The command that requeues exactly these tasks, in backticks. Very many need several commands."""
-    ids = task_ids if len(task_ids) > _FEW else [short_id(each) for each in task_ids]
-    parts = (ids[start : start + _IN_ONE_COMMAND] for start in range(0, len(ids), _IN_ONE_COMMAND))
+    ids = task_ids if len(task_ids) > _MAX_SHORT_IDS else [short_id(each) for each in task_ids]
+    parts = (ids[start : start + _MAX_IDS_PER_COMMAND] for start in range(0, len(ids), _MAX_IDS_PER_COMMAND))
     return printable(" and ".join(f"`dura requeue {quoted_path(path)} {' '.join(part)}`" for part in parts))
 
 
@@ -37,8 +37,8 @@ def acknowledging(path: str, can_finish: Mapping[str, bool], *, is_brief: bool =
         return ""
     resumable = [task_id for task_id, can in can_finish.items() if can]
     text = f"{_ends('work_left', len(can_finish))}. The work after the irreversible step is still not done."
-    if is_brief and len(resumable) > _FEW:
-        text += f" {requeue_commands(path, resumable[:_FEW])} would finish it for the first {_FEW} tasks."
+    if is_brief and len(resumable) > _MAX_SHORT_IDS:
+        text += f" {requeue_commands(path, resumable[:_MAX_SHORT_IDS])} would finish it for the first {_MAX_SHORT_IDS} tasks."
     elif resumable:
         text += f" {requeue_commands(path, resumable)} would finish that work."
     if others := len(can_finish) - len(resumable):
@@ -59,8 +59,8 @@ def acknowledging_undo(steps: Mapping[str, Sequence[str]], *, is_brief: bool = F
         return ""
     named = [f"{step!r} of {short_id(task_id)}" for task_id, left in steps.items() for step in sorted(left)]
     noun = "step" if len(named) == 1 else "steps"
-    if is_brief and len(named) > _FEW_STEPS:
-        named[_FEW_STEPS:] = [f"and {number(len(named) - _FEW_STEPS)} more"]
+    if is_brief and len(named) > _MAX_NAMED_STEPS:
+        named[_MAX_NAMED_STEPS:] = [f"and {number(len(named) - _MAX_NAMED_STEPS)} more"]
     return printable(
         f"{_ends('undo_left', len(steps))}. dura will not run the undo {noun} {', '.join(named)}, "
         "so do that work by hand if it is still needed."

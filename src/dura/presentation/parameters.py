@@ -22,13 +22,13 @@ from dura.text.display import common_prefix, printable
 _Path = tuple[str | int, ...]
 """The keys and list indexes that lead to a value inside a task's parameters."""
 
-_MOST_READ: Final = 40
-_MOST_SHOWN: Final = 3
-_DEEPEST: Final = 4
+_MAX_VALUES_READ: Final = 40
+_MAX_VALUES_SHOWN: Final = 3
+_MAX_DEPTH: Final = 4
 """Limits per task: how many values are compared, how many are shown, and how deep nested objects are read."""
 
-_LONGEST_VALUE: Final = 32
-_LONGEST_LABEL: Final = 12
+_MAX_VALUE_CHARS: Final = 32
+_MAX_LABEL_CHARS: Final = 12
 _SHORT_LABEL: Final = 6
 _SHORT: Final = 12
 """Lengths in characters. A value within `_SHORT` is shown whole, and is preferred to an equally useful long one."""
@@ -84,11 +84,11 @@ class Differences:
                 by_name[task.name].append(_values(task.params))
         for name, rows in by_name.items():
             known = self._known[name]
-            for path in islice(dict.fromkeys(path for row in rows for path in row), _MOST_READ):
+            for path in islice(dict.fromkeys(path for row in rows for path in row), _MAX_VALUES_READ):
                 values = {row.get(path) for row in rows}
                 texts = [value.text for value in values if value is not None]
                 parameter = known.get(path)
-                if parameter is None and len(known) >= 10 * _MOST_READ:
+                if parameter is None and len(known) >= 10 * _MAX_VALUES_READ:
                     continue
                 if parameter is None:
                     parameter = known[path] = _Parameter(texts[0], max(map(len, texts)) > _SHORT)
@@ -109,12 +109,12 @@ class Differences:
         differing = [path for path, parameter in known.items() if parameter.spread]
         differing.sort(key=lambda path: (-known[path].spread, known[path].is_long))
         pieces: list[tuple[str, str]] = []
-        for path in [path for path in differing or values if path in values][:_MOST_SHOWN]:
+        for path in [path for path in differing or values if path in values][:_MAX_VALUES_SHOWN]:
             text, is_word = values[path]
             if differing:
                 text = _without_prefix(text, known[path].prefix)
             label = "" if is_word and not labelled else _label(path, whole=labelled)
-            text = text if len(text) <= _LONGEST_VALUE else text[: _LONGEST_VALUE - 1] + "…"
+            text = text if len(text) <= _MAX_VALUE_CHARS else text[: _MAX_VALUE_CHARS - 1] + "…"
             pieces += [(printable(f"{', ' if pieces else ''}{label}"), FAINT), (printable(text), "cyan")]
         return tuple(pieces)
 
@@ -146,7 +146,7 @@ def _label(path: _Path, *, whole: bool) -> str:
     keys = [key for key in path if isinstance(key, str)]
     if not keys:
         return ""
-    label, longest = (".".join(keys), _LONGEST_VALUE) if whole else (keys[-1], _LONGEST_LABEL)
+    label, longest = (".".join(keys), _MAX_VALUE_CHARS) if whole else (keys[-1], _MAX_LABEL_CHARS)
     if len(label) > _SHORT_LABEL and not whole:
         # Keep only the last word of a name such as `customer_id` or `startDate`, since it says the most.
         label = re.split(r"_+(?=[^_])|(?<=[a-z])(?=[A-Z])", label)[-1]
@@ -156,7 +156,7 @@ def _label(path: _Path, *, whole: bool) -> str:
 @lru_cache(2048)
 def _values(params: str) -> Mapping[_Path, _Value]:
     params = text_without_notes(params)
-    return {} if params == "null" else dict(islice(_flattened(params.strip(), ()), _MOST_READ))
+    return {} if params == "null" else dict(islice(_flattened(params.strip(), ()), _MAX_VALUES_READ))
 
 
 def _flattened(text: str, path: _Path, depth: int = 0) -> Iterator[tuple[_Path, _Value]]:
@@ -165,7 +165,7 @@ def _flattened(text: str, path: _Path, depth: int = 0) -> Iterator[tuple[_Path, 
     Only the outermost list is split, because it holds the task's arguments. A nested list counts as one
     value.
     """
-    if depth < _DEEPEST and text.startswith("{" if depth else ("{", "[")):
+    if depth < _MAX_DEPTH and text.startswith("{" if depth else ("{", "[")):
         for key, value in _members(text):
             yield from _flattened(value, (*path, key), depth + 1)
     elif text.startswith('"'):
@@ -179,7 +179,7 @@ def _members(text: str) -> Iterator[tuple[str | int, str]]:
     """Yield the keys (or indexes) and raw values of a JSON object or list. The last value may be truncated."""
     texts: list[str] = []
     position = 1
-    while len(texts) < 2 * _MOST_READ:
+    while len(texts) < 2 * _MAX_VALUES_READ:
         between = _BETWEEN.match(text, position)
         start = between.end() if between else position
         if text[start:] in ("", "}", "]", "…"):

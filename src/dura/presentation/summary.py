@@ -18,7 +18,7 @@ from dura.text.shown_time import date_and_time
 _RATE_SECONDS: Final = 300.0
 """The period over which the failure rate is measured, in seconds."""
 
-_MOST_PAUSED: Final = 3
+_MAX_PAUSED_QUEUES: Final = 3
 """Maximum number of paused queues that the summary names."""
 
 _READING: Final = {
@@ -112,7 +112,8 @@ def ready(snapshot: Snapshot, now: datetime) -> Cell:
 def paused(snapshot: Snapshot, now: datetime) -> Cell:
     """The paused queues, with who has paused them and since when."""
     shown = [
-        f"{printable(queue.queue)} ({who_paused(queue, now)})" for queue in snapshot.paused[:_MOST_PAUSED]
+        f"{printable(queue.queue)} ({who_paused(queue, now)})"
+        for queue in snapshot.paused[:_MAX_PAUSED_QUEUES]
     ]
     more = len(snapshot.paused) - len(shown)
     return cell(", ".join(shown) + (f" and {more} more" if more else ""), "bold yellow")

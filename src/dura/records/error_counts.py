@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from itertools import compress
 from typing import Final
 
-_MOST_KEPT: Final = 3
+_MAX_KEPT_ERRORS: Final = 3
 
-_MOST_CODES: Final = 10
+_MAX_CODES: Final = 10
 """A word that takes more values than this is an id, even if the values repeat."""
 
 _POSSIBLE_ID: Final = re.compile(r"(?<![\w.@-])((?=[\w.-]*[\d@])[\w.@-]+)")
@@ -46,7 +46,7 @@ def count_errors(errors: Sequence[str]) -> ErrorCounts:
             alike[wording, tuple(compress(own, codes))].append(index)
     order = sorted(alike.values(), key=lambda indexes: (-len(indexes), indexes[0]))
     return ErrorCounts(
-        commonest=tuple((errors[indexes[0]], len(indexes)) for indexes in order[:_MOST_KEPT]),
+        commonest=tuple((errors[indexes[0]], len(indexes)) for indexes in order[:_MAX_KEPT_ERRORS]),
         different=len(order),
         tasks=len(errors),
     )
@@ -55,6 +55,6 @@ def count_errors(errors: Sequence[str]) -> ErrorCounts:
 def _is_code(values: Sequence[str]) -> bool:
     """Whether a word with these values tells causes apart. Codes repeat, while an id differs from task to task."""
     distinct = set(values)
-    return len(distinct) <= _MOST_CODES and (
+    return len(distinct) <= _MAX_CODES and (
         2 * len(distinct) <= len(values) or all(map(_HTTP_STATUS.fullmatch, distinct))
     )

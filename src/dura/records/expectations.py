@@ -11,7 +11,7 @@ LATELY_SECONDS: Final = 300.0
 This lets a check that runs every few minutes notice tasks that are late now and then.
 """
 
-MOST_IDS: Final = 10
+MAX_LATE_TASK_IDS: Final = 10
 """How many late tasks are listed by their ids."""
 
 

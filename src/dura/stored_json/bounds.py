@@ -18,16 +18,16 @@ from dura.memory_use import bytes_of, usable_memory
 
 T = TypeVar("T")
 
-LONGEST: Final = 200_000_000
+MAX_JSON_CHARS: Final = 200_000_000
 """Maximum characters of a value as JSON. SQLite limits a row to 1 GB, and a character takes up to four bytes."""
 
-DEEPEST: Final = 1_000
+MAX_DEPTH: Final = 1_000
 """Maximum nesting depth of lists and objects."""
 
-MOST_DIGITS: Final = 4_300
+MAX_DIGITS: Final = 4_300
 """Maximum digits of an int. By default, Python cannot parse a longer one."""
 
-MOST_ITEMS: Final = 5_000_000
+MAX_ITEMS: Final = 5_000_000
 """Maximum number of items that `as_list` takes from an iterator."""
 
 _ITEMS_SHARE: Final = 3
@@ -36,7 +36,7 @@ _ITEMS_SHARE: Final = 3
 _SPARE: Final = 10_000_000
 """The bytes that `as_list` may use before it checks how much memory the process has."""
 
-_LARGEST_INT: Final = 10**MOST_DIGITS - 1
+_LARGEST_INT: Final = 10**MAX_DIGITS - 1
 _SMALLEST_INT: Final = -_LARGEST_INT
 
 SHORT: Final = 10_000
@@ -52,7 +52,7 @@ _UNDERESTIMATE: Final = 8
 _PIECE: Final = 1_000_000
 """How many characters of a long string are escaped at a time in order to measure it."""
 
-_FRAMES: Final = 8 * DEEPEST
+_FRAMES: Final = 8 * MAX_DEPTH
 """The number of stack frames that converting the most deeply nested value may need."""
 
 _recursion_limit_lock: Final = RLock()
@@ -85,15 +85,15 @@ def check_bounds(value: Any, parts: Parts | None = None) -> None:
         return
     items = value if type(value) is dict or type(value) is list else (value,)
     level = 1 if items is value else 0
-    if _measure(items, level, {}, parts, exact=False)[0] > LONGEST // _UNDERESTIMATE:
+    if _measure(items, level, {}, parts, exact=False)[0] > MAX_JSON_CHARS // _UNDERESTIMATE:
         _measure(items, level, {}, parts, exact=True)
 
 
 def check_length(characters: int) -> None:
     """Raise `OutOfBoundsError` if JSON text of this many characters is too long to store."""
-    if characters > LONGEST:
+    if characters > MAX_JSON_CHARS:
         raise OutOfBoundsError(
-            f"it is too large: as JSON it has more than {LONGEST:,} characters. Keep the data elsewhere, "
+            f"it is too large: as JSON it has more than {MAX_JSON_CHARS:,} characters. Keep the data elsewhere, "
             "and store only its path or URL."
         )
 
@@ -124,7 +124,7 @@ def _measure(
     items: Collection[Any], level: int, known: dict[int, Any], parts: Parts | None, *, exact: bool
 ) -> tuple[int, int]:
     """Return a lower bound for the JSON length of a container's items, and the nesting depth below the container."""
-    if level > DEEPEST:
+    if level > MAX_DEPTH:
         raise _too_deep()
     size = below = 0
     if isinstance(items, dict):
@@ -144,7 +144,7 @@ def _measure(
             elif kind is int:
                 if not _SMALLEST_INT <= item <= _LARGEST_INT:
                     raise OutOfBoundsError(
-                        f"it contains an int of more than {MOST_DIGITS:,} digits. Store that number as bytes."
+                        f"it contains an int of more than {MAX_DIGITS:,} digits. Store that number as bytes."
                     )
                 length = item.bit_length() * 3 // 10 or 1
             elif kind is float:
@@ -156,7 +156,7 @@ def _measure(
                 if levels > below:
                     below = levels
         size += length + 2
-        if size > LONGEST:
+        if size > MAX_JSON_CHARS:
             check_length(size - 2)
     return size, below
 
@@ -172,7 +172,7 @@ def _measure_object(
             if is_json:
                 raise OutOfBoundsError("it contains itself.")
             return 1, 0  # Allow the cycle, since the object's class may know how to store it.
-        if level + found[1] > DEEPEST:
+        if level + found[1] > MAX_DEPTH:
             raise _too_deep()
         return found
     inside = value if is_json else len(value) if isinstance(value, str) else parts and parts(value)
@@ -194,12 +194,12 @@ def _escaped_length(text: str) -> int:
 
 def _too_deep() -> OutOfBoundsError:
     return OutOfBoundsError(
-        f"it is nested more than {DEEPEST:,} levels deep. Store its parts in a flat list."
+        f"it is nested more than {MAX_DEPTH:,} levels deep. Store its parts in a flat list."
     )
 
 
 def with_deep_stack(function: Callable[..., T], /, *args: Any) -> T:
-    """Call a recursive function, and on RecursionError retry with a limit that allows `DEEPEST` levels.
+    """Call a recursive function, and on RecursionError retry with a limit that allows `MAX_DEPTH` levels.
 
     As a result, what can be stored and read does not depend on how deep the caller's stack is.
     """
@@ -220,7 +220,7 @@ def as_list(items: Iterable[T], what: str) -> list[T]:
     """Collect the items in a list, and guard against an iterator that never ends.
 
     Raises:
-        InvalidValue: `items` is an iterator or a range that has more than `MOST_ITEMS` items, or whose items
+        InvalidValue: `items` is an iterator or a range that has more than `MAX_ITEMS` items, or whose items
             take more than a third of the memory that the process may use.
     """
     if isinstance(items, Sized) and not isinstance(items, range):
@@ -229,10 +229,10 @@ def as_list(items: Iterable[T], what: str) -> list[T]:
     size, room = 0, _SPARE
     for item in items:
         found.append(item)
-        if len(found) > MOST_ITEMS:
+        if len(found) > MAX_ITEMS:
             found.clear()  # Free the items, since the traceback keeps this frame alive.
             raise InvalidValue(
-                f"{what} has more than {MOST_ITEMS:,} items, and may be infinite. Split the items into "
+                f"{what} has more than {MAX_ITEMS:,} items, and may be infinite. Split the items into "
                 "batches, or pass a list."
             )
         size += bytes_of(item)

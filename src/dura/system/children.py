@@ -20,7 +20,7 @@ else:
 
 __all__ = ["Connection", "describe_end", "may_be_child_of", "starting_child", "wait_for_messages"]
 
-_MOST_PIPES: Final = 60
+_MAX_PIPES: Final = 60
 """Maximum number of pipes in one wait on Windows: its limit, less the handles that Python needs itself."""
 
 _CROWDED_SECONDS: Final = 0.02
@@ -52,8 +52,8 @@ def wait_for_messages(pipes: Sequence[Connection], seconds: float) -> None:
     if sys.platform == "win32":
         if not pipes:
             time.sleep(seconds)  # On Windows, `wait` returns at once for an empty list.
-        elif len(pipes) > _MOST_PIPES:
-            pipes, seconds = pipes[:_MOST_PIPES], min(seconds, _CROWDED_SECONDS)
+        elif len(pipes) > _MAX_PIPES:
+            pipes, seconds = pipes[:_MAX_PIPES], min(seconds, _CROWDED_SECONDS)
     with suppress(InterruptedError):  # Windows raises this on Ctrl-C, whatever the signal handler does.
         connection.wait(pipes, seconds)
 

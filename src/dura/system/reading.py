@@ -26,7 +26,7 @@ if sys.platform == "win32":
         wintypes.DWORD,
         *[wintypes.LPDWORD] * 3,
     )
-    _LONGEST_PAUSE: Final = 0.05
+    _MAX_PAUSE_SECONDS: Final = 0.05
 
     def open_input(path: str) -> int:
         """Open a file for `read_some`, and return its descriptor."""
@@ -49,7 +49,7 @@ if sys.platform == "win32":
         while _peek(pipe, None, 0, None, ctypes.byref(ready), None) and not ready.value:
             if (waited := time.monotonic() - began) >= seconds:
                 raise TimeoutError
-            time.sleep(min(waited / 4, _LONGEST_PAUSE))
+            time.sleep(min(waited / 4, _MAX_PAUSE_SECONDS))
 
 else:
     _SELECT_LIMIT: Final = 1024

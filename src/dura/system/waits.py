@@ -17,13 +17,13 @@ if TYPE_CHECKING:
 
 _SLICE_SECONDS: Final = 0.25
 
-_LONGEST_SECONDS: Final = 86_400.0
+_MAX_WAIT_SECONDS: Final = 86_400.0
 """Maximum seconds of one wait in threads other than the main thread. Windows rejects more than 49 days."""
 
 
 def slices(seconds: float | None) -> Iterator[float]:
     """Yield timeouts that add up to `seconds` (endless if None), short enough for Ctrl-C in the main thread."""
-    longest = _SLICE_SECONDS if threading.current_thread() is threading.main_thread() else _LONGEST_SECONDS
+    longest = _SLICE_SECONDS if threading.current_thread() is threading.main_thread() else _MAX_WAIT_SECONDS
     left = math.inf if seconds is None else seconds
     while left > longest:
         yield longest

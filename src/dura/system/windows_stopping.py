@@ -28,13 +28,13 @@ _release: Final = function("ReleaseSemaphore", BOOL, HANDLE, LONG, LPVOID)
 
 _MAY_RELEASE: Final = 0x2
 _FOR_EVER: Final = 0xFFFFFFFF
-_MOST_REQUESTS: Final = 100
+_MAX_REQUESTS: Final = 100
 
 
 @contextmanager
 def taking_requests() -> Iterator[None]:
     """Inside the block, each `request_stop` calls this process's handler of SIGTERM."""
-    if not (semaphore := _create(None, 0, _MOST_REQUESTS, _name(os.getpid()))):
+    if not (semaphore := _create(None, 0, _MAX_REQUESTS, _name(os.getpid()))):
         yield
         return
     ended = threading.Event()

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from dura.system.interpreter import is_known_python
 
-_MOST_ARGUMENTS: Final = {
+_MAX_ARGUMENTS: Final = {
     "time": 0, "time_ns": 0, "localtime": 0, "gmtime": 0, "ctime": 0, "asctime": 0, "strftime": 1,
 }  # fmt: skip
 """The functions of `time` that read the wall clock, each with the most arguments with which it does so.
@@ -27,7 +27,7 @@ With one more argument, such a function converts the time that it is given.
 _OF_DATES: Final = ("now", "utcnow", "today")
 
 _OF_LIBRARIES: Final = frozenset(
-    {*_OF_DATES, "localdate", "localtime", *(f"fake_{name}" for name in _MOST_ARGUMENTS)}
+    {*_OF_DATES, "localdate", "localtime", *(f"fake_{name}" for name in _MAX_ARGUMENTS)}
 )
 """Names of the functions that return the current time in Django, Arrow, Pendulum and freezegun."""
 
@@ -54,7 +54,7 @@ def _is_clock(called: Any, frame: FrameType) -> bool:
     owner = getattr(called, "__self__", None)
     if isinstance(owner, type) and issubclass(owner, date):
         return called.__name__ in _OF_DATES
-    if owner is not time or (most := _MOST_ARGUMENTS.get(called.__name__)) is None:
+    if owner is not time or (most := _MAX_ARGUMENTS.get(called.__name__)) is None:
         return False
     return called.__name__ in ("time", "time_ns") or _arguments(frame) in range(most + 1)
 

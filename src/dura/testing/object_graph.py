@@ -39,12 +39,12 @@ UNSET: Final = object()
 
 _SCALARS: Final = (NoneType, str, bytes, Number, date, time, timedelta, Enum, UUID, PurePath)
 
-_MOST_PARTS: Final = 1000
+_MAX_PARTS: Final = 1000
 """Maximum number of items that are inspected in one container."""
 
-_MOST_OBJECTS: Final = 10_000
+_MAX_OBJECTS: Final = 10_000
 
-_DEEPEST: Final = 20
+_MAX_DEPTH: Final = 20
 
 
 class Reached(NamedTuple):
@@ -67,7 +67,7 @@ class ObjectGraph:
         found: dict[int, Reached] = {}
         queue: deque[tuple[Any, tuple[str, ...], object]]
         queue = deque((root, (), value) for root, value in roots.items())
-        while queue and len(found) < _MOST_OBJECTS:
+        while queue and len(found) < _MAX_OBJECTS:
             root, labels, value = queue.popleft()
             if id(value) not in found and (parts := self.parts(value)) is not None:
                 found[id(value)] = Reached(root, labels, value, parts)
@@ -87,13 +87,13 @@ class ObjectGraph:
         if issubclass(kind, _SCALARS) or issubclass(kind, type):
             return None
         if issubclass(kind, dict):
-            items = list(islice(dict.items(value), _MOST_PARTS))
+            items = list(islice(dict.items(value), _MAX_PARTS))
             return _counted({self._key(key, at): part for at, (key, part) in enumerate(items)}, value)
         if base := next((each for each in (list, tuple, deque) if issubclass(kind, each)), None):
-            items = list(islice(base.__iter__(value), _MOST_PARTS))
+            items = list(islice(base.__iter__(value), _MAX_PARTS))
             return _counted({f"[{at}]": part for at, part in enumerate(items)}, value)
         if issubclass(kind, set):
-            items = sorted(list(islice(value, _MOST_PARTS)), key=_name_of)  # noqa: C414 - a step may be changing it
+            items = sorted(list(islice(value, _MAX_PARTS)), key=_name_of)  # noqa: C414 - a step may be changing it
             return _counted({f"[{at}]": part for at, part in enumerate(items)}, value)
         if (parts := _parts_of_known(value)) is not None:
             return parts
@@ -108,7 +108,7 @@ class ObjectGraph:
         def describe(value: object, parts: Parts | None, depth: int) -> str:
             if parts is None:
                 return _name_of(value)
-            if id(value) in seen or depth > _DEEPEST or len(seen) > _MOST_OBJECTS:
+            if id(value) in seen or depth > _MAX_DEPTH or len(seen) > _MAX_OBJECTS:
                 return "..."
             seen.add(id(value))
             texts = {label: describe(part, self.parts(part), depth + 1) for label, part in parts.items()}
@@ -130,7 +130,7 @@ class ObjectGraph:
 
 
 def _counted(parts: Parts, container: Any) -> Parts:
-    return parts if len(parts) < _MOST_PARTS else parts | {"[length]": len(container)}
+    return parts if len(parts) < _MAX_PARTS else parts | {"[length]": len(container)}
 
 
 def _name_of(value: Any) -> str:

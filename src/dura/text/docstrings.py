@@ -5,10 +5,10 @@ from __future__ import annotations
 import inspect
 from typing import Final
 
-_LONGEST_ABOUT: Final = 200
+_MAX_SUMMARY_CHARS: Final = 200
 
 
 def first_line(function: object) -> str:
     """The first line of a function's docstring."""
     text = inspect.getdoc(function) if inspect.isroutine(function) else None
-    return (text or "").partition("\n")[0][:_LONGEST_ABOUT]
+    return (text or "").partition("\n")[0][:_MAX_SUMMARY_CHARS]

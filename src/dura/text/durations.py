@@ -41,8 +41,8 @@ _CLOCK: Final = r"(?<![\d.,:])(\d+):([0-5]\d):([0-5]\d(?:\.\d+)?)$"
 _ARITHMETIC: Final = Context(prec=28, traps=[])
 """A private `decimal` context, because the application may have set the thread's context to a low precision."""
 
-_LONGEST: Final = int(timedelta.max.total_seconds()) - 1
-_LONGEST_TEXT: Final = 1_000
+_MAX_SECONDS: Final = int(timedelta.max.total_seconds()) - 1
+_MAX_TEXT_CHARS: Final = 1_000
 
 
 def in_seconds(duration: Any) -> Any:
@@ -82,7 +82,7 @@ def parse_duration(text: str, *, bare_seconds: bool = False, short: bool = False
         ValueError: The text is not a duration, or the duration is too long for the calendar.
     """
     bare = text.strip()
-    if len(bare) > _LONGEST_TEXT:
+    if len(bare) > _MAX_TEXT_CHARS:
         raise ValueError(f"{text!r} is too long")
     if re.fullmatch(_NUMBER, bare):
         seconds = parse_number(bare)
@@ -103,7 +103,7 @@ def parse_duration(text: str, *, bare_seconds: bool = False, short: bool = False
                 ),
                 Decimal(),
             )
-    if seconds > _LONGEST:
+    if seconds > _MAX_SECONDS:
         raise ValueError(f"{text!r} is too long")
     return float(seconds)
 

@@ -52,7 +52,7 @@ A sign is excluded, since in `2026-12-25+02:00` it starts an offset.
 _HAS_DATE: Final = r"\d[-/.]\d\d?[-/.]\d|\d{8}T|(?i:\b(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec))"
 """Matches text that contains a date, which distinguishes a point in time from a duration."""
 
-_LONGEST_TEXT: Final = 200
+_MAX_TEXT_CHARS: Final = 200
 
 
 def parse_date(text: str) -> date:
@@ -123,7 +123,7 @@ def _http_date(text: str) -> datetime | None:
 
 
 def _bare(text: str) -> str:
-    if len(text := text.strip()) > _LONGEST_TEXT:
+    if len(text := text.strip()) > _MAX_TEXT_CHARS:
         raise ValueError(f"{text!r} is too long for a time")
     return text
 

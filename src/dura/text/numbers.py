@@ -6,7 +6,7 @@ import re
 from decimal import Decimal, InvalidOperation
 from typing import Final
 
-_MOST_DIGITS: Final = 4_300
+_MAX_DIGITS: Final = 4_300
 """Python's default limit on the digits of an integer that is converted from or to a string."""
 
 _GROUPED: Final = r"""(?x)
@@ -50,7 +50,7 @@ def parse_integer(text: str) -> int:
     if re.fullmatch(r"[-+]?[1-9]\d{0,2}\.\d{3}", bare):
         raise _ambiguous(bare, bare)
     value = _read(bare)
-    if value.adjusted() >= _MOST_DIGITS or value != value.to_integral_value():
+    if value.adjusted() >= _MAX_DIGITS or value != value.to_integral_value():
         raise ValueError(f"{text!r} is not a whole number")
     return int(value)
 

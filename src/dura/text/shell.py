@@ -14,13 +14,13 @@ from typing import Final
 
 from dura.system.shells import is_windows_shell
 from dura.text.display import printable
-from dura.text.windows_shell import LONGEST_LINE, portable_json, powershell_quoting, shared_quoting
+from dura.text.windows_shell import MAX_LINE_CHARS, portable_json, powershell_quoting, shared_quoting
 
 _OPTION: Final = re.compile(r"--[a-z][a-z-]*=", re.ASCII)
 
 _WORD: Final = re.compile(r"""(?:[^\s'"]|'[^']*'|"[^"]*")+""")
 
-_LONGEST_ARGUMENT: Final = 128 * 1024 - 1
+_MAX_ARGUMENT_BYTES: Final = 128 * 1024 - 1
 """Maximum length of one argument in bytes. Linux refuses to start a program with a longer argument."""
 
 
@@ -68,12 +68,12 @@ def can_be_passed(word: str) -> bool:
     """
     if is_windows_shell() and shared_quoting(*_option_and_value(word)) is None:
         return False
-    return re.search("[\0\ud800-\udfff]", word) is None and len(word.encode()) <= _LONGEST_ARGUMENT
+    return re.search("[\0\ud800-\udfff]", word) is None and len(word.encode()) <= _MAX_ARGUMENT_BYTES
 
 
 def is_too_long(line: str) -> bool:
     """Return whether the shell may refuse a command for its length."""
-    return is_windows_shell() and len(line) > LONGEST_LINE
+    return is_windows_shell() and len(line) > MAX_LINE_CHARS
 
 
 def _option_and_value(word: str) -> tuple[str, str]:

@@ -12,7 +12,7 @@ from typing import Final
 
 from dura.text.display import printable
 
-LONGEST_LINE: Final = 8191
+MAX_LINE_CHARS: Final = 8191
 """Maximum length of a command line in characters. cmd.exe rejects a longer line."""
 
 # PowerShell splits a word such as `-a.b` unless it is quoted.

@@ -24,7 +24,7 @@ _SAMPLES: Final = 3
 _PAUSE_FACTOR: Final = 3
 """The pause after a claim, as a multiple of the time that the claim took."""
 
-_LONGEST_PAUSE: Final = 2.0
+_MAX_PAUSE_SECONDS: Final = 2.0
 """Maximum pause after a claim, in seconds."""
 
 
@@ -52,7 +52,7 @@ class GilBackoff:
             if self._busy:
                 if self._clock() < self._until:
                     return False
-                self._until = self._clock() + _LONGEST_PAUSE
+                self._until = self._clock() + _MAX_PAUSE_SECONDS
             return True
 
     def remaining(self) -> float:
@@ -65,7 +65,7 @@ class GilBackoff:
         busy = took >= _SLOW * interval and self._is_busy(interval)
         with self._lock:
             self._busy = busy
-            self._until = self._clock() + min(_PAUSE_FACTOR * took, _LONGEST_PAUSE) if busy else 0.0
+            self._until = self._clock() + min(_PAUSE_FACTOR * took, _MAX_PAUSE_SECONDS) if busy else 0.0
 
 
 def interpreter_is_busy(interval: float) -> bool:

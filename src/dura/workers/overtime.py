@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-LONGEST_SECONDS: Final = 3600.0
+MAX_OVERTIME_SECONDS: Final = 3600.0
 """Seconds after its replacement at which a process must end, unless the grace period is longer."""
 
 _GROWTH: Final = 0.1

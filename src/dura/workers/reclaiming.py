@@ -24,7 +24,7 @@ from dura.store.lifecycle.deaths import ExpiredLease
 from dura.store.lifecycle.transitions import renew_lease
 from dura.store.operations.registry.pools import workers_of_applications
 
-_LONGEST_PAUSE: Final = 2.0
+_MAX_AWAKE_INTERVAL_SECONDS: Final = 2.0
 """At most this many seconds between two calls of `look` count as time awake.
 
 On some systems, the monotonic clock keeps running while the machine sleeps.
@@ -73,7 +73,7 @@ class Reclaiming:
         """Record the store's time, and detect whether it has jumped. Call this about once a second."""
         with self._lock:
             before, self._seen_at = self._seen_at, monotonic()
-            awake = min(self._seen_at - before, _LONGEST_PAUSE)
+            awake = min(self._seen_at - before, _MAX_AWAKE_INTERVAL_SECONDS)
             self._awake += awake
             if not self._seen or seconds_between(self._seen, now) > awake + _DRIFT:
                 self._waits_until = self._awake + self._renewal_seconds

@@ -18,7 +18,7 @@ from dura.text.shell import can_be_passed, is_too_long, json_word, quoted
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import seen
 
-_MOST_IDS: Final = 200
+_MAX_RUN_IDS: Final = 200
 """Maximum number of run ids in one command, since some shells limit the length of a line."""
 
 _JSON_OPTIONS: Final = ("--params=", "--payload=", "--value=")
@@ -52,7 +52,7 @@ def commands(
             requests, key=lambda each: (each.name, ACTIONS[each.name].arguments(each)[1])
         ):
             alike = list(group)
-            most = 1 if ACTIONS[name].many_options is None else _MOST_IDS
+            most = 1 if ACTIONS[name].many_options is None else _MAX_RUN_IDS
             groups += [alike[start : start + most] for start in range(0, len(alike), most)]
         return "\n".join(line for group in groups for line in _lines(group, path, audit))
     except ValueError:

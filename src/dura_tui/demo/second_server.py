@@ -17,7 +17,7 @@ from dura_tui.demo.shop import app, world
 _STEPS = 2
 """The process dies in the step with this number."""
 
-_LONGEST_SECONDS = 30.0
+_MAX_LIFETIME_SECONDS = 30.0
 """Seconds after which the process exits if it has not had enough work to reach its crash."""
 
 
@@ -44,7 +44,7 @@ def main(path: str) -> None:
     world.work = work
     app.use(DurableEngine(path, synchronous="NORMAL", create=False, upgrade=False))
     with app.workers(1, queues=["photos"]):
-        time.sleep(_LONGEST_SECONDS)
+        time.sleep(_MAX_LIFETIME_SECONDS)
 
 
 if __name__ == "__main__":

@@ -24,7 +24,7 @@ _ANSWERS: Final = {
 }
 """For each answer, the verb that the hint for `y` shows, and a description of what the answer does."""
 
-_LONGEST_LINE: Final = 190
+_MAX_LINE_CELLS: Final = 190
 
 
 class UndoQuestionDialog(PlanDialog):
@@ -77,7 +77,7 @@ class UndoQuestionDialog(PlanDialog):
         if self._question:
             lines = self._question.splitlines()
             del lines[2:-1]  # A long error must leave room for the answers.
-            first, *rest = (fmt.clip_middle(fmt.printable(line), _LONGEST_LINE) for line in lines)
+            first, *rest = (fmt.clip_middle(fmt.printable(line), _MAX_LINE_CELLS) for line in lines)
             return [*super().facts(), cell(first, "yellow"), *map(cell, rest)]
         if not self.targets:
             return super().facts()

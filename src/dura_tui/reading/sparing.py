@@ -19,7 +19,7 @@ With a million tasks, 190,000 of them failed, such a read takes 0.13 s. It takes
 per second.
 """
 
-_LONGEST_SECONDS: Final = 15.0
+_MAX_AGE_SECONDS: Final = 15.0
 """The maximum age of the expensive parts, in seconds."""
 
 _EXPENSIVE: Final = ("throughput", "times", "failure_groups", "open_failures", "older_failures", "asking")
@@ -52,7 +52,7 @@ class SparingReader:
             began = thread_time()
             found = source.snapshot(want)
             cost = thread_time() - began
-            rest = min(cost / _PART_OF_TIME, _LONGEST_SECONDS) if cost > _CHEAP_SECONDS else 0.0
+            rest = min(cost / _PART_OF_TIME, _MAX_AGE_SECONDS) if cost > _CHEAP_SECONDS else 0.0
             self._due_at = monotonic() + rest
             self._full, self.is_behind = (want, found), False
             return found

@@ -17,7 +17,7 @@ from dura_tui.actions.registry import ACTIONS
 Words = Mapping[str, Sequence[str]]
 """The values that Tab can complete, by filter field."""
 
-_MOST_CANDIDATES: Final = 50
+_MAX_CANDIDATES: Final = 50
 _RELATIONS: Final = {Kind.AGE: ">", Kind.COUNT: ">", Kind.TIME: "<"}
 _FIELD: Final = re.compile(r"(-?)([A-Za-z_]+)(:|>=|<=|>|<)")
 
@@ -80,7 +80,7 @@ def complete(line: str, cursor: int, fields: Sequence[str], words: Words) -> Com
     known = words.get(head[2].lower(), ())
     found = [value for value in known if contains(value, stem)]
     found.sort(key=lambda value: not contains(value[: len(stem)], stem))
-    return Completion(start + values, tuple(quoted(value) for value in found[:_MOST_CANDIDATES]))
+    return Completion(start + values, tuple(quoted(value) for value in found[:_MAX_CANDIDATES]))
 
 
 def _fields(word: str, fields: Sequence[str]) -> tuple[str, ...]:

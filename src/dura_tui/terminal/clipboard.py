@@ -16,11 +16,11 @@ from typing import Final
 
 from dura.system.own_files import replace_file
 
-MOST_BYTES: Final = 74_994
-_LONGEST_SEQUENCE: Final = 100_000
+MAX_TEXT_BYTES: Final = 74_994
+_MAX_SEQUENCE_CHARS: Final = 100_000
 """Maximum length of a clipboard escape sequence. Terminals drop longer ones, some of them silently.
 
-A text of `MOST_BYTES` is just under this length once it is encoded.
+A text of `MAX_TEXT_BYTES` is just under this length once it is encoded.
 """
 
 
@@ -30,12 +30,12 @@ START: Final = "\x1b]52;"
 
 def fits(text: str) -> bool:
     """Whether the text is small enough for a terminal's clipboard."""
-    return len(text.encode(errors="replace")) <= MOST_BYTES
+    return len(text.encode(errors="replace")) <= MAX_TEXT_BYTES
 
 
 def through_tmux(sequence: str, environment: Mapping[str, str] = os.environ) -> str:
     """Return a clipboard sequence, followed inside tmux by its passthrough form; "" if it is too long."""
-    if len(sequence) > _LONGEST_SEQUENCE:
+    if len(sequence) > _MAX_SEQUENCE_CHARS:
         return ""
     inside = environment.get("TMUX") or environment.get("TERM", "").startswith("tmux")
     return sequence + f"\x1bPtmux;\x1b{sequence}\x1b\\" if inside else sequence

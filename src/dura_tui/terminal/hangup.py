@@ -25,7 +25,7 @@ HUNG_UP: Final = 129
 """The exit code for a terminal that has hung up or is blocked: 128 + SIGHUP."""
 
 _POLL_SECONDS: Final = 0.5
-_STUCK_LOOKS: Final = 3
+_STUCK_CHECKS: Final = 3
 """Number of consecutive checks that must find the terminal's output blocked before it counts as stuck."""
 
 
@@ -89,7 +89,7 @@ class HangUp:
             found = condition(self._descriptor)
             # An app in the background is blocked on the terminal, just as if the terminal's buffer were full.
             full = full + 1 if found == "full" or is_in_background(self._descriptor) else 0
-            if found == "gone" or (self._signals and full >= _STUCK_LOOKS):
+            if found == "gone" or (self._signals and full >= _STUCK_CHECKS):
                 try:
                     self._last_act()
                 finally:

@@ -19,7 +19,14 @@ _STAGES: Final = (
 )  # fmt: skip
 """The order in which lines are given out. Each pair lets one part grow to that many lines."""
 
-_LEAST: Final = {"problems": 2, "names": 4, "due": 3, "changes": 3, "chart": CHART_LINES, "remedy": 1}
+_MIN_PART_LINES: Final = {
+    "problems": 2,
+    "names": 4,
+    "due": 3,
+    "changes": 3,
+    "chart": CHART_LINES,
+    "remedy": 1,
+}
 """The minimum height of each part, unless it needs fewer lines. If that does not fit, it gets no lines."""
 
 _FOCUSED_LINES: Final = 8
@@ -40,7 +47,7 @@ def lay_out(
         focused: The name of the focused table. If it would get hardly any lines, the other parts shrink.
     """
     given = _share(lines, needs, _STAGES, wide=wide, framed=framed)
-    if needs.get(focused) and given[focused] < min(needs[focused], _LEAST[focused] + 1):
+    if needs.get(focused) and given[focused] < min(needs[focused], _MIN_PART_LINES[focused] + 1):
         return _share(lines, needs, ((focused, _FOCUSED_LINES), *_STAGES), wide=wide, framed=framed)
     return given
 
@@ -77,6 +84,6 @@ def _share(
     for part, most in stages:
         wanted = min(most, needs[part])
         fitting = wanted - max(lines_used(given | {part: wanted}, wide=wide, framed=framed) - lines, 0)
-        if fitting >= min(_LEAST[part], needs[part]):
+        if fitting >= min(_MIN_PART_LINES[part], needs[part]):
             given[part] = max(given[part], fitting)
     return given

@@ -46,9 +46,9 @@ _FRONT_SHARE: Final = 0.6
 """The fraction of the height that is reserved for the pane in front."""
 
 # Heights of panes in lines, including the title or blank line above each pane.
-_LEAST_TEXT: Final = 4
-_LEAST_TRACEBACK: Final = 6
-_LEAST_TABLE: Final = 8
+_MIN_TEXT_LINES: Final = 4
+_MIN_TRACEBACK_LINES: Final = 6
+_MIN_TABLE_LINES: Final = 8
 _MIN_FRAMED_TABLE_LINES: Final = 5
 _WHOLE_PREVIEW: Final = 14
 
@@ -133,7 +133,7 @@ class TaskPanes(Container):
         if two_columns:
             tables = [need for need in needs if need[0].parent is self._tables]
             heights = share(room, tables, (self._conversation, self._times, front))
-            log = [(self._log, _LEAST_TEXT)] if self._contents.log_lines else []
+            log = [(self._log, _MIN_TEXT_LINES)] if self._contents.log_lines else []
             preview = [(self._preview, room // 2)] if has_preview else []
             heights |= share(room, [*preview, *log], (self._log, self._preview))
         else:
@@ -156,7 +156,7 @@ class TaskPanes(Container):
     def _drop_margins_if_short(self, room: int) -> None:
         """Remove the blank lines above the tables of a framed page, if the page's contents need the space."""
         tables, contents = (self._facts, self._times), self._contents
-        texts = contents.log_lines + max(contents.traceback_lines + 1, _LEAST_TEXT)
+        texts = contents.log_lines + max(contents.traceback_lines + 1, _MIN_TEXT_LINES)
         # Each table has a header and a margin.
         is_short = self._is_framed and room < sum(table.row_count + 2 for table in tables) + texts
         for table in tables:
@@ -180,25 +180,25 @@ class TaskPanes(Container):
             return [(front, first), *facts]
         other = self._times if front is self._facts else self._facts
         talks = contents.has_conversation and front is self._facts and room >= _TALL
-        least_log = min(contents.log_lines + 1, _LEAST_TEXT)
+        least_log = min(contents.log_lines + 1, _MIN_TEXT_LINES)
         traceback = contents.traceback_lines + 1 if contents.traceback_lines and front is self._facts else 0
         needs: list[tuple[Widget, int, object]] = [
-            (front, min(_height_of(front), first, _LEAST_TABLE), True),
+            (front, min(_height_of(front), first, _MIN_TABLE_LINES), True),
             (self._preview, min(traceback, room // 2), traceback and room >= _MEDIUM),
             (self._log, least_log, traceback and room >= _MEDIUM and contents.log_lines),
             (front, min(_height_of(front), first), True),
             (self._log, least_log, contents.log_lines and (front is self._facts or room >= _TALL)),
-            (self._preview, _LEAST_TRACEBACK, contents.has_failures and room >= _TALL),
+            (self._preview, _MIN_TRACEBACK_LINES, contents.has_failures and room >= _TALL),
             (front, _height_of(front), True),
             (self._log, least_log, contents.log_lines),
-            (self._conversation, _LEAST_TABLE, talks),
-            (self._preview, _LEAST_TEXT, traceback),
+            (self._conversation, _MIN_TABLE_LINES, talks),
+            (self._preview, _MIN_TEXT_LINES, traceback),
             (self._preview, traceback, traceback),
             # Frames cost lines, but must not displace the timeline. So a framed page shows the second table
             # even if its last lines do not fit.
             (other, min(_height_of(other) - 1, _MIN_FRAMED_TABLE_LINES), self._is_framed and not talks),
-            (other, min(_height_of(other), _LEAST_TABLE), not talks),
-            (self._preview, _LEAST_TEXT, True),
+            (other, min(_height_of(other), _MIN_TABLE_LINES), not talks),
+            (self._preview, _MIN_TEXT_LINES, True),
             (other, _height_of(other), not talks),
             (self._preview, _WHOLE_PREVIEW, contents.has_failures),
             (self._log, min(contents.log_lines + 1, room // 3), contents.log_lines),

@@ -31,7 +31,7 @@ from dura_tui.views.filtered import FilteredView, new_caption
 from dura_tui.widgets.bars import Line
 from dura_tui.widgets.live_table import Row
 
-_MOST_LOST: Final = 5
+_MAX_LOST_RUNS: Final = 5
 """Maximum number of lost runs that are listed per worker."""
 
 
@@ -78,7 +78,8 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
             rows.append(Row(f"worker\0{worker.worker_id}", WORKERS.cells(worker, context), worker))
             rows += [Row(f"run\0{run.run_id}", lease_cells(run, context), run) for run in worker.holding]
             rows += [
-                Row(f"lost\0{run.run_id}", lost_cells(run, context), run) for run in worker.lost[:_MOST_LOST]
+                Row(f"lost\0{run.run_id}", lost_cells(run, context), run)
+                for run in worker.lost[:_MAX_LOST_RUNS]
             ]
         self.table.show_rows(rows, now)
         self._draw_caption(found, self.snapshot)

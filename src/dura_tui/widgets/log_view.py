@@ -10,7 +10,7 @@ from dura.presentation.cells import FAINT, cell
 from dura.presentation.task.journal import added, log_lines
 from dura_tui.widgets.text_view import TextView
 
-_MOST_LINES: Final = 5_000
+_MAX_LOG_LINES: Final = 5_000
 """Maximum number of lines that the view keeps after the store has dropped them."""
 
 
@@ -74,7 +74,7 @@ class LogView(TailView):
         new = added(self._log, log) if run_id == self._run_id and self._log else None
         follows = self.follows or run_id != self._run_id
         self._run_id, self._log = run_id, log
-        if new is None or (follows and self.line_count > _MOST_LINES):
+        if new is None or (follows and self.line_count > _MAX_LOG_LINES):
             self.replace_lines(log_lines(log) if log else [cell(empty, FAINT)])
         else:
             self.add_lines(log_lines(new))

@@ -15,7 +15,7 @@ from dura_tui import format as fmt
 if TYPE_CHECKING:
     from dura_tui.reading.open_store import OpenStore
 
-_LEAST_NAME: Final = 6
+_MIN_NAME_CELLS: Final = 6
 """Minimum width, in terminal cells, to which a store's name is shortened."""
 
 
@@ -46,7 +46,7 @@ def store_line(width: int, stores: Sequence[OpenStore], shown: OpenStore, key: s
     names = [fmt.printable(store.name) for store in stores]
     room = width - sum(len(mark) + 3 for mark, _ in marks)
     longest = max(map(cell_len, names), default=0)
-    while longest > _LEAST_NAME and sum(min(cell_len(name), longest) for name in names) > room:
+    while longest > _MIN_NAME_CELLS and sum(min(cell_len(name), longest) for name in names) > room:
         longest -= 1
     text = Text(no_wrap=True, overflow="crop", end="")
     for number, (store, name, (mark, style)) in enumerate(zip(stores, names, marks, strict=True)):

@@ -16,7 +16,7 @@ from dura.presentation.cells import Cell, cell, plain
 from dura_tui import format as fmt
 from dura_tui.widgets.scrolling import ScrolledLines
 
-MOST_CHARACTERS: Final = 400_000
+MAX_VALUE_CHARS: Final = 400_000
 """Maximum number of characters of a value that are shown. A notice says how many more there are."""
 
 _NEAR: Final = 0.7
@@ -32,9 +32,9 @@ def json_view(text: str | None) -> list[Cell]:
     """Return a stored JSON value as syntax-highlighted lines."""
     if text is None:
         return [cell("nothing stored", "bright_black")]
-    rest = len(text) - MOST_CHARACTERS
+    rest = len(text) - MAX_VALUE_CHARS
     if rest > 0:
-        lines = [cell(line) for line in fmt.printable_lines(text[:MOST_CHARACTERS])]
+        lines = [cell(line) for line in fmt.printable_lines(text[:MAX_VALUE_CHARS])]
         return [*lines, cell(f"… {fmt.number(rest)} more characters are not shown", "yellow")]
     if fmt.is_cut(text):
         note = cell("The value is too long to load in full. The rest is still in the store.", "yellow")

@@ -27,7 +27,7 @@ def opening(gate, monkeypatch):
         return made
 
     monkeypatch.setattr(endings.DrainingEndings, "future", future)
-    monkeypatch.setattr(endings, "_IDLE_LOOKS", 3000, raising=False)
+    monkeypatch.setattr(endings, "_MAX_IDLE_POLLS", 3000, raising=False)
 
 
 @pytest.fixture
@@ -117,7 +117,7 @@ def test_a_result_waits_for_a_child_that_a_worker_has_claimed(app, mail, claimed
 
 
 def test_the_wait_for_a_hanging_step_is_bounded(mail, claimed, monkeypatch):
-    monkeypatch.setattr(endings, "_MOST_LOOKS", 1)
+    monkeypatch.setattr(endings, "_MAX_POLLS", 1)
     with claimed(mail.spawn()) as handle, pytest.raises(EventTimeout, match="a worker is still executing"):
         handle.result()
 

@@ -4,7 +4,7 @@ import pytest
 
 from dura import AsyncContext, Debounce, GiveUp, Limit, Notice
 from dura.clock import seconds_between
-from dura.retry import MOST_CRASHES
+from dura.retry import MAX_CRASHES
 from dura.store.lifecycle.new_task import Rules
 from support.kinds import both_kinds, task_of
 from support.stores import rows
@@ -15,7 +15,7 @@ LIMIT = Limit("search", 3, only_running=True)
 OPTIONS = {"limit": LIMIT, "deadline": 7200}
 STORED = {
     "undoes": 1,
-    "max_reclaims": MOST_CRASHES,
+    "max_reclaims": MAX_CRASHES,
     "deadline_seconds": 7200,
     "limit_key": "search",
     "limit_count": 3,

@@ -17,7 +17,7 @@ from dura import AlreadyAnswered, AsyncContext, Context, Dura, GiveUp, TaskFaile
 from dura.store.lifecycle import holders
 
 # The run is resumed at once after each kill, not after 1, 3 and 7 seconds.
-holders._MOST_DOUBLINGS = 0
+holders._MAX_DOUBLINGS = 0
 
 folder, kind, answer = Path(sys.argv[1]), sys.argv[2], sys.argv[3]
 

@@ -207,7 +207,7 @@ def test_a_busy_store_names_the_awaitable_form_only_to_a_call_that_blocked_a_loo
 def test_concurrent_spawns_share_a_commit(real, double, done, monkeypatch):
     spawn = together.spawn
     monkeypatch.setattr(together, "spawn", lambda tx, calls: done.append(len(calls[0])) or spawn(tx, calls))
-    monkeypatch.setattr(together, "_MOST_CALLS", 8)
+    monkeypatch.setattr(together, "_MAX_BATCH_CALLS", 8)
     handles = gathered(*map(double.aspawn, range(12)))
     assert [each.info().params["number"] for each in handles] == list(range(12))
     assert done == [8, 4]

@@ -256,7 +256,7 @@ def test_tasks_that_stay_are_not_read_again(
 ) -> None:
     """With one task to a transaction, the calls of `stopped` count the tasks that a cleanup reads."""
     monkeypatch.setattr(retention, "BATCH", 1)
-    monkeypatch.setattr(retention, "_LOOK", 5)
+    monkeypatch.setattr(retention, "_TASKS_PER_SCAN", 5)
     app = deploy(engine, {"order": {}, "beat": {"retention": "1h"}})
 
     def effort(orders: int) -> int:

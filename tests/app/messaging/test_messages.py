@@ -170,7 +170,7 @@ def test_keys_outlive_restarts_and_requeues(sandbox, app, done, undoes, keep_che
 
 
 def test_a_full_mailbox_and_wrong_arguments_are_refused(app, monkeypatch):
-    monkeypatch.setattr(messages, "MOST_UNREAD", 2)
+    monkeypatch.setattr(messages, "MAX_UNREAD_MESSAGES", 2)
     handle = app.task(name="deaf")(lambda: None).spawn()
     handle.send(1), handle.send(2)
     with pytest.raises(ActionRefused, match="2 unread messages, which is the limit"):

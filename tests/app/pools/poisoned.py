@@ -14,7 +14,7 @@ from dura.store.lifecycle import holders
 from dura.workers.maintenance import periodic
 
 folder, app = Path(sys.argv[1]), Dura(sys.argv[2])
-periodic.TURN_SECONDS, suspects._LONGEST_PAUSE = 0.02, 0.2
+periodic.TURN_SECONDS, suspects._MAX_PAUSE_SECONDS = 0.02, 0.2
 holders.LeaseHolder.end_if_dead = lambda holder, now: now
 began = set()
 

@@ -171,7 +171,7 @@ def test_a_crash_loop_neither_fills_the_table_nor_hides_another_dead_pool(
     engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pools, "_KEPT_ALIKE", 1)
-    monkeypatch.setattr(pools, "MOST_LOST", 1)
+    monkeypatch.setattr(pools, "MAX_LOST_PROCESSES", 1)
     for queue in ("mail", *["default"] * 6):
         without_lock(engine, queue)
         clock.advance(100)

@@ -246,7 +246,7 @@ def test_dura_worker_says_what_is_wrong_with_the_module(name: str, says: str, tm
 
 
 def test_a_result_that_is_too_large_fails_its_task(app: Dura, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dura.stored_json.bounds.LONGEST", 10_000)
+    monkeypatch.setattr("dura.stored_json.bounds.MAX_JSON_CHARS", 10_000)
 
     @app.task
     def job(ctx: Context, *, in_step: bool) -> str:

@@ -231,7 +231,7 @@ def test_other_threads_and_hooks_log_in_every_run(app: Dura, sandbox: Sandbox, l
 def test_lines_beyond_the_bound_are_repeated_and_not_kept(
     app: Dura, sandbox: Sandbox, lines: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replay_log, "_MOST_HELD", 1)
+    monkeypatch.setattr(replay_log, "_MAX_HELD_LINES", 1)
 
     @app.task
     def job(ctx: Context) -> None:

@@ -184,7 +184,7 @@ def test_bad_arguments_are_refused_by_name(sandbox: Sandbox, app: Dura, job: Job
 
 @pytest.mark.parametrize("most_relatives", [2, 100])
 def test_a_page_tells_which_tasks_have_failed_too_late(app, sandbox, monkeypatch, most_relatives):
-    monkeypatch.setattr(task_info, "_MOST_RELATIVES", most_relatives)
+    monkeypatch.setattr(task_info, "_MAX_FAMILY_TASKS", most_relatives)
 
     @app.task
     def part(ctx: Context, depth: int, ships: bool) -> None:

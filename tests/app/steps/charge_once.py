@@ -24,7 +24,7 @@ from support.kinds import task_of
 from support.waiting import wait_until
 
 # The run is resumed at once after each kill.
-holders._MOST_DOUBLINGS = 0
+holders._MAX_DOUBLINGS = 0
 
 folder, kind, store, points = Path(sys.argv[1]), sys.argv[2], sys.argv[3], sys.argv[4:]
 

@@ -29,7 +29,7 @@ from dura.presentation.documents import document
 from dura.records import Want
 from dura.redaction import MARK, Redaction
 from dura.store.operations.steps import failed_calls
-from dura.store.operations.steps.failed_calls import MOST_OF_STEP, MOST_OF_TASK, Failure
+from dura.store.operations.steps.failed_calls import MAX_CALLS_PER_STEP, MAX_CALLS_PER_TASK, Failure
 from support import forked, stalled
 from support.stalled import throw
 from support.stores import dump, rows
@@ -256,7 +256,7 @@ def test_a_step_keeps_its_first_call_and_its_latest_ones_and_displaces_no_other_
         ctx.step("rare", rare)
         ctx.step(Step("noisy", attempts=100_000, retry=AT_ONCE), noisy)
 
-    kept = [("noisy", number, str(number)) for number in (1, *range(32 - MOST_OF_STEP, 31))]
+    kept = [("noisy", number, str(number)) for number in (1, *range(32 - MAX_CALLS_PER_STEP, 31))]
     assert calls_of(engine, finish(sync)[0]) == [("rare", 1, "rare"), *kept]
 
 
@@ -264,13 +264,13 @@ def test_a_task_keeps_its_latest_calls_and_a_repeated_write_adds_none(engine):
     task, now = engine.spawn_task(name="job", params=None), engine.database.now()
 
     def record(tx):
-        for number in range(MOST_OF_TASK + 3):
+        for number in range(MAX_CALLS_PER_TASK + 3):
             for _ in range(2):
                 failed_calls.record(tx, task.task_id, task.run_id, Failure(str(number), 1, now, now, "{}"))
 
     engine.database.write(record)
     kept = rows(engine.db_path, "SELECT step_name FROM dura_failed_calls ORDER BY position")
-    assert kept == [(str(number + 3),) for number in range(MOST_OF_TASK)]
+    assert kept == [(str(number + 3),) for number in range(MAX_CALLS_PER_TASK)]
 
 
 def test_any_error_can_be_stored_is_bounded_and_is_shown_without_secrets(engine, finish):

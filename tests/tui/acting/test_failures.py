@@ -264,7 +264,7 @@ def test_failed_tasks_of_a_group_are_those_that_failed_last_and_say_when_there_a
         found = monitor.snapshot(Want(failed_tasks=key)).failed_tasks
         assert found is not None
         assert ({task.task_id for task in found.tasks}, found.capped) == (set(made), False)
-        monkeypatch.setattr("dura.store.queries.failures._MOST_SEEN", 3)
+        monkeypatch.setattr("dura.store.queries.failures._MAX_FAILED_TASKS", 3)
         found = monitor.snapshot(Want(failed_tasks=key)).failed_tasks
         assert found is not None
         assert (len(found.tasks), found.capped) == (3, True)

@@ -165,7 +165,7 @@ def test_the_count_is_that_of_the_list_and_ends_where_it_is_capped(
         deadlines = [row.timeout_at for row in snapshot.approvals]
         assert deadlines == sorted(deadlines, key=str)
         assert monitor.snapshot().waiting is None
-        monkeypatch.setattr("dura.store.queries.events._MOST_READ", 5)
+        monkeypatch.setattr("dura.store.queries.events._MAX_READ_ROWS", 5)
         wait(engine, "c:last", 5)
         snapshot = monitor.snapshot(Want(waiting=True, approvals=5))
         assert (snapshot.waiting_capped, "approvals" in snapshot.truncated) == (True, True)

@@ -12,7 +12,7 @@ import pytest
 
 from dura_tui.settings import saved
 from dura_tui.settings.bookmark import Bookmark
-from dura_tui.settings.saved import MOST, SavedFiltersError
+from dura_tui.settings.saved import MAX_FILTERS, SavedFiltersError
 
 MINE = Bookmark("tasks", "state:failed", "-age", name="mine")
 OTHER = Bookmark("failures", "name:import_*", name="Älter [x]")
@@ -116,7 +116,7 @@ def test_a_pipe_without_a_writer_is_not_waited_for(path: Path) -> None:
 
 def test_a_file_that_is_full_or_cannot_be_reached_is_reported(path: Path, tmp_path: Path) -> None:
     path.parent.mkdir()
-    entries = [{**ENTRY, "name": str(place)} for place in range(MOST)]
+    entries = [{**ENTRY, "name": str(place)} for place in range(MAX_FILTERS)]
     path.write_text(json.dumps({"version": 1, "filters": entries}))
     with pytest.raises(SavedFiltersError, match="delete one first"):
         saved.save(path, MINE)

@@ -9,7 +9,7 @@ import pytest
 from dura import ClaimedTask, DurableEngine
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store.lifecycle.transitions import LONGEST_LOG, note_progress
+from dura.store.lifecycle.transitions import MAX_LOG_CHARS, note_progress
 from dura_tui.views.detail import DetailView
 from dura_tui.widgets.live_table import LiveTable
 from support.claims import claim
@@ -200,8 +200,8 @@ def test_damaged_progress_is_not_shown(path: Address, engine: DurableEngine, pro
 
 def test_a_secret_whose_name_was_cut_off_is_not_shown(path: Address, engine: DurableEngine) -> None:
     task = begin(engine)
-    note(engine, task, f"password=hunter2-{'x' * 30}\n" + "y" * (LONGEST_LOG - 25) + "\n")
+    note(engine, task, f"password=hunter2-{'x' * 30}\n" + "y" * (MAX_LOG_CHARS - 25) + "\n")
     with Monitor(path) as monitor:
         detail = monitor.snapshot(Want(task_id=task.task_id)).task
     assert detail is not None
-    assert detail.attempts[0].log == "y" * (LONGEST_LOG - 25) + "\n"
+    assert detail.attempts[0].log == "y" * (MAX_LOG_CHARS - 25) + "\n"

@@ -36,10 +36,10 @@ def test_inside_tmux_it_is_also_passed_through(inside: dict[str, str]) -> None:
 
 
 def test_what_terminals_would_drop_does_not_fit() -> None:
-    assert clipboard.fits("a" * clipboard.MOST_BYTES)
-    assert not clipboard.fits("a" * (clipboard.MOST_BYTES + 1))
-    assert not clipboard.fits("é" * clipboard.MOST_BYTES)
-    longest = base64.b64encode(b"a" * clipboard.MOST_BYTES).decode()
+    assert clipboard.fits("a" * clipboard.MAX_TEXT_BYTES)
+    assert not clipboard.fits("a" * (clipboard.MAX_TEXT_BYTES + 1))
+    assert not clipboard.fits("é" * clipboard.MAX_TEXT_BYTES)
+    longest = base64.b64encode(b"a" * clipboard.MAX_TEXT_BYTES).decode()
     assert clipboard.through_tmux(f"\x1b]52;c;{longest}\a", {})
     assert not clipboard.through_tmux(f"\x1b]52;c;{longest}aaaa\a", {})
 

@@ -187,7 +187,7 @@ def test_no_row_names_a_step_that_has_finished_since_the_last_report(path, engin
 def test_a_row_without_a_reported_step_says_where_its_task_is(
     path, engine, clock, monkeypatch, declared, most_read, words
 ) -> None:
-    monkeypatch.setattr("dura.store.queries.running_steps._MOST_OWN", most_read)
+    monkeypatch.setattr("dura.store.queries.running_steps._MAX_STEPS_PER_TASK", most_read)
     task = started(engine, steps=declared)
     for number in (8, 9, 10):
         engine.checkpoint(task_id=task.task_id, step_name=f"chunk {number}", fn=lambda: 1)

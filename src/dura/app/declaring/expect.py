@@ -9,7 +9,7 @@ from dura.checks import seconds_of
 from dura.errors import InvalidValue, shown
 from dura.text.durations import Duration
 
-_MOST_DAYS: Final = {"start_within": 366, "finish_within": 366, "every": 8}
+_MAX_DAYS: Final = {"start_within": 366, "finish_within": 366, "every": 8}
 """The longest duration that each argument allows, in days.
 
 After a cleanup, only the statistics in `store/upkeep/series.py` show when tasks were spawned. They are kept
@@ -67,9 +67,9 @@ class Expect:
                 'Expect needs start_within, finish_within or every, as in Expect(start_within="1m")'
             )
         for part, limit in seconds.items():
-            if not 0 < limit <= _MOST_DAYS[part] * 86_400:
+            if not 0 < limit <= _MAX_DAYS[part] * 86_400:
                 raise InvalidValue(
-                    f"{part} must be more than 0 seconds and at most {_MOST_DAYS[part]} days, "
+                    f"{part} must be more than 0 seconds and at most {_MAX_DAYS[part]} days, "
                     f"not {shown(getattr(self, part))}"
                 )
 

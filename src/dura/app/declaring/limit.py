@@ -11,12 +11,12 @@ from dura.errors import InvalidValue, shown
 from dura.store.operations.waits.rates import Demand
 from dura.text.durations import Duration, is_unit
 
-_LONGEST_SECONDS: Final = 366 * 86_400.0
+_MAX_PERIOD_SECONDS: Final = 366 * 86_400.0
 
-_MOST_CALLS: Final = 10**12
+_MAX_CALLS: Final = 10**12
 """Maximum `count` of a `Rate`. It is bounded because the running sum of all costs must fit into 64 bits."""
 
-_LONGEST_KEY: Final = 400
+_MAX_KEY_CHARS: Final = 400
 """Maximum characters of a rate key that is stored unchanged. A longer key is shortened with a hash.
 
 PostgreSQL cannot index very long keys, and a rate's key is only stored when the task runs, which is too late
@@ -96,13 +96,13 @@ class Rate:
 
     def __post_init__(self) -> None:
         check_format(self.key, "rate")
-        if check_integer(self.count, "a rate's count", least=1) > _MOST_CALLS:
-            raise InvalidValue(f"a rate's count must be at most {_MOST_CALLS:,}, not {shown(self.count)}")
+        if check_integer(self.count, "a rate's count", least=1) > _MAX_CALLS:
+            raise InvalidValue(f"a rate's count must be at most {_MAX_CALLS:,}, not {shown(self.count)}")
         _check_period(self._period(), "per")
 
     def demand(self, key: str, cost: int = 1) -> Demand:
         """Return the request that one call with this filled-in key and cost makes to the store's rate limiter."""
-        if len(key) > _LONGEST_KEY or "\0" in key:
+        if len(key) > _MAX_KEY_CHARS or "\0" in key:
             from hashlib import sha256  # Imported here because it is slow to load.
 
             key = key[:100].replace("\0", "") + "…" + sha256(key.encode()).hexdigest()
@@ -152,6 +152,6 @@ class Debounce:
 
 
 def _check_period(period: Duration, what: str) -> float:
-    if not 0 < (seconds := seconds_of(period, what)) <= _LONGEST_SECONDS:
+    if not 0 < (seconds := seconds_of(period, what)) <= _MAX_PERIOD_SECONDS:
         raise InvalidValue(f"{what} must be more than 0 seconds and at most a year, not {shown(period)}")
     return seconds

@@ -10,9 +10,9 @@ from dura.errors import UNREADABLE, InvalidValue, raised_by_dura
 from dura.reserved import NOTICE_OF, RESERVED
 from dura.stored_json.codec import decode, encode
 
-_MOST_KEYS: Final = 32
-_LONGEST_KEY: Final = 200
-_LONGEST_VALUE: Final = 2_000
+_MAX_KEYS: Final = 32
+_MAX_KEY_CHARS: Final = 200
+_MAX_VALUE_CHARS: Final = 2_000
 
 
 def check_meta(meta: Mapping[str, str]) -> None:
@@ -20,18 +20,18 @@ def check_meta(meta: Mapping[str, str]) -> None:
     if not isinstance(meta, Mapping):
         raise InvalidValue(f"meta must be a dict of strings, not {type(meta).__name__}")
     advice = "Pass larger data as an argument of the task."
-    if len(meta) > _MOST_KEYS:
-        raise InvalidValue(f"meta has {len(meta)} keys, but the maximum is {_MOST_KEYS}. {advice}")
+    if len(meta) > _MAX_KEYS:
+        raise InvalidValue(f"meta has {len(meta)} keys, but the maximum is {_MAX_KEYS}. {advice}")
     for key, value in meta.items():
-        if len(check_name(key, "a key of meta")) > _LONGEST_KEY or key.startswith(RESERVED):
+        if len(check_name(key, "a key of meta")) > _MAX_KEY_CHARS or key.startswith(RESERVED):
             raise InvalidValue(
-                f"a key of meta must have at most {_LONGEST_KEY} characters, and not begin with "
+                f"a key of meta must have at most {_MAX_KEY_CHARS} characters, and not begin with "
                 f"{RESERVED!r}: {key[:50]!r}"
             )
         if not isinstance(value, str):
             raise InvalidValue(f"meta[{key!r}] must be a string, not {type(value).__name__}")
-        if len(check_text(value, f"meta[{key!r}]")) > _LONGEST_VALUE:
-            raise InvalidValue(f"meta[{key!r}] is longer than {_LONGEST_VALUE:,} characters. {advice}")
+        if len(check_text(value, f"meta[{key!r}]")) > _MAX_VALUE_CHARS:
+            raise InvalidValue(f"meta[{key!r}] is longer than {_MAX_VALUE_CHARS:,} characters. {advice}")
 
 
 def meta_in(stored: str | None) -> dict[str, str]:

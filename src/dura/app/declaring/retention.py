@@ -10,10 +10,10 @@ from dura.checks import seconds_of
 from dura.errors import InvalidValue, shown
 from dura.text.durations import Duration
 
-_LEAST_BARE_SECONDS: Final = 3600
+_MIN_UNITLESS_SECONDS: Final = 3600
 """Smallest retention in seconds that is accepted without a unit. A smaller number was probably meant as days."""
 
-LONGEST: Final = timedelta(days=365_000)
+MAX_RETENTION: Final = timedelta(days=365_000)
 
 
 def checked_retention(retention: Duration | None, what: str, without: str) -> timedelta | None:
@@ -32,9 +32,9 @@ def checked_retention(retention: Duration | None, what: str, without: str) -> ti
     )
     if seconds <= 0:
         raise InvalidValue(f"{what} must be more than 0, not {shown(retention)}. None {without}.")
-    if seconds < _LEAST_BARE_SECONDS and not has_unit:
+    if seconds < _MIN_UNITLESS_SECONDS and not has_unit:
         raise InvalidValue(
             f"{what}={shown(retention)} would keep tasks for only {seconds:g} seconds. Give it a unit: "
             f"'{seconds:g}d' for days, or '{seconds:g}s'."
         )
-    return timedelta(seconds=min(seconds, LONGEST.total_seconds()))
+    return timedelta(seconds=min(seconds, MAX_RETENTION.total_seconds()))

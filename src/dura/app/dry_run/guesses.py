@@ -12,7 +12,7 @@ from typing import Any, Final, NoReturn
 
 from dura.app.replay.placeholders import Placeholder
 
-_MOST_USES: Final = 10_000
+_MAX_USES: Final = 10_000
 """Maximum number of operations on one `Guess`. Without a bound, a loop that depends on it might never end."""
 
 _GIVE_A_VALUE: Final = """
@@ -25,7 +25,7 @@ _GIVE_A_CONSTANT: Final = {"len": 1, "int": 1, "index": 1, "hash": 1, "float": 1
 class Guess(Placeholder):
     """A stand-in for a skipped call's result that supports most operations, instead of stopping the run.
 
-    Every comparison and truth test gives `truth`. After `_MOST_USES` operations, it calls `used`, which
+    Every comparison and truth test gives `truth`. After `_MAX_USES` operations, it calls `used`, which
     raises.
     """
 
@@ -38,7 +38,7 @@ class Guess(Placeholder):
 
     def _give(self, value: Any) -> Any:
         self._uses += 1
-        return self._used() if self._uses > _MOST_USES else value
+        return self._used() if self._uses > _MAX_USES else value
 
 
 def _giving(value: Callable[[Guess], Any]) -> Callable[..., Any]:

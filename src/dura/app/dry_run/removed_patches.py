@@ -21,7 +21,7 @@ from dura.store.core.backend import Backend
 from dura.store.operations.steps.first_writes import FirstWrite, first_writes
 from dura.store.operations.steps.positions import Position, read_position
 
-_MOST_PATCHES: Final = 100
+_MAX_PATCHES: Final = 100
 """Maximum number of patches checked per task name. Each task may use a different patch name."""
 
 
@@ -54,7 +54,7 @@ class RemovedPatches:
             for write in self._database.read(partial(first_writes, task_name=task_name)):
                 if (name := patch_name(write.step)) is not None:
                     latest.setdefault(name, write)
-            self._latest[task_name] = dict(islice(latest.items(), _MOST_PATCHES))
+            self._latest[task_name] = dict(islice(latest.items(), _MAX_PATCHES))
         return self._latest[task_name]
 
     def _still_asks(self, task_id: str, patch: str, replay: Callable[[Position], Trace]) -> bool:

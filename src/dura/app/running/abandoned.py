@@ -34,7 +34,7 @@ ABANDONED_SECONDS: Final = 10.0
 _ASK_AGAIN_SECONDS: Final = 1.0
 """Seconds that a task sleeps before it checks again whether an abandoned call has ended."""
 
-_LOOK_SECONDS: Final = 0.05
+_POLL_SECONDS: Final = 0.05
 
 _PROGRAMS_SECONDS: Final = 2.0
 """How long a supervisor may take to kill the programs of a process that has died."""
@@ -119,7 +119,7 @@ class Abandoned:
         while (executing := self.executing()) and monotonic() < latest:
             if self.undoing_waits_until(executing) is None:
                 return
-            time.sleep(_LOOK_SECONDS)
+            time.sleep(_POLL_SECONDS)
 
     def _may_exist(self) -> bool:
         counted = list(self._store.replay.history.attempts.values())

@@ -34,7 +34,7 @@ _POOL_END_SECONDS: Final = 5.0
 _EXIT_SECONDS: Final = 1.0
 """Seconds to wait for the writer thread when the process exits. `_POOL_END_SECONDS` applies when a pool stops."""
 
-_MOST_WAITING: Final = 10_000
+_MAX_BUFFERED_ITEMS: Final = 10_000
 """Maximum number of buffered items per run. At this number, `publish` blocks until they are written."""
 
 
@@ -58,11 +58,11 @@ class Outbox:
         self._writer = _writer_for(self._database)
 
     def publish(self, item: NewItem) -> None:
-        """Buffer an item for the writer thread. This only blocks if `_MOST_WAITING` items are buffered."""
+        """Buffer an item for the writer thread. This only blocks if `_MAX_BUFFERED_ITEMS` items are buffered."""
         self._steps.add(item.step)
         self.waiting.append(item)
         self._writer.notify(self, self._database)
-        if len(self.waiting) >= _MOST_WAITING:
+        if len(self.waiting) >= _MAX_BUFFERED_ITEMS:
             self._store.guarded(self.write)
 
     def write(self) -> None:

@@ -24,7 +24,7 @@ from dura.records import Want
 from dura.reserved import RESERVED, WaitKind, wait_target
 from dura.text.display import number, plural, printable
 
-_MOST_NAMED: Final = 20
+_MAX_LISTED_TASKS: Final = 20
 """Maximum number of woken tasks that `dura emit` lists."""
 
 
@@ -133,10 +133,10 @@ def emit(args: Namespace) -> Exit:
             f"woke {plural(len(emitted.woken), 'task')}:" if emitted.woken else "no task was waiting for it"
         )
         say(f"emitted {printable(emitted.event_name)}; {woken}")
-        for task_id in emitted.woken[:_MOST_NAMED]:
+        for task_id in emitted.woken[:_MAX_LISTED_TASKS]:
             say(f"  {printable(task_id)}")
-        if len(emitted.woken) > _MOST_NAMED:
-            say(f"  and {number(len(emitted.woken) - _MOST_NAMED)} more")
+        if len(emitted.woken) > _MAX_LISTED_TASKS:
+            say(f"  and {number(len(emitted.woken) - _MAX_LISTED_TASKS)} more")
     return Exit.DONE
 
 

@@ -17,7 +17,7 @@ from dura.text.display import folded, plural, printable
 EventLine = AwaitedEvent | Waiter | EventRow
 """An awaited event, one of several runs that wait for it, or an emitted event."""
 
-_MOST_WAITERS: Final = 5
+_MAX_WAITERS: Final = 5
 
 
 def event_lines(events: Sequence[AwaitedEvent | EventRow]) -> list[EventLine]:
@@ -26,7 +26,7 @@ def event_lines(events: Sequence[AwaitedEvent | EventRow]) -> list[EventLine]:
     for event in events:
         lines.append(event)
         if isinstance(event, AwaitedEvent) and event.waiter_count > 1:
-            lines += event.waiters[:_MOST_WAITERS]
+            lines += event.waiters[:_MAX_WAITERS]
     return lines
 
 

@@ -12,7 +12,7 @@ from typing import Final
 from dura.presentation.problems.problem import Kind, Problem, Severity, bound
 from dura.presentation.text import ago
 from dura.records import Cause, PoolRow, Snapshot
-from dura.records.constants import MOST_LOST
+from dura.records.constants import MAX_LOST_PROCESSES
 from dura.records.pools import lost_lately
 from dura.text.display import printable
 
@@ -25,9 +25,9 @@ _TOGETHER: Final = timedelta(minutes=1)
 _FINDING: Final = timedelta(seconds=10)
 """The time within which a replacement process is expected to notice that its predecessor has died."""
 
-_LEAST_QUIET: Final = timedelta(minutes=5)
+_MIN_QUIET_TIME: Final = timedelta(minutes=5)
 _QUIET_GAPS: Final = 2
-"""A crash loop is over when no process has died for this many average gaps, and for at least `_LEAST_QUIET`."""
+"""A crash loop is over when no process has died for this many average gaps, and for at least `_MIN_QUIET_TIME`."""
 
 _LATEST: Final = 5
 """Only the latest this many occasions count for the average gap between deaths.
@@ -45,9 +45,9 @@ def crash_loop(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         return
     latest = times[-_LATEST:]
     gap = (latest[-1] - latest[0]) / (len(latest) - 1)
-    if now - times[-1] >= max(_LEAST_QUIET, _QUIET_GAPS * gap):
+    if now - times[-1] >= max(_MIN_QUIET_TIME, _QUIET_GAPS * gap):
         return
-    many, last = bound(len(lost), capped=len(lost) >= MOST_LOST), lost[-1]
+    many, last = bound(len(lost), capped=len(lost) >= MAX_LOST_PROCESSES), lost[-1]
     yield Problem(
         kind=Kind.CRASHES,
         severity=Severity.WARNING,

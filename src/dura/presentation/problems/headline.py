@@ -14,7 +14,7 @@ from dura.presentation.problems.problem import bound
 from dura.presentation.summary import settled
 from dura.presentation.text import ago, compact
 from dura.records import Cause, FailingTasks, Snapshot
-from dura.records.constants import LOST_SECONDS, MOST_LOST
+from dura.records.constants import LOST_SECONDS, MAX_LOST_PROCESSES
 from dura.records.pools import living, lost_lately
 from dura.records.rows import strangers
 from dura.states import State
@@ -49,7 +49,7 @@ def headline_parts(snapshot: Snapshot, now: datetime) -> Iterator[Cell]:
     if has_no_worker(snapshot) and not any(each.end.cause is Cause.NO_POOL for each in snapshot.holdups):
         yield cell("no worker is running", "yellow")
     if lost := len(lost_lately(snapshot.pools, now)):
-        many = f"{bound(lost, capped=lost >= MOST_LOST)} {'process' if lost == 1 else 'processes'}"
+        many = f"{bound(lost, capped=lost >= MAX_LOST_PROCESSES)} {'process' if lost == 1 else 'processes'}"
         yield cell(f"{many} lost in {duration(LOST_SECONDS)}", "yellow")
     if snapshot.throughput is not None:
         usual = " and ".join(compact(round(each)) for each in snapshot.usual_throughput or ())

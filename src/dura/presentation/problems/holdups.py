@@ -37,7 +37,7 @@ from dura.text.durations import duration
 _LONG_LINE_SECONDS: Final = 300.0
 """Seconds that a task may wait for a limit's key before the waiting tasks are reported as a problem."""
 
-_MOST_LINES: Final = 3
+_MAX_KEY_BACKLOGS: Final = 3
 """Maximum number of limit keys whose backlogs are reported."""
 
 _WEIGHTS: Final = {
@@ -63,7 +63,7 @@ def holdup_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         if holdup.end.cause in _WEIGHTS or holdup.chain[0].cause is holdup.end.cause is Cause.RUNNING:
             yield _trouble(holdup, snapshot, now)
         elif holdup.chain[0].cause is Cause.KEY:
-            if lines < _MOST_LINES and seconds_since(holdup.waiting_since, now) >= _LONG_LINE_SECONDS:
+            if lines < _MAX_KEY_BACKLOGS and seconds_since(holdup.waiting_since, now) >= _LONG_LINE_SECONDS:
                 lines += 1
                 yield _line(holdup, now)
         elif holdup.chain[0].cause is Cause.RATE:

@@ -12,7 +12,7 @@ from dura.reserved import UNDO_QUESTION
 from dura.text.display import number, printable
 from dura.text.shell import quoted, quoted_path
 
-_MOST_IDS: Final = 20
+_MAX_IDS: Final = 20
 
 
 def with_undone_parents(problem: Problem, groups: Sequence[OpenFailures], path: str) -> Problem:
@@ -29,8 +29,8 @@ def with_undone_parents(problem: Problem, groups: Sequence[OpenFailures], path: 
             "the remaining undo steps; a parent task was also undone, so do not resume its children"
         )
         return replace(problem, advice=advice)
-    line, store = f"id:{','.join(ids[:_MOST_IDS])}", quoted_path(path)
-    which = "it" if len(ids) == 1 else "them" if len(ids) <= _MOST_IDS else f"the first {_MOST_IDS}"
+    line, store = f"id:{','.join(ids[:_MAX_IDS])}", quoted_path(path)
+    which = "it" if len(ids) == 1 else "them" if len(ids) <= _MAX_IDS else f"the first {_MAX_IDS}"
     if problem.kind is Kind.ASKS_BEFORE_UNDO:
         remedy = (
             f"undo {which} with `dura answer {store} --filter {quoted(f'step:{UNDO_QUESTION} {line}')} fail`"
@@ -39,7 +39,7 @@ def with_undone_parents(problem: Problem, groups: Sequence[OpenFailures], path: 
         remedy = f"acknowledge {which} with `dura acknowledge {store} --filter {quoted(line)}`"
     whose = "its" if problem.tasks == 1 else f"for {number(len(ids))} of them, the"
     advice = f"{whose} parent was undone, so resuming may do work that is no longer wanted; {remedy}"
-    if len(ids[:_MOST_IDS]) != problem.tasks:
+    if len(ids[:_MAX_IDS]) != problem.tasks:
         return replace(
             problem,
             advice=printable(f"{advice}, and then check the status again for advice on the other tasks"),

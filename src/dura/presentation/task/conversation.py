@@ -23,7 +23,7 @@ from dura.text.display import folded, number, plural, printable, prose_lines, sh
 INDENT: Final = "  "
 """The indent of every content line, so that text from a message or stream cannot be mistaken for a heading."""
 
-_LONGEST_VALUE: Final = 2_000
+_MAX_VALUE_CHARS: Final = 2_000
 
 _STATES: Final = {
     MessageState.UNREAD: ("unread", "yellow"),
@@ -277,6 +277,6 @@ def _text(text: str, style: str = "") -> list[Cell]:
 def _value(value: str | None) -> list[Cell]:
     if value is not None and not is_cut(value):
         value = text_without_notes(value)
-    line = json_line(value, _LONGEST_VALUE)
-    is_truncated = len(value or "") > _LONGEST_VALUE <= len(line)
+    line = json_line(value, _MAX_VALUE_CHARS)
+    is_truncated = len(value or "") > _MAX_VALUE_CHARS <= len(line)
     return [cell(INDENT + line + ("…" if is_truncated else ""), "blue")]

@@ -17,13 +17,13 @@ from dura.text.durations import duration
 _LEVEL: Final = re.compile(r"(\d\d:\d\d:\d\d )?(DEBUG|INFO|WARNING|ERROR|CRITICAL) ")
 _STYLES: Final = {"DEBUG": FAINT, "WARNING": "yellow", "ERROR": "red", "CRITICAL": "bold red"}
 
-_LEAST_SECONDS: Final = 3.0
+_MIN_SAMPLE_SECONDS: Final = 3.0
 """Minimum time, in seconds, over which a rate of progress is measured. A shorter sample is too noisy."""
 
 _SILENT_SECONDS: Final = 60.0
 """Seconds without a progress report after which the age of the last report is shown."""
 
-_MOST_SECONDS: Final = 1e9
+_MAX_ESTIMATE_SECONDS: Final = 1e9
 
 _COMPARED: Final = 200
 """How many leading characters of a log are searched for in its previous text, to find the overlap."""
@@ -72,12 +72,12 @@ def per_second(attempt: AttemptRow, earlier: Progress | None = None) -> float | 
         return None
     if earlier is not None and earlier.at is not None:
         seconds = (last.at - earlier.at).total_seconds()
-        if seconds >= _LEAST_SECONDS:
+        if seconds >= _MIN_SAMPLE_SECONDS:
             return max(last.done - earlier.done, 0) / seconds
     if attempt.interrupted or attempt.started_at is None:
         return None
     seconds = (last.at - attempt.started_at).total_seconds()
-    return last.done / seconds if seconds >= _LEAST_SECONDS else None
+    return last.done / seconds if seconds >= _MIN_SAMPLE_SECONDS else None
 
 
 def progress_line(
@@ -102,7 +102,7 @@ def progress_line(
             # stale.
             if silent < max(_SILENT_SECONDS, left, 1 / speed):
                 pieces.append((f"   {rate(speed)}/s" if speed >= 1 else f"   {rate(speed * 60)}/min", ""))
-                if 0 < left < _MOST_SECONDS:
+                if 0 < left < _MAX_ESTIMATE_SECONDS:
                     pieces.append((f"   {duration(float(int(left) or 1))} left", ""))
         if silent >= _SILENT_SECONDS:
             pieces.append((f"   reported {ago(last.at, now)} ago", "yellow"))

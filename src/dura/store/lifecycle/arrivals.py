@@ -19,12 +19,12 @@ from typing import Final
 from dura.reserved import LIMIT_EVENT, StateNamespace
 from dura.states import State
 from dura.store.core.connection import Connection
-from dura.store.core.tables import MOST_KEY_BYTES
+from dura.store.core.tables import MAX_KEY_BYTES
 from dura.store.core.transaction import Transaction
 
-_MOST_DUE: Final = 200
+_MAX_DUE_RUNS: Final = 200
 
-_MOST_COMPARED: Final = 2_000
+_MAX_COMPARED_RUNS: Final = 2_000
 
 _SLEEPING: Final = """
     SELECT r.run_id, (SELECT limit_key FROM tasks WHERE task_id = r.task_id AND enqueue_at = r.available_at)
@@ -32,7 +32,7 @@ _SLEEPING: Final = """
 """
 """Selects sleeping runs, each with its limit key if its task was spawned without a delay."""
 
-_FIRST_DUE: Final = _SLEEPING.format("r.available_at <= ?") + f"LIMIT {_MOST_DUE}"
+_FIRST_DUE: Final = _SLEEPING.format("r.available_at <= ?") + f"LIMIT {_MAX_DUE_RUNS}"
 
 _UP_TO_RUN: Final = _SLEEPING.format("""(r.available_at, r.rowid) <= (
     (SELECT available_at FROM runs WHERE run_id = :run), (SELECT rowid FROM runs WHERE run_id = :run))""")
@@ -58,7 +58,7 @@ _WITH_FREE_SLOT: Final = f"""
             (SELECT limit_key FROM tasks WHERE task_id = r.task_id AND enqueue_at = r.available_at) AS its_key
         FROM runs r INDEXED BY runs_sleeping WHERE r.state = 'sleeping' AND (r.available_at, r.rowid) <= (
             (SELECT max(available_at) FROM asked), (SELECT max(run_row) FROM asked))
-        ORDER BY r.available_at, r.rowid LIMIT {_MOST_COMPARED}
+        ORDER BY r.available_at, r.rowid LIMIT {_MAX_COMPARED_RUNS}
     )
     SELECT task_id FROM asked a WHERE CASE WHEN room > 0 THEN room > (
         SELECT count(*) FROM due d
@@ -87,7 +87,7 @@ def arriving_keys(tx: Transaction, keys: Collection[str]) -> set[str]:
     if tx.stays_open or not safe:
         return safe
     due = tx.execute(_FIRST_DUE, (tx.now,)).fetchall()
-    return safe if len(due) == _MOST_DUE else safe & {key for _, key in due}
+    return safe if len(due) == _MAX_DUE_RUNS else safe & {key for _, key in due}
 
 
 def arrives_when_woken(tx: Transaction, key: str) -> bool:
@@ -121,4 +121,4 @@ def overtaking(tx: Transaction, keys: Mapping[str, str]) -> set[str]:
 
 
 def _is_safe(key: str) -> bool:
-    return len(key.encode(errors="replace")) <= MOST_KEY_BYTES
+    return len(key.encode(errors="replace")) <= MAX_KEY_BYTES

@@ -25,13 +25,13 @@ from dura.store.lifecycle.transitions import require_held
 SUSPICIOUS: Final = 2
 """Number of consecutive process deaths after which a run is suspected of causing them."""
 
-MOST_EXCUSED: Final = 10
+MAX_EXCUSED_KILLS: Final = 10
 """Maximum consecutive kills during a shutdown that do not count as a run's crashes.
 
 There is a limit because the task may cause the shutdowns, for example by triggering a memory watchdog.
 """
 
-MOST_BLOCKED: Final = 2
+MAX_BLOCKED_PROCESSES: Final = 2
 """Maximum consecutive times that a run may block the event loop past a timeout without being charged a crash."""
 
 _DEATHS: Final = """
@@ -99,7 +99,7 @@ def excuse_blocking(tx: Transaction, run_id: str, token: int | None) -> bool:
     require_held(tx, run_id, token)
     before = deaths_of(tx.connection, run_id)
     _write(tx, run_id, before._replace(blocked=before.blocked + 1))
-    return before.blocked < MOST_BLOCKED
+    return before.blocked < MAX_BLOCKED_PROCESSES
 
 
 def note_deaths(tx: Transaction, leases: Sequence[ExpiredLease]) -> dict[str, int]:
@@ -108,7 +108,7 @@ def note_deaths(tx: Transaction, leases: Sequence[ExpiredLease]) -> dict[str, in
     crashes = {}
     for lease in leases:
         before, had_neighbours = _read(tx.connection, lease.run_id)
-        if before.excused_in_a_row < MOST_EXCUSED and _was_stopping(tx.connection, lease):
+        if before.excused_in_a_row < MAX_EXCUSED_KILLS and _was_stopping(tx.connection, lease):
             after = before._replace(excused=before.excused + 1, excused_in_a_row=before.excused_in_a_row + 1)
         else:
             is_blamed = before.trial is not None or not had_neighbours

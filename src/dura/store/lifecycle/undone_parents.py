@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from dura.records.outcomes import Ending
 
-_MOST_GENERATIONS: Final = 20
+_MAX_GENERATIONS: Final = 20
 
 _TASKS: Final = """
     SELECT t.task_id, CASE WHEN t.spawned_by_undo IS NULL THEN t.parent_id END, t.ending
@@ -29,7 +29,7 @@ def undone_parents(
     """
     found: dict[str, str] = {}
     reached = {task_id: task_id for task_id in task_ids}
-    for generation in range(_MOST_GENERATIONS + 1):
+    for generation in range(_MAX_GENERATIONS + 1):
         if not reached:
             break
         tasks = list(rows(_TASKS, (json.dumps(sorted(set(reached.values()))),)))

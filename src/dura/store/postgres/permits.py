@@ -20,7 +20,7 @@ _RESERVED: Final = _SESSIONS + 3
 The main thread takes no permit, because Ctrl-C could make it leak one.
 """
 
-LEAST_CONNECTIONS: Final = _RESERVED + 2
+MIN_CONNECTIONS: Final = _RESERVED + 2
 
 
 class Permits:

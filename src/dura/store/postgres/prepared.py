@@ -21,9 +21,9 @@ _USES_BEFORE: Final = 2
 _LIFETIME: Final = 5_000
 """Number of executed statements after which a session drops its prepared statements."""
 
-_MOST_PREPARED: Final = 200
+_MAX_PREPARED_STATEMENTS: Final = 200
 
-_MOST_PARAMETERS: Final = 20
+_MAX_PARAMETERS: Final = 20
 """Maximum parameters of a prepared statement. One with more is a multi-row insert, whose text varies."""
 
 _Key = tuple[bytes, tuple[int, ...]]
@@ -52,7 +52,7 @@ class Prepared:
         if (name := self._names.get(key)) is not None:
             return name, False
         has_plan = types or text.lstrip().startswith(b"SELECT")
-        if not has_plan or len(types) > _MOST_PARAMETERS or len(self._names) >= _MOST_PREPARED:
+        if not has_plan or len(types) > _MAX_PARAMETERS or len(self._names) >= _MAX_PREPARED_STATEMENTS:
             return None, False
         if self._uses[key] < _USES_BEFORE:
             self._uses[key] += 1

@@ -44,10 +44,10 @@ _FIRST_BATCH: Final = 256
 _LARGEST_BATCH: Final = 4096
 """Maximum rows per fetch. A scan starts with `_FIRST_BATCH` rows, since most scans need only one page."""
 
-_MOST_UNITED: Final = 64
+_MAX_UNION_QUERIES: Final = 64
 """Maximum number of queries combined with UNION ALL, since the time limit does not cover planning."""
 
-_LEAST_SECONDS: Final = 0.05
+_MIN_QUERY_SECONDS: Final = 0.05
 """Seconds that a query gets even after its time limit has expired, which is enough to look up a row."""
 
 _INDEXES: Final = frozenset(
@@ -223,7 +223,7 @@ class ServerReadTransaction(ReadTransaction):
 
     def stream(self, sql: str, values: Values = ()) -> Generator[Row]:
         # Allow twice the usual time before refusing a new query, since each lookup costs a round trip.
-        if monotonic() > self._deadline + max(self._part_seconds, _LEAST_SECONDS):
+        if monotonic() > self._deadline + max(self._part_seconds, _MIN_QUERY_SECONDS):
             self._cut_short()
         number = max(self._cursors, default=0) + 1
         cursor, batch = f"rows_{number}", _FIRST_BATCH
@@ -245,8 +245,8 @@ class ServerReadTransaction(ReadTransaction):
     def rows_for_each(self, sql: str, each: Sequence[Sequence[Any]]) -> list[Row]:
         found: list[Row] = []
         one = f"({for_postgres(sql)})"
-        for start in range(0, len(each), _MOST_UNITED):
-            some = each[start : start + _MOST_UNITED]
+        for start in range(0, len(each), _MAX_UNION_QUERIES):
+            some = each[start : start + _MAX_UNION_QUERIES]
             try:
                 found.extend(self.stream(" UNION ALL ".join([one] * len(some)), [*chain(*some)]))
             except OutOfTimeError:
@@ -262,7 +262,7 @@ class ServerReadTransaction(ReadTransaction):
 
     def _fetch(self, cursor: str, most: int) -> tuple[list[Any], bool]:
         """Return up to `most` rows from the cursor, and whether the time limit cut the fetch short."""
-        milliseconds = int(max(self._deadline - monotonic(), _LEAST_SECONDS) * 1000)
+        milliseconds = int(max(self._deadline - monotonic(), _MIN_QUERY_SECONDS) * 1000)
         self._server.execute("SAVEPOINT fetching")
         self._server.execute("SELECT set_config('statement_timeout', ?, true)", (str(milliseconds),))
         try:

@@ -20,7 +20,7 @@ from dura.locks import Lock
 from dura.store.core.credentials import current_credentials
 from dura.store.postgres.connection import ServerConnection, never_stopped
 from dura.store.postgres.faults import no_credentials, unreachable
-from dura.store.postgres.permits import DEFAULT_CONNECTIONS, LEAST_CONNECTIONS
+from dura.store.postgres.permits import DEFAULT_CONNECTIONS, MIN_CONNECTIONS
 from dura.system.forks import at_fork
 
 _DEFAULTS: Final = {
@@ -89,9 +89,9 @@ class Server:
         self.schema = self.schemas[0]
         """The store's schema. It is only a guess until `schema.require_store` has been called."""
         most = own.get("max_connections", str(DEFAULT_CONNECTIONS))
-        if not re.fullmatch(r"[0-9]{1,4}", most) or int(most) < LEAST_CONNECTIONS:
+        if not re.fullmatch(r"[0-9]{1,4}", most) or int(most) < MIN_CONNECTIONS:
             raise StoreError(
-                f"{self.path}: max_connections must be a whole number from {LEAST_CONNECTIONS} to 9999.",
+                f"{self.path}: max_connections must be a whole number from {MIN_CONNECTIONS} to 9999.",
                 path=self.path,
             )
         self.max_connections = int(most)

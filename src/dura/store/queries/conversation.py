@@ -24,13 +24,13 @@ from dura.store.queries.read_transaction import (
     shortened,
 )
 
-_MOST_MESSAGES: Final = 100
-_LONGEST_MESSAGE: Final = 20_000
+_MAX_MESSAGES: Final = 100
+_MAX_MESSAGE_CHARS: Final = 20_000
 
-_MOST_ITEMS: Final = 4_000
-_MOST_CHARACTERS: Final = 120_000
+_MAX_ITEMS: Final = 4_000
+_MAX_ITEM_TOTAL_CHARS: Final = 120_000
 _LINE_COST: Final = 100
-"""Extra characters that an item counts towards `_MOST_CHARACTERS` if it begins a new passage."""
+"""Extra characters that an item counts towards `_MAX_ITEM_TOTAL_CHARS` if it begins a new passage."""
 
 _PAGE: Final = 250
 """Number of items read per query. A server sends a query's whole result, and each item may be large."""
@@ -84,10 +84,12 @@ def _messages(tx: ReadTransaction, task: TaskRow) -> tuple[MessageRow, ...]:
         SELECT number, topic, key, sent_at, sent_by, read_at, step_name, refusal, substr(value, 1, ?) AS value
         FROM dura_messages WHERE task_id = ? ORDER BY number DESC LIMIT ?
         """,
-        (_LONGEST_MESSAGE + 1, task.task_id, _MOST_MESSAGES),
+        (_MAX_MESSAGE_CHARS + 1, task.task_id, _MAX_MESSAGES),
     )
     return tuple(
-        record(MessageRow, row, state=_state(row, task), value=shortened(str(row["value"]), _LONGEST_MESSAGE))
+        record(
+            MessageRow, row, state=_state(row, task), value=shortened(str(row["value"]), _MAX_MESSAGE_CHARS)
+        )
         for row in reversed(rows)
     )
 
@@ -105,9 +107,9 @@ def _items(tx: ReadTransaction, task_id: str) -> tuple[list[Row], int]:
     """
     found: list[Row] = []
     steps = set()
-    before, left = LAST_ROWID, _MOST_CHARACTERS
+    before, left = LAST_ROWID, _MAX_ITEM_TOTAL_CHARS
     with suppress(OutOfTimeError):
-        for _ in range(_MOST_ITEMS // _PAGE):
+        for _ in range(_MAX_ITEMS // _PAGE):
             count = 0
             with closing(tx.stream(_ITEMS, (task_id, before, _PAGE))) as rows:
                 for row in rows:

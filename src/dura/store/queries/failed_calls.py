@@ -13,7 +13,7 @@ from typing import Any
 
 from dura.records import AttemptRow, FailedCall
 from dura.store.lifecycle.failure_reasons import is_failed_undoing, is_final, step_in
-from dura.store.operations.steps.failed_calls import MOST_OF_TASK
+from dura.store.operations.steps.failed_calls import MAX_CALLS_PER_TASK
 from dura.store.queries.read_transaction import ReadTransaction, json_of, record
 
 
@@ -23,7 +23,7 @@ def failed_calls(tx: ReadTransaction, task_id: str, attempts: Sequence[AttemptRo
     If a finished step was renamed, its calls get the new name.
     """
     recorded = _recorded(tx, task_id)
-    calls = [*_known_to_runs(_runs_before(recorded, attempts)), *recorded][-MOST_OF_TASK:]
+    calls = [*_known_to_runs(_runs_before(recorded, attempts)), *recorded][-MAX_CALLS_PER_TASK:]
     if not calls:
         return ()
     renamed = tx.rows(
@@ -39,7 +39,7 @@ def _recorded(tx: ReadTransaction, task_id: str) -> list[FailedCall]:
         SELECT step_name, number, run_id, began_at, ended_at, error FROM dura_failed_calls
         WHERE task_id = ? ORDER BY position DESC LIMIT ?
         """,
-        (task_id, MOST_OF_TASK),
+        (task_id, MAX_CALLS_PER_TASK),
     )
     return [record(FailedCall, row, **_error_fields(json_of(row["error"]))) for row in reversed(rows)]
 

@@ -39,17 +39,17 @@ _SAMPLE: Final = 5_000
 _DESCRIBED: Final = 500
 """How many attempts or failed tasks are read at once to describe groups whose numbers come from the counters."""
 
-_MOST_SEARCHES: Final = 5
+_MAX_SEARCHES: Final = 5
 """Maximum number of error types for which an extra query searches for failed tasks."""
 
-_MOST_COUNTERS: Final = 2_000
+_MAX_COUNTERS: Final = 2_000
 """Maximum number of pairs of an error and a task name whose counters are read."""
 
 _BURST_SECONDS: Final = 300.0
 """Maximum gap between two failed attempts that count as part of the same burst, in seconds."""
 
-_HOUR_SECONDS: Final = 300.0
-_DAY_SECONDS: Final = 3600.0
+_HOUR_BUCKET_SECONDS: Final = 300.0
+_DAY_BUCKET_SECONDS: Final = 3600.0
 
 
 class _Part(NamedTuple):
@@ -93,7 +93,7 @@ def _counted(tx: ReadTransaction, asking: Sequence[Row], *, describes: bool) -> 
     totals = tx.rows(
         "SELECT error, last_run, task_name, tasks, attempts, first_at, last_at, message FROM failure_counts "
         "WHERE period = '' AND attempts > 0 LIMIT ?",
-        (_MOST_COUNTERS,),
+        (_MAX_COUNTERS,),
     )
     of_the_last_day = tx.rows(
         """
@@ -101,9 +101,9 @@ def _counted(tx: ReadTransaction, asking: Sequence[Row], *, describes: bool) -> 
                CASE WHEN count(message) = count(*) AND min(message) = max(message) THEN min(message) END
         FROM failure_counts WHERE period > ? AND attempts > 0 GROUP BY period, error
         """,
-        (add_seconds(tx.now, -24 * _DAY_SECONDS),),
+        (add_seconds(tx.now, -24 * _DAY_BUCKET_SECONDS),),
     )
-    if len(totals) == _MOST_COUNTERS or tx.truncated:
+    if len(totals) == _MAX_COUNTERS or tx.truncated:
         tx.truncated = False
         tx.restart_clock()
         return None
@@ -134,7 +134,7 @@ def _latest_of_each(tx: ReadTransaction, names: Mapping[str, Sequence[_Part]]) -
     rows = latest_attempts(tx, _DESCRIBED)
     found = Counter(row["type"] for row in rows if row["is_last"])
     failed = Counter({error: sum(part.tasks for part in parts) for error, parts in names.items()})
-    for error, _ in (failed - found).most_common(_MOST_SEARCHES):
+    for error, _ in (failed - found).most_common(_MAX_SEARCHES):
         until = max(part.last_at for part in names[error] if part.tasks)
         rows += last_attempts(tx, _DESCRIBED, until, rows)
     # The totals are exact even if these queries were cut short, and each group says how much of it was read.
@@ -239,8 +239,8 @@ def _groups(
         capped=capped,
         tasks_capped=tasks_capped,
         reaches_to=moment_of(since),
-        hour_bucket_seconds=_HOUR_SECONDS,
-        day_bucket_seconds=_DAY_SECONDS,
+        hour_bucket_seconds=_HOUR_BUCKET_SECONDS,
+        day_bucket_seconds=_DAY_BUCKET_SECONDS,
     )
 
 
@@ -281,8 +281,8 @@ def _starts_of_periods(now: str) -> tuple[list[str], list[str]]:
 
     The result is cached, because every group needs the same one.
     """
-    hour = [_five_minutes(add_seconds(now, -_HOUR_SECONDS * back)) for back in range(12)]
-    return hour, [add_seconds(now, -_DAY_SECONDS * back)[:13] for back in range(24)]
+    hour = [_five_minutes(add_seconds(now, -_HOUR_BUCKET_SECONDS * back)) for back in range(12)]
+    return hour, [add_seconds(now, -_DAY_BUCKET_SECONDS * back)[:13] for back in range(24)]
 
 
 def _five_minutes(moment: str) -> str:

@@ -34,7 +34,7 @@ _LENGTHS: Final[dict[HistoryPeriod, tuple[float, tuple[float, ...]]]] = {
 }
 """For each period of a chart, its length and the lengths that one point may cover, all in seconds."""
 
-_MOST_ROWS: Final = 2_000
+_MAX_ROWS: Final = 2_000
 """Maximum number of rows read from `dura_series`, which is more than one task name ever has."""
 
 _DELAY: Final = 2 * MINUTE
@@ -52,7 +52,7 @@ def history(tx: ReadTransaction, query: HistoryQuery) -> History:
     length, steps = _LENGTHS[query.period]
     step = next((each for each in steps if length / each <= query.most_points), steps[-1])
     now = tx.moment.timestamp()
-    rows = periods_of(tx.rows(LATEST, (query.name, text_at(now - length - step - _DELAY), _MOST_ROWS)))
+    rows = periods_of(tx.rows(LATEST, (query.name, text_at(now - length - step - _DELAY), _MAX_ROWS)))
     rows = rows or periods_of(tx.rows(LATEST, (query.name, "", 1)))
     rows = [row for row in rows if row.began < row.ended <= now + _DELAY]
     until = _known_until(tx, rows, now)

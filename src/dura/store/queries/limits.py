@@ -10,8 +10,8 @@ from dura.store.core.statement import with_fragments
 from dura.store.lifecycle.limits import HELD_FOR_KEY
 from dura.store.queries.read_transaction import ReadTransaction, record
 
-_MOST_HOLDERS: Final = 10
-_MOST_COUNTED: Final = 10_000
+_MAX_HOLDERS: Final = 10
+_MAX_COUNTED_WAITS: Final = 10_000
 
 _AHEAD: Final = with_fragments("""
     SELECT count(*) FROM (
@@ -36,19 +36,19 @@ def key_limit(tx: ReadTransaction, task_id: str) -> KeyLimit | None:
             "SELECT task_id FROM tasks WHERE limit_key = ? AND has_place = 1 AND terminal_at IS NULL ORDER "
             "BY @sorted_rowid LIMIT ?"
         ),
-        (row["key"], _MOST_HOLDERS),
+        (row["key"], _MAX_HOLDERS),
     )
     ahead = row["wait"] and tx.count(
-        _AHEAD, (f"{LIMIT_EVENT}{row['key']}", _MOST_COUNTED, row["priority"], -row["wait"])
+        _AHEAD, (f"{LIMIT_EVENT}{row['key']}", _MAX_COUNTED_WAITS, row["priority"], -row["wait"])
     )
     return record(
         KeyLimit,
         row,
         holders=(*(str(holder[0]) for holder in holders), *filter(None, cancelled_holders(tx, row["key"])))[
-            :_MOST_HOLDERS
+            :_MAX_HOLDERS
         ],
         ahead=ahead,
-        ahead_capped=ahead == _MOST_COUNTED,
+        ahead_capped=ahead == _MAX_COUNTED_WAITS,
     )
 
 
@@ -59,6 +59,6 @@ def cancelled_holders(tx: ReadTransaction, key: str) -> list[str]:
     """
     rows = tx.rows(
         (f"SELECT json_extract(value, '$.task_id') FROM state WHERE {HELD_FOR_KEY} = ? LIMIT ?"),  # noqa: S608 - a constant
-        (key, _MOST_HOLDERS),
+        (key, _MAX_HOLDERS),
     )
     return sorted(str(row[0]) for row in rows)

@@ -10,8 +10,8 @@ from dura.reserved import RATE_EVENT, RATE_STEP, WaitKind, wait_target
 from dura.store.core.connection import Row
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
 
-_MOST_COUNTED: Final = 10_000
-_LONGEST_PERIOD: Final = 1e15
+_MAX_COUNTED_WAITS: Final = 10_000
+_MAX_PERIOD_SECONDS: Final = 1e15
 """Upper bound for a stored rate period, in seconds. A longer period, or NaN, is treated as damaged."""
 
 RATE: Final = """
@@ -39,7 +39,7 @@ def rate_in(row: Row) -> RateWait | None:
     return RateWait(
         key=key,
         count=_whole(count),
-        per_seconds=float(per) if isinstance(per, int | float) and 0 < per < _LONGEST_PERIOD else None,
+        per_seconds=float(per) if isinstance(per, int | float) and 0 < per < _MAX_PERIOD_SECONDS else None,
         cost=_whole(cost),
         step_name=None if row["step_name"] in (None, RATE_STEP) else str(row["step_name"]),
         turn_at=moment_of(row["turn_at"]),
@@ -51,9 +51,9 @@ def with_line(tx: ReadTransaction, rate: RateWait) -> RateWait:
     """Return `rate` with the number of waits for the same rate key filled in."""
     waiting = tx.count(
         "SELECT count(*) FROM (SELECT 1 FROM waits WHERE event_name = ? LIMIT ?) w",
-        (f"{RATE_EVENT}{rate.key}", _MOST_COUNTED),
+        (f"{RATE_EVENT}{rate.key}", _MAX_COUNTED_WAITS),
     )
-    return replace(rate, waiting=waiting or None, waiting_capped=waiting == _MOST_COUNTED)
+    return replace(rate, waiting=waiting or None, waiting_capped=waiting == _MAX_COUNTED_WAITS)
 
 
 def debounce_in(row: Row) -> Debouncing | None:

@@ -39,7 +39,7 @@ _BATCH: Final = 20_000
 _COUNTING_ORDER: Final = (*LIVE, State.FAILED, State.CANCELLED, State.COMPLETED)
 """The most important states, which also have the fewest tasks, come first."""
 
-_MOST_PRIORITIES: Final = 1_000
+_MAX_PRIORITIES: Final = 1_000
 """Maximum number of priorities, over all queues, whose oldest pending run is looked up."""
 
 _SAMPLE: Final = 2_000
@@ -116,14 +116,14 @@ def _oldest_pending(tx: ReadTransaction) -> list[tuple[str, datetime | None]]:
         return [("default", moment_of(row[0]))] if row else []
     oldest: list[tuple[str, datetime | None]] = []
     below = [
-        (queue, math.inf) for queue in distinct(tx, "queue", "runs WHERE state = 'pending'", _MOST_PRIORITIES)
+        (queue, math.inf) for queue in distinct(tx, "queue", "runs WHERE state = 'pending'", _MAX_PRIORITIES)
     ]
     while rows := tx.rows_for_each(
         """
         SELECT queue, priority, available_at FROM runs WHERE state = 'pending' AND queue = ? AND priority < ?
         ORDER BY priority DESC, available_at LIMIT 1
         """,
-        below[: _MOST_PRIORITIES - len(oldest)],
+        below[: _MAX_PRIORITIES - len(oldest)],
     ):
         oldest += [(name_of(row["queue"]), moment_of(row["available_at"])) for row in rows]
         below = [(row["queue"], row["priority"]) for row in rows]

@@ -13,10 +13,10 @@ from dura.store.queries.conditions import IS_STEP
 from dura.store.queries.pools import steps_in_progress
 from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction, declared_steps
 
-_MOST_OWN: Final = 500
+_MAX_STEPS_PER_TASK: Final = 500
 """How many steps of one task `latest_steps` reads."""
 
-_MOST_RECENT: Final = 2_000
+_MAX_RECENT_CHECKPOINTS: Final = 2_000
 """How many of the store's newest checkpoints `latest_steps` searches for tasks with too many steps."""
 
 
@@ -65,10 +65,10 @@ def latest_steps(tx: ReadTransaction, tasks: Sequence[Row]) -> dict[str, str]:
     rows = tx.rows_for_each(
         f"""
         SELECT task_id, checkpoint_name FROM checkpoints WHERE rowid = (
-            SELECT CASE WHEN COUNT(*) < {_MOST_OWN} THEN MAX(l.seq) END
-            FROM (SELECT rowid AS seq FROM checkpoints WHERE task_id = ? AND {IS_STEP} LIMIT {_MOST_OWN}) l)
+            SELECT CASE WHEN COUNT(*) < {_MAX_STEPS_PER_TASK} THEN MAX(l.seq) END
+            FROM (SELECT rowid AS seq FROM checkpoints WHERE task_id = ? AND {IS_STEP} LIMIT {_MAX_STEPS_PER_TASK}) l)
         """,  # noqa: S608 - constants
-        [(task["task_id"],) for task in tasks if task["steps_done"] < _MOST_OWN],
+        [(task["task_id"],) for task in tasks if task["steps_done"] < _MAX_STEPS_PER_TASK],
     )
     if missing := {task["task_id"] for task in tasks if task["steps_done"]} - {row[0] for row in rows}:
         recent = tx.rows(
@@ -76,7 +76,7 @@ def latest_steps(tx: ReadTransaction, tasks: Sequence[Row]) -> dict[str, str]:
             SELECT task_id, CASE WHEN {IS_STEP} THEN checkpoint_name END FROM checkpoints
             WHERE rowid < ? ORDER BY rowid DESC LIMIT ?
             """,  # noqa: S608 - a constant
-            (LAST_ROWID, _MOST_RECENT),
+            (LAST_ROWID, _MAX_RECENT_CHECKPOINTS),
         )
         rows += [row for row in reversed(recent) if row[0] in missing and row[1] is not None]
     return {row[0]: str(row[1]) for row in rows}

@@ -25,10 +25,10 @@ RESUMES_AT: Final = (
 The new run that follows a failed run also sleeps in a backoff, but has not started.
 """
 
-_MOST_SHOWN: Final = 200
+_MAX_SHOWN_STEPS: Final = 200
 """Maximum number of retrying steps, of abandoned steps and of result forms in the details of a task."""
 
-_MOST_SLEEPERS: Final = 1_000
+_MAX_SLEEPERS: Final = 1_000
 """Maximum number of sleeping runs that `retrying_tasks` reads."""
 
 
@@ -71,12 +71,12 @@ def retrying_tasks(tx: ReadTransaction) -> tuple[RetryingTasks, ...]:
         FROM (SELECT r.task_id, {RESUMES_AT} FROM runs r WHERE r.state = 'sleeping' ORDER BY r.available_at LIMIT ?) r
         WHERE r.resumes_at IS NOT NULL
         """,  # noqa: S608 - constants
-        (_MOST_SLEEPERS,),
+        (_MAX_SLEEPERS,),
     )
     if not (retries := next_retries(tx, runs)):
         return ()
     sleeping = "SELECT COUNT(*) FROM (SELECT 1 FROM runs WHERE state = 'sleeping' LIMIT ?) r"
-    capped = tx.count(sleeping, (_MOST_SLEEPERS + 1,)) > _MOST_SLEEPERS or tx.truncated
+    capped = tx.count(sleeping, (_MAX_SLEEPERS + 1,)) > _MAX_SLEEPERS or tx.truncated
     groups = defaultdict(list)
     for run in runs:
         if retry := retries.get(run["task_id"]):
@@ -100,7 +100,7 @@ def retries_of(tx: ReadTransaction, task: TaskRow, waits: Sequence[Waiter]) -> t
         each
         for each in retries
         if each.step_name not in go_on or each == task.next_retry or (each.due_at or tx.moment) > tx.moment
-    )[:_MOST_SHOWN]
+    )[:_MAX_SHOWN_STEPS]
 
 
 def abandoned_steps(tx: ReadTransaction, task_id: str) -> tuple[AbandonedStep, ...]:
@@ -112,7 +112,7 @@ def abandoned_steps(tx: ReadTransaction, task_id: str) -> tuple[AbandonedStep, .
         SELECT step_name, abandoned AS calls, abandoned_at AS at, COALESCE(abandoned_by, '') AS worker_id
         FROM step_attempts WHERE task_id = ? AND abandoned > 0 ORDER BY step_name LIMIT ?
         """,
-        (task_id, _MOST_SHOWN),
+        (task_id, _MAX_SHOWN_STEPS),
     )
     present = presences(tx, {str(row["worker_id"]) for row in rows}) if rows else {}
     return tuple(record(AbandonedStep, row, presence=present[str(row["worker_id"])]) for row in rows)
@@ -157,7 +157,7 @@ def result_forms(tx: ReadTransaction, task_id: str) -> tuple[ResultForm, ...]:
         for row in rows
         if (name := names.get(row["step_name"], row["step_name"]))
         and isinstance(json_of(row["result_form"]), dict)
-    )[:_MOST_SHOWN]
+    )[:_MAX_SHOWN_STEPS]
 
 
 def unfit_payload(tx: ReadTransaction, task: TaskRow) -> ResultForm | None:

@@ -11,11 +11,11 @@ from dura.records import TaskAction
 from dura.reserved import StateNamespace
 from dura.store.queries.read_transaction import ReadTransaction, json_of, record
 
-_MOST_ENTRIES: Final = 2_000
-_MOST_TARGET_ROWS: Final = 100
+_MAX_ENTRIES: Final = 2_000
+_MAX_TARGET_ROWS: Final = 100
 """Maximum number of rows searched for targets of bulk actions. Each row lists up to 200 targets."""
 
-_MOST_ACTIONS: Final = 20
+_MAX_ACTIONS: Final = 20
 
 _MENTIONS: Final = """
     SELECT key, value, updated_at AS at
@@ -27,10 +27,8 @@ _MENTIONS: Final = """
 def task_actions(tx: ReadTransaction, task_id: str) -> tuple[TaskAction, ...]:
     """Return the latest actions on a task, oldest first, including those on many tasks at once."""
     as_target, in_list = f'%"target": "{task_id}"%', f'%"{task_id}"%'
-    rows = tx.rows(_MENTIONS, (StateNamespace.AUDIT, _MOST_ENTRIES, as_target, _MOST_ACTIONS))
-    for listed in tx.rows(
-        _MENTIONS, (StateNamespace.AUDIT_TARGETS, _MOST_TARGET_ROWS, in_list, _MOST_ACTIONS)
-    ):
+    rows = tx.rows(_MENTIONS, (StateNamespace.AUDIT, _MAX_ENTRIES, as_target, _MAX_ACTIONS))
+    for listed in tx.rows(_MENTIONS, (StateNamespace.AUDIT_TARGETS, _MAX_TARGET_ROWS, in_list, _MAX_ACTIONS)):
         rows += tx.rows(
             "SELECT key, value, updated_at AS at FROM state WHERE namespace = ? AND key = ?",
             (StateNamespace.AUDIT, str(listed["key"]).rpartition(":")[0]),
@@ -39,6 +37,6 @@ def task_actions(tx: ReadTransaction, task_id: str) -> tuple[TaskAction, ...]:
         record(
             TaskAction, row, **{name: str(entry.get(name) or "") for name in ("action", "actor", "reason")}
         )
-        for row in sorted(rows, key=lambda row: str(row["key"]))[-_MOST_ACTIONS:]
+        for row in sorted(rows, key=lambda row: str(row["key"]))[-_MAX_ACTIONS:]
         if isinstance(entry := json_of(row["value"]), dict)
     )

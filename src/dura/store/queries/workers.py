@@ -19,7 +19,7 @@ from dura.store.queries.pools import pools
 from dura.store.queries.presence import presences
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 from dura.store.queries.recent import attempts_failed_by, tasks_ended_by
-from dura.store.queries.runs import MOST_LEASES, all_leases, lost_runs
+from dura.store.queries.runs import MAX_LEASES, all_leases, lost_runs
 from dura.store.queries.stale_runs import with_stale_runs
 
 _SAMPLE: Final = 2_000
@@ -66,7 +66,7 @@ def workers(tx: ReadTransaction) -> tuple[WorkerRow, ...]:
 
     present = presences(tx, seen)
     sampled = tx.truncated or more_completed or more_failed or len(lost) == _SAMPLE
-    leases_capped = tx.truncated or len(held) == MOST_LEASES
+    leases_capped = tx.truncated or len(held) == MAX_LEASES
     found = tuple(
         WorkerRow(
             worker_id=worker_id,

@@ -33,7 +33,7 @@ _PROCESSES: Final = 1 << 24
 _WRITE_LOCK: Final = 120
 """The byte of the log's index that SQLite locks for a write transaction."""
 
-_NAMES_PER_LOOK: Final = 1000
+_FILES_PER_SKIPPED_LISTING: Final = 1000
 """`LeftLocks.find` skips one call for each multiple of this many files, to list large folders less often."""
 
 
@@ -86,7 +86,7 @@ class LeftLocks:
             names = os.listdir(folder)
         except OSError:
             return []
-        self._pause = len(names) // _NAMES_PER_LOOK
+        self._pause = len(names) // _FILES_PER_SKIPPED_LISTING
         # The pools may have spelled the store's name in another case.
         ends = {name[len(start) :] for name in names if name[: len(start)].lower() == start.lower()}
         found = living(self._path, set(filter(is_pool_number, ends)))

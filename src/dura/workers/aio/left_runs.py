@@ -22,8 +22,8 @@ from dura.store.operations.cancelling import find_task
 
 _TRIES_AT_ONCE: Final = 5
 
-_SHORTEST_PAUSE: Final = 1.0
-_LONGEST_PAUSE: Final = 7 * 86_400.0
+_MIN_PAUSE_SECONDS: Final = 1.0
+_MAX_PAUSE_SECONDS: Final = 7 * 86_400.0
 
 
 class LeftRuns:
@@ -42,7 +42,7 @@ class LeftRuns:
         if failures + 1 < _TRIES_AT_ONCE:
             return None
         self._sleeping.append((engine, task))
-        return min(max(seconds_between(since, now), _SHORTEST_PAUSE), _LONGEST_PAUSE)
+        return min(max(seconds_between(since, now), _MIN_PAUSE_SECONDS), _MAX_PAUSE_SECONDS)
 
     def wake(self) -> None:
         """Make the runs due, since the test may have repaired the hook."""

@@ -16,7 +16,7 @@ from dura.workers import django_connections
 
 logger = logger_of("dura.workers")
 
-_MOST_THREADS: Final = 8
+_MAX_THREADS: Final = 8
 
 _POOL_END_SECONDS: Final = 3.0
 """How long a pool that ends waits for the hooks."""
@@ -47,7 +47,7 @@ class HookThreads:
             self._has_warned = False
             return
         self._threads = [thread for thread in self._threads if thread.is_alive()]
-        if len(self._threads) < _MOST_THREADS:
+        if len(self._threads) < _MAX_THREADS:
             thread = new_thread("dura-ended", self._work)
             thread.start()
             self._threads.append(thread)

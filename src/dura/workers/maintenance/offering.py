@@ -16,7 +16,7 @@ from dura.store.core.backend import PATIENCE
 from dura.store.operations.waits import offers
 from dura.workers.maintenance.sweep import ROW_ERRORS, Sweep
 
-_LOOK_SECONDS: Final = 5.0
+_CHECK_SECONDS: Final = 5.0
 
 
 class Offering:
@@ -38,7 +38,7 @@ class Offering:
         """Wake one batch of the tasks whose set-aside messages are due for a retry. Call this about once a second."""
         now = self._database.now()
         self.wake_for_start()
-        if self._looked_at is not None and 0 <= seconds_between(self._looked_at, now) < _LOOK_SECONDS:
+        if self._looked_at is not None and 0 <= seconds_between(self._looked_at, now) < _CHECK_SECONDS:
             return
         if again := self._left[: offers.BATCH]:
             self._left = self._left[offers.BATCH :] + self._wake(again, anew=True)

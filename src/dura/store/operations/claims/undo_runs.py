@@ -10,7 +10,7 @@ from dura.store.core.connection import Connection
 from dura.store.core.counts import counts
 from dura.store.operations.claims.claim import ANY_PRIORITY, ClaimRequest, room_in
 
-_MOST_FOUND: Final = 16
+_MAX_FOUND_RUNS: Final = 16
 """Maximum number of runs found per queue and task name. Other workers compete for them, so one is too few."""
 
 _SELECT: Final = """
@@ -31,6 +31,6 @@ def pending_undo_runs(connection: Connection, request: ClaimRequest, names: Coll
     for queue, name, state, _ in counts(connection):
         is_served = request.queues is None or queue in request.queues
         if state == State.PENDING and name in names and is_served and room_in(connection, queue):
-            rows = connection.execute(_SELECT, (name, queue, highest, _MOST_FOUND)).fetchall()
+            rows = connection.execute(_SELECT, (name, queue, highest, _MAX_FOUND_RUNS)).fetchall()
             found += [row[0] for row in rows]
     return found

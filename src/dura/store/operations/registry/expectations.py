@@ -25,7 +25,7 @@ from dura.store.core.transaction import Transaction
 STORED: Final = f"SELECT key, value FROM state WHERE namespace = '{StateNamespace.EXPECTATIONS}' ORDER BY key"  # noqa: S608 - a constant
 
 _PARTS: Final = ("start_within", "finish_within", "every")
-_LONGEST_SECONDS: Final = 1e9
+_MAX_EXPECTED_SECONDS: Final = 1e9
 
 
 class Declaration(NamedTuple):
@@ -87,4 +87,4 @@ def _declaration(value: str) -> Declaration | None:
         declaration = Declaration(str(found["app"]), seconds, was, since, bool(found["missing"]))
     except raised_by_dura(*UNREADABLE):
         return None
-    return declaration if all(0 < each < _LONGEST_SECONDS for each in seconds.values()) else None
+    return declaration if all(0 < each < _MAX_EXPECTED_SECONDS for each in seconds.values()) else None

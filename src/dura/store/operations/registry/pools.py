@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from dura.address import is_server
 from dura.clock import add_seconds
 from dura.errors import UNREADABLE, raised_by_dura
-from dura.records.constants import LOST_SECONDS, MOST_LOST
+from dura.records.constants import LOST_SECONDS, MAX_LOST_PROCESSES
 from dura.reserved import StateNamespace
 from dura.store.core.backend import Backend
 from dura.store.core.connection import Connection
@@ -40,7 +40,7 @@ _KEPT_ALIKE: Final = 20
 An older row is kept only if no newer pool has the same queues, tasks and schedules.
 """
 
-_MOST_ENDED: Final = 100
+_MAX_ENDED_POOLS: Final = 100
 
 
 class PoolFacts(NamedTuple):
@@ -278,11 +278,11 @@ def outdated(pools: Sequence[Trace], locks: Mapping[str, bool], now: str) -> tup
         )
         if pool.ended_at is not None or not lives:
             ended_at = pool.ended_at or now
-            if not pool.has_left and ended_at > lately and lost < MOST_LOST:
+            if not pool.has_left and ended_at > lately and lost < MAX_LOST_PROCESSES:
                 # The monitor counts the pools that died recently, so rows of clean stops must not displace
                 # them.
                 lost += 1
-            elif ended_at >= too_old and kept < (_KEPT_ALIKE if pool.work in newer else _MOST_ENDED):
+            elif ended_at >= too_old and kept < (_KEPT_ALIKE if pool.work in newer else _MAX_ENDED_POOLS):
                 kept += 1
             else:
                 removed.append(pool.pool_id)

@@ -10,10 +10,10 @@ from typing import Final, NamedTuple
 
 from dura.store.core.transaction import Transaction
 
-MOST_OF_STEP: Final = 20
+MAX_CALLS_PER_STEP: Final = 20
 """Maximum number of failed calls kept per step: the first, which often names the cause, and the latest ones."""
 
-MOST_OF_TASK: Final = 200
+MAX_CALLS_PER_TASK: Final = 200
 """Maximum number of failed calls kept per task. The oldest are deleted first."""
 
 _LAST_POSITION: Final = 2**62
@@ -43,7 +43,7 @@ def record(tx: Transaction, task_id: str, run_id: str, call: Failure) -> None:
         """,
         (task_id, task_id, _LAST_POSITION, run_id, *call),
     ).fetchall()
-    if added and added[0][0] > MOST_OF_STEP:
+    if added and added[0][0] > MAX_CALLS_PER_STEP:
         _trim(tx, task_id, call.step)
 
 
@@ -63,7 +63,7 @@ def _trim(tx: Transaction, task_id: str, step: str) -> None:
         (step, task_id),
     ).fetchall()
     of_step = [position for position, is_same_step in rows if is_same_step]
-    surplus = of_step[1 : 1 - MOST_OF_STEP]
-    surplus += [position for position, _ in rows if position not in surplus][:-MOST_OF_TASK]
+    surplus = of_step[1 : 1 - MAX_CALLS_PER_STEP]
+    surplus += [position for position, _ in rows if position not in surplus][:-MAX_CALLS_PER_TASK]
     for position in surplus:
         tx.execute("DELETE FROM dura_failed_calls WHERE task_id = ? AND position = ?", (task_id, position))

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from dura.states import TERMINAL, OutcomeKind
 from dura.store.core.connection import Connection
 
-_MOST_TASKS: Final = 2_000
+_MAX_EXAMINED_TASKS: Final = 2_000
 """Maximum number of recent tasks that `first_writes` examines, among unfinished tasks and per terminal state."""
 
 
@@ -36,9 +36,9 @@ def first_writes(connection: Connection, task_name: str) -> list[FirstWrite]:
             SELECT c.updated_at, c.task_id, c.checkpoint_name FROM (
                 SELECT task_id, (SELECT min(o.rowid) FROM checkpoints o WHERE o.task_id = r.task_id AND COALESCE(o.kind, '') != :write) AS first_outcome,
                        (SELECT min(f.ended_at) FROM dura_failed_calls f WHERE f.task_id = r.task_id) AS failed_at
-                FROM (SELECT task_id, task_name FROM tasks WHERE {tasks} DESC LIMIT {_MOST_TASKS}) r
+                FROM (SELECT task_id, task_name FROM tasks WHERE {tasks} DESC LIMIT {_MAX_EXAMINED_TASKS}) r
                 WHERE task_name = :name AND EXISTS (SELECT 1 FROM checkpoints w WHERE w.task_id = r.task_id AND w.kind = :write)
-                LIMIT {_MOST_TASKS}
+                LIMIT {_MAX_EXAMINED_TASKS}
             ) t JOIN checkpoints c ON c.task_id = t.task_id AND c.kind = :write
             WHERE c.rowid <= COALESCE(t.first_outcome, c.rowid) AND c.updated_at <= COALESCE(t.failed_at, c.updated_at)
             """,  # noqa: S608 - constants

@@ -18,10 +18,10 @@ from dura.store.operations.steps.history import read_history
 from dura.store.operations.steps.open_calls import TRIES, read_open_calls
 from dura.stored_json.codec import decode
 
-_MOST_CHILDREN: Final = 1_000
+_MAX_CHILDREN: Final = 1_000
 """Maximum number of completed children per task whose results are read."""
 
-_MOST_WITNESSES: Final = 2_000
+_MAX_EXAMINED_TASKS: Final = 2_000
 """Maximum number of unfinished tasks, and of completed tasks, that `follows` examines."""
 
 
@@ -147,7 +147,7 @@ def follows(connection: Connection, task_name: str, one: str, other: str) -> boo
     ):
         found = connection.execute(
             f"""
-            SELECT 1 FROM (SELECT task_id, task_name, last_attempt_run FROM tasks WHERE {tasks} LIMIT {_MOST_WITNESSES}) t
+            SELECT 1 FROM (SELECT task_id, task_name, last_attempt_run FROM tasks WHERE {tasks} LIMIT {_MAX_EXAMINED_TASKS}) t
             JOIN runs r ON r.run_id = t.last_attempt_run
             JOIN checkpoints c ON c.task_id = t.task_id AND c.checkpoint_name = :one
             WHERE t.task_name = :name AND r.unreached IS NULL AND (r.state = 'completed' OR r.wake_event IS NOT NULL) AND (
@@ -181,6 +181,6 @@ def _children(connection: Connection, task_id: str) -> list[ChildResult]:
     rows = connection.execute(
         "SELECT task_id, task_name, parent_step, completed_payload FROM tasks WHERE parent_id = ? AND "
         "+state = 'completed' LIMIT ?",
-        (task_id, _MOST_CHILDREN),
+        (task_id, _MAX_CHILDREN),
     )
     return [ChildResult(*row) for row in rows.fetchall()]

@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 
 from dura.checks import check_label
 from dura.errors import ActionRefused, NotStorable, TaskNotFound
-from dura.records.constants import MOST_UNREAD
+from dura.records.constants import MAX_UNREAD_MESSAGES
 from dura.records.outcomes import Stored
 from dura.reserved import message_event
 from dura.store.core.transaction import Transaction
@@ -17,7 +17,7 @@ from dura.store.lifecycle.waking import wake_waiting
 from dura.store.operations.waits.wait import Wait
 from dura.stored_json.codec import encode
 
-LONGEST_MESSAGE: Final = 1_000_000
+MAX_MESSAGE_CHARS: Final = 1_000_000
 """Maximum length of a message, in characters of JSON."""
 
 
@@ -35,10 +35,10 @@ class NewMessage(NamedTuple):
     def of(cls, task_id: str, payload: Any, topic: str, key: str | None, sent_by: str | None) -> NewMessage:
         """Validate the arguments of a send, and return the message with its payload encoded."""
         value = encode(payload, f"the message to task {task_id}")
-        if len(value) > LONGEST_MESSAGE:
+        if len(value) > MAX_MESSAGE_CHARS:
             raise NotStorable(
                 f"the message to task {task_id} has {len(value):,} characters as JSON, but the limit "
-                f"is {LONGEST_MESSAGE:,}. Store the data elsewhere, and send its URL or path."
+                f"is {MAX_MESSAGE_CHARS:,}. Store the data elsewhere, and send its URL or path."
             )
         key = None if key is None else check_label(key, "key")
         return cls(task_id, check_label(topic, "topic"), value, key, sent_by)
@@ -76,7 +76,7 @@ def send(tx: Transaction, new: NewMessage) -> bool:
             "handle this message.",
             present=state,
         )
-    if unread >= MOST_UNREAD:
+    if unread >= MAX_UNREAD_MESSAGES:
         raise ActionRefused(
             f"task {task_id} has {unread:,} unread messages, which is the limit. Nothing was sent. "
             "`dura why` shows why the task does not read them.",

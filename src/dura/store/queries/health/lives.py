@@ -20,8 +20,8 @@ _WEEK: Final = 7
 have occurred on `_WEEK` days."""
 
 _FIRST_LIVES: Final = 15
-_MOST_LIVES: Final = 10_000
-"""When a histogram has more lives than `_MOST_LIVES`, its counts are halved, so that it adapts to changes."""
+_MAX_LIVES: Final = 10_000
+"""When a histogram has more lives than `_MAX_LIVES`, its counts are halved, so that it adapts to changes."""
 
 
 class Lives(NamedTuple):
@@ -63,7 +63,7 @@ class Lives(NamedTuple):
                 # While the name is stuck, count each lifetime several times, to make up for the days that
                 # were left out.
                 usual.add(life, _RECURRING if is_stuck else 1)
-        if usual.total() > _MOST_LIVES:
+        if usual.total() > _MAX_LIVES:
             usual = Durations({bucket: count // 2 for bucket, count in usual.items() if count > 1})
         known_at = self.known_at or (now if usual.total() >= _FIRST_LIVES else 0.0)
         return Lives(usual, late_on, known_at, plans_timeouts)

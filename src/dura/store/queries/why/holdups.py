@@ -30,13 +30,13 @@ from dura.store.queries.why.chains import TROUBLE, Node, Wait, chain
 from dura.store.queries.why.live_tasks import LiveTasks
 from dura.store.queries.why.ready import Surroundings
 
-_MOST_IN_LINE: Final = 10_000
-_MOST_IDS: Final = 20
-_MOST_SLEEPERS: Final = 1_000
-_MOST_WAITS: Final = 20_000
+_MAX_WAITS_PER_KEY: Final = 10_000
+_MAX_IDS: Final = 20
+_MAX_SLEEPERS: Final = 1_000
+_MAX_RATE_WAITS: Final = 20_000
 """Maximum number of waits for rate limits that are read."""
-_MOST_LATE: Final = 1_000
-_MOST_MESSAGES: Final = 20_000
+_MAX_LATE_TASKS: Final = 1_000
+_MAX_MESSAGES: Final = 20_000
 
 _MANY_UNREAD: Final = 200
 _UNREAD_SECONDS: Final = 600.0
@@ -85,7 +85,7 @@ def holdups(tx: ReadTransaction, around: Surroundings) -> tuple[Holdup, ...]:
             # Mark the count as a lower bound if the line hit its limit, or if some of the tasks that may wait
             # for this queue or name were not read.
             capped = (
-                tasks == _MOST_IN_LINE
+                tasks == _MAX_WAITS_PER_KEY
                 if name in lines
                 else name in due and reasons[-1].cause in TROUBLE and not is_all
             )
@@ -136,9 +136,9 @@ def _with_ids(tx: ReadTransaction, holdup: Holdup) -> Holdup:
 
     The name alone would not identify them, because other tasks with that name may be compatible.
     """
-    if holdup.end.cause is not Cause.CANNOT_RUN or not holdup.end.note or holdup.tasks > _MOST_IDS:
+    if holdup.end.cause is not Cause.CANNOT_RUN or not holdup.end.note or holdup.tasks > _MAX_IDS:
         return holdup
-    return replace(holdup, task_ids=deferred_ids(tx, holdup.end.name, _MOST_IDS))
+    return replace(holdup, task_ids=deferred_ids(tx, holdup.end.name, _MAX_IDS))
 
 
 def _read_suspects(tx: ReadTransaction, live: LiveTasks) -> tuple[dict[str, int], bool]:
@@ -168,7 +168,9 @@ def _lines(tx: ReadTransaction, keys: Sequence[str]) -> dict[str, int]:
     """
     events = [(event,) for event in keys]
     length = "SELECT count(*) FROM (SELECT 1 FROM waits WHERE event_name = ? LIMIT ?) w"
-    lengths = dict(zip(events, tx.counts(length, [(*each, _MOST_IN_LINE) for each in events]), strict=True))
+    lengths = dict(
+        zip(events, tx.counts(length, [(*each, _MAX_WAITS_PER_KEY) for each in events]), strict=True)
+    )
     return {
         task_id: lengths.get((event,)) or 1 for event, task_id in tx.rows_for_each(_FIRST_IN_LINE, events)
     }
@@ -268,12 +270,12 @@ def _retries(tx: ReadTransaction) -> list[Holdup]:
         FROM (SELECT task_id, available_at, sleep_cause, started_at FROM runs WHERE state = 'sleeping' ORDER BY available_at LIMIT ?) r
         CROSS JOIN tasks t ON t.task_id = r.task_id WHERE r.sleep_cause = 'backoff' AND r.started_at IS NULL
         """,
-        (_MOST_SLEEPERS,),
+        (_MAX_SLEEPERS,),
     )
     sleepers = (
         "SELECT count(*) FROM (SELECT 1 FROM runs WHERE state = 'sleeping' ORDER BY available_at LIMIT ?) r"
     )
-    capped = bool(rows) and tx.count(sleepers, (_MOST_SLEEPERS + 1,)) > _MOST_SLEEPERS
+    capped = bool(rows) and tx.count(sleepers, (_MAX_SLEEPERS + 1,)) > _MAX_SLEEPERS
     sizes = Counter(row["task_name"] for row in rows)
     found = []
     for task_id, name, queue, attempts, due in {row["task_name"]: row for row in reversed(rows)}.values():
@@ -300,12 +302,12 @@ def _too_late(tx: ReadTransaction) -> list[Holdup]:
         FROM (SELECT task_id, event_name, step_name, timeout_at, rate, unreached {waits}) w CROSS JOIN tasks t ON t.task_id = w.task_id
         WHERE w.rate IS NOT NULL AND w.unreached IS NULL AND t.ending IS NULL AND t.deadline_at <= w.timeout_at LIMIT ?
         """,  # noqa: S608 - constants
-        (*events, _MOST_WAITS, _MOST_LATE),
+        (*events, _MAX_RATE_WAITS, _MAX_LATE_TASKS),
     )
     count = f"SELECT count(*) FROM (SELECT 1 {waits}) w"  # noqa: S608 - a constant
-    is_partial = tx.count(count, (*events, _MOST_WAITS + 1)) > _MOST_WAITS
+    is_partial = tx.count(count, (*events, _MAX_RATE_WAITS + 1)) > _MAX_RATE_WAITS
     tx.truncated |= is_partial
-    capped = is_partial or len(rows) == _MOST_LATE
+    capped = is_partial or len(rows) == _MAX_LATE_TASKS
     late: defaultdict[str, dict[str, Reason]] = defaultdict(dict)
     for row in rows:
         if row["missed_deadline"] is not None and (rate := rate_in(row)) and rate.missed_deadline:
@@ -332,7 +334,7 @@ def _not_reading(tx: ReadTransaction, live: LiveTasks) -> list[Holdup]:
               WHERE sent_at <= ? GROUP BY task_id HAVING count(*) >= ?) m
         CROSS JOIN tasks t ON t.task_id = m.task_id WHERE +t.state = 'sleeping'
         """,
-        (_MOST_MESSAGES, add_seconds(tx.now, -_UNREAD_SECONDS), _MANY_UNREAD),
+        (_MAX_MESSAGES, add_seconds(tx.now, -_UNREAD_SECONDS), _MANY_UNREAD),
     )
     if ids := sorted(str(row[0]) for row in rows):
         live.read(ids)

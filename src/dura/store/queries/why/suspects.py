@@ -18,16 +18,16 @@ from typing import Final
 from dura.reserved import AWAITED, CHILDREN_ENDED, ENDED, LIMIT_EVENT
 from dura.store.queries.read_transaction import LAST_CHARACTER, ReadTransaction
 
-_MOST_SEARCHED_KEYS: Final = 5_000
-_MOST_SEARCHED: Final = 10_000
+_MAX_SEARCHED_KEYS: Final = 5_000
+_MAX_SEARCHED_ROWS: Final = 10_000
 """Maximum number of rows searched among the waits for tasks, and among the children of one group."""
 
-_MOST_KEYS: Final = 300
-_MOST_PARENTS: Final = 300
-_MOST_FOUND: Final = 1_000
+_MAX_KEYS: Final = 300
+_MAX_PARENTS: Final = 300
+_MAX_FOUND_TASKS: Final = 1_000
 
 _LONG_LINE: Final = 10
-_MOST_GENERATIONS: Final = 100
+_MAX_GENERATIONS: Final = 100
 
 
 _WAITS_FOR_TASKS: Final = f"""
@@ -74,11 +74,11 @@ def keys(tx: ReadTransaction) -> tuple[list[str], bool]:
     If there are many keys, only those that have many waiting tasks or may be part of a deadlock are returned.
     """
     rows = tx.rows(
-        _KEYS, {"first": LIMIT_EVENT, "last": LIMIT_EVENT + LAST_CHARACTER, "most": _MOST_SEARCHED_KEYS + 1}
+        _KEYS, {"first": LIMIT_EVENT, "last": LIMIT_EVENT + LAST_CHARACTER, "most": _MAX_SEARCHED_KEYS + 1}
     )
-    events = [event for event, is_suspect in rows if is_suspect or len(rows) <= _MOST_KEYS]
-    tx.truncated |= len(rows) > _MOST_SEARCHED_KEYS or len(events) > _MOST_KEYS
-    return events[:_MOST_KEYS], len(rows) <= _MOST_KEYS
+    events = [event for event, is_suspect in rows if is_suspect or len(rows) <= _MAX_KEYS]
+    tx.truncated |= len(rows) > _MAX_SEARCHED_KEYS or len(events) > _MAX_KEYS
+    return events[:_MAX_KEYS], len(rows) <= _MAX_KEYS
 
 
 def waiting_for_strangers(tx: ReadTransaction) -> list[str]:
@@ -88,13 +88,13 @@ def waiting_for_strangers(tx: ReadTransaction) -> list[str]:
         SELECT w.task_id FROM ({_WAITS}) w CROSS JOIN tasks t ON t.task_id = substr(w.event_name, {len(ENDED) + 1})
         WHERE COALESCE(t.parent_id, '') != w.task_id AND {_WAITS_FOR_TASKS} LIMIT ?
         """,  # noqa: S608 - constants
-        (ENDED, ENDED + LAST_CHARACTER, _MOST_SEARCHED, _MOST_FOUND + 1),
+        (ENDED, ENDED + LAST_CHARACTER, _MAX_SEARCHED_ROWS, _MAX_FOUND_TASKS + 1),
     )
     searched = tx.count(
         f"SELECT count(*) FROM ({_WAITS}) w",  # noqa: S608 - a constant
-        (ENDED, ENDED + LAST_CHARACTER, _MOST_SEARCHED + 1),
+        (ENDED, ENDED + LAST_CHARACTER, _MAX_SEARCHED_ROWS + 1),
     )
-    tx.truncated |= searched > _MOST_SEARCHED or len(rows) > _MOST_FOUND
+    tx.truncated |= searched > _MAX_SEARCHED_ROWS or len(rows) > _MAX_FOUND_TASKS
     return [row[0] for row in rows]
 
 
@@ -109,14 +109,14 @@ def waiting_children(tx: ReadTransaction, groups: Sequence[tuple[str, str]]) -> 
         WHERE t.state = 'sleeping' AND (t.limit_key IS NOT NULL AND COALESCE(t.has_place, 0) = 0 OR {_WAITS_FOR_TASKS})
         GROUP BY CASE WHEN COALESCE(t.has_place, 0) = 0 AND t.limit_key IS NOT NULL THEN t.limit_key ELSE t.task_id END LIMIT ?
         """,  # noqa: S608 - constants
-        [(*group, _MOST_SEARCHED, _MOST_FOUND + 1) for group in groups],
+        [(*group, _MAX_SEARCHED_ROWS, _MAX_FOUND_TASKS + 1) for group in groups],
     )
     sizes = tx.counts(
         "SELECT count(*) FROM (SELECT 1 FROM tasks WHERE parent_id = ? AND parent_step = ? AND terminal_at "
         "IS NULL LIMIT ?) t",
-        [(*group, _MOST_SEARCHED + 1) for group in groups],
+        [(*group, _MAX_SEARCHED_ROWS + 1) for group in groups],
     )
-    tx.truncated |= len(rows) > _MOST_FOUND or any((size or 0) > _MOST_SEARCHED for size in sizes)
+    tx.truncated |= len(rows) > _MAX_FOUND_TASKS or any((size or 0) > _MAX_SEARCHED_ROWS for size in sizes)
     return [row[0] for row in rows]
 
 
@@ -127,8 +127,8 @@ def behind(tx: ReadTransaction, task_ids: Sequence[str]) -> tuple[list[str], lis
     """
     found = dict.fromkeys(task_ids)
     events: dict[str, None] = {}
-    for _ in range(_MOST_GENERATIONS):
-        if not task_ids or len(found) > _MOST_FOUND:
+    for _ in range(_MAX_GENERATIONS):
+        if not task_ids or len(found) > _MAX_FOUND_TASKS:
             break
         rows = tx.rows(
             f"""
@@ -140,18 +140,18 @@ def behind(tx: ReadTransaction, task_ids: Sequence[str]) -> tuple[list[str], lis
         events.update({f"{LIMIT_EVENT}{key}": None for _, _, key, _ in rows if key is not None})
         waiters = tx.rows_for_each(
             "SELECT task_id FROM waits WHERE event_name = ? LIMIT ?",
-            [(f"{ENDED}{task_id}", _MOST_PARENTS) for task_id, _, _, is_awaited in rows if is_awaited],
+            [(f"{ENDED}{task_id}", _MAX_PARENTS) for task_id, _, _, is_awaited in rows if is_awaited],
         )
         others = dict.fromkeys([*(row[1] for row in rows), *(row[0] for row in waiters)])
         task_ids = [each for each in others if each is not None and each not in found]
         found.update(dict.fromkeys(task_ids))
-    return list(found), list(events)[:_MOST_KEYS]
+    return list(found), list(events)[:_MAX_KEYS]
 
 
 def first_parents(tx: ReadTransaction) -> tuple[list[str], bool]:
     """Return some of the tasks that wait for their children or for another task, and whether these are all."""
     kinds = [
-        tx.rows(_WAITS, (prefix, prefix + LAST_CHARACTER, _MOST_PARENTS + 1))
+        tx.rows(_WAITS, (prefix, prefix + LAST_CHARACTER, _MAX_PARENTS + 1))
         for prefix in (CHILDREN_ENDED, ENDED)
     ]
-    return [row[0] for rows in kinds for row in rows], all(len(rows) <= _MOST_PARENTS for rows in kinds)
+    return [row[0] for rows in kinds for row in rows], all(len(rows) <= _MAX_PARENTS for rows in kinds)
