@@ -208,7 +208,7 @@ def test_a_failure_is_found_before_the_children_of_an_acknowledged_parent(site):
     assert found(site) == [("failed", "warning")]
 
 
-@pytest.mark.parametrize("limit", ["_MAX_SEARCHED_KEYS", "_MOST_SEARCHED"])
+@pytest.mark.parametrize("limit", ["_MAX_SEARCHED_KEYS", "_MAX_SEARCHED_ROWS"])
 def test_a_search_that_ends_early_says_so(crowd, monkeypatch, limit):
     monkeypatch.setattr(f"dura.store.queries.why.suspects.{limit}", MANY)
     assert truncated(crowd) == ()

@@ -28,7 +28,7 @@ class Keyboard:
         monkeypatch.setattr("textual.message._time", SimpleNamespace(get_time=lambda: self.now))
         for name, seconds in PAUSES.items():
             monkeypatch.setattr(burst, name, seconds)
-        for name in ("_READING_SECONDS", "_LONGEST_SECONDS"):
+        for name in ("_READING_SECONDS", "_MAX_WAIT_SECONDS"):
             monkeypatch.setattr(typeahead, name, LONGEST)
 
     async def types(self, pilot, keys, gap=0.0):
