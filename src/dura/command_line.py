@@ -62,7 +62,7 @@ def address(value: str) -> str:
         raise argparse.ArgumentTypeError(f"it {error}") from error
 
 
-def without_value(words: Sequence[str]) -> str | None:
+def option_with_dashes_value(words: Sequence[str]) -> str | None:
     """Return the first option whose value is `--`, such as `--name=--`, or None if there is none.
 
     argparse would mistake that value for the end of the options.

@@ -33,7 +33,7 @@ SUBJECTS = {
         "dura_tui.actions.bulk",
         "dura_tui.dialogs.action request requests show _take _lacks_number action_all _hand_over action_yes"
         " confirmed begin carry_out ended",
-        "dura_tui.dialogs.plan _follow_choice holds_key confirmed _confirm request begin ended _unchanged",
+        "dura_tui.dialogs.plan _follow_choice holds_key confirmed _confirm request begin ended _empty_plan",
         "dura_tui.dialogs.requeue _without choose",
         "dura_tui.screen.main_screen action_mark action_mark_range action_mark_all action_unmark action_act",
         "dura_tui.views.filtered set_filter _change_filter filter_by target matching",

@@ -145,11 +145,11 @@ def test_spare_connections_are_closed_by_a_later_call(proxy, remote, monkeypatch
 
 def test_a_look_takes_one_round_trip_also_after_one_that_has_failed(proxy, remote):
     with pytest.raises(StoreError):
-        remote.look(lambda used: used.execute("SELECT nothing FROM tasks").fetchone())
+        remote.read_without_snapshot(lambda used: used.execute("SELECT nothing FROM tasks").fetchone())
 
     def count(used):
         before = proxy.round_trips
         return used.execute("SELECT count(*) FROM tasks").fetchone(), before
 
-    found, before = remote.look(count)
+    found, before = remote.read_without_snapshot(count)
     assert (found, proxy.round_trips - before) == ((0,), 1)

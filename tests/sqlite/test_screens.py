@@ -27,7 +27,7 @@ kept = filtering.kept
 def test_the_size_of_the_log_counts(path: Path, engine: DurableEngine, clock: ManualClock) -> None:
     engine.spawn_task(name="a", params=None)
     alarms = Alarms([parse_alert("wal-size>1kb"), parse_alert("wal-size>1b")])
-    assert alarms.look(look(path, clock))
+    assert alarms.check_limits(look(path, clock))
     assert len(alarms.lines) == 1
     assert "limit 1 B" in alarms.lines[0]
 

@@ -80,6 +80,6 @@ def test_a_gap_is_closed_beside_a_line_whose_first_turn_has_no_time(engine: Dura
     [(intact,)], before = sql(engine, turn, handles[1].task_id), sql(engine, turn, handles[5].task_id)
     sql(engine, change, None, handles[1].task_id)
     handles[4].cancel()
-    Pacer(engine, app.tasks).look()
+    Pacer(engine, app.tasks).close_gaps()
     assert sql(engine, turn, handles[5].task_id) < before
     sql(engine, change, intact, handles[1].task_id)

@@ -120,7 +120,7 @@ def stay_awake(pools: Neighbours, clock: ManualClock, uptime: list[float]) -> Ca
         for _ in range(seconds):
             clock.advance(1)
             uptime[0] += 1
-            pools.options.reclaiming.look(pools.engine.database.now())
+            pools.options.reclaiming.observe_time(pools.engine.database.now())
 
     return stay
 

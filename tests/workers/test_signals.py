@@ -108,7 +108,7 @@ def test_a_signal_to_a_forked_child_does_there_what_it_did_before_the_pool(numbe
                 os.kill(os.getpid(), number)
                 os._exit(1)
             assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
-            assert signals.look() == 0
+            assert signals.poll_count() == 0
     finally:
         signal.signal(number, earlier)
 
@@ -126,7 +126,7 @@ def test_a_forked_child_can_be_ended_from_its_first_moment_on() -> None:
                 os._exit(1)
             os.kill(child, signal.SIGTERM)
             assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == -signal.SIGTERM
-    assert signals.look() == 0
+    assert signals.poll_count() == 0
 
 
 @pytest.mark.posix(reason="Windows has no fork")
@@ -140,7 +140,7 @@ def test_a_process_that_forks_while_a_pool_runs_catches_signals_as_before() -> N
         os.waitpid(child, 0)
         assert signal.pthread_sigmask(signal.SIG_BLOCK, ()) == mask
         signal.raise_signal(signal.SIGTERM)
-        assert signals.look() == 1
+        assert signals.poll_count() == 1
 
 
 @pytest.mark.parametrize("number", DRAIN_SIGNALS)
@@ -178,9 +178,9 @@ def test_only_the_echo_of_a_sigterm_is_not_a_second_signal(events, counted, monk
     with signals.catching():
         for event in events.split():
             if event == "drain":
-                assert signals.look() == 1
+                assert signals.poll_count() == 1
             elif event.startswith("SIG"):
                 signal.raise_signal(signal.Signals[event])
             else:
                 clock.sleep(float(event))
-    assert signals.look() == counted
+    assert signals.poll_count() == counted

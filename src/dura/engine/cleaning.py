@@ -92,7 +92,7 @@ def clean_up(
         halted = halted or (stopped is not None and stopped())
         return halted
 
-    with _room(database):
+    with _reserved_disk_space(database):
         if by.actor is not None:
             database.write(lambda tx: note(tx, "removed 0, not finished"))
         _record_series(database, max(map(cutoffs.latest, TERMINAL)))
@@ -143,7 +143,7 @@ def erase(
         note(tx, f"removed {len(removed) + len(gone)}, not finished")
         return gone, start + most
 
-    with _room(database):
+    with _reserved_disk_space(database):
         if members:
             _record_series(database, database.now())
             erasure.clear_audit(database, {each.task_id for each in members})
@@ -167,7 +167,7 @@ def erase(
 
 
 @contextmanager
-def _room(database: Backend) -> Iterator[None]:
+def _reserved_disk_space(database: Backend) -> Iterator[None]:
     """Let the block use the disk space that a SQLite store keeps in reserve.
 
     Afterwards, the space is reserved again before other writers can use it up.

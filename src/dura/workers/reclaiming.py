@@ -25,7 +25,7 @@ from dura.store.lifecycle.transitions import renew_lease
 from dura.store.operations.registry.pools import workers_of_applications
 
 _MAX_AWAKE_INTERVAL_SECONDS: Final = 2.0
-"""At most this many seconds between two calls of `look` count as time awake.
+"""At most this many seconds between two calls of `observe_time` count as time awake.
 
 On some systems, the monotonic clock keeps running while the machine sleeps.
 """
@@ -59,7 +59,7 @@ class Reclaiming:
         )
         self._lock = Lock()
         self._seen, self._seen_at = "", monotonic()
-        """The store's time and the monotonic time at the last call of `look`."""
+        """The store's time and the monotonic time at the last call of `observe_time`."""
         self._awake = 0.0
         """For how many seconds the pool has been awake."""
         self._waits_until = 0.0
@@ -69,7 +69,7 @@ class Reclaiming:
         """The value of `_waits_until` when each lease was first spared, so that later gaps cannot protect it
         for ever."""
 
-    def look(self, now: str) -> None:
+    def observe_time(self, now: str) -> None:
         """Record the store's time, and detect whether it has jumped. Call this about once a second."""
         with self._lock:
             before, self._seen_at = self._seen_at, monotonic()
@@ -86,7 +86,7 @@ class Reclaiming:
 
         Returns the ids of all runs that must not be reclaimed now.
         """
-        self.look(tx.now)
+        self.observe_time(tx.now)
         tokens = [(task.run_id, task.claim_token) for task in self._held()] if self._held else []
         run_ids = {lease.run_id for lease in expired}
         spared = {

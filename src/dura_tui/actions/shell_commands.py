@@ -12,7 +12,7 @@ from itertools import groupby
 from typing import Final
 
 from dura.actions.request import Request
-from dura.command_line import without_value
+from dura.command_line import option_with_dashes_value
 from dura.records import TaskDetail
 from dura.text.shell import can_be_passed, is_too_long, json_word, quoted
 from dura_tui.actions.registry import ACTIONS
@@ -87,6 +87,6 @@ def _line(requests: Sequence[Request], path: str, audit: list[str]) -> str:
         words = [*options, "--", *positional]
     else:
         words = [*positional, *options]
-    if without_value(words) or not all(map(can_be_passed, (*positional[1:], *options))):
+    if option_with_dashes_value(words) or not all(map(can_be_passed, (*positional[1:], *options))):
         raise ValueError("one of the values cannot be passed on a command line")
     return " ".join(["dura", action.command_for(seen(request)), *map(quoted, words)])

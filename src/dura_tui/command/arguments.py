@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NoReturn, TypeVar
 
-from dura.command_line import Parser, address, advised, without_passwords, without_value, wrapped
+from dura.command_line import Parser, address, advised, option_with_dashes_value, without_passwords, wrapped
 from dura.text.durations import parse_duration
 from dura_tui.format import printable
 from dura_tui.settings import config
@@ -145,7 +145,7 @@ class _Parser(Parser):
     def parse_args(self, args: Sequence[str] | None = None, namespace: None = None) -> argparse.Namespace:  # type: ignore[override]
         words = sys.argv[1:] if args is None else list(args)
         self._words = words
-        if (word := without_value(words)) is not None:
+        if (word := option_with_dashes_value(words)) is not None:
             self.error(f"{word!r} is missing a value")
         options = super().parse_args(words, namespace)
         options.paths = list(dict.fromkeys(options.paths))

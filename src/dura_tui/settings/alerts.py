@@ -169,7 +169,7 @@ class Alarms:
         """Whether snapshots must include the throughput."""
         return "failures-per-minute" in self._alerts
 
-    def look(self, snapshot: Snapshot) -> bool:
+    def check_limits(self, snapshot: Snapshot) -> bool:
         """Compare a snapshot with the limits. Returns whether an alert is new, so that the bell must ring."""
         before = self._raised.keys()
         measured = {name: alert.measure.value(snapshot) for name, alert in self._alerts.items()}

@@ -55,7 +55,7 @@ def _matches(condition: Condition, row: CountRow) -> bool:
     return any(fnmatchcase(found, pattern) for pattern in patterns) != condition.negated
 
 
-# --- completion --------------------------------------------------------------------------------------------------------
+# --- completion ---------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)

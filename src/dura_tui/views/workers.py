@@ -72,7 +72,7 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
             return
         part, context = self.text or "", CellContext(self.snapshot, now)
         found = [worker for worker in self.snapshot.workers if contains(worker.worker_id, part)]
-        found.sort(key=_need)
+        found.sort(key=_urgency_key)
         rows: list[Row[WorkerRow | Lease | LostRun]] = []
         for worker in self.in_order(found):
             rows.append(Row(f"worker\0{worker.worker_id}", WORKERS.cells(worker, context), worker))
@@ -135,7 +135,7 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
         return printable(f"worker {record.worker_id}{gone}{about}")
 
 
-def _need(worker: WorkerRow) -> tuple[int, str]:
+def _urgency_key(worker: WorkerRow) -> tuple[int, str]:
     """Return a sort key that puts dead workers with leases first, and the other dead workers last."""
     gone = worker.presence == "gone"
     return (0 if gone and worker.leases else 2 if gone else 1), worker.worker_id

@@ -170,7 +170,7 @@ class FilterBox(Vertical):
         self.line.edit(text)
         self.line.offer()
 
-    def know_more(self) -> None:
+    def refresh_completions(self) -> None:
         """Refresh the completions after a new snapshot, unless an error message is being shown."""
         if self.is_open and "✗" not in self._words.text:
             self.line.offer()

@@ -146,19 +146,19 @@ def test_an_undo_never_overtakes_a_thread_by_itself(real, clock, done, release, 
 def test_the_thread_that_ends_a_late_run_cannot_keep_the_process_alive(
     real, clock, done, release, monkeypatch
 ):
-    go_on_without = RunEnd.go_on_without
+    end_hung_run = RunEnd.end_hung_run
 
     def watched(*args):
         thread = threading.current_thread()
         done.append((thread.name, thread.daemon))
-        go_on_without(*args)
+        end_hung_run(*args)
 
     @real.task(deadline=30)
     def hanging() -> None:
         done.append("hangs")
         release.wait(100)
 
-    monkeypatch.setattr(RunEnd, "go_on_without", watched)
+    monkeypatch.setattr(RunEnd, "end_hung_run", watched)
     handle = hanging.spawn()
     with real.workers(1):
         wait_until(lambda: done)

@@ -174,10 +174,12 @@ def test_a_run_that_is_claimed_as_the_pool_stops_is_given_back_unbegun(app, monk
 
 @both_kinds
 def test_no_read_precedes_a_step_that_follows_a_commit(app, kind, monkeypatch):
-    looked, look, now = [], checkpoints.look, [1e12]
+    looked, look, now = [], checkpoints.check_and_read_outcome, [1e12]
     monkeypatch.setattr(store, "monotonic", lambda: now[0])
     monkeypatch.setattr(
-        checkpoints, "look", lambda *args, **how: looked.append(how["step"]) or look(*args, **how)
+        checkpoints,
+        "check_and_read_outcome",
+        lambda *args, **how: looked.append(how["step"]) or look(*args, **how),
     )
     monkeypatch.setattr(store.claims_version, "value", _Unchanging())
 

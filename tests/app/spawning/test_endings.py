@@ -49,7 +49,7 @@ def test_a_child_that_is_forked_while_the_store_is_watched_can_wait(path: Addres
 def test_an_outage_is_logged_and_waited_out_only_while_somebody_waits(engine, monkeypatch, caplog, gives_up):
     monkeypatch.setattr("dura.app.endings._IDLE_SECONDS", 0.0)
     reads, fails = threading.Event(), threading.Event()
-    read = engine.database.look
+    read = engine.database.read_without_snapshot
 
     def read_in_outage(function):
         if reads.is_set():
@@ -58,7 +58,7 @@ def test_an_outage_is_logged_and_waited_out_only_while_somebody_waits(engine, mo
         assert fails.wait(60)
         raise StoreError("the server cannot be used", path=engine.db_path)
 
-    monkeypatch.setattr(engine.database, "look", read_in_outage)
+    monkeypatch.setattr(engine.database, "read_without_snapshot", read_in_outage)
     endings = Endings(engine)
     ended = endings.future("gone")
     assert reads.wait(60)

@@ -53,7 +53,7 @@ def work(number: int, *, dies: bool) -> None:
 
         return call
 
-    for name in ("begin_call", "postpone", "look", "permit_call", "keep_all"):
+    for name in ("begin_call", "postpone", "resolve_waits_or_park", "permit_call", "keep_all"):
         owner = Doubts if name.endswith("_call") else RunStore
         setattr(owner, name, between_points(getattr(owner, name)))
 

@@ -254,7 +254,7 @@ def test_a_handler_costs_a_write_when_it_hangs_and_none_while_it_moves_or_stays(
 
     def look_after(seconds: float) -> None:
         clock.advance(seconds)
-        watch.look()
+        watch.record_changes()
 
     def handler(engine: DurableEngine, task: Any) -> None:
         for step in "abc":
@@ -270,7 +270,7 @@ def test_a_handler_costs_a_write_when_it_hangs_and_none_while_it_moves_or_stays(
     settlement = run_handler(CurrentClaim(engine, started(engine, lease=3600)), handler, options.executing)
     assert settlement is not None
     assert (settlement.result, written) == ("null", [1])
-    watch.look()
+    watch.record_changes()
     journal.write_journals(engine)
     assert rows(path, "SELECT activity FROM runs") == [(None,)]
 
@@ -292,7 +292,7 @@ def test_many_slow_runs_are_written_a_part_at_a_time(
     watch, counts = slow_steps.SlowSteps(options), []
     clock.advance(5)
     for _ in range(2):
-        watch.look()
+        watch.record_changes()
         counts.append(len(written))
     assert counts == [500, 700]
 

@@ -84,7 +84,7 @@ def scene(real, clock):
             timeout_seconds=None,
             lease_seconds=None,
         )
-        engine.database.write(lambda tx, wait=wait: events.look(tx, [wait], parks=False))
+        engine.database.write(lambda tx, wait=wait: events.resolve_waits_or_park(tx, [wait], parks=False))
     return SimpleNamespace(
         engine=engine, limited=limited, debounced=debounced, running=running, listener=listener, reader=reader
     )
@@ -121,10 +121,13 @@ def report_progress(ctx, scene):
 OPERATIONS = {
     "irreversible step": ("mark_irreversible", lambda ctx, _: ctx.step(Step("pay", irreversible=True), bool)),
     "failed step": ("_append", fail_a_step),
-    "sleep": ("look", lambda ctx, _: ctx.sleep("pause", 60)),
-    "wait for an event": ("look", lambda ctx, _: ctx.wait_for_event("go")),
-    "wait for a message": ("look", lambda ctx, _: ctx.receive("next", timeout=0, default=None)),
-    "wait for a task": ("look", lambda _, s: s.running.result()),
+    "sleep": ("resolve_waits_or_park", lambda ctx, _: ctx.sleep("pause", 60)),
+    "wait for an event": ("resolve_waits_or_park", lambda ctx, _: ctx.wait_for_event("go")),
+    "wait for a message": (
+        "resolve_waits_or_park",
+        lambda ctx, _: ctx.receive("next", timeout=0, default=None),
+    ),
+    "wait for a task": ("resolve_waits_or_park", lambda _, s: s.running.result()),
     "limited spawn": ("spawn_children", lambda ctx, s: ctx.spawn(s.limited)),
     "debounced spawn": ("spawn_children", lambda ctx, s: ctx.spawn(s.debounced)),
     "keyed spawn": ("spawn_children", lambda ctx, s: ctx.spawn(s.limited.options(key="taken"))),

@@ -75,15 +75,15 @@ def test_an_alert_rises_once_and_falls(path: Address, engine: DurableEngine, clo
     alarms = Alarms([parse_alert("oldest-due>5m")])
     task = engine.spawn_task(name="a", params=None)
     clock.advance(300)
-    assert not alarms.look(look(path, clock))
+    assert not alarms.check_limits(look(path, clock))
     assert alarms.badge == ""
     clock.advance(62)
-    assert alarms.look(look(path, clock))
-    assert not alarms.look(look(path, clock))
+    assert alarms.check_limits(look(path, clock))
+    assert not alarms.check_limits(look(path, clock))
     assert alarms.badge == "▲ oldest due 6m 02s"
     assert alarms.lines == ["oldest due 6m 02s, limit 5m 00s"]
     engine.cancel_task(task.task_id)
-    assert not alarms.look(look(path, clock))
+    assert not alarms.check_limits(look(path, clock))
     assert alarms.badge == ""
 
 
@@ -93,16 +93,16 @@ def test_a_quieted_alert_stays_quiet_until_it_rises_again(
     alarms = Alarms([parse_alert("oldest-due>5m")])
     task = engine.spawn_task(name="a", params=None)
     clock.advance(600)
-    alarms.look(look(path, clock))
+    alarms.check_limits(look(path, clock))
     assert alarms.quiet()
     assert not alarms.quiet()
-    alarms.look(look(path, clock))
+    alarms.check_limits(look(path, clock))
     assert (alarms.loud, alarms.badge) == (False, "▲ oldest due 10m")
     engine.cancel_task(task.task_id)
-    alarms.look(look(path, clock))
+    alarms.check_limits(look(path, clock))
     engine.spawn_task(name="b", params=None)
     clock.advance(600)
-    assert alarms.look(look(path, clock))
+    assert alarms.check_limits(look(path, clock))
     assert alarms.loud
 
 
@@ -116,9 +116,9 @@ def test_failures_count_as_a_rate_over_five_minutes(
         task = claim(engine)
         engine.fail_run(run_id=task.run_id, reason={"type": "E"}, claim_token=task.claim_token)
     clock.advance(1)
-    assert alarms.look(look(path, clock))
+    assert alarms.check_limits(look(path, clock))
     clock.advance(600)
-    alarms.look(look(path, clock))
+    alarms.check_limits(look(path, clock))
     assert not alarms.loud
 
 

@@ -105,14 +105,14 @@ import select
 import sys
 from dura_tui import cli
 
-def look_until_hung_up(*arguments, look=cli._first_look):
+def look_until_hung_up(*arguments, look=cli._read_first_snapshot):
     print("looking", flush=True)
     poll = select.poll()
     poll.register(0, 0)
     poll.poll()
     return look(*arguments)
 
-cli._first_look = look_until_hung_up
+cli._read_first_snapshot = look_until_hung_up
 sys.exit(cli.main(sys.argv[1:]))
 """
 """The monitor, which is slow to read the store for the first time."""

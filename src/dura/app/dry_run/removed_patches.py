@@ -44,7 +44,7 @@ class RemovedPatches:
             began_before = (position.started_at, position.task_id) < (write.at, write.task_id)
             if began_before and write.step not in history.writes and name not in trace.patches:
                 if write not in self._is_removed:
-                    self._is_removed[write] = not self._still_asks(write.task_id, name, replay)
+                    self._is_removed[write] = not self._still_checks_patch(write.task_id, name, replay)
                 if self._is_removed[write]:
                     yield name
 
@@ -57,7 +57,7 @@ class RemovedPatches:
             self._latest[task_name] = dict(islice(latest.items(), _MAX_PATCHES))
         return self._latest[task_name]
 
-    def _still_asks(self, task_id: str, patch: str, replay: Callable[[Position], Trace]) -> bool:
+    def _still_checks_patch(self, task_id: str, patch: str, replay: Callable[[Position], Trace]) -> bool:
         """Whether the current code still calls `ctx.patched(patch)` when it replays the task `task_id`.
 
         That task is one that stored an answer for the patch. Tasks with other parameters may never reach the

@@ -100,7 +100,7 @@ def send(args: Namespace) -> Exit:
     message = _message(args)
     with open_monitor(args) as monitor:
         task = find_task(monitor, args.task).task
-        before = _look(monitor, task.task_id)
+        before = _task_snapshot(monitor, task.task_id)
         assert before.task is not None
         target = Target(task_id=task.task_id, name=task.name, state=task.state)
         topic = _topic(args, before.task)
@@ -146,7 +146,7 @@ def _message(args: Namespace) -> Any:
     return text
 
 
-def _look(monitor: Monitor, task_id: str) -> Snapshot:
+def _task_snapshot(monitor: Monitor, task_id: str) -> Snapshot:
     snapshot = monitor.snapshot(Want(task_id=task_id))
     if snapshot.task is None:
         raise CommandFailed(f"task {task_id} was removed from {monitor.path}")
@@ -173,7 +173,7 @@ def _watch(args: Namespace, monitor: Monitor, snapshot: Snapshot, sent: SentMess
     is_over = False
     while True:
         try:
-            snapshot = _look(monitor, sent.task_id)
+            snapshot = _task_snapshot(monitor, sent.task_id)
         except StoreBusy:
             pass
         else:

@@ -94,12 +94,12 @@ def _answer(
             return steps, snapshot.taken_at
         if detail.worker_gone or time.monotonic() >= deadline:
             raise CommandFailed(
-                f"cannot get the stack trace of {target.title}: {_silence(snapshot, seconds)}"
+                f"cannot get the stack trace of {target.title}: {_why_no_answer(snapshot, seconds)}"
             )
         time.sleep(_POLL_SECONDS)
 
 
-def _silence(snapshot: Snapshot, seconds: float) -> str:
+def _why_no_answer(snapshot: Snapshot, seconds: float) -> str:
     """Return an explanation of why a running task's pool has not reported a stack trace."""
     assert snapshot.task is not None
     worker = snapshot.task.attempts[-1].worker_id

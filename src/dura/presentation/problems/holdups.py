@@ -65,9 +65,9 @@ def holdup_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
         elif holdup.chain[0].cause is Cause.KEY:
             if lines < _MAX_KEY_BACKLOGS and seconds_since(holdup.waiting_since, now) >= _LONG_LINE_SECONDS:
                 lines += 1
-                yield _line(holdup, now)
+                yield _key_backlog(holdup, now)
         elif holdup.chain[0].cause is Cause.RATE:
-            yield _too_late(holdup)
+            yield _rate_deadline_problem(holdup)
         elif holdup.chain[0].cause is Cause.MESSAGE:
             yield _not_reading(holdup)
         elif holdup.chain[0].cause is not Cause.RETRY:
@@ -257,7 +257,7 @@ def fate(pool: PoolRow | None, now: datetime) -> str:
     return printable(f"; worker {pool.host}:{pool.pid} {'has died' if pool.presence == 'gone' else how}")
 
 
-def _line(holdup: Holdup, now: datetime) -> Problem:
+def _key_backlog(holdup: Holdup, now: datetime) -> Problem:
     """Return the notice about tasks that have waited long for a limit's key, with what the key's holder is doing."""
     first, end = holdup.chain[0], holdup.end
     count = holdup.tasks + holdup.waiting
@@ -279,7 +279,7 @@ def _line(holdup: Holdup, now: datetime) -> Problem:
     )
 
 
-def _too_late(holdup: Holdup) -> Problem:
+def _rate_deadline_problem(holdup: Holdup) -> Problem:
     """Return the warning about tasks that will miss their deadline because they wait for a rate limit."""
     end = holdup.end
     assert end.rate is not None

@@ -129,7 +129,7 @@ def is_retrying(run_id: str, detail: TaskDetail) -> bool:
     return run_id == task.run_id and cells.task_state(task) != cells.state(task.state)
 
 
-def repeat_the_steps(detail: TaskDetail) -> bool:
+def are_runs_redundant(detail: TaskDetail) -> bool:
     """Whether the list of runs would only repeat what the summary and the steps' attempts already show."""
     return not has_rounds(detail) and all(
         not _is_eventful(run) and (run.state not in TERMINAL or _listed_under(run, detail))
@@ -141,7 +141,7 @@ def attempt_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
     """Yield a heading and a row for each run, newest first. A round with several runs has them nested below it."""
     if not has_rounds(detail):
         yield section("RUNS")
-        for attempt, first in _stretches(detail.attempts, detail):
+        for attempt, first in _run_groups(detail.attempts, detail):
             numbers = _numbers(first.attempt, attempt.attempt)
             words = ((f"{numbers} ", "bold"), (state_of(attempt, detail), _style(attempt)))
             yield from _run(attempt, _labelled(attempt, words), EMPTY, detail, now, first)
@@ -156,13 +156,13 @@ def attempt_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
             continue
         many = (*state, (plural(runs[0].attempt_in_round, "run"), FAINT))
         yield Fact(f"round\0{runs[-1].run_id}", (label, many, EMPTY, EMPTY, EMPTY), run_id=runs[0].run_id)
-        for attempt, first in _stretches(runs[::-1], detail):
+        for attempt, first in _run_groups(runs[::-1], detail):
             numbers = _numbers(first.attempt_in_round, attempt.attempt_in_round)
             label = (("  ", ""), *_labelled(attempt, cell(numbers)))
             yield from _run(attempt, label, EMPTY, detail, now, first)
 
 
-def _stretches(runs: Sequence[AttemptRow], detail: TaskDetail) -> Iterator[tuple[AttemptRow, AttemptRow]]:
+def _run_groups(runs: Sequence[AttemptRow], detail: TaskDetail) -> Iterator[tuple[AttemptRow, AttemptRow]]:
     """Group the runs into rows, and yield the last and the first run of each row, newest row first.
 
     Consecutive runs share a row if their failures are all listed under the same steps and nothing else
@@ -226,7 +226,7 @@ def _run(
     moment = began.get(attempt.state, attempt.ended_at)
     shown = (
         label,
-        (*state, *(cell(f"{remarks}  ", "yellow") if remarks else EMPTY), *_story(attempt, detail)),
+        (*state, *(cell(f"{remarks}  ", "yellow") if remarks else EMPTY), *_error_or_worker(attempt, detail)),
         EMPTY,
         cell(lasted),
         cell(at(moment, now), FAINT) if moment else EMPTY,
@@ -245,7 +245,7 @@ def _run(
         yield Fact(f"loss\0{attempt.run_id}", lost, run_id=attempt.run_id)
 
 
-def _story(attempt: AttemptRow, detail: TaskDetail) -> Cell:
+def _error_or_worker(attempt: AttemptRow, detail: TaskDetail) -> Cell:
     """Show why a run failed, or its worker if it did not fail. An error listed under a step is not repeated."""
     if attempt.failure_reason is None:
         return (

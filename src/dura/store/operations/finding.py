@@ -120,12 +120,15 @@ def _states(state: str | Iterable[str] | None) -> tuple[str, ...]:
 
 def _ids(database: Backend, search: _Search, before: str | None) -> Iterator[str]:
     """Yield the ids of the matching tasks, newest first. The random ids of dura 1.3.0 come last."""
-    if search.states and (few := database.look(partial(_by_state, search=search))) is not None:
+    if (
+        search.states
+        and (few := database.read_without_snapshot(partial(_by_state, search=search))) is not None
+    ):
         older = (each for each in few if before is None or _position(each) < _position(before))
         yield from sorted(older, key=_position, reverse=True)
     elif before is not None and not _has_time(before):
         yield from _walk(database, search, before, f"NOT {_HAS_TIME}")
-    elif database.look(_has_random_ids):
+    elif database.read_without_snapshot(_has_random_ids):
         yield from _walk(database, search, before or _AFTER_ALL_IDS, _HAS_TIME)
         yield from _walk(database, search, _AFTER_ALL_IDS, f"NOT {_HAS_TIME}")
     else:
@@ -169,7 +172,9 @@ def _has_random_ids(connection: Connection) -> bool:
 
 def _walk(database: Backend, search: _Search, below: str, kind_of_id: str) -> Iterator[str]:
     while below:
-        ids, below = database.look(partial(_next_range, search=search, below=below, kind_of_id=kind_of_id))
+        ids, below = database.read_without_snapshot(
+            partial(_next_range, search=search, below=below, kind_of_id=kind_of_id)
+        )
         yield from ids
 
 

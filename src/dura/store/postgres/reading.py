@@ -134,7 +134,7 @@ class ServerReader:
         """Return the long-held lock that blocks writes to the store, if any. Call this after `read`."""
         with self._lock:
             try:
-                return self._faults.look(self._connected())
+                return self._faults.current_faults(self._connected())
             except BaseException:
                 self.close()
                 raise

@@ -47,7 +47,7 @@ class ServerFaults:
         self._watch = LockWatch()
         self._transaction = ""
 
-    def look(self, connection: ServerConnection) -> tuple[WriteFault, ...]:
+    def current_faults(self, connection: ServerConnection) -> tuple[WriteFault, ...]:
         """Return the lock that has blocked writes for long, if there is one."""
         known = self._transaction
         lock = self.blocker(connection)

@@ -47,7 +47,7 @@ def rate_in(row: Row) -> RateWait | None:
     )
 
 
-def with_line(tx: ReadTransaction, rate: RateWait) -> RateWait:
+def with_waiting_count(tx: ReadTransaction, rate: RateWait) -> RateWait:
     """Return `rate` with the number of waits for the same rate key filled in."""
     waiting = tx.count(
         "SELECT count(*) FROM (SELECT 1 FROM waits WHERE event_name = ? LIMIT ?) w",

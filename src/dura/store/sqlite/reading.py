@@ -89,7 +89,7 @@ class Reader:
         """
         with self._lock:
             try:
-                if self._version is None or not self._shows(store_files(self.path)):
+                if self._version is None or not self._is_current(store_files(self.path)):
                     return True
                 return self._reading == "live" and _data_version(self._connection) != self._version
             except (StoreError, sqlite3.Error):
@@ -98,7 +98,7 @@ class Reader:
     def write_faults(self) -> tuple[WriteFault, ...]:
         """Return the faults that keep the file from being written. Call this after `read`."""
         with self._lock:
-            return self._faults.look(store_files(self.path), (self._openings, self._version))
+            return self._faults.detect(store_files(self.path), (self._openings, self._version))
 
     def close(self) -> None:
         """Close the file; a later read opens it again."""
@@ -122,7 +122,7 @@ class Reader:
 
     def _read(self, query: Callable[[sqlite3.Connection, ReadStatus], R]) -> R:
         files = store_files(self.path)
-        if self._connection is None or not self._shows(files):
+        if self._connection is None or not self._is_current(files):
             self._close()
             self._reading, self._connection = self._open(files)
             self._files, self._openings = files, self._openings + 1
@@ -137,7 +137,7 @@ class Reader:
             raise _ChangedError
         return result
 
-    def _shows(self, files: StoreFiles) -> bool:
+    def _is_current(self, files: StoreFiles) -> bool:
         """Whether the open connection is still valid for `files`, so that it need not be reopened."""
         if self._files is None:
             return False

@@ -34,7 +34,7 @@ class FileFaults:
         self._watch = LockWatch()
         self._last: tuple[int | None, StoreFiles | None, object] = (None, None, None)
 
-    def look(self, files: StoreFiles, version: object) -> tuple[WriteFault, ...]:
+    def detect(self, files: StoreFiles, version: object) -> tuple[WriteFault, ...]:
         """Return the faults that pools report, plus the holder of the write lock if it is not committing anything.
 
         Args:

@@ -24,10 +24,10 @@ class StaleWatch:
         self._database = options.engine.database
         self._seen: set[CurrentClaim] = set()
         self._slow: dict[CurrentClaim, str] = {}
-        """The worker id of each claim that was executing at both of the last two calls of `look`."""
+        """The worker id of each claim that was executing at both of the last two calls of `report_changes`."""
         self._reported: set[CurrentClaim] = set()
 
-    def look(self) -> None:
+    def report_changes(self) -> None:
         """Record the threads that have lost their claims, or have since left those runs, since the last call.
 
         Raises:

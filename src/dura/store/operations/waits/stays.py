@@ -1,6 +1,6 @@
 """Read-only checks for a run that "stays": it keeps its worker briefly at a wait, instead of being parked.
 
-They tell whether the run may keep staying, and whether `events.look`, which writes, is worth calling.
+They tell whether the run may keep staying, and whether `events.resolve_waits_or_park`, which writes, is worth calling.
 """
 
 from __future__ import annotations

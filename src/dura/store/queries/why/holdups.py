@@ -21,7 +21,7 @@ from dura.reserved import LIMIT_EVENT, RATE_EVENT
 from dura.states import State
 from dura.store.core.statement import with_fragments
 from dura.store.queries.conversation import has_conversations, unread_by_topic
-from dura.store.queries.pacing import RATE, rate_in, with_line
+from dura.store.queries.pacing import RATE, rate_in, with_waiting_count
 from dura.store.queries.read_transaction import LAST_CHARACTER, ReadTransaction, moment_of
 from dura.store.queries.recent import error_of
 from dura.store.queries.runs import deferred_ids
@@ -63,7 +63,7 @@ def why(tx: ReadTransaction, task_id: str, around: Surroundings) -> tuple[Reason
         return ()
     *links, end = chain(live.nodes, task_id)
     if end.rate is not None:
-        end = replace(end, rate=with_line(tx, end.rate))
+        end = replace(end, rate=with_waiting_count(tx, end.rate))
     return (*links, _with_unread(tx, end))
 
 
@@ -149,7 +149,7 @@ def _read_suspects(tx: ReadTransaction, live: LiveTasks) -> tuple[dict[str, int]
     """
     events, has_all_keys = suspects.keys(tx)
     lines = _lines(tx, events)
-    live.read([*lines, *suspects.waiting_for_strangers(tx)])
+    live.read([*lines, *suspects.waiting_for_non_children(tx)])
     while groups := live.take_sampled_groups():
         live.read(suspects.waiting_children(tx, groups))
     if not (troubled := live.troubled()):

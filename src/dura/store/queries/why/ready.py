@@ -114,7 +114,7 @@ class ReadyTasks:
         if lost.cause is not Cause.LEASE_EXPIRED or lost.subject not in self._dead:
             return wait
         rooms = [
-            self._room(pool, lost.name)
+            self._slots_of_pool(pool, lost.name)
             for pool in self._living
             if pool.serves(lost.queue) and lost.name in pool.task_names and lost.name not in pool.left_names
         ]
@@ -143,7 +143,7 @@ class ReadyTasks:
         if failing and not (pools or self._strangers):
             process, error = f"{failing[-1].host}:{failing[-1].pid}", failing[-1].serving_error or ""
             return Wait(replace(reason, cause=Cause.SERVING_FAILED, subject=process, note=error))
-        rooms = [self._room(pool, name) for pool in pools]
+        rooms = [self._slots_of_pool(pool, name) for pool in pools]
         rooms += [(1, self._by_worker[worker.worker_id]) for worker in self._strangers]
         idle = sum(max(slots - len(taken), 0) for slots, taken in rooms)
         if rooms and not idle:
@@ -160,7 +160,7 @@ class ReadyTasks:
             return Wait(replace(reason, cause=Cause.NOT_TAKEN, count=free if pools else None))
         return Wait(reason)
 
-    def _room(self, pool: PoolRow, name: str) -> tuple[int, list[Reason]]:
+    def _slots_of_pool(self, pool: PoolRow, name: str) -> tuple[int, list[Reason]]:
         """Return the pool's number of slots for tasks with this name, and the reasons of the tasks that fill them."""
         held = [each for worker in pool.worker_ids for each in self._by_worker[worker]]
         on_threads = [each for each in held if each.name not in pool.async_names]

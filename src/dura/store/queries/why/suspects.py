@@ -81,7 +81,7 @@ def keys(tx: ReadTransaction) -> tuple[list[str], bool]:
     return events[:_MAX_KEYS], len(rows) <= _MAX_KEYS
 
 
-def waiting_for_strangers(tx: ReadTransaction) -> list[str]:
+def waiting_for_non_children(tx: ReadTransaction) -> list[str]:
     """Return the tasks that wait for a task which is not their child, and which waits for tasks too."""
     rows = tx.rows(
         f"""
