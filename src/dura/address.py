@@ -25,7 +25,10 @@ _MISTYPED: Final = rf"""(?ix)
   | (data\ source \s*= | (host|server|database) \s*=.*;)  # As .NET writes it.
 """
 
-_KEYWORD: Final = r"\s*(host|hostaddr|port|dbname|user|password|passfile|service|sslmode|application_name|connect_timeout)\s*="
+_KEYWORD: Final = (
+    r"\s*(host|hostaddr|port|dbname|user|password|passfile|service|sslmode|application_name"
+    r"|connect_timeout)\s*="
+)
 _SETTING: Final = r"(?s)\s*(\w+)\s*=\s*(?:'((?:[^'\\]|\\.)*)'|((?:[^\s'\\]|\\.)(?:[^\s\\]|\\.)*))"
 """One setting of libpq's `key=value` form."""
 

@@ -38,7 +38,8 @@ def acknowledging(path: str, can_finish: Mapping[str, bool], *, is_brief: bool =
     resumable = [task_id for task_id, can in can_finish.items() if can]
     text = f"{_ends('work_left', len(can_finish))}. The work after the irreversible step is still not done."
     if is_brief and len(resumable) > _MAX_SHORT_IDS:
-        text += f" {requeue_commands(path, resumable[:_MAX_SHORT_IDS])} would finish it for the first {_MAX_SHORT_IDS} tasks."
+        commands = requeue_commands(path, resumable[:_MAX_SHORT_IDS])
+        text += f" {commands} would finish it for the first {_MAX_SHORT_IDS} tasks."
     elif resumable:
         text += f" {requeue_commands(path, resumable)} would finish that work."
     if others := len(can_finish) - len(resumable):

@@ -14,11 +14,15 @@ This is what the sources hold for a task that charges a card, ships the order, a
 | --- | --- |
 | "charge" finishes. | It has an outcome, and is the last finished call. |
 | "ship" takes long, and its worker crashes. | `ACTIVITY` has "ship". A quick step would have left no trace. |
-| The next worker calls "ship", which fails permanently. | `ATTEMPTS` and `FAILED_CALLS` have it. Its failure is the last finished call. |
-| A requeue deletes that failure and the attempts. | `FAILED_CALLS` and `REQUEUE` have "ship". "charge" is the last finished call again. |
-| "ship" finishes, and the task waits for "delivery". | `WAITS` and `OWED` have "delivery". "ship" is the last finished call. |
+| The next worker calls "ship", which fails permanently. | `ATTEMPTS` and `FAILED_CALLS` have it. Its \
+failure is the last finished call. |
+| A requeue deletes that failure and the attempts. | `FAILED_CALLS` and `REQUEUE` have "ship". "charge" is \
+the last finished call again. |
+| "ship" finishes, and the task waits for "delivery". | `WAITS` and `OWED` have "delivery". "ship" is the \
+last finished call. |
 | A deploy removes that wait, and the task waits for "receipt". | `WAITS` has both, but only "receipt" is current. |
-| The task is cancelled, and requeued from scratch. | Only `ATTEMPTS` can still have a call: one whose effect is in doubt. |
+| The task is cancelled, and requeued from scratch. | Only `ATTEMPTS` can still have a call: one whose \
+effect is in doubt. |
 
 `store/operations/steps/open_calls.py` reads the sources from the store. A replay has most of them in its
 `History`, and only reads the failed calls when it needs them.

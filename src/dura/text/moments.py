@@ -33,7 +33,8 @@ _DATE: Final = r"""(?xi)
 
 _TIME: Final = r"""(?xi)
     T?
-    (?: (?P<hour> \d\d? ) (?: (?P<mark> [:.,h] ) (?P<minute> \d\d ) (?: (?P=mark) (?P<second> \d\d ) (?: [.,] (?P<part> \d+ ) )? )? )?
+    (?: (?P<hour> \d\d? ) (?: (?P<mark> [:.,h] ) (?P<minute> \d\d )
+        (?: (?P=mark) (?P<second> \d\d ) (?: [.,] (?P<part> \d+ ) )? )? )?
       | (?P<basic> \d{4} | \d{6} (?: [.,] \d+ )? ) )
     (?: \s* (?P<half> [ap] ) \.? m \.? )?
     (?: \s* (?P<zone> [-+\[a-z] .* ) )?

@@ -27,8 +27,9 @@ _BESIDE_OVERVIEW: Final = (LEASES, SLEEPING, EVENTS, NAMESPACES, FAILURE_GROUPS,
 """Tables that are added to the overview's JSON output, but not to its text output."""
 
 _ALWAYS_IN_JSON: Final = (
-    "hidden", "read_seconds", "waiting", "waiting_capped", "waiting_questions", "audit_page", "chosen", "entry", "event", "event_waits",
-    "failed_tasks", "finished_steps", "found", "known", "removable", "state", "task", "template",
+    "hidden", "read_seconds", "waiting", "waiting_capped", "waiting_questions", "audit_page", "chosen",
+    "entry", "event", "event_waits", "failed_tasks", "finished_steps", "found", "known", "removable", "state",
+    "task", "template",
 )  # fmt: skip
 """Snapshot fields that scripts for dura 2.0.0 expect in every document. They are empty if not read."""
 

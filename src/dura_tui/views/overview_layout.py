@@ -13,9 +13,10 @@ CHART_LINES: Final = 11
 _ALL: Final = 10_000
 
 _STAGES: Final = (
-    ("problems", 9), ("names", 4), ("due", 3), ("problems", 12), ("due", 4), ("names", 7), ("problems", 24), ("remedy", _ALL),
-    ("chart", _ALL), ("due", 6), ("names", 9), ("changes", 4), ("names", 13), ("due", 9), ("changes", 7), ("problems", _ALL),
-    ("names", _ALL), ("due", 14), ("changes", 12), ("due", _ALL), ("changes", _ALL),
+    ("problems", 9), ("names", 4), ("due", 3), ("problems", 12), ("due", 4), ("names", 7), ("problems", 24),
+    ("remedy", _ALL), ("chart", _ALL), ("due", 6), ("names", 9), ("changes", 4), ("names", 13), ("due", 9),
+    ("changes", 7), ("problems", _ALL), ("names", _ALL), ("due", 14), ("changes", 12), ("due", _ALL),
+    ("changes", _ALL),
 )  # fmt: skip
 """The order in which lines are given out. Each pair lets one part grow to that many lines."""
 

@@ -16,7 +16,8 @@ _MAX_USES: Final = 10_000
 """Maximum number of operations on one `Guess`. Without a bound, a loop that depends on it might never end."""
 
 _GIVE_A_VALUE: Final = """
-    getattr getitem call neg abs round add radd sub rsub mul rmul truediv rtruediv floordiv rfloordiv mod rmod and rand or ror
+    getattr getitem call neg abs round add radd sub rsub mul rmul truediv rtruediv floordiv rfloordiv mod
+    rmod and rand or ror
 """
 _GIVE_THE_TRUTH: Final = "bool contains eq ne lt le gt ge"
 _GIVE_A_CONSTANT: Final = {"len": 1, "int": 1, "index": 1, "hash": 1, "float": 1.0, "str": "?", "format": "?"}

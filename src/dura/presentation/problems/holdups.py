@@ -41,8 +41,9 @@ _MAX_KEY_BACKLOGS: Final = 3
 """Maximum number of limit keys whose backlogs are reported."""
 
 _WEIGHTS: Final = {
-    Cause.DEADLOCK: 880, Cause.NO_POOL: 850, Cause.BLOCKED_LOOP: 820, Cause.HUNG: 800, Cause.CRASHES: 760, Cause.NOT_TAKEN: 700,
-    Cause.CANNOT_RUN: 680, Cause.LEASE_EXPIRED: 650, Cause.WORKER_DIED: 600, Cause.PAUSED: 450,
+    Cause.DEADLOCK: 880, Cause.NO_POOL: 850, Cause.BLOCKED_LOOP: 820, Cause.HUNG: 800, Cause.CRASHES: 760,
+    Cause.NOT_TAKEN: 700, Cause.CANNOT_RUN: 680, Cause.LEASE_EXPIRED: 650, Cause.WORKER_DIED: 600,
+    Cause.PAUSED: 450,
 }  # fmt: skip
 
 _ACTIONS: Final = {Cause.PAUSED: ("resume",), Cause.LEASE_EXPIRED: ("extend",)}

@@ -37,7 +37,8 @@ _BATCH: Final = 200
 _AFTER_ALL_IDS: Final = "\U0010ffff"
 
 _HAS_ARRIVED: Final = f"""(state || '' = 'sleeping' AND limit_key IS NOT NULL AND (
-    SELECT {IS_NEW_ARRIVAL} FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = tasks.task_id))"""  # noqa: S608 - a constant
+    SELECT {IS_NEW_ARRIVAL} FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run
+        WHERE t.task_id = tasks.task_id))"""  # noqa: S608 - a constant
 """SQL condition for a new task that is stored as sleeping until a claim requests its limit's slot.
 
 `full_info` may report such a task as pending.

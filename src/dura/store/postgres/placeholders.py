@@ -16,9 +16,10 @@ from dura.store.core.connection import Values
 from dura.store.core.sql_tokens import Token, tokens
 
 _BEFORE_A_VALUE: Final = frozenset({
-    "all", "and", "asymmetric", "between", "both", "by", "case", "distinct", "else", "escape", "first", "for", "from", "groups",
-    "having", "ilike", "in", "leading", "like", "limit", "next", "not", "offset", "on", "or", "placing", "range", "returning",
-    "rows", "select", "similar", "symmetric", "then", "to", "trailing", "variadic", "when", "where", "zone",
+    "all", "and", "asymmetric", "between", "both", "by", "case", "distinct", "else", "escape", "first", "for",
+    "from", "groups", "having", "ilike", "in", "leading", "like", "limit", "next", "not", "offset", "on",
+    "or", "placing", "range", "returning", "rows", "select", "similar", "symmetric", "then", "to", "trailing",
+    "variadic", "when", "where", "zone",
 })  # fmt: skip
 """Keywords after which a value is expected."""
 

@@ -19,7 +19,8 @@ from dura.store.postgres.server import Server
 
 _PATHS: Final = """
     WITH own AS (SELECT setting, source, boot_val FROM pg_settings WHERE name = 'search_path')
-    SELECT rolname::text, quote_ident(rolname), quote_ident(datname), rolname = current_user AND source = 'client', COALESCE(
+    SELECT rolname::text, quote_ident(rolname), quote_ident(datname), rolname = current_user
+        AND source = 'client', COALESCE(
         CASE WHEN rolname = current_user THEN setting END,
         (SELECT substr(entry, length('search_path=') + 1) FROM pg_db_role_setting, unnest(setconfig) entry
          WHERE starts_with(entry, 'search_path=') AND setrole IN (0, r.oid) AND setdatabase IN (0, d.oid)
@@ -34,11 +35,13 @@ _PATHS: Final = """
 
 _USABLE: Final = """
     SELECT quote_ident(nspname) FROM pg_namespace n, pg_roles r
-    WHERE nspname = ? AND rolname = ? AND has_schema_privilege(r.oid, n.oid, 'USAGE') AND NOT starts_with(nspname, 'pg_')
+    WHERE nspname = ? AND rolname = ? AND has_schema_privilege(r.oid, n.oid, 'USAGE')
+        AND NOT starts_with(nspname, 'pg_')
 """
 
 _RELATIONS: Final = """
-    SELECT nspname::text, relname::text FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = ? ORDER BY 2
+    SELECT nspname::text, relname::text FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+        WHERE nspname = ? ORDER BY 2
 """
 
 _NAME: Final = re.compile(r'"((?:[^"]|"")*)"|([^\s,]+)')

@@ -40,8 +40,10 @@ psycopg must not prepare statements, because behind PgBouncer the next transacti
 """
 
 _KEEPALIVES: Final = """
-    SELECT set_config('tcp_keepalives_idle', :keepalives_idle, false), set_config('tcp_keepalives_interval', :keepalives_interval, false),
-           set_config('tcp_keepalives_count', :keepalives_count, false), set_config('tcp_user_timeout', :tcp_user_timeout, false)
+    SELECT set_config('tcp_keepalives_idle', :keepalives_idle, false),
+        set_config('tcp_keepalives_interval', :keepalives_interval, false),
+           set_config('tcp_keepalives_count', :keepalives_count, false),
+               set_config('tcp_user_timeout', :tcp_user_timeout, false)
     WHERE pg_backend_pid() = :process
 """
 """Sets TCP keepalives on the server's side, which would otherwise keep a vanished client's locks for two hours.

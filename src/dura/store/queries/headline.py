@@ -13,7 +13,8 @@ from dura.store.core.statement import with_fragments
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 
 _OLDEST: Final = with_fragments("""
-    SELECT pick.value, (SELECT enqueue_at FROM tasks WHERE task_name = pick.value AND @in_tasks_live ORDER BY enqueue_at LIMIT 1)
+    SELECT pick.value, (SELECT enqueue_at FROM tasks WHERE task_name = pick.value AND @in_tasks_live
+        ORDER BY enqueue_at LIMIT 1)
     FROM json_each(?) pick
 """)
 

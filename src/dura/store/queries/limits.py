@@ -15,7 +15,8 @@ _MAX_COUNTED_WAITS: Final = 10_000
 
 _AHEAD: Final = with_fragments("""
     SELECT count(*) FROM (
-        SELECT w.rowid AS wait, COALESCE(w.line_priority, 0) AS priority FROM waits w WHERE @of_event ORDER BY @wait_order LIMIT ?
+        SELECT w.rowid AS wait, COALESCE(w.line_priority, 0) AS priority FROM waits w WHERE @of_event
+            ORDER BY @wait_order LIMIT ?
     ) line WHERE (priority, -wait) > (?, ?)
 """)
 

@@ -21,7 +21,8 @@ RATE: Final = """
 """The columns that `rate_in` needs of the wait `w` and its task `t`, besides `event_name` and `step_name`."""
 
 DEBOUNCE: Final = """
-    CASE WHEN t.first_started_at IS NULL AND t.terminal_at IS NULL AND t.attempts = 1 THEN t.debounce_key END AS debounce_key,
+    CASE WHEN t.first_started_at IS NULL AND t.terminal_at IS NULL
+        AND t.attempts = 1 THEN t.debounce_key END AS debounce_key,
     t.debounce_spawns, t.debounce_until
 """
 """The columns that `debounce_in` needs of the task `t`."""

@@ -36,7 +36,8 @@ def pools(tx: ReadTransaction) -> tuple[PoolRow, ...]:
         return found
     rows = tx.rows(
         """
-        SELECT pool_id, host, pid, version, lock_number, file, workers, concurrency, queues, tasks, schedules, started_at,
+        SELECT pool_id, host, pid, version, lock_number, file, workers, concurrency, queues, tasks,
+            schedules, started_at,
                seen_at, stopped_at, missed_at, stop_asked_at, draining_at, blocked, serving_failure
         FROM dura_pools ORDER BY rowid DESC
         """

@@ -204,7 +204,9 @@ def restrictions(tx: ReadTransaction) -> tuple[tuple[PausedQueue, ...], tuple[Qu
     """
     rows = tx.rows(
         f"""
-        SELECT namespace, key, value, updated_at FROM state WHERE namespace IN ('{StateNamespace.CONCURRENCY}', '{StateNamespace.COPY}', '{StateNamespace.PAUSED}')
+        SELECT namespace, key, value, updated_at FROM state
+            WHERE namespace IN ('{StateNamespace.CONCURRENCY}', '{StateNamespace.COPY}',
+            '{StateNamespace.PAUSED}')
         ORDER BY namespace, key
         """  # noqa: S608 - constants
     )

@@ -209,7 +209,8 @@ def distinct(tx: ReadTransaction, column: str, table: str, limit: int) -> list[s
         f"""
         WITH RECURSIVE found (name) AS (
             SELECT MIN({column}) FROM {table}
-            UNION ALL SELECT (SELECT MIN({column}) FROM {table} AND {column} > found.name) FROM found WHERE name IS NOT NULL
+            UNION ALL SELECT (SELECT MIN({column}) FROM {table} AND {column} > found.name) FROM found
+                WHERE name IS NOT NULL
         )
         SELECT name FROM found WHERE name IS NOT NULL LIMIT ?
         """,  # noqa: S608 - constants

@@ -126,7 +126,8 @@ def attempts_failed_by(tx: ReadTransaction, key: str, *, since: str, limit: int)
 def _ended_by(tx: ReadTransaction, latest: str, values: dict[str, str | int]) -> tuple[list[Ended], bool]:
     rows = tx.rows(
         f"""
-        SELECT key, count(*) AS count, min(at) AS first_at, max(at) AS last_at, count(CASE WHEN at >= :lately THEN 1 END) AS lately,
+        SELECT key, count(*) AS count, min(at) AS first_at, max(at) AS last_at,
+            count(CASE WHEN at >= :lately THEN 1 END) AS lately,
                count(CASE WHEN at > :minute THEN 1 END) AS last_minute
         FROM ({latest}) latest WHERE at >= :since GROUP BY key
         """,  # noqa: S608 - constants
@@ -274,8 +275,10 @@ def timed_tasks(tx: ReadTransaction, since: str, limit: int) -> list[TimedTask]:
         f"""
         SELECT t.task_name, t.terminal_at, t.enqueue_at, t.first_started_at, r.available_at, r.started_at, t.limit_key,
                CASE WHEN r.available_at > r.started_at THEN (SELECT CAST(sum(c.microseconds) AS INTEGER) {of_task}) END,
-               CASE WHEN r.available_at > t.first_started_at THEN (SELECT count(*) - count(c.microseconds) {of_task}) END
-        FROM ({latest_tasks(tx, columns)}) t CROSS JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.terminal_at >= :since
+               CASE WHEN r.available_at > t.first_started_at
+                   THEN (SELECT count(*) - count(c.microseconds) {of_task}) END
+        FROM ({latest_tasks(tx, columns)}) t CROSS JOIN runs r ON r.run_id = t.last_attempt_run
+            WHERE t.terminal_at >= :since
         """,  # noqa: S608 - constants
         {"state": State.COMPLETED.value, "since": since, "limit": limit},
     )

@@ -25,7 +25,8 @@ _COMPLETED_SINCE: Final = """
     SELECT f.task_id FROM json_each(?) pick CROSS JOIN tasks f ON f.task_id = pick.value
     WHERE f.ending IS NULL AND (
         SELECT count(*) FROM json_each(?) later CROSS JOIN tasks t ON t.task_id = later.value
-        WHERE +t.state = 'completed' AND t.first_started_at > f.terminal_at AND t.task_name = f.task_name AND t.params = f.params) >= ?
+        WHERE +t.state = 'completed' AND t.first_started_at > f.terminal_at AND t.task_name = f.task_name
+            AND t.params = f.params) >= ?
 """
 """SQL for the ids of the failed tasks after which enough tasks with the same name and params completed.
 

@@ -16,7 +16,8 @@ _MAX_FOUND_RUNS: Final = 16
 _SELECT: Final = """
     SELECT t.last_attempt_run FROM tasks t INDEXED BY tasks_undoing
     WHERE t.ending IS NOT NULL AND t.terminal_at IS NULL AND t.task_name = ?
-      AND (SELECT r.state = 'pending' AND r.queue = ? AND r.priority <= ? FROM runs r WHERE r.run_id = t.last_attempt_run)
+      AND (SELECT r.state = 'pending' AND r.queue = ? AND r.priority <= ? FROM runs r
+          WHERE r.run_id = t.last_attempt_run)
     LIMIT ?
 """
 

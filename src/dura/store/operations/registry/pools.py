@@ -88,7 +88,8 @@ class Owner(NamedTuple):
 
 
 _REGISTER: Final = f"""
-    INSERT INTO dura_pools ({", ".join(PoolFacts._fields)}, seen_at, stopped_at) VALUES ({"?, " * len(PoolFacts._fields)}?, ?)
+    INSERT INTO dura_pools ({", ".join(PoolFacts._fields)}, seen_at, stopped_at)
+        VALUES ({"?, " * len(PoolFacts._fields)}?, ?)
     ON CONFLICT (pool_id) DO NOTHING
 """  # noqa: S608 - constants
 

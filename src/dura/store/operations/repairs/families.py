@@ -28,7 +28,8 @@ _CAUSED_BY_CHILDREN: Final = (Origin.OTHER_TASK, Origin.DEADLINE)
 _SPAWNS: Final = (OutcomeKind.SPAWN, OutcomeKind.GROUP)
 
 _MEMBERS: Final = """
-    SELECT task_id, last_attempt_run, task_name, state, undoes, parent_step, cancellation, spawned_by_undo, restarts, ending, owed
+    SELECT task_id, last_attempt_run, task_name, state, undoes, parent_step, cancellation, spawned_by_undo,
+        restarts, ending, owed
     FROM tasks
 """
 

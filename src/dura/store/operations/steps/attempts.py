@@ -90,7 +90,8 @@ def abandon(tx: Transaction, holder: Holder, step: str, seconds_to_end: float | 
         SELECT task_id, ?, 1, ?, claimed_by, ? FROM runs WHERE run_id = ?
         ON CONFLICT (task_id, step_name) DO UPDATE SET
             abandoned = step_attempts.abandoned + CASE WHEN step_attempts.abandoned_until IS NULL THEN 1 ELSE 0 END,
-            abandoned_at = excluded.abandoned_at, abandoned_by = excluded.abandoned_by, abandoned_until = excluded.abandoned_until
+            abandoned_at = excluded.abandoned_at, abandoned_by = excluded.abandoned_by,
+                abandoned_until = excluded.abandoned_until
         """,
         (
             step,
@@ -144,8 +145,10 @@ def reset(tx: Transaction, task_id: str) -> None:
     )
     tx.execute(
         """
-        UPDATE step_attempts SET failures = 0, pauses = 0, abandoned = CASE WHEN abandoned_until IS NULL THEN 0 ELSE 1 END,
-            due_at = CASE WHEN begun_at IS NOT NULL THEN due_at END, reason = CASE WHEN begun_at IS NOT NULL THEN reason END
+        UPDATE step_attempts SET failures = 0, pauses = 0, abandoned = CASE
+            WHEN abandoned_until IS NULL THEN 0 ELSE 1 END,
+            due_at = CASE WHEN begun_at IS NOT NULL THEN due_at END, reason = CASE
+                WHEN begun_at IS NOT NULL THEN reason END
         WHERE task_id = ?
         """,
         (task_id,),

@@ -34,10 +34,12 @@ def first_writes(connection: Connection, task_name: str) -> list[FirstWrite]:
         rows = connection.execute(
             f"""
             SELECT c.updated_at, c.task_id, c.checkpoint_name FROM (
-                SELECT task_id, (SELECT min(o.rowid) FROM checkpoints o WHERE o.task_id = r.task_id AND COALESCE(o.kind, '') != :write) AS first_outcome,
+                SELECT task_id, (SELECT min(o.rowid) FROM checkpoints o
+                    WHERE o.task_id = r.task_id AND COALESCE(o.kind, '') != :write) AS first_outcome,
                        (SELECT min(f.ended_at) FROM dura_failed_calls f WHERE f.task_id = r.task_id) AS failed_at
                 FROM (SELECT task_id, task_name FROM tasks WHERE {tasks} DESC LIMIT {_MAX_EXAMINED_TASKS}) r
-                WHERE task_name = :name AND EXISTS (SELECT 1 FROM checkpoints w WHERE w.task_id = r.task_id AND w.kind = :write)
+                WHERE task_name = :name
+                    AND EXISTS (SELECT 1 FROM checkpoints w WHERE w.task_id = r.task_id AND w.kind = :write)
                 LIMIT {_MAX_EXAMINED_TASKS}
             ) t JOIN checkpoints c ON c.task_id = t.task_id AND c.kind = :write
             WHERE c.rowid <= COALESCE(t.first_outcome, c.rowid) AND c.updated_at <= COALESCE(t.failed_at, c.updated_at)

@@ -83,7 +83,8 @@ def read_position(connection: Connection, task_id: str) -> Position | None:
     row = connection.execute(
         """
         SELECT r.run_id, t.task_name, t.params, t.state, r.attempt, r.queue, t.meta, t.ending,
-               (SELECT f.failure_reason FROM runs f WHERE f.task_id = t.task_id AND f.attempt >= r.attempt - 1 AND f.failed_at IS NOT NULL
+               (SELECT f.failure_reason FROM runs f
+                   WHERE f.task_id = t.task_id AND f.attempt >= r.attempt - 1 AND f.failed_at IS NOT NULL
                 ORDER BY f.attempt DESC LIMIT 1), t.undoes,
                t.attempts > 1, (SELECT 1 FROM dura_messages WHERE task_id = t.task_id AND read_at IS NULL LIMIT 1),
                t.first_started_at
@@ -147,12 +148,16 @@ def follows(connection: Connection, task_name: str, one: str, other: str) -> boo
     ):
         found = connection.execute(
             f"""
-            SELECT 1 FROM (SELECT task_id, task_name, last_attempt_run FROM tasks WHERE {tasks} LIMIT {_MAX_EXAMINED_TASKS}) t
+            SELECT 1 FROM (SELECT task_id, task_name, last_attempt_run FROM tasks
+                WHERE {tasks} LIMIT {_MAX_EXAMINED_TASKS}) t
             JOIN runs r ON r.run_id = t.last_attempt_run
             JOIN checkpoints c ON c.task_id = t.task_id AND c.checkpoint_name = :one
-            WHERE t.task_name = :name AND r.unreached IS NULL AND (r.state = 'completed' OR r.wake_event IS NOT NULL) AND (
-                EXISTS (SELECT 1 FROM checkpoints o WHERE o.task_id = t.task_id AND o.checkpoint_name = :other AND o.rowid > c.rowid)
-                OR EXISTS (SELECT 1 FROM waits w WHERE w.task_id = t.task_id AND w.step_name = :other AND w.unreached IS NULL))
+            WHERE t.task_name = :name AND r.unreached IS NULL
+                AND (r.state = 'completed' OR r.wake_event IS NOT NULL) AND (
+                EXISTS (SELECT 1 FROM checkpoints o
+                    WHERE o.task_id = t.task_id AND o.checkpoint_name = :other AND o.rowid > c.rowid)
+                OR EXISTS (SELECT 1 FROM waits w WHERE w.task_id = t.task_id AND w.step_name = :other
+                    AND w.unreached IS NULL))
             LIMIT 1
             """,  # noqa: S608 - constants
             {"name": task_name, "one": one, "other": other},

@@ -58,8 +58,10 @@ def send(tx: Transaction, new: NewMessage) -> bool:
     row = tx.execute(
         """
         SELECT state, terminal_at IS NOT NULL, ending IS NOT NULL,
-               (SELECT read_at IS NOT NULL OR terminal_at IS NULL FROM dura_messages WHERE task_id = :task AND key = :key),
-               (SELECT count(*) FROM dura_messages INDEXED BY dura_messages_unread WHERE task_id = :task AND read_at IS NULL)
+               (SELECT read_at IS NOT NULL OR terminal_at IS NULL FROM dura_messages
+                   WHERE task_id = :task AND key = :key),
+               (SELECT count(*) FROM dura_messages INDEXED BY dura_messages_unread WHERE task_id = :task
+                   AND read_at IS NULL)
         FROM tasks WHERE task_id = :task
         """,
         {"task": task_id, "key": new.key},

@@ -29,12 +29,14 @@ _AFTER_NOW: Final = "9"
 """An upper bound for stored times. They are compared as text, so this sorts after any year below 9000."""
 
 _ARRIVED: Final = f"""
-    SELECT t.task_name FROM (SELECT task_name, enqueue_at FROM tasks WHERE rowid < {LAST_ROWID} ORDER BY rowid DESC LIMIT ?) t
+    SELECT t.task_name FROM (SELECT task_name, enqueue_at FROM tasks WHERE rowid < {LAST_ROWID}
+        ORDER BY rowid DESC LIMIT ?) t
     WHERE t.enqueue_at >= ?
 """  # noqa: S608 - a constant
 
 _STARTED: Final = """
-    SELECT t.task_name FROM (SELECT task_id, started_at FROM runs WHERE state = 'running' ORDER BY claim_expires_at DESC LIMIT ?) r
+    SELECT t.task_name FROM (SELECT task_id, started_at FROM runs WHERE state = 'running'
+        ORDER BY claim_expires_at DESC LIMIT ?) r
     CROSS JOIN tasks t ON t.task_id = r.task_id WHERE r.started_at > ?
 """
 """Finds the running tasks that have started recently. Nothing shows whether a running task makes progress, so

@@ -28,8 +28,8 @@ _CAN_COME: Final = (
     Cause.UNKNOWN,
 )
 TROUBLE: Final = (
-    Cause.WORKER_DIED, Cause.PAUSED, Cause.LEASE_EXPIRED, Cause.CRASHES, Cause.HUNG, Cause.BLOCKED_LOOP, Cause.NOT_TAKEN,
-    Cause.SERVING_FAILED, Cause.CANNOT_RUN, Cause.NO_POOL, Cause.DEADLOCK,
+    Cause.WORKER_DIED, Cause.PAUSED, Cause.LEASE_EXPIRED, Cause.CRASHES, Cause.HUNG, Cause.BLOCKED_LOOP,
+    Cause.NOT_TAKEN, Cause.SERVING_FAILED, Cause.CANNOT_RUN, Cause.NO_POOL, Cause.DEADLOCK,
 )  # fmt: skip
 """The root causes that need an operator's attention."""
 

@@ -267,7 +267,8 @@ def _retries(tx: ReadTransaction) -> list[Holdup]:
     rows = tx.rows(
         """
         SELECT t.task_id, t.task_name, t.queue, t.attempts, r.available_at
-        FROM (SELECT task_id, available_at, sleep_cause, started_at FROM runs WHERE state = 'sleeping' ORDER BY available_at LIMIT ?) r
+        FROM (SELECT task_id, available_at, sleep_cause, started_at FROM runs WHERE state = 'sleeping'
+            ORDER BY available_at LIMIT ?) r
         CROSS JOIN tasks t ON t.task_id = r.task_id WHERE r.sleep_cause = 'backoff' AND r.started_at IS NULL
         """,
         (_MAX_SLEEPERS,),
@@ -299,7 +300,8 @@ def _too_late(tx: ReadTransaction) -> list[Holdup]:
     rows = tx.rows(
         f"""
         SELECT t.task_id, t.task_name, t.queue, w.event_name, w.step_name, {RATE}
-        FROM (SELECT task_id, event_name, step_name, timeout_at, rate, unreached {waits}) w CROSS JOIN tasks t ON t.task_id = w.task_id
+        FROM (SELECT task_id, event_name, step_name, timeout_at, rate,
+            unreached {waits}) w CROSS JOIN tasks t ON t.task_id = w.task_id
         WHERE w.rate IS NOT NULL AND w.unreached IS NULL AND t.ending IS NULL AND t.deadline_at <= w.timeout_at LIMIT ?
         """,  # noqa: S608 - constants
         (*events, _MAX_RATE_WAITS, _MAX_LATE_TASKS),
@@ -313,7 +315,8 @@ def _too_late(tx: ReadTransaction) -> list[Holdup]:
         if row["missed_deadline"] is not None and (rate := rate_in(row)) and rate.missed_deadline:
             task_id, name, queue = map(str, row[:3])
             late[rate.key][task_id] = Reason(
-                cause=Cause.RATE, task_id=task_id, name=name, queue=queue, subject=rate.key, until=rate.missed_deadline, rate=rate
+                cause=Cause.RATE, task_id=task_id, name=name, queue=queue, subject=rate.key,
+                until=rate.missed_deadline, rate=rate
             )  # fmt: skip
     return [
         _holdup(
@@ -330,7 +333,8 @@ def _not_reading(tx: ReadTransaction, live: LiveTasks) -> list[Holdup]:
     rows = tx.rows(
         """
         SELECT t.task_id
-        FROM (SELECT task_id FROM (SELECT task_id, sent_at FROM dura_messages WHERE read_at IS NULL ORDER BY task_id DESC LIMIT ?) m
+        FROM (SELECT task_id FROM (SELECT task_id, sent_at FROM dura_messages WHERE read_at IS NULL
+            ORDER BY task_id DESC LIMIT ?) m
               WHERE sent_at <= ? GROUP BY task_id HAVING count(*) >= ?) m
         CROSS JOIN tasks t ON t.task_id = m.task_id WHERE +t.state = 'sleeping'
         """,

@@ -32,7 +32,8 @@ _MAX_GENERATIONS: Final = 100
 
 _WAITS_FOR_TASKS: Final = f"""
     (SELECT 1 FROM waits x WHERE x.task_id = t.task_id AND (
-        substr(x.event_name, 1, {len(ENDED)}) = '{ENDED}' OR substr(x.event_name, 1, {len(CHILDREN_ENDED)}) = '{CHILDREN_ENDED}'
+        substr(x.event_name, 1, {len(ENDED)}) = '{ENDED}'
+            OR substr(x.event_name, 1, {len(CHILDREN_ENDED)}) = '{CHILDREN_ENDED}'
     ) LIMIT 1) IS NOT NULL
 """  # noqa: S608 - constants
 
@@ -64,7 +65,8 @@ _WAITS: Final = (
 )
 
 _CHILDREN: Final = """
-    SELECT task_id, state, limit_key, has_place FROM tasks WHERE parent_id = ? AND parent_step = ? AND terminal_at IS NULL LIMIT ?
+    SELECT task_id, state, limit_key, has_place FROM tasks WHERE parent_id = ? AND parent_step = ?
+        AND terminal_at IS NULL LIMIT ?
 """
 
 
@@ -107,7 +109,8 @@ def waiting_children(tx: ReadTransaction, groups: Sequence[tuple[str, str]]) -> 
         f"""
         SELECT min(t.task_id) FROM ({_CHILDREN}) t
         WHERE t.state = 'sleeping' AND (t.limit_key IS NOT NULL AND COALESCE(t.has_place, 0) = 0 OR {_WAITS_FOR_TASKS})
-        GROUP BY CASE WHEN COALESCE(t.has_place, 0) = 0 AND t.limit_key IS NOT NULL THEN t.limit_key ELSE t.task_id END LIMIT ?
+        GROUP BY CASE WHEN COALESCE(t.has_place, 0) = 0 AND t.limit_key IS NOT NULL THEN t.limit_key
+            ELSE t.task_id END LIMIT ?
         """,  # noqa: S608 - constants
         [(*group, _MAX_SEARCHED_ROWS, _MAX_FOUND_TASKS + 1) for group in groups],
     )

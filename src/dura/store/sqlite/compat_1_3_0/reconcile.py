@@ -93,7 +93,8 @@ def _take(tx: Transaction, task: int, state: str, latest: _Run, attempt: int) ->
     )
     tx.execute(
         """
-        UPDATE tasks SET state = :state, attempts = :attempt, last_attempt_run = (SELECT run_id FROM runs WHERE rowid = :run),
+        UPDATE tasks SET state = :state, attempts = :attempt, last_attempt_run = (SELECT run_id FROM runs \
+WHERE rowid = :run),
                          terminal_at = CASE WHEN :state = 'failed' THEN COALESCE(terminal_at, :now) ELSE terminal_at END
         WHERE rowid = :task
         """,
