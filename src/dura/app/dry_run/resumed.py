@@ -26,7 +26,10 @@ class Resumed(Position):
     failed_steps: Sequence[str]
     """Names of the failed steps that would be called again, because the answer `again` deletes their failures."""
     handlers: Sequence[str]
-    """Names of the calls made while handling a failure that `again` deletes. The replay need not reach them."""
+    """Names of the calls that the function made while it handled the failures of `failed_steps`.
+
+    Resuming the task deletes those failures, so the replay need not reach these calls.
+    """
 
 
 def position_to_judge(connection: Connection, task_id: str) -> Position | None:

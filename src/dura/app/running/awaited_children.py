@@ -67,7 +67,8 @@ _TOO_LATE: Final = (
 def times_out_beside_children(run: TaskRun, raised: BaseException) -> bool:
     """Whether a task should fail now, without retries, so that `undo_cancels_children` can stop its children.
 
-    Further attempts would only replay the stored timeout, while the children kept working.
+    This applies if `raised` is a final failure, such as a stored timeout, and a child can still be cancelled.
+    A retry would only replay that failure, while the children kept working.
     """
     cancels = run.definition.undo_cancels_children and run.replay.takes_back_steps() and not _is_dry(run)
     return cancels and is_for_good(raised, ()) and any(each.may_be_cancelled for each in _children(run))

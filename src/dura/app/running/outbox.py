@@ -48,7 +48,10 @@ class Outbox:
         self.holder = store.holder
         self.waiting: list[NewItem] = []
         self.after: int | None = None
-        """The sequence number before the first buffered item, if it is unknown whether its write was committed."""
+        """The sequence number that precedes the items of a write that may or may not have been committed.
+
+        It is set when a write raises `CommitUnknown`, and is None again once a write has succeeded.
+        """
         self.is_lost = False
         """Whether items were dropped, because the claim had ended."""
         self._store, self._database = store, store.engine.database

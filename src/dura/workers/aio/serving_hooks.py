@@ -101,7 +101,7 @@ class ServingHooks:
 
 
 class _Hook:
-    """One hook, from its opening to its end."""
+    """Runs one hook in its own asyncio task, which opens the hook and keeps it open until `close`."""
 
     def __init__(self, method: Callable[..., Any]) -> None:
         loop = asyncio.get_running_loop()

@@ -47,7 +47,10 @@ class Wait:
 
     reason: Reason
     others: Sequence[str] = ()
-    """The ids of the tasks that are waited for. An id without a node represents tasks that were not read."""
+    """The ids of the tasks that are waited for.
+
+    An id that has no `Node` in the graph stands for tasks that were not read from the store.
+    """
     needs_all: bool = False
 
 
