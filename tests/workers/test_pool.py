@@ -153,7 +153,7 @@ def test_workers_of_a_lane_leave_high_priorities_alone(
     pool({"job": lambda *_: None}, worker_count=1, lanes=[(5, 1)])
     wait_until(lambda: state_of(store, low.task_id) == "completed")
     assert state_of(store, high.task_id) == "pending"
-    assert "this pool will not run tasks with a priority above 5" in caplog.text
+    assert "every worker of this pool for tasks with a priority of at most 5" in caplog.text
 
 
 def test_a_handler_that_exits_or_interrupts_leaves_the_pool_at_full_strength(
