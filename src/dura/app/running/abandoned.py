@@ -37,7 +37,7 @@ _ASK_AGAIN_SECONDS: Final = 1.0
 _POLL_SECONDS: Final = 0.05
 
 _PROGRAMS_SECONDS: Final = 2.0
-"""How long a supervisor may take to kill the programs of a process that has died."""
+"""Seconds that a supervisor may need to kill the subprocesses that a dead worker process has left behind."""
 
 
 class Abandoned:
@@ -58,7 +58,12 @@ class Abandoned:
         self._record(step, lambda tx: attempts.abandon(tx, holder, step, seconds))
 
     def note_return(self, step: str, late: Entry) -> None:
-        """Record that an abandoned call has returned. An error is only logged."""
+        """Record that an abandoned call has returned. A store error is only logged.
+
+        Args:
+            step: The step's original name, from before any rename.
+            late: The step's outcome, if the late result is to be stored. Otherwise, its outcome is None.
+        """
         store, supervision = self._store, self._supervision
         note = partial(
             operators.note_late_return,
@@ -74,18 +79,19 @@ class Abandoned:
             supervision.note_abandoned((store.holder, step), store.claim.task, step)
 
     def may_hold_back(self, step: StepCall) -> bool:
-        """Whether `held_back_until` or `wait_before` may delay a step. This does not ask the store."""
+        """Whether the step might have to wait for an abandoned call, judged without reading the store."""
         return self._may_be_supervised(step) or (step.is_exit and self._may_exist())
 
     def held_back_until(self, step: StepCall | None, known: History | None = None) -> str | None:
-        """Return the time to check again if `step` must wait for an abandoned call in a supervised process.
+        """Return the time at which to check again if `step` must wait for an abandoned call, or else None.
 
-        Returns None if the step need not wait. An ordinary step waits only for its own earlier call. An undo
-        step or `on_exit` step waits for any abandoned call of its task.
+        Only calls in supervised processes count here, because a supervisor will end those by killing the
+        process. An ordinary step waits only for its own earlier call. An undo step or `on_exit` step waits
+        for any such call of its task.
 
         Args:
-            step: The step that is about to be called, or None to wait for any abandoned call of the task.
-            known: The task's history. By default, it is read from the store.
+            step: The step that is about to be called, or None to wait for any such call of the task.
+            known: The task's history, if the caller has it. By default, it is read from the store.
         """
         return self._store.guarded(self._until, step, known) if self._may_be_supervised(step) else None
 
@@ -98,10 +104,10 @@ class Abandoned:
         return self._store.guarded(self._unsupervised, known)
 
     def undoing_waits_until(self, executing: Mapping[str, str]) -> str | None:
-        """Return the time at which a task that wants to run its undo steps checks its abandoned calls again.
+        """Return the time at which to check the abandoned calls again, or None if the undo steps may begin.
 
-        The argument is the result of the method `executing`. Returns None once `ABANDONED_SECONDS` have
-        passed since the latest call was abandoned.
+        Undo steps wait until `ABANDONED_SECONDS` after the latest call was abandoned. `executing` maps each
+        step that may still be executing to the time at which it was abandoned.
         """
         now = self._store.engine.database.now()
         has_time = now < add_seconds(max(executing.values()), ABANDONED_SECONDS)
@@ -143,12 +149,12 @@ class Abandoned:
         return None
 
     def _may_execute(self, step: str, counted: Attempts) -> bool:
-        """Whether a call in a supervised process, or a program that it has started, may still execute."""
+        """Whether an abandoned call in a supervised process may still be executing. Its subprocesses count too."""
         database, task_id = self._store.engine.database, self._store.task_id
         worker, until = counted.abandoned_by or "", counted.abandoned_until or ""
         lives, now = self._lives(counted), database.now()
         if lives is False and until > add_seconds(now, _PROGRAMS_SECONDS):
-            # The supervisor records the death too, unless it has died as well.
+            # The process has died, so record that here. Its supervisor would do so too, but may also be dead.
             database.write(lambda tx: attempts.note_death(tx, task_id, step, worker, _PROGRAMS_SECONDS))
         return lives or now < until
 

@@ -65,27 +65,29 @@ _TOO_LATE: Final = (
 
 
 def times_out_beside_children(run: TaskRun, raised: BaseException) -> bool:
-    """Whether a task should fail now, without retries, so that `undo_cancels_children` can stop its children.
+    """Whether a task should skip its retries and fail now, so that its child tasks are cancelled sooner.
 
-    This applies if `raised` is a final failure, such as a stored timeout, and a child can still be cancelled.
-    A retry would only replay that failure, while the children kept working.
+    This needs `undo_cancels_children=True`, a child that can still be cancelled, and an error that no retry
+    would get past. For example, a wait for a child has timed out. Each retry would replay that stored
+    timeout, while the child kept working.
     """
     cancels = run.definition.undo_cancels_children and run.replay.takes_back_steps() and not _is_dry(run)
     return cancels and is_for_good(raised, ()) and any(each.may_be_cancelled for each in _children(run))
 
 
 def stop_children(run: TaskRun, ending: Ending, undos: Sequence[Undo]) -> None:
-    """Cancel the awaited children if `undo_cancels_children` allows it, and warn once about the other children.
+    """Before the undo steps run, cancel the children that the task waited for, if `undo_cancels_children` is set.
 
-    Each run that undoes steps calls this, so the next run finishes what a crash has interrupted.
+    One warning names the children whose work remains. Every run that executes undo steps calls this, so work
+    that a crash has interrupted is finished by the next run.
     """
     if _is_dry(run) or all(run.replay.is_exit(undo.step) for undo in undos):
         return
     store, cancels = run.store, run.definition.undo_cancels_children
     unwanted: list[str] = []
     left: defaultdict[str, list[str]] = defaultdict(list)
-    # The discrepancy names only one child. A successor does work that the task waited for, so it is sorted
-    # first.
+    # The stored report names only the first child. So sort first any child that a requeue spawned to replace
+    # an awaited one: it does work that the task waited for.
     for child in sorted(_children(run), key=lambda each: not each.is_successor):
         has_escaped = child.is_completed or child.is_orphan or child.is_successor
         if ending.is_cancelled and not (
@@ -130,7 +132,8 @@ def _is_dry(run: TaskRun) -> bool:
 
 def _children(run: TaskRun) -> list[Child]:
     error = run.end.error
-    # A function in `give_up_on` is the application's code, and is not called again for a warning.
+    # `give_up_on` may be a function. That is application code, which should not run again just for a warning,
+    # so only exception classes are used here.
     classes = give_up_on if isinstance(give_up_on := run.definition.give_up_on, type | tuple) else ()
     has_decided = error is not None and is_on_purpose(error, classes)
     return run.store.read(

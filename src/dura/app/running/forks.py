@@ -32,7 +32,9 @@ class Forks:
         self._definition = definition
         self._flags = mmap(-1, 2)
         self._numbers: tuple[int, ...] = ()
-        """The numbers of the forks that lead from the worker's process to this process."""
+        """This process's path of fork numbers: () in the worker's process, (2, 3) in the third fork of its
+        second fork.
+        """
 
     @property
     def is_in_fork(self) -> bool:
@@ -48,14 +50,17 @@ class Forks:
     def is_first(self) -> bool:
         """Whether this process is the first fork of its step or function.
 
-        Releases up to 2.10.0 stored the calls of forks as those of the parent. That worked for a single fork,
-        so the first fork also looks for its calls there.
+        Releases up to 2.10.0 stored a fork's spawns and sends as if the parent had made them, which worked
+        for a single fork. So that such tasks can resume, the first fork also looks under the parent's names.
         """
         return self._numbers == (1,)
 
     @property
     def has_parent_called(self) -> bool:
-        """Whether the worker's process has generated a key for a call of its own since the first fork."""
+        """Whether the worker's process has generated an idempotency key for its own spawn or send since it forked.
+
+        If so, a key in the parent's form may be the parent's own, and the first fork must not reuse it.
+        """
         return bool(self._flags[_PARENT_HAS_CALLED])
 
     def enter(self, number: int) -> None:

@@ -32,7 +32,7 @@ _ERROR_PAUSE: Final = 0.5
 
 _POOL_END_SECONDS: Final = 5.0
 _EXIT_SECONDS: Final = 1.0
-"""Seconds to wait for the writer thread when the process exits. `_POOL_END_SECONDS` applies when a pool stops."""
+"""Seconds to wait for the writer thread when the process exits."""
 
 _MAX_BUFFERED_ITEMS: Final = 10_000
 """Maximum number of buffered items per run. At this number, `publish` blocks until they are written."""
@@ -48,12 +48,13 @@ class Outbox:
         self.holder = store.holder
         self.waiting: list[NewItem] = []
         self.after: int | None = None
-        """The sequence number that precedes the items of a write that may or may not have been committed.
+        """The stream's sequence number just before the items of the last write, if that write's commit is uncertain.
 
-        It is set when a write raises `CommitUnknown`, and is None again once a write has succeeded.
+        The next write uses it to avoid storing the items twice. It is set on `CommitUnknown`, and is None
+        again once a write has succeeded.
         """
         self.is_lost = False
-        """Whether items were dropped, because the claim had ended."""
+        """Whether buffered items were dropped, because the worker had lost its claim on the run."""
         self._store, self._database = store, store.engine.database
         self._had_items = store.replay.history.published is not None
         self._steps: set[str] = set()
@@ -72,8 +73,8 @@ class Outbox:
         """Write the buffered items now. An error is raised without ending the run.
 
         Raises:
-            LeaseLost: Items were dropped because the claim had ended. The step's result must not be stored
-                then, or no run would publish those items again.
+            LeaseLost: Items were dropped because the worker had lost its claim. The caller must not store the
+                step's result then. A replay would skip the step, and the items would never be published.
         """
         if self.waiting:
             self._writer.write(self._database, self)
@@ -162,8 +163,8 @@ class _Writer:
     def write(self, database: Backend, needed: Outbox | None = None) -> None:
         """Write the buffered items of all runs.
 
-        Items of a task that another transaction has locked stay buffered, unless they are in the outbox
-        `needed`.
+        If another transaction has locked a task, its items normally stay buffered for a later write. `needed`
+        is an outbox whose items must be written now, even if that means waiting for the lock.
         """
         with self._writing:
             if needed is None or needed.waiting:
@@ -206,8 +207,9 @@ class _Writer:
                 try:
                     self.write(database)
                 except StoreError:
-                    # Each run gets this error itself before it stores its next outcome, and handles it there.
-                    # Its outbox becomes due again when it publishes another item.
+                    # The error can be dropped here. Each run writes its own items before it stores its next
+                    # outcome, and handles any error there. This thread tries an outbox again when it gets a
+                    # new item.
                     with self._starting:
                         self._due = {}
                     time.sleep(_ERROR_PAUSE)

@@ -41,26 +41,29 @@ class Policy:
         """Note that an attempt has failed. `step` is None if it has failed between the steps."""
 
     def placeholder(self, used: Callable[[], NoReturn]) -> Placeholder:
-        """Return the placeholder for the result of a skipped call. It calls `used` if the function uses it."""
+        """Return a stand-in for the result of a call that the replay has skipped.
+
+        The stand-in calls `used` if the task's function tries to use it as a value.
+        """
         return Placeholder(used)
 
     def note_need(self, name: str) -> None:
-        """Note that the function uses the result of a call that was skipped."""
+        """Observe that the task's function needs the result of the call `name`, which the replay has skipped."""
 
     def note_missing(self, error: Exception) -> None:
-        """Note that the function uses a part of an exception that is not stored."""
+        """Observe that the task's function has used a detail of a replayed exception that dura had not stored."""
 
     def note_unfit(self, error: Exception) -> None:
-        """Note that the run ends because a stored value does not fit the code."""
+        """Observe that the run ends because the current code cannot read a stored value as its declared type."""
 
     def is_free(self, step: str) -> bool:  # noqa: ARG002
         """Whether a step is exempt from its rate limit. The name `RATE_STEP` means the task's own rate limit."""
         return False
 
     def stopwatch(self) -> float:
-        """Return the monotonic time, in seconds, with which an async run measures its waits for the function."""
+        """Return the monotonic time in seconds. An async run uses this clock to time how long its function is idle."""
         return monotonic()
 
     def may_await_input(self) -> bool:
-        """Whether a branch of an async function may be waiting for input that the run cannot see."""
+        """Whether an async task's coroutines may be waiting for I/O that dura cannot see, such as a socket."""
         return True
