@@ -25,15 +25,19 @@ _ID_OR_NUMBER: Final = re.compile(rf"{_ID.pattern} | (?<![a-z0-9])[0-9]+", _ID.f
 
 
 def repeated_step(replay: Replay, unreached: Iterable[str]) -> tuple[str, str] | None:
-    """Return a finished step that this run did not reach and the new step that seems to repeat it, or None."""
+    """Return (old name, new name) of a step that this run seems to have repeated under a new name, or None.
+
+    `unreached` lists the finished steps of earlier runs that this run has not called.
+    """
     history, calls = replay.history, list(replay.calls)
     missed = sorted(
         step for step in set(unreached).difference(history.unreached) if history.outcomes[step].kind is None
     )
     known = {*history.outcomes, *history.waits, *history.attempts}
     rejoined = max((place for place, call in enumerate(calls) if call in known), default=0)
-    # Correct programs number their steps by attempt, or by the work that is left. So a name that differs in a
-    # number is only suspicious within one attempt, and before a call that an earlier run has also made.
+    # Names that differ in a random id are always suspicious. Names that differ in a number, such as `try 1`
+    # and `try 2`, are often correct. They count only if the old step belongs to this attempt, and if the
+    # function went on from the new step to a call that an earlier run also made.
     for varying, old, made in (
         (_ID, missed, calls),
         (_ID_OR_NUMBER, [step for step in missed if step in history.of_this_attempt], calls[:rejoined]),
