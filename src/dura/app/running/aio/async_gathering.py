@@ -31,7 +31,10 @@ class _Collector(NamedTuple):
 
 
 def only_waits(function: F) -> F:
-    """Mark an async function that does nothing after its wait except return or raise the outcome."""
+    """Mark an async function as one that only waits, and then returns or raises the outcome.
+
+    When several such functions are gathered, the run need not be woken each time one of them could return.
+    """
     _only_waiting.add(function.__code__)
     return function
 
@@ -39,12 +42,16 @@ def only_waits(function: F) -> F:
 def mark_gathered(
     waits: Sequence[Wait], waiters: Mapping[str, Sequence[object]], *, is_busy: bool
 ) -> list[Wait]:
-    """Return `waits`, with `together` or `is_gathered` set on the waits that need not wake the run alone.
+    """Return `waits`, with marks on the waits for child tasks that the function gathers as a group.
+
+    The marks (`together` or `is_gathered`) avoid needless replays. For example, a function that gathers 100
+    child tasks is woken when the last one completes, and not 100 times.
 
     Args:
         waits: All waits of the run, including its timers.
-        waiters: For each step, the futures that get its outcome.
-        is_busy: Whether the function is busy-waiting, perhaps until one of its asyncio tasks is done.
+        waiters: The futures that await each wait, by its name. Their callbacks reveal who gathers them.
+        is_busy: Whether the function is busy-waiting. It might then react to any single result, so only waits
+            made by `ctx.gather` are grouped.
     """
     groups: dict[_Collector, set[str]] = {}
     of_tasks = {each.step: each for each in waits if each.kind is WaitKind.TASK}

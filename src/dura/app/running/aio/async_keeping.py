@@ -26,10 +26,11 @@ def keep(store: RunStore, call: Call, entry: Entry) -> Awaitable[Stored]:
 def keep_with_others(
     store: RunStore, call: Call, entry: Entry, otherwise: Callable[[], Stored] | None = None
 ) -> Awaitable[Any] | None:
-    """Start a batched write of a step's plain result, or return None if the outcome cannot be batched.
+    """Store a step's result in one transaction with the results of other runs, if possible.
 
-    The returned awaitable gives the outcome if the batch has stored it. If not, it gives the result of
-    `otherwise`, or None.
+    Returns None if the outcome cannot be batched, as with a failure. Otherwise it returns an awaitable for
+    the stored outcome. If the batch does not store it, the awaitable gives the result of the fallback
+    `otherwise`, or None if there is no fallback.
     """
     if type(call) is not StoreCalls or store.has_items or (result := store.plain_result(*entry)) is None:
         return None
