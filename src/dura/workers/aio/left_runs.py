@@ -35,7 +35,10 @@ class LeftRuns:
         self._sleeping: list[tuple[DurableEngine, ClaimedTask]] = []
 
     def add(self, engine: DurableEngine, task: ClaimedTask) -> float | None:
-        """Record that a run is being put back. Return its delay in seconds, or None if it is due at once."""
+        """Record that a run goes back to its queue because a `serving` hook failed to start.
+
+        Returns the seconds until the run should be tried again, or None to try it again at once.
+        """
         now = engine.database.now()
         failures, since = self._failures.get(task.run_id, (0, now))
         self._failures[task.run_id] = failures + 1, since
@@ -45,7 +48,7 @@ class LeftRuns:
         return min(max(seconds_between(since, now), _MIN_PAUSE_SECONDS), _MAX_PAUSE_SECONDS)
 
     def wake(self) -> None:
-        """Make the runs due, since the test may have repaired the hook."""
+        """Make the runs that `add` has delayed due now, since the test may have repaired the failing hook."""
         sleeping, self._sleeping = self._sleeping, []
         for engine, task in sleeping:
             with suppress(TaskNotFound):

@@ -27,7 +27,7 @@ OPEN_SECONDS: Final = 60.0
 """How long a hook may take to reach its `yield`."""
 
 CLOSE_SECONDS: Final = 3.0
-"""Total seconds that the hooks may take to close. A supervisor kills a process soon after the grace period."""
+"""Total seconds that the hooks may take to close. It is short because a supervisor may soon kill the process."""
 
 
 class ServingHooks:
@@ -87,7 +87,8 @@ class ServingHooks:
             )
         if outage.error is None:
             if self._retrying is not None:
-                # An undo run ended the previous outage, so its retry task may still be waiting.
+                # The previous outage may have ended because a run of undo steps opened the hooks. Its retry
+                # loop would then still be sleeping, so cancel it.
                 self._retrying.cancel()
             self._retrying = Context().run(asyncio.create_task, self._retry(methods))
         outage.note_failure(message)
