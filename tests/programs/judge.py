@@ -86,9 +86,7 @@ class _Task:
 
     def awaits_hung_step(self) -> bool:
         """Whether the end that was noted is such a failure. On a slow machine, the step outlasts the patience of the undo steps."""
-        return not self.ends_once() and any(
-            "is still running, so" in str(end.value) for end in self.of("end")
-        )
+        return not self.ends_once() and any("is still running" in str(end.value) for end in self.of("end"))
 
     def timeouts(self) -> list[Entry]:
         """Timeouts that the function has not caught. Its next attempt may call the steps that they have interrupted."""

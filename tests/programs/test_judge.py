@@ -44,7 +44,7 @@ def rules_broken_by(story: str, job: str = "job") -> set[str]:
         "owes undo1, owes undo2, cancel, run, return undo2 #0, return undo1 #0, end cancelled",
         "owes undo, exit - GiveUp, run, call undo 5, raise undo GiveUp, notice failure 1, end failed UndoFailed: no",
         "earns undo, killed, cancel, run, end cancelled",
-        "owes undo, hang a 1, exit - GiveUp, end failed UndoFailed: a still executes",
+        "owes undo, hang a 1, exit - GiveUp, end failed UndoFailed: a is still running",
         "paid a [0,2], later, paid b [0,1], paid c [0,1], paid d [0,1]",
         "exit - Fatal, ended failed, notice failure 1, notice failure 1, end failed Fatal: no",
         "notice job/ask 1, got job/ask job/ask, notice job/ask_in_branch 2, notice job/ask_in_branch 3",

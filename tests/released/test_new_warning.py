@@ -53,4 +53,4 @@ def test_they_work_and_keep_the_warning(path, tmp_path, capsys, release):
     assert (old.returncode, "has worked" in old.stdout) == (0, True), old.stdout + old.stderr
     assert "of an unknown kind" in old.stdout
     assert main(["check", str(path)]) == main(["acknowledge", str(path), task_id]) == 0
-    assert "undo_left of 1 task" in capsys.readouterr().err
+    assert "`undo_left` warning for 1 task" in capsys.readouterr().err
