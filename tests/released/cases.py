@@ -7,6 +7,7 @@ workers have gone. Today's code emits `go` five minutes later, and then lets a d
 from __future__ import annotations
 
 import asyncio
+import multiprocessing
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -20,7 +21,18 @@ from pydantic import BaseModel
 
 import dura
 from dura import EventTimeout, GiveUp, Question, RetryAfter, StepFailed, TaskFailed
-from released.program import HAS_2_1, HAS_2_2, HAS_2_3, HAS_2_4, HAS_2_5, HAS_2_6, HAS_2_7, Calls, Case
+from released.program import (
+    HAS_2_1,
+    HAS_2_2,
+    HAS_2_3,
+    HAS_2_4,
+    HAS_2_5,
+    HAS_2_6,
+    HAS_2_7,
+    HAS_2_11,
+    Calls,
+    Case,
+)
 from released.world import HOUR, MIDNIGHT, VALUE, until
 
 CASES: dict[str, Case] = {}
@@ -51,6 +63,7 @@ case_of_2_4 = partial(case, possible=HAS_2_4)
 case_of_2_5 = partial(case, possible=HAS_2_5)
 case_of_2_6 = partial(case, possible=HAS_2_6)
 case_of_2_7 = partial(case, possible=HAS_2_7)
+case_of_2_11 = partial(case, possible=HAS_2_11)
 
 
 @dataclass
@@ -1024,3 +1037,33 @@ async def cancelled_without_a_replay(c: Calls) -> None:
     c.effect("body")
     await c.step("wait", wait_for_cancellation)
     await c.do("mail")
+
+
+# --- calls from forks in 2.11 -------------------------------------------------------------------------------
+
+
+def _spawn_in_forks(c: Calls, names: str) -> None:
+    """Spawn each child from a fork of its own."""
+    for item in c.items(names):
+        fork = multiprocessing.get_context("fork").Process(target=c.tasks["child"].spawn, args=(item,))
+        fork.start()
+        fork.join(60)
+        fork.kill()
+        fork.join()
+        fork.close()
+
+
+@case_of_2_11("a b", "c", in_order=False, only_ordinary=True)
+async def forks_between_steps(c: Calls) -> None:
+    _spawn_in_forks(c, "a b")
+    await c.upgrade()
+    _spawn_in_forks(c, "c")
+
+
+@case_of_2_11("a b mail", "c mail", in_order=False)
+async def forks_of_a_retried_step(c: Calls) -> None:
+    def work() -> None:
+        _spawn_in_forks(c, "a b" if c.world.recording else "a b c")
+        c.effect("mail", RetryAfter(60), times=1)
+
+    await c.step("work", work)

@@ -51,14 +51,19 @@ def begin(engine: DurableEngine, world: World) -> None:
 def work(engine: DurableEngine, world: World) -> None:
     """Run the tasks that are due."""
 
+    def lose_connection() -> None:
+        raise ConnectionError("no answer")
+
     def handler(engine: DurableEngine, task: ClaimedTask) -> Any:
         case, received = task.params, None
         ids: dict[str, Any] = {"task_id": task.task_id, "run_id": task.run_id}
         first = engine.checkpoint(
             task_id=task.task_id, step_name="first", fn=lambda: world.do(case, "first", VALUE)
         )
-        if case in ("failed", "retried") and task.attempt == 1:
-            raise ConnectionError("no answer")
+        if case == "failed" and task.attempt == 1:
+            lose_connection()
+        if case == "retried" and task.attempt == 1:
+            engine.checkpoint(task_id=task.task_id, step_name="last", fn=lose_connection)
         if RECEIVED[case] is not None:
             timeout = {"timing out": HOUR, "timed out": 0}.get(case)
             event = {"woken": "wake up", "timing out": "never"}.get(case, "proceed")

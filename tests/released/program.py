@@ -31,6 +31,9 @@ HAS_2_6 = hasattr(dura, "raise_if_cancelled")
 HAS_2_7 = hasattr(getattr(dura, "FullTaskInfo", None), "failed_too_late")
 """Whether it has those of dura 2.7."""
 
+HAS_2_11 = Handle.__parameters__[0].__covariant__
+"""Whether it is dura 2.11 or later. That release has no new call, but it has made `Handle` covariant."""
+
 QUEUES = ("default", "killed", "crashing", "stopped")
 
 
