@@ -279,5 +279,5 @@ def test_full_and_read_only_disks_are_reported_and_left_unchanged(tmp_path: Path
     assert kinds(full) <= {"exit 3", "worked in part", "StoreError", "exit 0", "exit 1"}
     assert all("full" in end for end in full if end.startswith(("exit 3", "StoreError"))), full
     assert kinds(of("full, with a log", "look")) <= {"StoreError", "exit 3", "exit 1", "a reason"}
-    assert all("room" in end for end in of("full, with a log", "look"))
+    assert all("space" in end for end in of("full, with a log", "look"))
     assert kinds(of("roomy", "act")) <= {"worked", "worked in part", "exit 0", "exit 1"}

@@ -382,14 +382,14 @@ def test_an_operator_who_follows_the_advice_ships_only_what_was_not_refunded(sho
 def test_no_requeue_is_advised_for_the_failed_child_of_a_refunded_order(shop):
     shop.app.answer(shop.order(lambda shop, ctx: result(ctx, shop.fragile, False)), "fail")
     shop.recover_late()
-    [advice] = shop.advice("parent task was also undone")
+    [advice] = shop.advice("parent was undone")
     [of_parent] = set(shop.advice("ConnectionError")) - {advice}
     assert of_parent.startswith("acknowledge the failure")
     child = re.search(r"id:([\w-]+)", advice)[1]
     for words in (["why", child], ["task", child]):
         assert "its parent was undone" in shop.command(*words)
     shop.follow(advice)
-    assert not shop.advice("parent task was also undone")
+    assert not shop.advice("parent was undone")
 
 
 def test_a_child_of_an_undo_step_is_still_to_be_resumed(shop):
