@@ -156,7 +156,8 @@ def small_samples(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, module in list(sys.modules.items()):
         if name.startswith("dura.store.queries."):
             for constant, value in vars(module).items():
-                if re.match("_?(MAX_|SAMPLE|BATCH)", constant) and isinstance(value, int):
+                is_count = re.match("_?(MAX_(?!.*(CHARS|BYTES|SECONDS))|SAMPLE|BATCH)", constant)
+                if is_count and isinstance(value, int):
                     monkeypatch.setattr(module, constant, min(value, 100))
 
 
