@@ -66,6 +66,7 @@ def test_a_test_that_hangs_fails_its_suite(test, processes, tmp_path):
         ("touch src/app.db", 1, ["./src/app.db"]),
         ("mkdir src/__pycache__ .mypy_cache && touch src/__pycache__/app.pyc", 0, []),
         ("exit 3", 3, []),
+        ("touch app.db; exit 3", 1, ["./app.db"]),
     ],
 )
 def test_a_file_that_tests_leave_is_named(command, code, left, tmp_path):

@@ -9,9 +9,11 @@ files() {
 before=$(mktemp)
 trap 'rm -f "$before"' EXIT
 files >"$before"
-"$@"
+status=0
+"$@" || status=$?
 left=$(files | comm -13 "$before" -)
 if [ -n "$left" ]; then
     printf 'The tests have left these files in the checkout. A test keeps its files in tmp_path.\n%s\n' "$left" >&2
     exit 1
 fi
+exit "$status"

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,15 +14,16 @@ from dura.testing import Sandbox
 
 
 @pytest.fixture
-def served() -> Dura:
+def served(tmp_path: Path) -> Iterator[Dura]:
     """An application with one task, outside a sandbox."""
-    app = Dura("app.db")
+    app = Dura(tmp_path / "app.db")
 
     @app.task
     def idle() -> None:
         pass
 
-    return app
+    yield app
+    app.engine.close()
 
 
 def test_the_final_failure_of_a_task_is_logged_with_the_type_of_its_exception(
