@@ -20,6 +20,7 @@ from textual.widgets.input import Selection
 from dura.errors import InvalidFilter
 from dura_tui import format as fmt
 from dura_tui.settings.view_filters import Completion
+from dura_tui.terminal.timers import call_after
 from dura_tui.widgets.bars import Line, message_text
 from dura_tui.widgets.entry import Entry
 
@@ -182,7 +183,7 @@ class FilterBox(Vertical):
             self._pause.stop()
         if self.is_open:
             self.line.offer()
-            self._pause = self.set_timer(self._pause_seconds, self.narrow)
+            self._pause = call_after(self, self._pause_seconds, self.narrow)
 
     def narrow(self) -> None:
         """Apply what was typed so far, unless its last term is unfinished."""
