@@ -118,6 +118,38 @@ def test_an_undone_order_reports_a_parcel_that_was_requeued_without_its_shipment
     assert (done, reports(app, handle)) == expected
 
 
+def test_a_lost_undo_step_is_reported_while_another_undo_step_keeps_failing(sandbox):
+    app, done, broken = Dura("shop.db", ask_before_undo=True, attempts=1), [], {"express", "refund"}
+
+    def work(name):
+        if name in broken:
+            raise ConnectionError(name)
+        done.append(name)
+
+    @app.task
+    def order(ctx: Context):
+        ctx.on_failure("refund", work, "refund")
+        try:
+            ctx.step("express", work, "express")
+        except StepFailed:
+            ctx.on_failure("recall", work, "recall")
+            ctx.step("post", work, "post")
+            raise
+        ctx.step("confirm", refuse)
+
+    handle = order.spawn()
+    sandbox.advance("1h")
+    broken.remove("express")
+    app.answer(handle.task_id, "again")
+    sandbox.advance("1h")
+    assert (done, reports(app, handle)) == (["post", "express"], [("undo_left", "recall")])
+
+    broken.remove("refund")
+    app.engine.requeue_task(handle.task_id)
+    sandbox.advance("1h")
+    assert (done, reports(app, handle)) == (["post", "express", "refund"], [("undo_left", "recall")])
+
+
 @pytest.mark.xfail(strict=True, raises=AssertionError, reason="The report names only the first child.")
 def test_an_undone_order_names_each_child_that_goes_on(sandbox):
     app = Dura("shop.db", undo_cancels_children=True)
