@@ -22,7 +22,7 @@ COMMITS = {
     "2.8.0": "3cde8f9c",
     "2.9.0": "8e113205",
     "2.10.0": "63b049b1",
-    "2.11.0": "e4c7de42",
+    "2.11.0": "8d7721e6",
 }
 """The commit of each release. A `-dev` release came out between two versions, and still carries the earlier number."""
 
