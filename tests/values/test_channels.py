@@ -53,12 +53,6 @@ KNOWN_FAULTS: Final = {
             ["parameter by name", "parameter from the command", "typed answer", "set-result"],
         )
     ],
-    "`dura answer` refuses the tag of an enum": [
-        *product(["enums with equal values", "enums with other values"], ["tagged answer"])
-    ],
-    "`dura answer` takes the tag as part of a string, and `dura set-result` refuses it": [
-        *product(["str or UUID"], _TAGGED)
-    ],
 }
 """For each fault, the unions and channels that show it."""
 

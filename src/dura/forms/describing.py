@@ -14,6 +14,7 @@ from dura.forms.parts import (
     Form,
     alternatives,
     choices_of,
+    lookalikes,
     resolved,
     types_of,
 )
@@ -82,7 +83,14 @@ def described(form: Form | bool, definitions: Form, *, in_field: bool = False) -
     """Describe a form. An object inside a field is not described further, since it may contain itself."""
     form, definitions = resolved(form, definitions)
     if any_of := form.get("anyOf") or form.get("oneOf"):
-        return " or ".join(dict.fromkeys(described(part, definitions, in_field=in_field) for part in any_of))
+        alike = lookalikes(any_of)
+        words = [
+            f'{{"{tag}": {_described_member(part, definitions, in_field)}}}' for tag, part in alike.items()
+        ]
+        words += [
+            described(part, definitions, in_field=in_field) for part in any_of if part not in alike.values()
+        ]
+        return " or ".join(dict.fromkeys(words))
     if choices_of(form) is not None:
         return f"one of: {', '.join(shown_choices(form))}"
     if (fields := form.get("properties")) and not in_field:
@@ -106,6 +114,13 @@ def limit_in_words(words: str, limit: float) -> str:
 def shown_choice(choice: Any) -> str:
     """Return text as it is, and any other choice as JSON."""
     return choice if isinstance(choice, str) else json.dumps(choice)
+
+
+def _described_member(form: Form, definitions: Form, in_field: bool) -> str:
+    if form.get("properties") == {}:
+        return "{}"
+    words = described(form, definitions, in_field=in_field)
+    return f"{{{words}}}" if form.get("properties") and not in_field else words
 
 
 def _described_field(name: str, form: Form, definitions: Form, needed: bool) -> str:

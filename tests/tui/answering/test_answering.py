@@ -77,3 +77,19 @@ async def test_a_question_keeps_its_lines_and_a_long_one_scrolls_above_its_form(
     assert capsys.readouterr().out.startswith(f"{question}\n")
     assert main(["questions", str(path)]) == 0
     assert "Refund? ↵ 👩\u200d💻 wrote: ↵ a" in capsys.readouterr().out
+
+
+async def test_either_of_two_classes_with_the_same_fields_can_be_chosen(
+    path: Address, engine: DurableEngine, clock: ManualClock
+) -> None:
+    members = [{"type": "object", "title": name, "properties": {}} for name in ("Approve", "Reject")]
+    event = ask(engine, started(engine, name="expense", params=None), "Pay?", {"anyOf": members})
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "8", event)
+        await pilot.press("enter")
+        await says(pilot, 'Answer: {"$Approve": {}} or {"$Reject": {}}')
+        await pilot.press(*'{"$Reject":{}}', "enter")
+        await says(pilot, SENDS)
+        await pilot.press("y")
+    [(payload,)] = rows(path, "SELECT payload FROM events WHERE event_name = ?", event)
+    assert json.loads(payload)["answer"] == {"$Reject": {}}
