@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -23,7 +24,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.sdk.trace.sampling import ALWAYS_OFF, ParentBased, Sampler, TraceIdRatioBased
 from opentelemetry.trace import SpanKind, StatusCode
 
-from dura import AsyncContext, Context, Dura, GiveUp, RetryAfter, Step, StepFailed, Transaction
+from dura import AsyncContext, Context, Dura, GiveUp, RetryAfter, Step, StepFailed, TaskFailed, Transaction
 from dura.contrib.opentelemetry import Tracing
 from dura.testing import Sandbox
 from support import forked
@@ -499,3 +500,17 @@ def test_a_span_has_the_name_of_its_step_only_on_request(app: Dura, sandbox: San
     order.spawn().result()
     async_order.spawn().result()
     assert [span.name for span in traces.named("step")] == [name, name]
+
+
+def test_frozen_exception_is_on_its_span(app: Dura, traces: Traces) -> None:
+    @dataclass(frozen=True)
+    class FrozenError(Exception):
+        code: int
+
+    @app.task(attempts=1)
+    def charge() -> None:
+        raise FrozenError(51)
+
+    with pytest.raises(TaskFailed, match="FrozenError"):
+        charge.spawn().result()
+    assert traces.named("process")[0].attributes["error.type"].endswith(".FrozenError")

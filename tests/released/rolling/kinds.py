@@ -10,7 +10,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from dura import AsyncContext, Expect, GiveUp, Limit, RetryAfter, StepFailed
+from dura import AsyncContext, Expect, GiveUp, Limit, RetryAfter, Step, StepFailed
 from released.rolling import ledger
 
 
@@ -114,6 +114,36 @@ async def asking(c):
     await charge(c)
     if not await c.ask("approve", "Ship it?", details={"order": c.key}, to="sales", timeout="1d"):
         raise GiveUp("refused")
+    await c.do("ship")
+
+
+@dataclass
+class Approval:
+    comment: str
+
+
+@kind("approved_by_object", "charge | !approve ship")
+@kind("approved_earlier", "charge !approve pack | !emit ship")
+async def asking_for_an_object(c):
+    """The checkout stores the name of the answer's class."""
+    await charge(c)
+    assert await c.ask("approve", "Ship it?", Approval | None) == Approval("fine")
+    if "earlier" in c.ctx.name:
+        await c.do("pack")
+        await c.wait_for_event(c.key)
+    await c.do("ship")
+
+
+@kind("caught_script_error", "| !emit ship")
+async def catching_an_error_of_the_script(c):
+    """The checkout stores the script's name with an exception whose class is in `__main__`."""
+
+    def decline():
+        raise type("DeclinedError", (ValueError,), {"__module__": "__main__"})("declined")
+
+    with suppress(StepFailed):
+        await c.step(Step("pack", attempts=1), decline)
+    await c.wait_for_event(c.key)
     await c.do("ship")
 
 

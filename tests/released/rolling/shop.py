@@ -11,7 +11,7 @@ from pathlib import Path
 import dura
 from dura import AsyncContext, Context, Dura, Every, RetryStrategy, Step
 from released.rolling import ledger
-from released.rolling.kinds import KINDS
+from released.rolling.kinds import KINDS, Approval
 
 STAGE = os.environ["STAGE"]
 UNTIL_WOKEN = RetryStrategy(kind="fixed", base_seconds=3600)
@@ -130,6 +130,7 @@ for name, kind in KINDS.items():
 
 ACTIONS = {
     "yes": lambda handle, _: app.answer(handle, True, by="sales"),
+    "approve": lambda handle, _: app.answer(handle, Approval("fine")),
     "no": lambda handle, _: app.answer(handle, False),
     "again": lambda handle, _: app.answer(handle, "again"),
     "fail": lambda handle, _: app.answer(handle, "fail"),
