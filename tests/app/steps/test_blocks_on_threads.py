@@ -80,3 +80,34 @@ def test_a_rollback_behind_another_thread_s_spawn_advises_tx_spawn(real, path, c
         order.spawn().result(120)
     assert [each.params["text"] for each in real.find(name="mail")] == ["kept"]
     assert "Use `tx.spawn` in transactions on several threads." in caplog.text
+
+
+@pytest.mark.sqlite
+def test_an_awaited_spawn_does_not_overtake_one_that_has_waited_for_a_block(real):
+    order = []
+    book = real.task(name="book")(lambda number: order.append(number))
+    opened, may_close = threading.Event(), threading.Event()
+
+    def hold_block():
+        with real.transaction():
+            opened.set()
+            wait_until(may_close.is_set)
+
+    @real.task(attempts=1)
+    async def bookings(ctx: AsyncContext):
+        block = asyncio.create_task(asyncio.to_thread(hold_block))
+        await asyncio.to_thread(opened.wait)
+        first = asyncio.create_task(book.aspawn(1))
+        await asyncio.to_thread(wait_until, lambda: is_any_thread_in("acquire_lock_of"))
+        may_close.set()
+        # Block the loop, so that the lock is free while the first call has not yet been resumed.
+        wait_until(
+            lambda: not is_any_thread_in("hold_block") and not is_any_thread_in("_wait_for_spawns_lock")
+        )
+        await book.aspawn(2)
+        await asyncio.gather(first, block)
+
+    with real.workers(1):
+        bookings.spawn().result()
+        wait_until(lambda: len(order) == 2)
+    assert order == [1, 2]
