@@ -116,3 +116,36 @@ def test_a_result_that_the_real_function_could_not_have_is_refused(app, step, op
 
     with pytest.raises(TaskFailed, match=advice):
         order.spawn().result()
+
+
+@pytest.mark.parametrize("make", [mock.Mock, mock.MagicMock])
+@pytest.mark.parametrize("has_spec", [True, False])
+def test_a_mock_can_be_the_function_of_an_undo_step(sandbox, app, caplog, make, has_spec):
+    refund = make(spec=charge if has_spec else None, return_value=None)
+
+    @app.task
+    def refused(ctx: Context) -> None:
+        ctx.on_failure("refund", refund, "7")
+        raise GiveUp("out of stock")
+
+    with pytest.raises(TaskFailed, match="out of stock"):
+        refused.spawn().result()
+    refund.assert_called_once_with("7")
+    assert "is async" not in caplog.text
+
+
+@pytest.mark.parametrize("make", [mock.Mock, mock.MagicMock])
+def test_a_mock_with_a_spec_can_be_a_transaction_or_a_step_of_an_async_task(sandbox, app, make):
+    book = make(spec=charge, return_value=None)
+
+    @app.task(attempts=1)
+    def ordinary(ctx: Context) -> None:
+        ctx.transaction("book", book)
+
+    @app.task(attempts=1)
+    async def awaited(ctx: AsyncContext) -> None:
+        await ctx.step("book", book, "7")
+
+    ordinary.spawn().result()
+    awaited.spawn().result()
+    assert book.call_count == 2
