@@ -8,6 +8,7 @@ from support.groups import require_group
 
 PROGRAM = """
 import json, sys, django, dura
+from contextlib import nullcontext
 from django.conf import settings
 from django.utils import timezone, translation
 
@@ -17,7 +18,8 @@ app = dura.Dura(sys.argv[1], attempts=1)
 
 class Tracing:
     def stepping(self, ctx, step):
-        yield
+        with translation.override("it") if step.name == "hooked" else nullcontext():
+            yield
 
 def render() -> str:
     return f"{translation.get_language()} {timezone.get_current_timezone_name()}"
@@ -35,6 +37,7 @@ async def mail(ctx: dura.AsyncContext) -> dict[str, str]:
     with translation.override("de"), timezone.override("Asia/Tokyo"):
         seen["step"] = await ctx.step("step", render)
         seen["lambda"] = await ctx.step("lambda", lambda: arender())
+        seen["hooked"] = await ctx.step("hooked", lambda: arender())
         seen["own"] = await ctx.step("own", in_french)
         seen["task"] = render()
         with translation.override(None):
@@ -56,6 +59,7 @@ def test_steps_use_the_language_and_time_zone_of_their_async_task(path):
         "before": "en UTC",
         "step": "de Asia/Tokyo",
         "lambda": "de Asia/Tokyo",
+        "hooked": "it Asia/Tokyo",
         "own": "fr Asia/Tokyo",
         "task": "de Asia/Tokyo",
         "off": "None Asia/Tokyo",
