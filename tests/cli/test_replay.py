@@ -243,3 +243,11 @@ def test_an_unsafe_deploy_gives_1_also_if_nobody_reads_the_result(
             assert process.stdout is not None
             process.stdout.close()
             assert process.wait(100) == 1
+
+
+@pytest.mark.sqlite
+def test_it_ends_without_a_traceback_if_the_application_keeps_its_modules(deploy: Deploy) -> None:
+    deploy.write(at_import="import sys; sys.kept = list(sys.modules.values())")
+    with program() as process:
+        _, err = process.communicate(timeout=100)
+    assert (process.returncode, err) == (0, "")
