@@ -14,6 +14,7 @@ from dura import AsyncContext, Context, Dura, Step, run_workers
 
 app, names = Dura(sys.argv[1]), sys.argv[2:]
 begun, all_begun = set(), threading.Event()
+shared = ThreadPoolExecutor(1)
 
 
 def upload(name: str) -> None:
@@ -79,7 +80,25 @@ async def async_step_returns(ctx: AsyncContext) -> None:
     await ctx.step("send", asend, "async_step_returns")
 
 
+@app.task
+def shared_executor() -> str:
+    with suppress(RuntimeError):
+        while True:
+            shared.submit(time.sleep, 0.01).result()
+            note_begun("shared_executor")
+    return "partial"
+
+
+def own_thread() -> str:
+    """Leave a thread running, and use no thread pool until the exit has begun."""
+    threading.Thread(target=threading.main_thread().join, daemon=False).start()
+    note_begun("own_thread")
+    threading.main_thread().join()
+    return send("own_thread")
+
+
 HANDLERS = {
+    "own_thread": lambda *_: own_thread(),
     "handler_returns": lambda _, task: send(task.name),
     "handler_raises": lambda _, task: upload(task.name),
     "checkpoint": lambda engine, task: engine.checkpoint(
@@ -97,6 +116,8 @@ def delay_exit() -> None:
 
 for each in names:
     app.engine.spawn_task(name=each, params={})
+if "shared_executor" in names:
+    shared.submit(int).result()  # Its thread is older than the workers, so the exit does not abandon it.
 threading.Thread(target=delay_exit).start()
 if names[0] in HANDLERS:
     run_workers(app.engine, handlers=HANDLERS, worker_count=3, stop_event=all_begun, shutdown_grace_secs=0)

@@ -23,6 +23,8 @@ from support.stores import rows
     [
         "returns step_returns step_raises emits async_returns async_step_returns",
         "transaction",
+        "shared_executor",
+        "own_thread",
         "handler_returns handler_raises checkpoint",
     ],
 )

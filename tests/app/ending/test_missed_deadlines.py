@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -200,6 +201,47 @@ def test_undo_steps_are_kept_if_the_history_does_not_name_them(
     app.engine.resume_queue("default")
     sandbox.drain()
     assert (is_late(handle), done) == (True, ["refund"])
+
+
+def test_an_empty_list_of_undo_steps_is_not_trusted_after_a_lost_worker(
+    sandbox: Sandbox, app: Dura, done: list[object]
+) -> None:
+    delays = [10]
+
+    @app.task(deadline=60)
+    def order(ctx: Context) -> None:
+        ctx.step("price", int)
+        if delays:
+            raise RetryAfter(delays.pop())
+        ctx.on_failure("refund", done.append, "refund")
+        ctx.step("charge", done.append, "charge")
+
+    handle = order.spawn()
+    sandbox.drain()
+    sandbox.now += timedelta(seconds=10)
+    claim(app.engine, timeout_secs=5)  # This worker dies, perhaps in the middle of the charge.
+    app.engine.pause_queue("default")
+    sandbox.advance(60)
+    app.engine.resume_queue("default")
+    sandbox.drain()
+    assert (is_late(handle), done) == (True, ["refund"])
+
+
+def test_an_empty_list_of_undo_steps_is_trusted_if_a_step_has_finished_since_the_lost_worker(
+    sandbox: Sandbox, app: Dura
+) -> None:
+    @app.task(deadline=60)
+    def order(ctx: Context) -> None:
+        ctx.sleep("nap", 10)
+        ctx.step("price", int)
+        ctx.wait_for_event("never")
+
+    handle = order.spawn()
+    claim(app.engine, timeout_secs=5)
+    sandbox.advance(30)
+    app.engine.pause_queue("default")
+    sandbox.advance(30)
+    assert is_late(handle)
 
 
 def test_a_pool_whose_workers_are_busy_ends_tasks_of_other_queues_and_of_dead_workers(

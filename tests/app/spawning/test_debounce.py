@@ -6,6 +6,8 @@ from datetime import timedelta
 import pytest
 
 from dura import Context, Debounce, InvalidValue, Limit, Rate, RetryAfter, TaskFailed
+from dura.records import Want
+from support.pools import seen
 
 
 @pytest.fixture
@@ -123,6 +125,17 @@ def test_the_deadline_counts_from_the_latest_spawn(sandbox, app, done):
         sandbox.advance(seconds=20)
     sandbox.advance(seconds=10)
     assert done == [2]
+
+
+def test_a_merged_spawn_does_not_postpone_the_start_past_the_deadline(sandbox, app):
+    @app.task(debounce=Debounce("build", 30), deadline=60)
+    def build(commit: int) -> None: ...
+
+    build.spawn(0)
+    sandbox.advance(seconds=20)
+    build.options(delay=500).spawn(1)
+    [sleeper] = seen(app.engine, Want(sleepers=9)).sleepers
+    assert sleeper.due_at == sandbox.now + timedelta(seconds=60)
 
 
 @pytest.mark.parametrize("is_due", [False, True])

@@ -129,6 +129,15 @@ def test_a_retried_fork_spawns_only_its_new_work(real, mail):
     assert customers(real) == [1, 1, 2, 3]
 
 
+def test_a_child_that_a_retried_fork_has_matched_by_a_new_time_is_not_matched_again(real, mail):
+    def batch(*times):
+        return partial(in_fork, lambda: [mail.spawn(1, "invoice", each) for each in times])
+
+    now = system_clock().timestamp()
+    run(real, batch(now), batch(now + 1, now))
+    assert [each.params["at"] for each in real.find(name="mail")] == [now, now]
+
+
 def test_a_retried_fork_tells_dated_files_apart(real, mail):
     def batch(*days):
         return partial(in_fork, lambda: [mail.spawn(0, f"2020-01-0{each}T10:00.csv") for each in days])
@@ -144,6 +153,15 @@ def test_the_first_fork_finds_calls_that_are_stored_as_those_of_its_parent(real,
 
     run(real, calls, partial(in_fork, calls))
     assert (customers(real), messages(path)) == ([1], [1])
+
+
+def test_a_fork_of_the_first_fork_does_not_take_the_calls_of_the_worker_for_its_own(real, path, mail, inbox):
+    def calls():
+        mail.spawn(1)
+        inbox.send(1)
+
+    run(real, calls, partial(in_fork, partial(in_fork, calls)))
+    assert (customers(real), messages(path)) == ([1, 1], [1, 1])
 
 
 def test_calls_with_keys_happen_once_in_whichever_fork_and_cause_no_warning(real, path, mail, inbox, caplog):

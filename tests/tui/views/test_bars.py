@@ -17,9 +17,10 @@ from dura.presentation.lists.runs import LEASES_ON_NARROW_SCREEN, LEASES_ON_SCRE
 from dura.presentation.lists.tasks import steps_cell, steps_meter
 from dura.presentation.table import CellContext
 from dura.records import StepRetry, TaskQuery, Want
+from dura.store.core.settlement import Settlement
 from dura_tui.views.runs import MAX_LEASES_WITH_STEPS
 from support.claims import claim, started
-from tui.harness import running, says
+from tui.harness import running, says, text
 
 RUNNING = Want(leases=9, workers=True, tasks=TaskQuery(state="running", sort="due"))
 
@@ -113,6 +114,17 @@ def test_an_error_is_paired_only_with_the_attempt_that_raised_it(path, engine, c
     )
     paused = replace(in_step, next_retry=replace(retry, pauses=1))
     assert plain(failed_attempt(paused, "RetryAfter: busy")) == "RetryAfter: busy"
+
+
+async def test_a_run_that_resumes_is_not_shown_as_a_new_attempt(path, engine, clock) -> None:
+    failed_twice(engine, clock)
+    clock.advance(600)
+    # A worker does this with a task that needs newer code.
+    engine.settle(Settlement.interruption(claim(engine), 600))
+    async with running(path, clock) as pilot:
+        await pilot.press("3")
+        await says(pilot, "its time to resume", " due ")
+        assert "attempt 3 of 10 due" not in text(pilot)
 
 
 async def test_no_list_cuts_a_count_of_steps(path, engine, clock) -> None:
