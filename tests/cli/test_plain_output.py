@@ -16,6 +16,7 @@ from cli.shop import Command
 from dura import Context, Dura, DurableEngine, Step
 from dura.clock import system_clock
 from dura.testing import Sandbox
+from support.dead_pools import kill_pool_during_load
 from support.sandboxes import sandbox_on
 from support.stores import Address
 
@@ -73,7 +74,18 @@ def test_a_cancelled_task_that_still_runs_is_not_said_to_have_undo_steps(
     assert "stopping, then undo steps (if any), then cancelled" in shown["task"]
 
 
-def test_the_lease_of_a_dead_worker_is_shown_as_the_latest_time_for_a_takeover(
+def test_the_lease_of_a_dead_pool_is_shown_as_the_latest_time_for_a_takeover(
+    dura: Command, ready_store: Address
+) -> None:
+    with closing(DurableEngine(ready_store)) as engine:
+        task_id = engine.spawn_task(name="load", params=None).task_id
+    kill_pool_during_load(ready_store, task_id, lease_seconds=7_000, now=system_clock())
+    why, page = (on_one_line(dura(command, ready_store, task_id).out) for command in ("why", "task"))
+    assert "a free worker can take over within seconds (at the latest in 1h" in why
+    assert re.search(r"takeover in seconds \(1h[^)]* at most\)", page)
+
+
+def test_no_early_takeover_is_promised_for_a_dead_worker_without_a_pool(
     dura: Command, ready_store: Address
 ) -> None:
     with subprocess.Popen([sys.executable, "-S", "-c", ""]) as process:
@@ -82,8 +94,8 @@ def test_the_lease_of_a_dead_worker_is_shown_as_the_latest_time_for_a_takeover(
         task_id = engine.spawn_task(name="load", params=None).task_id
         assert engine.claim_task(worker_id=worker, timeout_secs=7_000)
     why, page = (on_one_line(dura(command, ready_store, task_id).out) for command in ("why", "task"))
-    assert "a free worker can take over within seconds (at the latest in 1h" in why
-    assert re.search(r"takeover in seconds \(1h[^)]* at most\)", page)
+    assert "a free worker can take over when the lease expires in 1h" in why
+    assert "another worker can take over in 1h" in page
 
 
 @pytest.mark.parametrize("message", ["no reply", "no reply."])

@@ -15,6 +15,7 @@ from dura.monitor import Monitor
 from dura.records import Want, WorkerRow
 from support.claims import claim
 from support.clocks import ManualClock
+from support.dead_pools import kill_pool_during_load
 from support.stores import Address, rows
 from tui.harness import go_to, gone, monitor, running, says, table, text, tick, until
 
@@ -150,10 +151,7 @@ async def test_a_task_says_where_it_is_and_that_its_worker_has_died(
     path: Address, engine: DurableEngine, clock: ManualClock
 ) -> None:
     task = engine.spawn_task(name="load", params=None).task_id
-    run = claim(engine, worker_id=dead_worker(), timeout_secs=300)
-    engine.checkpoint(
-        task_id=task, step_name="charge", fn=lambda: 1, owner_run_id=run.run_id, claim_token=run.claim_token
-    )
+    kill_pool_during_load(path, task, lease_seconds=300, now=clock())
     clock.advance(240)
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", task)
