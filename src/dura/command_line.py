@@ -80,7 +80,10 @@ def app_option_advice(words: Sequence[str]) -> str:
 def advised(message: str, words: Sequence[str]) -> str:
     """Return argparse's error message, with advice added if it mistook a value such as `-x` for an option."""
     if re.match(r"unrecognized arguments: -[^-]", message):
-        return f"{message}; if that is a name or a value and not an option, put it last, after `--`"
+        return (
+            f"{message}; if that is a name or a value and not an option, write the options first, "
+            "then `--`, and then the other arguments in the same order"
+        )
     found = _NO_VALUE.fullmatch(message)
     option = found[1] if found else ""
     for word, value in pairwise(words):

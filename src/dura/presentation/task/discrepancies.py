@@ -29,6 +29,8 @@ def discrepancy_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
         what = words_of(each.kind).what
         if each.kind == DiscrepancyKind.SPAWN:
             what = f"reused existing task {printable(short_id(each.child_id or ''))}"
+        elif each.kind == DiscrepancyKind.WORK_LEFT and name:
+            what = "took effect, but the task was left unfinished"
         subject = (("  ≠ ", "yellow"), (name or "the task", ""))
         shown = (subject, cell(what, "yellow"), EMPTY, EMPTY, cell(at(each.at, now), FAINT))
         yield Fact(key, shown, leads_to="" if each.used is None else each.child_id or "")
