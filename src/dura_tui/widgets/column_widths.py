@@ -1,4 +1,6 @@
-"""Measures the cells of a table, and chooses its columns' widths. It needs no widget.
+"""Measures the cells of a table, and chooses its columns' widths, so that no text is cut while there is room.
+
+A column's width follows the longest text that it has had, and so never shrinks while the list changes.
 
 A column is "elastic" if it has no fixed `width`. An elastic column is "steady" if it has a `reserved` width,
 which does not change with its texts. An "alarm" is a cell that ends in the style `ALARM`.
@@ -34,7 +36,9 @@ class ColumnNeeds:
     def __init__(self, columns: Sequence[Column]) -> None:
         self.all_columns = columns
         self._needed: dict[int, int] = {}
-        """The width of the longest text seen so far in each column, by the column's index."""
+        """The width of the title or the longest text seen so far in each column, by the column's index."""
+        self._longest: dict[int, int] = {}
+        """The same without the columns' titles."""
         self._alarm_width = 0
         """The width of the longest `ALARM`-styled cell seen so far in a column for which `_is_steady` holds."""
         self._optional: dict[int, dict[str, Cell]] = {
@@ -48,20 +52,19 @@ class ColumnNeeds:
 
     def forget(self) -> None:
         """Forget the texts seen so far."""
-        self._needed, self._alarm_width = {}, 0
+        self._needed, self._longest, self._alarm_width = {}, {}, 0
 
     def measure(
         self, titles: Sequence[str], keys: Sequence[str], measured: Mapping[str, Sequence[Cell]]
     ) -> bool:
-        """Take note of the cells in `measured`, and return whether the needs have changed. `keys` lists all rows."""
-        needed = {
+        """Measure the cells in `measured`, and return whether the needs have changed. `keys` lists all rows."""
+        longest = {
             index: max(
-                self._needed.get(index, 0),
-                len(titles[index]) + 1,
-                max((sum(cell_len(text) for text, _ in row[index]) for row in measured.values()), default=0),
+                (self._longest.get(index, 0), *(cell_len(plain(row[index])) for row in measured.values()))
             )
-            for index, column in enumerate(self.all_columns)
+            for index in range(len(self.all_columns))
         }
+        needed = {index: max(width, len(titles[index]) + 1) for index, width in longest.items()}
         unneeded = set()
         for index, earlier in self._optional.items():
             latest = {key: earlier[key] for key in keys if key in earlier}
@@ -71,9 +74,14 @@ class ColumnNeeds:
             if different <= {column.usual} or (column.only_if_different and len(different) == 1):
                 unneeded.add(index)
         alarm_width = max(self._alarm_width, self._longest_alarm(measured.values()))
-        before = self._needed, self._unneeded, self._alarm_width
-        self._needed, self._unneeded, self._alarm_width = needed, unneeded, alarm_width
-        return before != (needed, unneeded, alarm_width)
+        before = self._needed, self._longest, self._unneeded, self._alarm_width
+        self._needed, self._longest, self._unneeded, self._alarm_width = (
+            needed,
+            longest,
+            unneeded,
+            alarm_width,
+        )
+        return before != (needed, longest, unneeded, alarm_width)
 
     def whole_width(self, inner: int) -> int:
         """The width that all columns need without avoidable truncation."""
@@ -114,20 +122,17 @@ class ColumnNeeds:
     def _text_widths(self, width: int, inner: int) -> dict[int, int]:
         """Return the text width of each column that fits into a table of this width, by the column's index."""
         columns = {index: each for index, each in enumerate(self.all_columns) if index not in self._unneeded}
-        # The text of a filling column may be drawn to the column's width, so its length is not a requirement.
-        wanted = {
-            index: self._wanted_width(index, inner)
-            for index, each in columns.items()
-            if each.named or not each.fills
-        }
-        if self._needed and len(wanted) == len(columns) and width >= max(_taken(wanted), _USUAL_WIDTH + 1):
+        wanted = {index: self._wanted_width(index, inner) for index in columns}
+        # The text of a filling column may be drawn to the column's width, so its length does not show that it fits.
+        is_measured = self._needed and all(each.named or not each.fills for each in columns.values())
+        if is_measured and width >= max(_taken(wanted), _USUAL_WIDTH + 1):
             return wanted
         widths: dict[int, int] = {}
         for index, column in sorted(columns.items(), key=lambda item: item[1].min_width):
             if width < column.min_width:
                 break
             least = column.width or max(column.least if width >= _USUAL_WIDTH - 1 else 0, _MIN_ELASTIC_WIDTH)
-            least = min(least, wanted.get(index, _MIN_ELASTIC_WIDTH))
+            least = min(least, wanted[index])
             if column.deadline and inner >= _MIN_WHOLE_BAR_COLUMNS:
                 least = wanted[index]
             if self._alarm_width and _is_steady(column) and width >= _USUAL_WIDTH - 1:
@@ -152,7 +157,7 @@ class ColumnNeeds:
             return needed
         # A table with a filling column may have a row of totals, which is not measured.
         keeps_width = column.right and any(each.fills for each in self.all_columns)
-        return column.width if keeps_width else min(needed, column.width)
+        return max(column.width if keeps_width else min(needed, column.width), self._longest.get(index, 0))
 
     def _longest_alarm(self, rows: Collection[Sequence[Cell]]) -> int:
         """Return the width of the longest `ALARM`-styled cell in a column for which `_is_steady` holds.

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from dura.presentation import cells
-from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.cells import EMPTY, FAINT, Cell, Name, cell
 from dura.presentation.naming import with_id
 from dura.presentation.table import CellContext, Column, Table, free_text, latest_first
 from dura.presentation.task.steps import answer_in
@@ -47,7 +47,8 @@ def _event(line: EventLine, context: CellContext) -> Cell:
 
 def _waiter(waiter: Waiter, context: CellContext) -> Cell:
     if not context.is_printed:
-        return with_id(waiter)
+        (name, style), shown_id = with_id(waiter)
+        return ((Name(name), style), shown_id)
     return ((printable(waiter.name), ""), (f" {context.id(waiter.task_id)}", FAINT))
 
 
@@ -56,7 +57,7 @@ def _waiters_or_payload(line: EventLine, context: CellContext) -> Cell:
         given = answer_in(line)
         return cell(json_line(line.payload) if given is None else value_line(given["answer"]), FAINT)
     if isinstance(line, Waiter):
-        return cell(f"step {printable(line.step_name)}", FAINT)
+        return (("step ", FAINT), (Name(printable(line.step_name)), FAINT))
     if line.waiter_count == 1 and line.waiters:
         return _waiter(line.waiters[0], context)
     more = "+" if line.capped else ""

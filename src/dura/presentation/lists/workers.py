@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Final
 
 from dura.presentation import cells
-from dura.presentation.cells import EMPTY, FAINT, Cell, cell
+from dura.presentation.cells import EMPTY, FAINT, Cell, Name, cell
 from dura.presentation.naming import task_name
 from dura.presentation.table import CellContext, Column, Table, count, latest_first, per_minute
 from dura.presentation.task.steps import in_progress
@@ -47,7 +47,7 @@ def pool_words(pool: PoolRow, now: datetime) -> str:
 
 
 def _worker(worker: WorkerRow, context: CellContext) -> Cell:
-    return cell(context.worker(worker.worker_id), "bold")
+    return cell(Name(context.worker(worker.worker_id)), "bold")
 
 
 def _presence(worker: WorkerRow, context: CellContext) -> Cell:
@@ -68,7 +68,7 @@ def _doing(worker: WorkerRow, context: CellContext) -> Cell:
         return cell(f"{how} {'lost' if run.was_taken else 'cancelled'} {printable(run.name)}", "yellow")
     if worker.holding and worker.presence != "gone":
         steps = (in_progress(lease.in_progress, context.now) for lease in worker.holding)
-        return next(filter(None, steps), cell(task_name(worker.holding[0])))
+        return next(filter(None, steps), cell(Name(task_name(worker.holding[0], is_piped=context.full_ids))))
     is_idle = worker.presence == "alive" and not worker.leases_capped and pool_of(worker, context.snapshot)
     return cell("idle", FAINT) if is_idle else EMPTY
 
@@ -76,7 +76,7 @@ def _doing(worker: WorkerRow, context: CellContext) -> Cell:
 def _queues(worker: WorkerRow, context: CellContext) -> Cell:
     if (pool := pool_of(worker, context.snapshot)) is None:
         return EMPTY
-    return cell("all", FAINT) if pool.queues is None else cell(printable(", ".join(pool.queues)))
+    return cell("all", FAINT) if pool.queues is None else cell(Name(printable(", ".join(pool.queues))))
 
 
 def _since(worker: WorkerRow, context: CellContext) -> Cell:
@@ -132,7 +132,7 @@ def without_ended(snapshot: Snapshot) -> Table[WorkerRow]:
 def lease_cells(lease: Lease, context: CellContext) -> tuple[Cell, ...]:
     """Return the row for a run that a worker holds, to be shown below that worker in the `WORKERS` table."""
     shown: dict[str, Cell] = {
-        "WORKER": (("  ● ", "blue"), (task_name(lease), ""), (f" {context.id(lease.task_id)}", FAINT)),
+        "WORKER": (("  ● ", "blue"), (Name(task_name(lease)), ""), (f" {context.id(lease.task_id)}", FAINT)),
         "EXPIRES": cells.lease_countdown(lease.expires_at, context.now),
         "SINCE": cells.held_for(lease, context.now),
         "DOING": in_progress(lease.in_progress, context.now),
@@ -144,7 +144,7 @@ def lost_cells(run: LostRun, context: CellContext) -> tuple[Cell, ...]:
     """Return the row for a run that a worker has lost, to be shown below that worker in the `WORKERS` table."""
     then = f" → {printable(successor(run.loss))}" if run.loss.taken_over_by else ""
     shown: dict[str, Cell] = {
-        "WORKER": (("  ✗ ", "yellow"), (task_name(run), ""), (then, FAINT)),
+        "WORKER": (("  ✗ ", "yellow"), (Name(task_name(run)), ""), (then, FAINT)),
         "SINCE": cell(ago(run.loss.at, context.now)),
     }
     return tuple(shown.get(column.label, EMPTY) for column in WORKERS.columns)
