@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
 from typing import Any
 
 import pytest
@@ -11,7 +13,7 @@ from cli.shop import run_command
 from dura import Dura, DurableEngine
 from dura.app.dry_run.survey import replay_tasks
 from dura.errors import InvalidValue
-from dura.filters import parse, quoted, why_nothing
+from dura.filters import parse, quoted, to_line, why_nothing
 from dura.monitor import Monitor
 from dura.records import Condition, TaskQuery, Want
 from dura.redaction import BUILT_IN, Redaction
@@ -69,6 +71,63 @@ def test_any_name_and_any_scalar_can_be_matched(path: Address, engine: DurableEn
     assert names(path, f"param:big={2**70},größe=köln") == set()
 
 
+@pytest.mark.parametrize("field", ["param", "meta"])
+def test_quotes_around_a_value_are_read_as_quotes(path: Address, engine: DurableEngine, field: str) -> None:
+    tenants = {"bare": "acme", "own_quotes": '"acme"', "spaced": 'Big "B", Inc', "empty": ""}
+    for name, tenant in tenants.items():
+        engine.spawn_task(name=name, params={"tenant": tenant})
+    rows(path, "UPDATE tasks SET meta = params")
+    assert names(path, f'{field}:tenant="acme"') == {"bare", "own_quotes"}
+    assert names(path, f'-{field}:tenant="acme"') == {"spaced", "empty"}
+    assert names(path, rf'{field}:tenant="Big \"B\", Inc",tenant=""') == {"spaced", "empty"}
+    assert names(path, f"{field}:" + quoted('tenant="acme"')) == {"own_quotes"}
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        'param:city="New York",city=Rome -meta:tenant="acme"',
+        r'param:"etag=\"5e15\""',
+        r'param:"title=\"Dune" -queue:archive param:"size=27\" wide"',
+    ],
+)
+def test_a_filter_with_quotes_is_written_as_it_was_typed(line: str) -> None:
+    assert to_line(parse(line)) == line
+
+
+def test_a_value_that_is_stored_with_its_type_matches(path: Address, engine: DurableEngine) -> None:
+    app = Dura(str(path))
+    app.use(engine)
+
+    @app.task
+    def report(day: date | datetime | time | Decimal | str) -> None: ...
+
+    values: list[Any] = [
+        "abc",
+        'Köln": "\\',
+        date(2026, 1, 31),
+        datetime(2026, 1, 31, 9, tzinfo=UTC),
+        time(9),
+        Decimal("1.5"),
+    ]
+    for value in values:
+        report.spawn(value)
+    spawn(
+        engine,
+        plain={"day": "abc"},
+        number={"day": {"$Level": 12}},
+        nested={"order": {"day": {"$str": "abc"}}},
+        query={"day": {"$gt": "abc"}},
+        two_keys={"day": {"$str": "abc", "$date": "abc"}},
+        other_name={"day": {"$str": "abcd"}, "night": {"$str": "abc"}},
+    )
+    for value in values:
+        text = value.isoformat() if hasattr(value, "isoformat") else value
+        assert names(path, "param:" + quoted(f"day={text}")) - {"plain"} == {"report"}, text
+    assert names(path, "param:day=abc") == {"report", "plain"}
+    assert (names(path, "param:day=12"), names(path, "param:day=1")) == ({"number"}, set())
+
+
 def test_damaged_parameters_do_not_match(path: Address, engine: DurableEngine) -> None:
     spawn(engine, damaged=None, intact={"client_id": 1234})
     rows(path, """UPDATE tasks SET params = '{"client_id": 1234, "cut' WHERE task_name = 'damaged'""")
@@ -80,7 +139,7 @@ def test_damaged_parameters_do_not_match(path: Address, engine: DurableEngine) -
 def test_a_hidden_value_cannot_be_tested(path: Address, engine: DurableEngine) -> None:
     spawn(engine, login={"password": "hunter2", "iban": 17, "url": "https://ada:hunter2@example.org"})
     rules = Redaction(hide=("iban",))
-    for entry in ("password=hunter2", "iban=17", "url=https://ada:hunter2@example.org"):
+    for entry in ("password=hunter2", "iban=17", "url=https://ada:hunter2@example.org", 'password="hunter2"'):
         assert names(path, f"param:{entry}") == {"login"}
         for line in (f"param:{entry}", f"-param:{entry}", f"param:{entry.replace('hunter2', 'guess')}"):
             with pytest.raises(InvalidValue, match="may be secret") as refusal:
