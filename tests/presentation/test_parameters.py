@@ -36,14 +36,18 @@ def shown(tasks: list[Row], differences: Differences | None = None) -> list[str]
         ([{"url": f"s3://bucket/imports/{n}.csv"} for n in (17, 18)], ["…/17.csv", "…/18.csv"]),
         ([{"row": 1}, {"row": 1, "dry": True}], ["", "dry=true"]),
         ([["a", 1], ["a", 2], 3, None], ["1, a", "2, a", "3", ""]),
-        ([{"to": with_note({"id": n}, {"set": n})} for n in (1, 2)], ["id=1", "id=2"]),
-        ([{"customer_id": n, "quantity": n} for n in (1, 2)], ["id=1, quantity=1", "id=2, quantity=2"]),
+        ([{"to": with_note({"id": n}, {"set": n})} for n in (1, 2)], ["…id=1", "…id=2"]),
+        ([{"customer_id": n, "quantity": n} for n in (1, 2)], ["…id=1, quantity=1", "…id=2, quantity=2"]),
         ([{"version": 1.4, "internationalized": 1}], ["version=1.4, internation…=1"]),
         ([{"row": 7, "token": "[hidden]"}], ["row=7, token=[hidden]"]),
     ],
 )
 def test_what_differs_is_shown(params: list[Any], expected: list[str]) -> None:
     assert shown(rows(*params)) == expected
+
+
+def test_piped_output_does_not_mark_a_shortened_name() -> None:
+    assert shown(rows({"client_id": 1234}), Differences(is_piped=True)) == ["id=1234"]
 
 
 def test_only_tasks_of_one_name_are_compared() -> None:

@@ -72,7 +72,9 @@ class Differences:
     A parameter that has differed once is remembered, so a list's labels stay stable while tasks come and go.
     """
 
-    def __init__(self, tasks: Iterable[Listed] = ()) -> None:
+    def __init__(self, tasks: Iterable[Listed] = (), *, is_piped: bool = False) -> None:
+        """Compare `tasks`. With `is_piped`, shortened names get no `…`, because scripts may read them."""
+        self._is_piped = is_piped
         self._known: dict[str, dict[_Path, _Parameter]] = defaultdict(dict)
         self.compare(tasks)
 
@@ -103,7 +105,7 @@ class Differences:
         """Show the task's most distinguishing parameters, or its first parameters if none differ.
 
         Unless `labelled` is set, strings with letters are shown without their names, and long names are
-        shortened.
+        shortened: `client_id` becomes `…id`.
         """
         values, known = _values(task.params or "null"), self._known[task.name]
         differing = [path for path, parameter in known.items() if parameter.spread]
@@ -113,7 +115,7 @@ class Differences:
             text, is_word = values[path]
             if differing:
                 text = _without_prefix(text, known[path].prefix)
-            label = "" if is_word and not labelled else _label(path, whole=labelled)
+            label = "" if is_word and not labelled else _label(path, whole=labelled, is_piped=self._is_piped)
             text = text if len(text) <= _MAX_VALUE_CHARS else text[: _MAX_VALUE_CHARS - 1] + "…"
             pieces += [(printable(f"{', ' if pieces else ''}{label}"), FAINT), (printable(text), "cyan")]
         return tuple(pieces)
@@ -122,7 +124,7 @@ class Differences:
 @lru_cache(2)
 def differences_in(context: CellContext, records: Callable[[Snapshot], Sequence[Listed]]) -> Differences:
     """Return the `Differences` of the rows being drawn. The result is cached, so every cell may call this."""
-    return Differences(records(context.snapshot))
+    return Differences(records(context.snapshot), is_piped=context.full_ids)
 
 
 def is_told_by(text: str | None, params: Cell) -> bool:
@@ -142,7 +144,7 @@ def _without_prefix(text: str, prefix: str) -> str:
     return f"…{text[cut:]}" if cut > 3 and len(text) > _SHORT else text
 
 
-def _label(path: _Path, *, whole: bool) -> str:
+def _label(path: _Path, *, whole: bool, is_piped: bool) -> str:
     keys = [key for key in path if isinstance(key, str)]
     if not keys:
         return ""
@@ -150,7 +152,9 @@ def _label(path: _Path, *, whole: bool) -> str:
     if len(label) > _SHORT_LABEL and not whole:
         # Keep only the last word of a name such as `customer_id` or `startDate`, since it says the most.
         label = re.split(r"_+(?=[^_])|(?<=[a-z])(?=[A-Z])", label)[-1]
-    return f"{label}=" if len(label) <= longest else f"{label[: longest - 1]}…="
+    # `param:` finds neither the end of a name nor a nested name, so neither may look like a whole name.
+    mark = "" if is_piped or label == ".".join(keys) else "…"
+    return f"{mark}{label}=" if len(label) <= longest else f"{mark}{label[: longest - 1]}…="
 
 
 @lru_cache(2048)

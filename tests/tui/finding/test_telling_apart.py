@@ -30,7 +30,7 @@ async def test_rows_show_the_parameters_that_differ_and_no_secret(
         engine.spawn_task(name="synchronise_customer_accounts", params={"customer_id": 1000 + row})
     async with running(path, clock) as pilot:
         await pilot.press("4")
-        await says(pilot, "import_row row=17", "import_row row=18", "… id=1017", "✗ failed ✓")
+        await says(pilot, "import_row row=17", "import_row row=18", "…id=1017", "✗ failed ✓")
         assert "a.csv" not in text(pilot)
         assert "s3cret" not in text(pilot)
         view(pilot).set_filter("name=import_row")

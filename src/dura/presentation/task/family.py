@@ -14,19 +14,21 @@ from dura.states import TERMINAL, State
 from dura.text.display import number, printable, short_id
 
 
-def whose(detail: TaskDetail) -> Cell:
+def whose(detail: TaskDetail, *, is_piped: bool) -> Cell:
     """Show `child of X` or `notice of X` for a task, with X's final state if X has ended. Otherwise return EMPTY."""
     if detail.task.parent_id is not None:
-        return _other_task("child of", detail.task.parent_id, detail.parent)
-    return EMPTY if detail.notice_of is None else _other_task("notice of", detail.notice_of, detail.reported)
+        return _other_task("child of", detail.task.parent_id, detail.parent, is_piped)
+    if detail.notice_of is None:
+        return EMPTY
+    return _other_task("notice of", detail.notice_of, detail.reported, is_piped)
 
 
-def _other_task(relation: str, task_id: str, task: TaskRow | None) -> Cell:
+def _other_task(relation: str, task_id: str, task: TaskRow | None, is_piped: bool) -> Cell:
     shown_id = printable(short_id(task_id))
     if task is None:
         return cell(f"   {relation} {shown_id} (removed)", FAINT)
     end = cell(f" ({task.state})", cells.STYLES[task.state]) if task.state in TERMINAL else EMPTY
-    return ((f"   {relation} ", FAINT), *with_id(task), *end)
+    return ((f"   {relation} ", FAINT), *with_id(task, is_piped=is_piped), *end)
 
 
 def family_progress(family: Family | None) -> Cell:

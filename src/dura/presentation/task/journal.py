@@ -8,7 +8,7 @@ from typing import Final
 
 from dura.presentation import cells
 from dura.presentation.cells import FAINT, Cell, cell
-from dura.presentation.text import ago, compact, rate
+from dura.presentation.text import NOTHING, ago, compact, rate
 from dura.records import AttemptRow, Progress, TaskDetail, TaskRow
 from dura.states import State
 from dura.text.display import printable, printable_lines
@@ -46,11 +46,16 @@ def percent(progress: Progress) -> str:
 
 
 def in_list(task: TaskRow, width: int = 6, *, thin: bool = False) -> Cell:
-    """Show a task's progress in a list: the share of awaited children that ended, its own report, or its steps."""
+    """Show a task's progress in a list: the share of awaited children that ended, its own report, or its steps.
+
+    `thin` is for the screen, where a task that has not started shows no progress.
+    """
     if task.remaining is not None and task.remaining.total:
         ended, total = task.remaining.total - task.remaining.count, task.remaining.total
         return (*_bar(ended / total, width, thin=thin), (f" {100 * ended // total:>3}%", ""))
     if task.progress is None:
+        if thin and task.started_at is None and not task.steps_done:
+            return cell(NOTHING, FAINT)
         return cells.progress(task, width, thin=thin)
     part = share(task.progress)
     if part is None:

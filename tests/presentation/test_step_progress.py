@@ -1,0 +1,68 @@
+"""What lists and a task's page say about the declared steps that the task has finished."""
+
+from __future__ import annotations
+
+import pytest
+
+from dura import DurableEngine
+from dura.monitor import Monitor
+from dura.presentation.cells import plain
+from dura.presentation.lists.tasks import steps_cell, steps_meter
+from dura.presentation.task.detail import step_facts, summary
+from dura.presentation.task.error import step_under_way
+from dura.presentation.task.steps import givable_steps
+from dura.presentation.text import NOTHING
+from dura.records import TaskDetail, Want
+from support.stores import Address
+
+
+def read(path: Address, task_id: str) -> TaskDetail:
+    with Monitor(path) as monitor:
+        detail = monitor.snapshot(Want(task_id=task_id, complete=True)).task
+    assert detail is not None
+    return detail
+
+
+def header(detail: TaskDetail, *, brief: bool) -> str:
+    assert detail.task.enqueued_at is not None
+    return "\n".join(map(plain, summary(detail, detail.task.enqueued_at, brief=brief)))
+
+
+@pytest.mark.parametrize(
+    ("finished", "unfinished"), [("abcd", "ef"), ("acde", "bf"), ("dcba", "ef"), ("abxy", "cdef")]
+)
+def test_steps_whose_results_are_not_loaded_count_as_finished(
+    path: Address, engine: DurableEngine, monkeypatch: pytest.MonkeyPatch, finished: str, unfinished: str
+) -> None:
+    monkeypatch.setattr("dura.store.queries.task_detail._MAX_STEPS", 2)
+    engine.spawn_task(name="import_prices", params=None, steps=list("abcdef"))
+    task = engine.claim_task(worker_id="worker")
+    assert task is not None
+    for step in finished:
+        engine.checkpoint(task_id=task.task_id, step_name=step, fn=str)
+    detail = read(path, task.task_id)
+    assert plain(step_under_way(detail)) == f"in step {unfinished[0]}"
+    assert detail.task.enqueued_at is not None
+    assert [fact.step for fact in step_facts(detail, detail.task.enqueued_at)] == [
+        *finished[-2:],
+        *unfinished,
+    ]
+    engine.fail_run(run_id=task.run_id, reason={"type": "OSError", "message": "no route"})
+    assert givable_steps(read(path, task.task_id)) == [unfinished[0]]
+
+
+def test_only_printed_output_has_the_progress_of_a_task_that_has_not_started(
+    path: Address, engine: DurableEngine
+) -> None:
+    task_id = engine.spawn_task(name="bill", params={"client_id": 1234}, steps=["a", "b"]).task_id
+    detail = read(path, task_id)
+    assert plain(steps_meter(detail.task)) == NOTHING
+    assert "steps" not in header(detail, brief=True)
+    assert "0/2" in plain(steps_cell(detail.task))
+    assert "0/2" in header(detail, brief=False)
+    assert "bill …id=1234" in header(detail, brief=True)
+    assert "bill id=1234" in header(detail, brief=False)
+    engine.claim_task(worker_id="worker")
+    detail = read(path, task_id)
+    assert "0/2" in plain(steps_meter(detail.task))
+    assert "0/2" in header(detail, brief=True)
