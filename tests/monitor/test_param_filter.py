@@ -79,6 +79,7 @@ def test_quotes_around_a_value_are_read_as_quotes(path: Address, engine: Durable
     rows(path, "UPDATE tasks SET meta = params")
     assert names(path, f'{field}:tenant="acme"') == {"bare", "own_quotes"}
     assert names(path, f'-{field}:tenant="acme"') == {"spaced", "empty"}
+    assert names(path, f"-{field}:tenant='acme'") == {"own_quotes", "spaced", "empty"}
     assert names(path, rf'{field}:tenant="Big \"B\", Inc",tenant=""') == {"spaced", "empty"}
     assert names(path, f"{field}:" + quoted('tenant="acme"')) == {"own_quotes"}
 
