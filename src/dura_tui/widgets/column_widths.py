@@ -131,7 +131,7 @@ class ColumnNeeds:
         for index, column in sorted(columns.items(), key=lambda item: item[1].min_width):
             if width < column.min_width:
                 break
-            least = column.width or max(column.least if width >= _USUAL_WIDTH - 1 else 0, _MIN_ELASTIC_WIDTH)
+            least = column.width or max(column.least if width >= _USUAL_WIDTH - 2 else 0, _MIN_ELASTIC_WIDTH)
             least = min(least, wanted[index])
             if column.deadline and inner >= _MIN_WHOLE_BAR_COLUMNS:
                 least = wanted[index]

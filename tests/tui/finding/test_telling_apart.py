@@ -28,7 +28,7 @@ async def test_rows_show_the_parameters_that_differ_and_no_secret(
     for row in (17, 18):
         engine.spawn_task(name="import_row", params={"file": "a.csv", "password": f"s3cret{row}", "row": row})
         engine.spawn_task(name="synchronise_customer_accounts", params={"customer_id": 1000 + row})
-    async with running(path, clock, size=(100, 24)) as pilot:
+    async with running(path, clock) as pilot:
         await pilot.press("4")
         await says(pilot, "import_row row=17", "import_row row=18", "…id=1017", "✗ failed ✓")
         assert "a.csv" not in text(pilot)
