@@ -131,8 +131,8 @@ async def test_queues_say_what_grows_what_stands_and_since_when(
 
 def test_a_bar_shows_every_state_in_its_own_glyph_and_never_exceeds_its_width() -> None:
     counts = {"failed": 1, "completed": 5_000, "sleeping": 1, "running": 1, "pending": 997}
-    assert plain(state_bar(NameTotal("mail", "send", counts), 1_000, 24)) == "■" * 20 + "●□✗"
-    assert plain(state_bar(NameTotal("mail", "send", {"pending": 500}), 1_000, 24)) == "■" * 10
+    assert plain(state_bar(NameTotal("mail", "send", counts), 1_000, 24)) == "█" * 20 + "▓░▒"
+    assert plain(state_bar(NameTotal("mail", "send", {"pending": 500}), 1_000, 24)) == "█" * 10
 
 
 @pytest.mark.parametrize("size", [(80, 24), (120, 35)])
@@ -147,11 +147,11 @@ async def test_the_queue_that_is_backed_up_has_the_first_and_longest_bar(
     claim(engine, queue="mail")
     async with running(path, clock, size=size) as pilot:
         await pilot.press("0")
-        await says(pilot, "Live and failed tasks", "■■■■■■■■●")
+        await says(pilot, "Live and failed tasks", "████████▓")
         above, below = text(pilot).split("Live and failed tasks")
-        assert re.search(r"mail +send .* 12 +■{22}●●[ │]*\n.*idle +later .* 1 +□□\s", below)
+        assert re.search(r"mail +send .* 12 +█{11}▓[ │]*\n.*idle +later .* 1 +░\s", below)
         assert bool(re.search("send +11 +1 +· +· ", below)) == (size == (120, 35))
-        assert "■ pending ● running □ sleeping ✗ failed" in below
+        assert "█ pending  ▓ running  ░ sleeping  ▒ failed" in below
         assert "finished" not in below
         assert re.search("PENDING +RUNNING +SLEEPING +COMPLETED +FAILED|IN +RUNNING +SLEEPING +FAILED", above)
         assert re.search(r"idle +· ", above)
