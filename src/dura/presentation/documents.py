@@ -29,6 +29,7 @@ from dura.records import (
     Lease,
     LostRun,
     MessageRow,
+    NamespaceRow,
     OpenFailures,
     OtherArguments,
     Passage,
@@ -72,6 +73,7 @@ _STORED: Final[dict[type, frozenset[str]]] = {
 
 _LEFT_OUT: Final[dict[type, tuple[str, ...]]] = {
     FailureInfo: ("reason_text",),
+    NamespaceRow: ("updated_at",),
     OpenFailures: ("outdated",),
     SeenTask: ("is_outdated", "has_left_work", "can_finish", "left_undo"),
     Sleeper: ("activity",),

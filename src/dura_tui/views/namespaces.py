@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
+from datetime import datetime
 
 from dura.records import NamespaceRow
 from dura.reserved import RESERVED
@@ -26,6 +27,8 @@ class Branch:
     keys: int
     """The number of keys in the namespace, or for a shared prefix, in all namespaces below it."""
     capped: bool
+    updated_at: datetime | None
+    """When one of these keys was last written; None if that is not known for all of them."""
     folded: bool = False
     """Whether the namespaces below are hidden."""
 
@@ -59,6 +62,8 @@ def _lines(node: _Node, above: str, depth: int, folded: Collection[str]) -> list
         while child.row is None and len(child.below) == 1:
             (child,) = child.below.values()
         rows = child.rows()
+        counted = [child.row] if child.row else rows
+        times = [row.updated_at for row in counted if row.updated_at]
         hidden = bool(child.below) and child.path in folded
         found.append(
             Branch(
@@ -66,8 +71,9 @@ def _lines(node: _Node, above: str, depth: int, folded: Collection[str]) -> list
                 label=child.path.removeprefix(above),
                 depth=depth,
                 row=child.row,
-                keys=sum(row.keys for row in rows if child.row is None or row is child.row),
+                keys=sum(row.keys for row in counted),
                 capped=any(row.capped for row in rows),
+                updated_at=max(times) if len(times) == len(counted) else None,
                 folded=hidden,
             )
         )

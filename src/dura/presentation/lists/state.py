@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from dura.presentation.cells import FAINT, cell
-from dura.presentation.table import Column, Table, age, text
+from dura.presentation.table import Column, Table, age, name
 from dura.presentation.text import counted, json_line, stored_size
 from dura.records import NamespaceRow, StateRow, Want
 
@@ -18,7 +18,7 @@ NAMESPACES: Final[Table[NamespaceRow]] = Table(
     key=lambda row: row.namespace,
     empty="No state.",
     columns=(
-        text("NAMESPACE", "namespace"),
+        name("NAMESPACE", "namespace"),
         Column("KEYS", 5, lambda row, _: cell(counted(row.keys, row.capped)), right=True),
     ),
 )
@@ -31,7 +31,7 @@ KEYS: Final[Table[StateRow]] = Table(
     key=lambda row: row.key,
     empty="No keys.",
     columns=(
-        text("KEY", "key", 18, "bold"),
+        name("KEY", "key", 18, "bold"),
         Column("VALUE", 0, lambda row, _: cell(json_line(row.value))),
         Column("SIZE", 7, lambda row, _: cell(stored_size(row.value), FAINT), min_width=50, right=True),
         age("AGE", "updated_at", min_width=40),
@@ -42,5 +42,5 @@ KEYS: Final[Table[StateRow]] = Table(
 FOUND_KEYS: Final[Table[StateRow]] = replace(
     KEYS,
     key=lambda row: f"{row.namespace}\0{row.key}",
-    columns=(text("NAMESPACE", "namespace", 0, "cyan"), text("KEY", "key", 0, "bold"), *KEYS.columns[1:]),
+    columns=(name("NAMESPACE", "namespace", 0, "cyan"), name("KEY", "key", 0, "bold"), *KEYS.columns[1:]),
 )
