@@ -14,11 +14,14 @@ _ALL: Final = 10_000
 
 _STAGES: Final = (
     ("problems", 9), ("names", 4), ("due", 3), ("problems", 12), ("due", 4), ("names", 7), ("problems", 24),
-    ("remedy", _ALL), ("chart", _ALL), ("due", 6), ("names", 9), ("changes", 4), ("names", 13), ("due", 9),
-    ("changes", 7), ("problems", _ALL), ("names", _ALL), ("due", 14), ("changes", 12), ("due", _ALL),
-    ("changes", _ALL),
+    ("chart", _ALL), ("due", 6), ("names", 9), ("changes", 4), ("names", 13), ("due", 9), ("changes", 7),
+    ("problems", _ALL), ("names", _ALL), ("due", 14), ("changes", 12), ("due", _ALL), ("changes", _ALL),
+    ("remedy", _ALL),
 )  # fmt: skip
-"""The order in which lines are given out. Each pair lets one part grow to that many lines."""
+"""The order in which lines are given out. Each pair lets one part grow to that many lines.
+
+The lines of `remedy` are blank, so they come last.
+"""
 
 _MIN_PART_LINES: Final = {
     "problems": 2,
@@ -42,7 +45,7 @@ def lay_out(
     Args:
         lines: The available height.
         needs: The number of lines that each part needs to show everything. The entry `remedy` is the extra
-            height that the table of problems needs so that its longest remedy hides no problem.
+            height that the table of problems would need for its longest remedy.
         wide: Whether `due` and `changes` are beside `names`, and not above and below it.
         framed: Whether each part that is shown takes one more line, for the lower edge of its frame.
         focused: The name of the focused table. If it would get hardly any lines, the other parts shrink.

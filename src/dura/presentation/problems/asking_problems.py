@@ -45,6 +45,7 @@ def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
             weight=640,
             key=f"asking {group.error_type}",
             label=printable(f"{first} and {len(others)} more" if len(others) > 1 else ", ".join(group.names)),
+            names=tuple(map(printable, group.names)),
             sentence=_sentence(group),
             view="failures",
             filter=field_filter("error", group.error_type),

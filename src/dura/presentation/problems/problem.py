@@ -81,6 +81,8 @@ class Problem:
     """Identifies the problem for as long as it lasts."""
     label: str
     """The subject of the sentence, such as `print_label` or `5 questions`. It is printable."""
+    names: tuple[str, ...] = ()
+    """The task names that `label` lists or counts, if it is made from a list of names. They are printable."""
     sentence: str
     """The rest of the sentence, such as `has hung for 7m`. It is printable, and says the main thing first."""
     aside: str = ""
