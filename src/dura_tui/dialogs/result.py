@@ -64,7 +64,8 @@ class ResultDialog(PlanDialog):
         )
         if form is not None and target.is_payload:
             wanted = describe_payload(form)
-        step = (("step ", FAINT), (fmt.printable(target.step or ""), "bold"))
+        [name] = self.fit_names([fmt.printable(target.step or "")], beside=len("step ")).values()
+        step = (("step ", FAINT), (name, "bold"))
         return [step, *super().facts(), (("Result type: ", FAINT), (fmt.printable(wanted), ""))]
 
     def _value(self) -> Any:

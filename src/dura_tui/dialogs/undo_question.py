@@ -24,7 +24,8 @@ _ANSWERS: Final = {
 }
 """For each answer, the verb that the hint for `y` shows, and a description of what the answer does."""
 
-_MAX_LINE_CELLS: Final = 190
+_MAX_LINE_ROWS: Final = 3
+"""Maximum number of rows to which one line of the question is wrapped."""
 
 
 class UndoQuestionDialog(PlanDialog):
@@ -52,7 +53,7 @@ class UndoQuestionDialog(PlanDialog):
         return super().unfit(target)
 
     def fields(self) -> Sequence[Widget]:
-        self.heading = f"Resume or undo{self.task_label and ' '}{self.task_label}?"
+        self.heading_pattern = "Resume or undo {}?" if self.selection is None else "Resume or undo?"
         choices = (f"{answer}: {effect}" for answer, (_, effect) in _ANSWERS.items())
         self._ways = Menu(*choices, id="ways", marks=True)
         self._ways.highlighted = 0
@@ -77,7 +78,7 @@ class UndoQuestionDialog(PlanDialog):
         if self._question:
             lines = self._question.splitlines()
             del lines[2:-1]  # A long error must leave room for the answers.
-            first, *rest = (fmt.clip_middle(fmt.printable(line), _MAX_LINE_CELLS) for line in lines)
+            first, *rest = (self.fit_text(fmt.printable(line), rows=_MAX_LINE_ROWS) for line in lines)
             return [*super().facts(), cell(first, "yellow"), *map(cell, rest)]
         if not self.targets:
             return super().facts()

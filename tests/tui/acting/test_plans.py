@@ -234,8 +234,9 @@ async def test_the_number_of_many_confirms_a_risk_only_after_it_was_shown(
         await shows(pilot, f"2 tasks named refunding {REFUNDED}", "with new idempotency keys", "press y")
         await shows(pilot, "To confirm [4", "pgdn shows")
         assert set(orders.states()) == {"failed"}
-        await pilot.press("pagedown", "pagedown")
-        await shows(pilot, "will start from scratch under a new id")
+        while "will start from scratch under a new id" not in in_dialog(pilot):
+            assert "pgdn shows" in in_dialog(pilot)
+            await pilot.press("pagedown")
         type_ahead(pilot, "y", "y")
         await shows(pilot, "Requeued 4 tasks", "3 with a warning", "although step 'refund' already ran")
         assert len(pilot.app.screen_stack) == 3, "the second key has begun nothing"
