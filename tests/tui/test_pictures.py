@@ -26,7 +26,7 @@ from dura_tui.settings.config import Settings
 from dura_tui.settings.view_specs import VIEW_SPECS
 from dura_tui.views.view import View
 from support.stores import dump
-from tui.fixed_store import NOW, SHOWN_PATH, Fixed, make
+from tui.fixed_store import NOW, SHOWN_PATH, Fixed, make, make_company
 from tui.harness import Screen, table, until
 from tui.picture import Styled, take, written
 from tui.settling import settled
@@ -125,6 +125,11 @@ RETRIES: Final = (
     Scene("timeline-retries", "escape t t", wide=True),
 )
 UNDO: Final = (Scene("undo-question", "4", "pay_order", "i"),)
+LONG_NAMES: Final = (
+    *(Scene(f"long-{view.name}", view.key, wide=True) for view in VIEW_SPECS if view.key in "1234680"),
+    Scene("long-detail", "4", "acme", "enter", wide=True),
+    Scene("long-requeue", "escape 7 R", wide=True),
+)
 EMPTY: Final = (Scene("empty", ""), Scene("empty-tasks", "4", wide=True))
 _TOURS: Final = {
     "retries": RETRIES,
@@ -137,6 +142,7 @@ _TOURS: Final = {
     "questions": QUESTIONS,
     "schedules": SCHEDULES,
     "undo": UNDO,
+    "long": LONG_NAMES,
     "empty": EMPTY,
 }
 
@@ -215,6 +221,9 @@ def make_for(tour: str, path: Path) -> None:
     """Make the store that a tour leads through."""
     if tour == "empty":
         DurableEngine(path).close()
+        return
+    if tour == "long":
+        make_company(path)
         return
     make(
         path,
