@@ -298,6 +298,8 @@ def differences(folder: Path, pictures: dict[str, str]) -> Iterator[str]:
         ("schedules", (80, 24), THEMES[:1]),
         ("schedules", (200, 50), THEMES[:1]),
         ("undo", (80, 24), THEMES[:1]),
+        ("long", (80, 24), THEMES[:1]),
+        ("long", (200, 50), THEMES[:1]),
         ("empty", (80, 24), THEMES[:1]),
         ("empty", (200, 50), THEMES[:1]),
     ],
