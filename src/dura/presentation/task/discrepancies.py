@@ -11,7 +11,7 @@ from dura.presentation.parameters import Differences
 from dura.presentation.task.fact import Fact, section
 from dura.presentation.text import at, json_line, stored_size
 from dura.records import Discrepancy, TaskDetail
-from dura.records.discrepancy_kinds import DiscrepancyKind, words_of
+from dura.records.discrepancy_kinds import DiscrepancyKind, original_of, words_of
 from dura.text.display import printable, short_id
 
 
@@ -26,7 +26,8 @@ def discrepancy_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
         yield section("DISCREPANCIES")
     for each in detail.discrepancies:
         name, key = printable(each.step_name), f"discrepancy\0{each.kind}\0{each.step_name}"
-        what = words_of(each.kind).what
+        what, is_copy = printable(words_of(each.kind, each.step_name).what), original_of(each.step_name)
+        name = "" if is_copy else name
         if each.kind == DiscrepancyKind.SPAWN:
             what = f"reused existing task {printable(short_id(each.child_id or ''))}"
         elif each.kind == DiscrepancyKind.WORK_LEFT and name:
@@ -39,7 +40,9 @@ def discrepancy_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
             yield Fact(
                 f"{key}\0left out",
                 left_out,
-                f"undo steps skipped because {name} is irreversible",
+                "undo steps that a copy never runs"
+                if is_copy
+                else f"undo steps skipped because {name} is irreversible",
                 each.unused,
             )
         for label, params in labelled_arguments(each):

@@ -1,0 +1,34 @@
+"""The key for a rerun repeats a completed task from the step that is selected on its page."""
+
+import pytest
+
+from dura import process_task
+from dura.presentation.task.fact import step_key
+from support.claims import claim
+from tui.harness import caught_up, in_dialog, open_task, running, says, table
+
+pytestmark = pytest.mark.sqlite
+
+
+async def test_the_selected_step_is_the_first_that_runs_again(path, engine, clock):
+    done = []
+
+    def order(engine, task):
+        for step in "charge", "invoice", "mail":
+            engine.checkpoint(task_id=task.task_id, step_name=step, fn=lambda step=step: done.append(step))
+
+    task_id = engine.spawn_task(name="order", params=None).task_id
+    process_task(engine, handlers={"order": order}, task=claim(engine))
+    async with running(path, clock) as pilot:
+        await open_task(pilot, task_id)
+        await pilot.press("O")
+        assert "The copy keeps" not in in_dialog(pilot)
+        await pilot.press("escape")
+        table(pilot).move_to(step_key("invoice"))
+        await caught_up(pilot)
+        await pilot.press("O")
+        await says(pilot, "The copy keeps step 'charge'.", "It runs steps 'invoice' and 'mail' again")
+        await pilot.press("y")
+        await says(pilot, "runs again from step 'invoice'")
+    process_task(engine, handlers={"order": order}, task=claim(engine))
+    assert done == ["charge", "invoice", "mail", "invoice", "mail"]
