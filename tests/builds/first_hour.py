@@ -4,6 +4,7 @@ The lease is far longer than any wait here, so a takeover proves that a process'
 """
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -131,3 +132,17 @@ def test_a_supervisor_replaces_a_killed_process_and_lets_its_task_finish_at_a_st
     Path("packed").touch()
     assert pool.wait(60) == 0
     assert evaluate(f"app.engine.get_task({task!r}).state") == "completed"
+
+
+def test_every_page_that_the_help_or_a_docstring_names_is_installed():
+    manual = Path(run("dura", "--help").splitlines()[-1])
+    sources = [*manual.parent.rglob("*.py"), *manual.parent.with_name("dura_tui").rglob("*.py")]
+    named = {
+        name
+        for file in sources
+        for name in re.findall(r"docs/([\w/.-]+\.(?:md|sql))", file.read_text("utf-8"))
+    }
+    assert manual.is_relative_to(Path(sys.prefix).resolve()) or manual.is_relative_to(sys.prefix)
+    assert "reference/formats.md" in named
+    assert [name for name in named if not (manual / name).is_file()] == []
+    assert {file.suffix for file in manual.rglob("*") if file.is_file()} == {".md", ".sql"}

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from argparse import ArgumentParser
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
+from cli.shop import run_command
 from dura.cli.commands import COMMANDS, overall_help
 from dura_tui.command.arguments import make_parser
 
@@ -32,3 +34,8 @@ def test_help_explains_every_argument_within_80_columns(
 
 def test_the_list_of_commands_fits_80_columns() -> None:
     assert too_long(overall_help()) == []
+
+
+def test_the_help_ends_with_the_folder_of_the_manual(capsys: pytest.CaptureFixture[str]) -> None:
+    folder = Path(run_command(capsys, "--help").out.splitlines()[-1])
+    assert (folder.name, (folder / "reference" / "formats.md").is_file()) == ("docs", True)
