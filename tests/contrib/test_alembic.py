@@ -19,6 +19,7 @@ from alembic.migration import MigrationContext
 from docs.pages import DOCS, ROOT, blocks
 from dura import DurableEngine, InvalidValue
 from dura.contrib.alembic import hide_store
+from released.dumps import script_of
 from support.stores import own_connection
 
 [RECIPE] = [each.text for each in blocks(DOCS / "howto" / "transactions.md") if "hide_store" in each.text]
@@ -134,7 +135,7 @@ def test_old_store_is_hidden_before_and_after_its_upgrade(tmp_path, fixture):
         shutil.copyfile(old, path)
     else:
         with closing(own_connection(path)) as connection:
-            connection.executescript(old.read_text("utf-8"))
+            connection.executescript(script_of(old.stem))
     with sa.create_engine(f"sqlite:///{path}", poolclass=sa.NullPool).connect() as connection:
         connection.exec_driver_sql("CREATE TABLE users (id integer)")
         assert dropped(connection) == {"users"}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import re
 import sqlite3
 import subprocess
@@ -14,9 +15,14 @@ SCHEMA = "released"
 """The schema that a script for PostgreSQL creates."""
 
 
+def script_of(store: str) -> str:
+    """Return the SQL of a recorded store. `zcat` and `zdiff` show it too."""
+    return gzip.decompress((FIXTURES / f"{store}.sql.gz").read_bytes()).decode()
+
+
 def restore(store: str, address: Path | str) -> None:
     """Put a recorded store at an address."""
-    script = (FIXTURES / f"{store}.sql").read_text("utf-8")
+    script = script_of(store)
     if "://" in str(address):  # dura 2.0.0, which runs this too, has no `is_server`.
         import psycopg
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import gzip
 import json
 import os
 import re
@@ -66,7 +67,7 @@ def _run(release: Path, module: str, *arguments: str) -> Any:
 
 def _write_store(name: str, world: dict[str, Any], script: str) -> None:
     without_folders = re.sub(r'(File \\*")[^"]*/', r"\1", script)  # In tracebacks.
-    (FIXTURES / f"{name}.sql").write_text(without_folders, "utf-8")
+    (FIXTURES / f"{name}.sql.gz").write_bytes(gzip.compress(without_folders.encode(), mtime=0))
     _write_json(name, world)
 
 

@@ -3,6 +3,7 @@
 As a program, this calls the function that its first argument names, with the other arguments.
 """
 
+import gzip
 import os
 import re
 import runpy
@@ -65,7 +66,7 @@ def migration(fixture):
         Path(STORE).write_bytes((FIXTURES / fixture).read_bytes())
     else:
         with closing(sqlite3.connect(STORE)) as connection:
-            connection.executescript((FIXTURES / fixture).read_text("utf-8"))
+            connection.executescript(gzip.decompress((FIXTURES / f"{fixture}.gz").read_bytes()).decode())
     for table in "tasks", "checkpoints":
         for task_id in column(f"SELECT DISTINCT task_id FROM {table}"):
             stored(table, f"task_id = '{task_id}'")
