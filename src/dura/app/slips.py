@@ -51,7 +51,7 @@ def refuse_if_new(run: TaskRun, slip: str, frame: FrameType | None = None) -> No
 
     This is for calls that store no outcome, such as `ctx.on_failure`.
     """
-    if run.replay.phase is not WORKING or run.end.is_left:
+    if run.replay.phase is not WORKING or run.end.has_returned_or_restarted:
         return
     if run.executing() is not None or run.replay.is_past_history(run.store.retrying_steps):
         refuse(run, slip, frame)
