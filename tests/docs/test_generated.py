@@ -17,7 +17,7 @@ from dura_tui.settings.view_specs import VIEW_SPECS
 
 IMAGE = re.compile(r"!\[[^\]]+\]\((?:docs/)?images/([\w-]+)\.svg\)")
 MONITOR = (DOCS / "monitor.md").read_text("utf-8")
-GUARANTEES = (DOCS / "explanation" / "guarantees.md").read_text("utf-8")
+MAP_OF_TESTS = (ROOT / "tests" / "README.md").read_text("utf-8")
 
 
 def script(path: str) -> ModuleType:
@@ -62,8 +62,10 @@ def test_readme_shows_an_animation_of_less_than_a_megabyte() -> None:
         assert frame.caption in shown, "run `make images`"
 
 
-def test_page_of_guarantees_names_tests_that_exist() -> None:
-    named = set(re.findall(r"`(tests/[\w/.]+)`", GUARANTEES))
+def test_map_of_tests_names_every_folder_and_only_tests_that_exist() -> None:
+    named = set(re.findall(r"`(tests/[\w/.]+)`", MAP_OF_TESTS))
+    folders = {file.relative_to(ROOT / "tests").parts[0] for file in (ROOT / "tests").glob("*/**/*.py")}
+    assert [name for name in folders if f"`{name}`" not in MAP_OF_TESTS] == []
     assert len(named) > 10
     assert [name for name in named if not (ROOT / name).exists()] == []
 
