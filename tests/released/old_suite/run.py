@@ -19,7 +19,19 @@ from released import history
 from released.old_suite.pruning import fingerprints, prune
 from released.world import FIXTURES
 
-RELEASES = ("2.10.0", "2.9.0", "2.8.0", "2.7.0", "2.6.0", "2.5.0", "2.4.0", "2.3.0", "2.2.0", "2.1.0")
+RELEASES = (
+    "2.11.0",
+    "2.10.0",
+    "2.9.0",
+    "2.8.0",
+    "2.7.0",
+    "2.6.0",
+    "2.5.0",
+    "2.4.0",
+    "2.3.0",
+    "2.2.0",
+    "2.1.0",
+)
 """The newest comes first."""
 
 REPEATED = "a later release has the same test"
