@@ -278,3 +278,28 @@ def one_of_many_children(store, n):
         await (await child.options(delay=60 * i).aspawn(i)).aresult()
 
     one_of_many(store, n, branch)
+
+
+def rerun_from_a_step(store, n):
+    """Measure the rerun of a task that has older and newer tasks and messages around it."""
+
+    @store.app.task
+    def order(ctx: Context) -> None:
+        ctx.step("charge", int)
+        ctx.step("invoice", int)
+
+    def add_other_work():
+        for other in store.spawn_each(echo_of, n):
+            other.send("unrelated")
+        store.sandbox.advance("1h")
+
+    echo_of = store.app.task(echo)
+    add_other_work()
+    (original := order.spawn()).result()
+    store.sandbox.advance("1h")
+    add_other_work()
+    with store.measuring("rerun"):
+        store.engine.rerun_task(original.task_id, from_step="invoice")
+
+
+CASES["rerun_from_a_step"] = rerun_from_a_step, 30
