@@ -23,6 +23,9 @@ def register_type(cls: type[T], *, encode: Callable[[T], Any], decode: Callable[
     Call this function while the module of your tasks is imported, so that every process knows the class. A
     later call for the same class replaces the earlier one.
 
+    If you change the encoding, a replay treats an earlier spawn or question that contains such a value as
+    changed.
+
     Args:
         cls: The class.
         encode: A function that takes a value and returns plain JSON. It must not return None, and it must

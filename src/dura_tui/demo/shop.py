@@ -266,7 +266,7 @@ def resize_photo(ctx: Context, photo: str) -> str:
 
 @app.task(queue="crm")
 def sync_crm(ctx: Context, customer: str) -> str:
-    """The service is flaky, and one customer fails for good."""
+    """The service is flaky, and one customer fails permanently."""
     ctx.step("load", do, 0.2, f"{world.dice.randint(1, 40)} orders")
     return ctx.step(Step("push", attempts=4), push_contact, customer)
 

@@ -2,6 +2,10 @@
 
 While no answer comes, dura probes the server now and then: it asks on another connection whether the
 statement's session is still active. The code calls such a probe a "question".
+
+Waiting for a synchronous replica does not count as active. If no probe confirms the statement for
+`ANSWER_SECONDS`, the caller gets `StoreBusy`, or `CommitUnknown` if the statement was the commit. Even an
+active statement is given up after `LONG_ANSWER_SECONDS`.
 """
 
 from __future__ import annotations
