@@ -108,13 +108,15 @@ def _first_clause(text: str) -> str:
 
 def _api(names: list[str]) -> str:
     """A line for each function, record and small class, and a section for each other class."""
-    modules, calls, records, sections = [], [], [], []
+    modules, calls, records, rows, sections = [], [], [], [], []
     for name in names:
         found = find(name)
         if found.is_module:
             modules.append(_option_keys(found))
         elif found.is_attribute:
             calls.append((_code(name), _about(found)))
+        elif _is_record(found) and "dura.records" in names and "dataclass" in found.labels:
+            rows.append(found.name)  # Bare lists of their many fields would say no more than `help` does.
         elif _is_record(found):
             records.append((_code(name), _fields(name)))
         elif name in _WITH_OPTIONS or _methods(name):
@@ -124,7 +126,13 @@ def _api(names: list[str]) -> str:
             calls.append((_signature(found, name) if is_called else _code(name), _about(found)))
     if "dura.records" in names:
         records += [(_code(each.name), _fields(each.canonical_path)) for each in _nested_records()]
-    return _joined(*modules, _items(calls), _table(("Class", "Fields or values"), records), *sections)
+    return _joined(
+        *modules,
+        _items(calls),
+        f"`dura.records` also has these records: {_listed(rows)}." if rows else "",
+        _table(("Class", "Fields or values"), records),
+        *sections,
+    )
 
 
 def _is_record(found: Any) -> bool:

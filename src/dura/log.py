@@ -6,6 +6,8 @@ the message is lost; the run and the worker continue.
 
 Text in an error cannot forge a log line. Each message is a single line, and the lines of a `Stack` and the
 continuation lines of an error in a traceback are indented.
+
+A log handler that formats `exc_info` itself gets the error without this escaping and indentation.
 """
 
 from __future__ import annotations

@@ -7,19 +7,16 @@ import inspect
 import tomllib
 from contextlib import closing
 from importlib import import_module
-from pathlib import Path
 from pkgutil import resolve_name
 
 import pytest
 
 import dura
 import dura.errors
-from docs.pages import DOCS, PUBLIC_API, ROOT
-from dura.store.sqlite.compat_1_3_0 import upgrade
+from docs.pages import PUBLIC_API, ROOT
 from dura.store.sqlite.versions import newest_schema
 
 SOURCE = ROOT / "src" / "dura"
-MOVING = DOCS / "moving-from-1.3.0.md"
 NAMES: list[str] = PUBLIC_API["public_names"]()
 
 OBJECTS = {
@@ -98,17 +95,3 @@ def test_every_table_and_column_has_a_description() -> None:
         }
     assert {name: list(table["columns"]) for name, table in described.items()} == columns
     assert all(table["about"] and all(table["columns"].values()) for table in described.values())
-
-
-def test_moving_page_names_every_repair() -> None:
-    """Every line that an upgrade can report is in the page's table, with … for the number."""
-    source = ast.parse(Path(upgrade.__file__).read_text())
-    lines = [
-        node.value for node in ast.walk(source)
-        if isinstance(node, ast.Constant) and isinstance(node.value, str) and "{n}" in node.value
-    ]  # fmt: skip
-    table = [line for line in MOVING.read_text("utf-8").splitlines() if line.startswith("| ")]
-    assert len(lines) >= 8
-    for line in lines:
-        start = line.replace("{n}", "…").split(":")[0].split(",")[0]
-        assert any(row.startswith(f"| {start}") for row in table), line

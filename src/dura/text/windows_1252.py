@@ -3,6 +3,9 @@
 A file does not name its code page, and every code page can decode almost any bytes. So this module checks
 that each non-ASCII character appears where a Western language would use it. Files in other code pages fail
 this check: `Dvořák` is decoded as `Dvoøák`, and `Иванов` as `Èâàíîâ`.
+
+A file with only a few words of another language can still pass, so the caller prints a note that lists the
+file's characters outside ASCII.
 """
 
 from __future__ import annotations

@@ -3,6 +3,11 @@
 `__post_init__` is always tried first, because programs rely on it for checks and for derived attributes. If
 it raises for a value that it has accepted before, the instance is made from its stored fields alone, as
 `pickle` does.
+
+If the error is an `OSError`, and `__post_init__` uses no attributes of `self` other than its fields, the task
+continues with that instance. After any other failure, the task replays its finished steps and spawns, but
+starts no new ones until a deploy accepts the stored value. An error from a pydantic validator, or from a
+`decode` function of `register_type`, is never ignored.
 """
 
 from __future__ import annotations

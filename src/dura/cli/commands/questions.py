@@ -97,7 +97,10 @@ def _answer_arguments(parser: ArgumentParser) -> None:
         "If the question says that an irreversible step may have happened, check whether it did before "
         "you answer. `again` resumes the task even if it was cancelled, and might repeat the "
         "irreversible step. Answer `fail` only if the step did not happen.\n\n"
-        "docs/reference/cli.md has the details, including which tasks --filter skips."
+        "--filter skips and reports a task if the answer is not valid for its question, or if the task has "
+        "several open questions. It also skips a question about a step that may already have taken effect. "
+        "Check whether that step happened, and then name the question with --step. The exit code is 1 if a "
+        "task was skipped, or if nothing matches."
     ),
     takes="(TASK [ANSWER] | --filter LINE ANSWER)",
     arguments=_answer_arguments,
