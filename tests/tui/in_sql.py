@@ -312,7 +312,7 @@ def sleeping(store: Store) -> Lines:
         retries.append(f"{which} " if cause == "backoff" else "")
         what = (
             {
-                "backoff": f"↻ retrying {name} {task_id[-8:]} {queue} {run} {error}; {which} is next",
+                "backoff": f"↻ retrying {name} {task_id[-8:]} {queue} {run} {which}; {error}",
                 "delay": f"◷ delay {name} {task_id[-8:]} {queue} {run} its start time",
             }.get(cause)
             or f"◆ {'answer' if question else 'event'} {name} {task_id[-8:]} {queue} {run} {f'an answer: {question}' if question else event} step {step}"
@@ -419,11 +419,10 @@ def events(store: Store) -> Lines:
 
 
 def state(store: Store) -> Lines:
-    namespaces = store.all("SELECT namespace, count(*) FROM state GROUP BY 1 ORDER BY 1")
+    [(count, latest)] = store.all("SELECT count(*), max(updated_at) FROM state WHERE namespace = 'feeds'")
     keys = store.all("SELECT key, value, updated_at FROM state WHERE namespace = 'feeds' ORDER BY key")
-    [(_, count)] = [each for each in namespaces if each[0] == "feeds"]
     return {
-        "state-namespaces": [f"feeds {count}"],
+        "state-namespaces": [f"feeds {count} {store.ago(latest)}"],
         "state-keys": [f"{key} {value} {len(value)} B {store.ago(at)}" for key, value, at in keys],
         "status": [f"feeds: {count} keys"],
     }  # fmt: skip
@@ -576,7 +575,7 @@ def queues(store: Store) -> Lines:
         lines.append(" ".join(word for word in (*words, *map(compact, counts)) if word != "0"))
     in_bar = ", ".join(f"sum(state = '{state}')" for state in ("pending", "running", "sleeping", "failed"))
     names = [
-        " ".join([queue, name, *(compact(count) for count in (*counts, sum(counts)) if count)])
+        " ".join([queue, name, *(str(count) for count in (*counts, sum(counts)) if count)])
         for queue, name, *counts in store.all(f"SELECT queue, task_name, {in_bar} FROM tasks GROUP BY 1, 2")
     ]
     waiting = store.tasks("queue = 'images'")

@@ -54,7 +54,7 @@ def shown(pilot: Screen) -> Lines:
                 for line in lines[top:bottom]
             ]
             if widget.id == "queue-names":
-                part = [line.rstrip("●□✗ ") for line in part]
+                part = [line.rstrip("▓░▒ ") for line in part]
             if part := [line for line in part if re.search(r"\d", line) and not _MORE.search(line)]:
                 found[widget.id or type(widget).__name__] = part
     return found

@@ -79,7 +79,7 @@ async def test_a_plain_retry_has_its_limit_and_error_and_its_parent_names_it(pat
     with app.workers(1):
         parent.spawn()
         wait_until(lambda: len(listed(SLEEPING, path, system_clock).splitlines()) == 2)
-    assert "OSError in attempt 1: gone; attempt 2 of 2 is next" in listed(SLEEPING, path, system_clock)
+    assert "attempt 2 of 2; OSError in attempt 1: gone" in listed(SLEEPING, path, system_clock)
     assert "the end of hook a.example" in listed(SLEEPING, path, system_clock)
     assert "the end of task" in listed(SLEEPING, path, system_clock, piped=True)
     async with running(path, system_clock) as pilot:
@@ -202,15 +202,15 @@ async def test_no_column_moves_when_a_step_begins(path, engine, clock, key, labe
         await says(pilot, label, "load")
         header = next(line for line in text(pilot).splitlines() if label in line)
         report(engine, task, "fetch all the prices of the last year")
-        await says(pilot, "fetch all")
+        await says(pilot, "fetch al")
         assert header in text(pilot).splitlines()
 
 
-async def test_a_narrow_list_of_sleepers_has_the_error_of_a_retry(path, engine, clock) -> None:
+async def test_a_narrow_list_of_sleepers_has_the_attempt_and_error_of_a_retry(path, engine, clock) -> None:
     fail(engine, "no route", max_attempts=3)
     async with running(path, clock) as pilot:
         await pilot.press("3")
-        await says(pilot, "OSError in attempt 1: no route")
+        await says(pilot, "attempt 2 of 3; OSError in attempt 1: no")
 
 
 def test_an_extension_in_the_audit_has_the_time_of_day(path, engine, clock) -> None:
