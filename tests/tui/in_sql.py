@@ -312,7 +312,7 @@ def sleeping(store: Store) -> Lines:
         retries.append(f"{which} " if cause == "backoff" else "")
         what = (
             {
-                "backoff": f"↻ retrying {name} {task_id[-8:]} {queue} {run} {which}; {error}",
+                "backoff": f"↻ retrying {name} {task_id[-8:]} {queue} {run} attempt {run}; {error}",
                 "delay": f"◷ delay {name} {task_id[-8:]} {queue} {run} its start time",
             }.get(cause)
             or f"◆ {'answer' if question else 'event'} {name} {task_id[-8:]} {queue} {run} {f'an answer: {question}' if question else event} step {step}"

@@ -173,7 +173,7 @@ async def watch_the_retry_and_the_wait(viewer):
         viewer.expect_in_row_and_pane(f"view {view} counts down to the retry", "retrying", "30s")
         viewer.expect(f"view {view} says why it retries", "OSError: refused" in viewer.pane)
     viewer.expect(
-        "Sleeping has the attempt and the error", re.search(r"attempt 2 of \d; OSError", viewer.row("load"))
+        "Sleeping has the attempt and the error", re.search(r"attempt 2/\d; OSError", viewer.row("load"))
     )
     viewer.expect("the pane has the next attempt", re.search(r"attempt 2 of \d starts in 30s", viewer.pane))
     viewer.let_pass(30)

@@ -113,7 +113,7 @@ def test_a_slow_step_is_shown_then_its_stack_and_then_no_more(
         try:
             wait_until(
                 lambda: (
-                    "attempt 2 of 12; OSError in attempt 1: no route; step charge"
+                    "attempt 2/12; OSError in attempt 1: no route; step charge"
                     in lines(live.engine, SLEEPING)
                 )
             )

@@ -95,7 +95,7 @@ async def test_80_columns_have_a_bar_for_a_retry_and_name_both_attempts(path, en
     clock.advance(300)
     async with running(path, clock) as pilot:
         await pilot.press("3")
-        await says(pilot, " ━━·· ", "attempt 3 of 10; OSError in attempt 2: no", "attempt 3 of 10 due")
+        await says(pilot, " ━━·· ", "attempt 3/10; OSError in attempt 2: no route", "attempt 3 of 10 due")
         await pilot.press("4")
         await says(pilot, "OSError in attempt 2: no route", "next in 5m")
 
@@ -110,7 +110,7 @@ def test_an_error_is_paired_only_with_the_attempt_that_raised_it(path, engine, c
     in_step = replace(sleeper, resumes=True, next_retry=retry)
     assert (
         plain(SLEEPING.cells(in_step, CellContext(snapshot))[-1])
-        == "attempt 5 of 6; OSError in attempt 4: gone; step send"
+        == "attempt 5/6; OSError in attempt 4: gone; step send"
     )
     paused = replace(in_step, next_retry=replace(retry, pauses=1))
     assert plain(failed_attempt(paused, "RetryAfter: busy")) == "RetryAfter: busy"

@@ -79,7 +79,7 @@ async def test_a_plain_retry_has_its_limit_and_error_and_its_parent_names_it(pat
     with app.workers(1):
         parent.spawn()
         wait_until(lambda: len(listed(SLEEPING, path, system_clock).splitlines()) == 2)
-    assert "attempt 2 of 2; OSError in attempt 1: gone" in listed(SLEEPING, path, system_clock)
+    assert "attempt 2/2; OSError in attempt 1: gone" in listed(SLEEPING, path, system_clock)
     assert "the end of hook a.example" in listed(SLEEPING, path, system_clock)
     assert "the end of task" in listed(SLEEPING, path, system_clock, piped=True)
     async with running(path, system_clock) as pilot:
@@ -210,7 +210,7 @@ async def test_a_narrow_list_of_sleepers_has_the_attempt_and_error_of_a_retry(pa
     fail(engine, "no route", max_attempts=3)
     async with running(path, clock) as pilot:
         await pilot.press("3")
-        await says(pilot, "attempt 2 of 3; OSError in attempt 1: no")
+        await says(pilot, "attempt 2/3; OSError in attempt 1: no route")
 
 
 def test_an_extension_in_the_audit_has_the_time_of_day(path, engine, clock) -> None:
