@@ -137,7 +137,8 @@ def _origin(rows: Sequence[RowResult]) -> str:
     commits = {row.commit for row in rows}
     code = f"{len(commits)} different commits" if len(commits) > 1 else f"commit {rows[0].commit}"
     machines = "more than one machine" if len({_machine(row) for row in rows}) > 1 else "one machine"
-    return f"The rows of these benchmarks were measured at {code} of dura, on {machines}."
+    dura = f"dura {_listed({row.version for row in rows})}".strip()
+    return f"The rows of these benchmarks were measured at {code} of {dura}, on {machines}."
 
 
 def _losses(rows: dict[str, RowResult]) -> str:

@@ -58,6 +58,8 @@ class RowResult:
     """Facts about the machine that measured it."""
     server: str = ""
     """The version and the disk of PostgreSQL, if the row used it."""
+    version: str = ""
+    """The version that the package has at `commit`."""
 
 
 @dataclass

@@ -12,6 +12,7 @@ import sys
 import tempfile
 import threading
 import time
+import tomllib
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
@@ -86,9 +87,8 @@ class Runner:
                 taking = {each: series[each] for each in order if len(series[each].failures) < _FAILURES}
                 self._round(row, number, taking, server)
         load, disk = round(os.getloadavg()[0], 2), round(machine.commit_seconds(self._folder), 6)
-        return RowResult(
-            time.strftime("%Y-%m-%d"), commit, load, disk, list(series.values()), self._facts, about
-        )
+        today = time.strftime("%Y-%m-%d")
+        return RowResult(today, commit, load, disk, list(series.values()), self._facts, about, _version())
 
     @contextmanager
     def _server(self, row: Row) -> Iterator[tuple[str, str]]:
@@ -150,6 +150,11 @@ def _commit() -> str:
     """The commit that the working tree's source belongs to."""
     changes = " with changes" if git("status", "--porcelain", "src") else ""
     return (git("rev-parse", "--short", "HEAD") or "unknown") + changes
+
+
+def _version() -> str:
+    """The working tree's version, which is that of the latest release."""
+    return str(tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"])
 
 
 class MeasuredProcess:

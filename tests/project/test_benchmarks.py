@@ -63,7 +63,7 @@ def row_result(harness: Any, key: str, **rounds: list[float]) -> Any:
     """A row in which each named system has measured these values."""
     results = harness("results")
     series = [results.Series(title, [{key: value} for value in values]) for title, values in rounds.items()]
-    return results.RowResult("2026-01-01", "abc1234", 1.0, 0.001, series)
+    return results.RowResult("2026-01-01", "abc1234", 1.0, 0.001, series, version="2.6.0")
 
 
 def run_tiny(cache: Path, *rows: str, **variables: str) -> subprocess.CompletedProcess[str]:
@@ -304,14 +304,15 @@ def test_page_has_a_chart_that_compares_dura_with_the_fastest_other_product(page
     assert float(slower["x"]) + float(slower["width"]) == pytest.approx(float(faster["x"]), abs=0.2)
 
 
-def test_page_says_whether_its_rows_share_a_commit_and_a_machine(page: Path, harness: Any) -> None:
+def test_page_says_whether_its_rows_share_a_release_and_a_machine(page: Path, harness: Any) -> None:
     rows = {name: row_result(harness, "rate", dura=[1]) for name in ("empty", "spawn")}
     harness("report").publish(harness("results").Results(rows), page)
-    assert "at commit abc1234 of dura, on one machine." in page.read_text("utf-8")
+    assert "at commit abc1234 of dura 2.6.0, on one machine." in page.read_text("utf-8")
 
     rows["spawn"].commit, rows["spawn"].machine = "def5678", {"processor": "Other"}
+    rows["spawn"].version = "2.7.0"
     harness("report").publish(harness("results").Results(rows), page)
-    assert "at 2 different commits of dura, on more than one machine." in page.read_text("utf-8")
+    assert "at 2 different commits of dura 2.6.0 and 2.7.0, on more than one machine." in page.read_text("utf-8")
     assert "- Commit def5678: `spawn`" in details_of(page).split("**Machine:** Other.")[1]
 
 
