@@ -1,13 +1,14 @@
 """In the sandbox, a mock can stand for a step's function."""
 
 import sys
+from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from unittest import mock
 
 import pytest
 
-from dura import AsyncContext, Context, GiveUp, Step, TaskFailed
+from dura import AsyncContext, Context, Dura, GiveUp, Step, TaskFailed
 
 HERE = sys.modules[__name__]
 
@@ -149,3 +150,19 @@ def test_a_mock_with_a_spec_can_be_a_transaction_or_a_step_of_an_async_task(sand
     ordinary.spawn().result()
     awaited.spawn().result()
     assert book.call_count == 2
+
+
+@pytest.mark.parametrize("make", [mock.Mock, mock.MagicMock])
+def test_a_spy_has_the_result_type_of_its_function_under_real_workers(tmp_path, make):
+    def book(number: str) -> Receipt:
+        return Receipt(number, [])
+
+    app, spy = Dura(tmp_path / "shop.db"), make(spec=book, wraps=book)
+
+    @app.task(attempts=1)
+    def order(ctx: Context) -> Receipt:
+        return ctx.step("book", spy, "o1")
+
+    with closing(app.engine), app.workers():
+        assert order.spawn().result(timeout=60) == Receipt("o1", [])
+    spy.assert_called_once_with("o1")

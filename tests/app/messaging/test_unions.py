@@ -6,7 +6,7 @@ from enum import Enum
 from typing import Literal
 
 import pytest
-from pydantic import BaseModel
+from pydantic import BaseModel, model_validator
 
 from cli.shop import run_command
 from dura import AsyncContext, Context, Dura
@@ -163,3 +163,26 @@ def test_events_and_streams_warn_only_of_members_that_look_alike(
         assert ["`Literal` field" in text for text in warnings] == [True]
     else:
         assert (done, warnings) == ([sent] * 2, [])
+
+
+def test_a_long_stream_tries_the_other_members_of_its_union_only_once(sandbox, app):
+    tried = []
+
+    class Refund(BaseModel):
+        kind: Literal["refund"]
+
+        @model_validator(mode="before")
+        @classmethod
+        def note(cls, value):
+            tried.append(value)
+            return value
+
+    @app.task
+    def publisher(ctx: Context) -> None:
+        ctx.step("publish", lambda: [ctx.publish(Paid(str(number))) for number in range(50)] and None)
+
+    handle = publisher.spawn()
+    handle.result()
+
+    assert [item.value for item in handle.stream(Paid | Refund)] == [Paid(str(each)) for each in range(50)]
+    assert len(tried) == 1
