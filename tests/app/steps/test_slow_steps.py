@@ -227,8 +227,10 @@ def test_a_blocked_loop_names_its_task_until_it_runs_again(
     def blocked() -> Any:
         return seen(live.engine, Want(pools=True)).pools[0].blocked
 
-    task_id, began = job.spawn().task_id, clock()
-    with hanging(live, gate):
+    with hanging(live, gate, count=0):
+        # An earlier task could block a borrowed loop before `aworkers` has returned on it.
+        task_id, began = job.spawn().task_id, clock()
+        wait_until(lambda: gate.arrived)
         clock.advance(20)
         wait_until(blocked)
         assert (blocked().task_id, blocked().since, own_calls(blocked())) == (
