@@ -78,7 +78,9 @@ def pytest_configure(config: pytest.Config) -> None:
     config.option.postgres |= config.option.hosted
     config.addinivalue_line("markers", "sampled(every): with --sample, only every n-th of its cases runs")
     # Their assertions are to say what they compared, as those in tests do, whoever imports them first.
-    pytest.register_assert_rewrite("model", "tui.stored", "workers.forking_runs", "workers.takeover_cases")
+    pytest.register_assert_rewrite(
+        "model", "tui.stored", "tui.story_viewer", "workers.forking_runs", "workers.takeover_cases"
+    )
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         # A shell's background job ignores Ctrl-C, and so would every program that a test starts.
         signal.signal(signal.SIGINT, signal.default_int_handler)

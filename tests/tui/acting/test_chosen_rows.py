@@ -13,7 +13,7 @@ from support.stores import rows
 from tui.harness import in_dialog, running, table, text, type_over
 from tui.office import WAIT, Office, confirm, has_dialog, refresh
 
-pytestmark = [pytest.mark.core, pytest.mark.search, pytest.mark.server_screen]
+pytestmark = [pytest.mark.search, pytest.mark.server_screen]
 
 APPROVALS, SLEEPING, TASKS, EVENTS = "8345"
 TASK = re.compile(r"n\d{3}")
