@@ -9,6 +9,7 @@ which does not change with its texts. An "alarm" is a cell that ends in the styl
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from itertools import pairwise
 from typing import Final
 
 from rich.cells import cell_len
@@ -113,6 +114,16 @@ class ColumnNeeds:
         # indented.
         for index in filling or [index for index, column in shown.items() if index or not column.right]:
             widths[index] += left if filling else min(left // len(shown), _MAX_PADDING_CELLS)
+        return widths
+
+    def row_widths(self, widths: Mapping[int, int], cells: Sequence[Cell]) -> Mapping[int, int]:
+        """Return the widths for one row. A label takes what the free text after it leaves, if it is then whole."""
+        for label, text in pairwise(widths):
+            column = self.all_columns[text]
+            if column.fills and not (column.reserved or column.named):
+                missing = cell_len(plain(cells[label])) - widths[label]
+                if 0 < missing <= widths[text] - cell_len(plain(cells[text])):
+                    return {**widths, label: widths[label] + missing, text: widths[text] - missing}
         return widths
 
     def _missing_for_bar(self, index: int, width: int) -> int:
