@@ -75,12 +75,12 @@ def publish(results: Results, page: Path) -> None:
     rows = {row.id: results.rows[row.id] for row in PUBLISHED if row.id in results.rows}
     details = page.parent / DETAILS
     if not rows:
-        for file, mark in ((page, "summary"), (details, "losses"), (details, "results")):
+        for file, mark in ((page, "summary"), (page, "losses"), (details, "results")):
             _replace_part(file, mark, "No results yet: run `make bench`.")
         return
     headlines = list(_headlines(rows))
     _replace_part(page, "summary", _summary(list(rows.values())))
-    _replace_part(details, "losses", _losses(rows))
+    _replace_part(page, "losses", _losses(rows))
     _replace_part(details, "results", _details(rows))
     figure = page.parent / CHART
     figure.parent.mkdir(exist_ok=True)
@@ -213,9 +213,7 @@ def _results_table(lines: Sequence[Comparison]) -> str:
 
 
 def _loss(line: Comparison) -> str:
-    assert line.ratio is not None
-    ours, theirs = _written(line.ours, line.unit), _written(line.theirs, line.unit)
-    return f"- {line.what}: {ours}, against {theirs} for {line.other}."
+    return f"- {line.what} (compared with {line.other})"
 
 
 def _machine(row: RowResult) -> str:

@@ -241,9 +241,9 @@ def test_page_names_the_rows_that_dura_loses(page: Path, harness: Any) -> None:
         "recovery": row_result(harness, "seconds", dura=[3, 3, 3], DBOS=[2, 2, 2]),
     }
     harness("report").publish(harness("results").Results(rows), page)
-    assert details_of(page).split("<!-- losses -->\n\n")[1].split("\n\n")[0].splitlines() == [
-        "- Empty tasks, 1 worker: 65.0/s, against 100/s for huey.",
-        "- Recovery after `kill -9`, `Dura`: 3.00 s, against 2.00 s for DBOS.",
+    assert page.read_text("utf-8").split("<!-- losses -->\n\n")[1].split("\n\n")[0].splitlines() == [
+        "- Empty tasks, 1 worker (compared with huey)",
+        "- Recovery after `kill -9`, `Dura` (compared with DBOS)",
     ]
 
 
