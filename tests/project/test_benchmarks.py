@@ -265,7 +265,7 @@ def test_page_counts_a_ratio_within_the_noise_as_a_tie(
     harness("report").publish(harness("results").Results(rows), page)
     [line] = [line for line in details_of(page).splitlines() if line.startswith("| From spawn to start ")]
     assert line.split("|")[-2].strip() == expected
-    assert ("- From spawn to start: " in details_of(page)) == (expected == "**worse**")
+    assert ("- From spawn to start (" in page.read_text("utf-8")) == (expected == "**worse**")
 
 
 @pytest.mark.parametrize(("seconds", "quartiles"), [([2], "measured once"), ([2, 2, 2], "2.00 to 2.00")])
