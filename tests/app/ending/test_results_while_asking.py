@@ -93,7 +93,7 @@ def test_the_question_is_no_step(app, order):
 @both_kinds
 def test_no_result_overrules_the_answer_fail(sandbox, app, done, order):
     answer(app, order, "fail")
-    with pytest.raises(ActionRefused, match=r'has the answer "fail".*`dura requeue`'):
+    with pytest.raises(ActionRefused, match=r'has the answer "fail".*`dura task`'):
         app.engine.set_step_result(order.task_id, "ship", "by hand")
     sandbox.drain()
     assert (order.status(), done) == ("failed", ["charge", "refund"])
