@@ -312,7 +312,9 @@ def test_page_says_whether_its_rows_share_a_release_and_a_machine(page: Path, ha
     rows["spawn"].commit, rows["spawn"].machine = "def5678", {"processor": "Other"}
     rows["spawn"].version = "2.7.0"
     harness("report").publish(harness("results").Results(rows), page)
-    assert "at 2 different commits of dura 2.6.0 and 2.7.0, on more than one machine." in page.read_text("utf-8")
+    assert "at 2 different commits of dura 2.6.0 and 2.7.0, on more than one machine." in page.read_text(
+        "utf-8"
+    )
     assert "- Commit def5678: `spawn`" in details_of(page).split("**Machine:** Other.")[1]
 
 
