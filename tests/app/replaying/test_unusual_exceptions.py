@@ -233,3 +233,22 @@ def test_the_classes_of_a_script_are_found_however_it_is_started(
     store.emit_event(event_name="paid", payload=None)
     work(second, until="completed")
     assert store.get_task(task_id).result == [True, True, True]
+
+
+def test_a_script_with_a_relative_path_goes_on_after_its_folder_was_removed(
+    store, ready_file, tmp_path, monkeypatch
+):
+    (release := tmp_path / "release").mkdir()
+    (release / "shop.py").write_text(SHOP.replace("app.run()", "shutil.rmtree(os.getcwd()); app.run()"))
+    monkeypatch.setenv("STORE", str(ready_file))
+    start = "import runpy, shutil; runpy.run_path('shop.py', {'shutil': shutil}, '__main__')"
+    task_id = store.spawn_task(name="order", params={}).task_id
+
+    with forked.Popen([sys.executable, "-c", start], cwd=release) as worker:
+        try:
+            wait_until(lambda: store.get_task(task_id).state in ("sleeping", "failed"))
+            store.emit_event(event_name="paid", payload=None)
+            wait_until(lambda: store.get_task(task_id).state in ("completed", "failed"))
+        finally:
+            worker.kill()
+    assert store.get_task(task_id).result == [True, True, True]
