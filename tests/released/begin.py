@@ -97,6 +97,7 @@ def begin_cases(engine: dura.DurableEngine, world: World, never_closed: ExitStac
 
 if __name__ == "__main__":
     socket.gethostname = lambda: "host"
+    __file__ = "/srv/released/cases.py"  # A failure stores the script's path if its class is in `__main__`.
     world, stack = World(recording=True), ExitStack()
     engine = dura.DurableEngine(sys.argv[1], clock=world.now)
     if hasattr(dura, "Dura"):

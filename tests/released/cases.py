@@ -30,8 +30,11 @@ from released.program import (
     HAS_2_6,
     HAS_2_7,
     HAS_2_11,
+    HAS_2_12,
+    Approve,
     Calls,
     Case,
+    Reject,
 )
 from released.world import HOUR, MIDNIGHT, VALUE, until
 
@@ -64,6 +67,7 @@ case_of_2_5 = partial(case, possible=HAS_2_5)
 case_of_2_6 = partial(case, possible=HAS_2_6)
 case_of_2_7 = partial(case, possible=HAS_2_7)
 case_of_2_11 = partial(case, possible=HAS_2_11)
+case_of_2_12 = partial(case, possible=HAS_2_12)
 
 
 @dataclass
@@ -1067,3 +1071,44 @@ async def forks_of_a_retried_step(c: Calls) -> None:
         c.effect("mail", RetryAfter(60), times=1)
 
     await c.step("work", work)
+
+
+# --- classes of answers and scripts, and reruns from a step in 2.12 -----------------------------------------
+
+
+@case_of_2_12("", "", result="Reject", actions={"unseen": "reject"})
+async def rejected_with_an_object(c: Calls) -> str:
+    return type(await c.ask("review", "Ship it?", Approve | Reject)).__name__
+
+
+class ScriptError(Exception):
+    pass
+
+
+_ErrorInScript = type("ScriptError", (Exception,), {"__module__": "__main__"})
+
+
+@case_of_2_12("charge", "", result=True)
+async def error_of_a_script(c: Calls) -> bool:
+    """The release runs as if this file were its script (see begin.py), and today's code imports it."""
+    try:
+        await c.do("charge", _ErrorInScript(), attempts=1)
+    except StepFailed as failure:
+        cause = failure.__cause__
+    await c.upgrade()
+    return isinstance(cause, ScriptError)
+
+
+@case_of_2_12("charge a mail", "mail", result=["charge", "A"], actions={"unseen": "rerun mail"})
+async def rerun_from_a_step(c: Calls) -> list[str]:
+    charged = await c.do("charge")
+    packed = await c.result(await c.spawn(c.tasks["child"], *c.items("a")))
+    await c.do("mail")
+    return [charged, packed]
+
+
+@case_of_2_12("charge mail", "mail", state="failed", result="GiveUp", actions={"unseen": "rerun mail"})
+async def failed_rerun_undoes_nothing(c: Calls) -> None:
+    await c.do("charge")
+    await c.undo("refund")
+    await c.do("mail", None if c.world.recording else GiveUp("no address"))

@@ -276,10 +276,22 @@ _SCRIPT_2_11 = f"""
     {_SCRIPT_2_7.strip()}
 """
 
+_SCRIPT_2_12 = f"""
+    dura task STORE @rerun_from_a_step --json
+    dura task STORE @error_of_a_script --json
+    dura rerun STORE @completed --from-step last --json
+    dura rerun STORE @completed --from-step last --yes --json
+    dura rerun STORE @completed --from-step unknown --yes --json
+    dura rerun STORE @failed --from-step first --yes --json
+    dura tasks STORE --filter param:case="sleeping" --json
+    {_SCRIPT_2_11.strip()}
+"""
+
 _SAME_STORE = {"2.8.0": "2.7.0", "2.9.0": "2.7.0", "2.10.0": "2.7.0"}
 """A release that stores no new kind of row uses the recorded store of an earlier one."""
 
 _EARLIER_SCRIPTS = {
+    "2.11.0": _SCRIPT_2_11,
     **dict.fromkeys(("2.10.0", "2.9.0", "2.8.0", "2.7.0"), _SCRIPT_2_7),
     "2.6.0": _SCRIPT_2_6,
     "2.5.0": _SCRIPT_2_5,
@@ -323,7 +335,7 @@ def outputs(folder: Path, release: str) -> dict[str, list[str]]:
         patch.dict(os.environ, XDG_CONFIG_HOME=str(folder)),
         patch.object(sys, "path", list(sys.path)),  # `dura replay` adds the working folder.
     ):
-        for line in map(str.strip, _EARLIER_SCRIPTS.get(release, _SCRIPT_2_11).strip().splitlines()):
+        for line in map(str.strip, _EARLIER_SCRIPTS.get(release, _SCRIPT_2_12).strip().splitlines()):
             code, printed = run(*(meanings.get(word, word) for word in line.split()))
             fields = _fields(json.loads(printed), "") if printed and "--json" in line else ()
             found[line] = [f"exit {code}", *sorted(set(fields))]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
+from inspect import signature
 from typing import Any
 
 import dura
@@ -34,7 +35,20 @@ HAS_2_7 = hasattr(getattr(dura, "FullTaskInfo", None), "failed_too_late")
 HAS_2_11 = Handle.__parameters__[0].__covariant__
 """Whether it is dura 2.11 or later. That release has no new call, but it has made `Handle` covariant."""
 
+HAS_2_12 = "from_step" in signature(getattr(DurableEngine, "rerun_task", DurableEngine)).parameters
+"""Whether it has the calls of dura 2.12."""
+
 QUEUES = ("default", "killed", "crashing", "stopped")
+
+
+@dataclass
+class Approve:
+    comment: str
+
+
+@dataclass
+class Reject:
+    comment: str
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -244,6 +258,10 @@ def act(app: Dura, world: World, cases: dict[str, Case], event: str) -> None:
                 app.engine.requeue_task(world.ids[name], from_step=step[0] if step else None)
             case ["answer", question]:
                 app.answer(world.ids[name], f"{question} at {event}", question=question, by="ada")
+            case ["reject"]:
+                app.answer(world.ids[name], Reject(event), by="ada")
+            case ["rerun", step]:
+                world.ids[name] = app.engine.rerun_task(world.ids[name], from_step=step, actor="ada").task_id
             case ["decide", answer]:
                 app.answer(world.ids[name], answer, by="ada")
             case ["resolve"]:

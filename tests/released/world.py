@@ -12,7 +12,19 @@ from typing import Any
 
 FIXTURES = Path(__file__).parents[1] / "fixtures"
 
-RELEASES = ("2.1.0-dev", "2.1.0", "2.2.0-dev", "2.2.0", "2.3.0", "2.4.0", "2.5.0", "2.6.0", "2.7.0", "2.11.0")
+RELEASES = (
+    "2.1.0-dev",
+    "2.1.0",
+    "2.2.0-dev",
+    "2.2.0",
+    "2.3.0",
+    "2.4.0",
+    "2.5.0",
+    "2.6.0",
+    "2.7.0",
+    "2.11.0",
+    "2.12.0",
+)
 """The releases whose stores have the tasks of cases.py, on both databases."""
 
 HOUR = 3600
