@@ -4,7 +4,7 @@ from contextlib import suppress
 
 import pytest
 
-from dura import Context, Dura, GiveUp, StepFailed, TaskFailed
+from dura import Context, Dura, GiveUp, Step, StepFailed, TaskFailed
 from dura.records import Want
 from programs import asking, irreversible
 from support.pools import seen
@@ -168,6 +168,45 @@ def test_an_undone_order_names_each_child_that_goes_on(sandbox):
     handle = order.spawn()
     sandbox.advance("1h")
     assert len(reports(app, handle)) == 2
+
+
+@pytest.fixture
+def order_with_an_apology(sandbox):
+    """Fail after an irreversible step in a handler, pass that handler by after a requeue, and fail again."""
+    app, done = Dura("shop.db"), []
+
+    @app.task
+    def order(ctx: Context):
+        try:
+            ctx.step("reserve", list if done else refuse)
+        except StepFailed:
+            ctx.step(Step("apologise", irreversible=True), done.append, "apologise")
+            raise
+        ctx.on_failure("release", done.append, "release")
+        ctx.step("charge", refuse)
+
+    handle = order.spawn()
+    sandbox.advance("1h")
+    app.engine.requeue_task(handle.task_id)
+    sandbox.advance("1h")
+    return done, reports(app, handle)
+
+
+def test_an_undo_step_is_not_left_out_in_silence_for_an_irreversible_step_of_an_earlier_run(
+    order_with_an_apology,
+):
+    done, reported = order_with_an_apology
+    assert "release" in done or reported == [("irreversible", "apologise")]
+
+
+@pytest.mark.xfail(
+    strict=True, raises=AssertionError, reason="A step that is not reached counts as the last."
+)
+def test_an_undo_step_runs_that_was_registered_after_an_irreversible_step_of_an_earlier_run(
+    order_with_an_apology,
+):
+    done, _ = order_with_an_apology
+    assert done == ["apologise", "release"]
 
 
 @pytest.mark.parametrize("seed", [7000013, 7000439, 7000496, 7000562, 321945559])
