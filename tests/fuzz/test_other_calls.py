@@ -30,6 +30,7 @@ from dura import (
     StoreError,
 )
 from dura.address import is_server
+from dura.app.declaring.steps import demand_of
 from dura.errors import NotStorable
 from dura.monitor import Monitor
 from dura.retry import delay_seconds
@@ -129,11 +130,14 @@ def test_a_clock_that_takes_arguments_is_refused_by_name(path: Path) -> None:
     st.floats(0, 1e8) | WILD,
     some(cost=st.integers(1, 3), retry=st.just(RetryStrategy()), give_up_on=st.just(ValueError)),
 )
+@example("{page}", 3, 60.0, {"cost": 2})
+@example("api", 1, timedelta(microseconds=1), {})
 def test_a_rate_or_a_step_with_it_is_refused_or_can_be_kept(
     key: Any, count: Any, per: Any, more: Any
 ) -> None:
     with suppress(InvalidValue):
-        demand = Step("get", rate=Rate(key, count, per=per), **more).demand(lambda page: None, ("one",), {})
+        step = Step("get", rate=Rate(key, count, per=per), **more)
+        demand = demand_of(step, lambda page: None, ("one",), {})
         assert demand is not None
         assert 1 <= demand.cost <= demand.count
         assert 0 <= demand.spacing(demand.cost) < math.inf
