@@ -219,6 +219,8 @@ class _Court:
 
     def on_action(self, _: _Task, entry: Entry) -> None:
         request, plan = entry.value.request, entry.value.plan
+        if plan is None and isinstance(request, Cancel) and self.tasks[request.task_id].state == "cancelled":
+            return  # A second cancellation does nothing.
         for each in (plan.task, *plan.family):
             task = self.tasks[each.task_id]
             task.finished.difference_update(each.repeated)

@@ -324,10 +324,14 @@ class _World(World):
         return super().move()
 
     def answer(self, asked: OpenQuestion) -> None:
-        if not asked.step.startswith("ask"):
+        if asked.step.startswith("ask"):
+            answer = f"answer to {asked.task_id}"
+        elif asked.step in self.steps_of(asked.task_id, "raise"):
+            answer = "again"  # With `done`, the copy would pass by the handler that the original has entered.
+        else:
             super().answer(asked)
             return
-        self.write("answer", asked.step, answer := f"answer to {asked.task_id}", asked.task_id)
+        self.write("answer", asked.step, answer, asked.task_id)
         self.app.engine.answer_question(task_id=asked.task_id, step=asked.step, answer=answer)
 
     def _rows_of_original(self) -> dict[str, list[Any]]:
