@@ -209,6 +209,31 @@ def test_an_undo_step_runs_that_was_registered_after_an_irreversible_step_of_an_
     assert done == ["apologise", "release"]
 
 
+@pytest.mark.xfail(
+    strict=True, raises=AssertionError, reason="The child's failure is forgotten, so it ends with UndoFailed."
+)
+def test_a_task_is_cancelled_right_after_a_step_in_the_handler_of_a_child_got_its_result(sandbox):
+    app = Dura("shop.db")
+
+    @app.task
+    def shipment():
+        refuse()
+
+    @app.task
+    def order(ctx: Context):
+        try:
+            shipment.spawn().result()
+        except TaskFailed:
+            ctx.step("apologise", refuse)
+
+    handle = order.spawn()
+    sandbox.advance("1h")
+    app.engine.set_step_result(handle.task_id, "apologise", None)
+    handle.cancel()
+    sandbox.advance("1h")
+    assert handle.status() == "cancelled"
+
+
 @pytest.mark.parametrize("seed", [7000013, 7000439, 7000496, 7000562, 321945559])
 def test_a_family_can_be_repaired_after_a_task_was_cancelled_above_its_handler(seed):
     assert asking.judge(asking.operate(seed)) == []
