@@ -6,7 +6,7 @@ import pytest
 
 from dura import Context, Dura, GiveUp, Step, StepFailed, TaskFailed
 from dura.records import Want
-from programs import asking, irreversible
+from programs import asking, irreversible, operating, plan_judge
 from support.pools import seen
 from support.sandboxes import sandbox_on
 
@@ -247,3 +247,23 @@ def test_a_family_can_be_repaired_after_a_task_was_cancelled_above_its_handler(s
 def test_a_task_that_is_requeued_before_its_cancelled_ancestor_is_undone_is_reported(seed):
     source = irreversible.source_of(seed)
     assert set(irreversible.judge(source, irreversible.operate(source, seed))) <= {"undone", "kept"}
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="No report names this descendant.")
+@pytest.mark.parametrize(
+    "seed", [908205079, 323659547], ids=["successor of a grandchild", "child of an undo step"]
+)
+def test_a_descendant_that_has_an_irreversible_effect_after_the_undoing_is_reported(seed):
+    source = irreversible.source_of(seed)
+    assert set(irreversible.judge(source, irreversible.operate(source, seed))) <= {
+        "undone",
+        "kept",
+        "reported",
+    }
+
+
+@pytest.mark.xfail(
+    strict=True, raises=AssertionError, reason="After a step in its handler, the child is not tried again."
+)
+def test_the_advised_requeue_tries_the_child_again_that_the_task_has_failed_for():
+    assert plan_judge.judge(operating.operate(986764263)) == []
