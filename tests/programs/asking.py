@@ -217,9 +217,9 @@ class _Court:
         if (child := self.tasks.get(entry.name)) is not None:
             self.cancel(child)
 
-    def on_action(self, _: _Task, entry: Entry) -> None:
+    def on_action(self, target: _Task, entry: Entry) -> None:
         request, plan = entry.value.request, entry.value.plan
-        if plan is None and isinstance(request, Cancel) and self.tasks[request.task_id].state == "cancelled":
+        if plan is None and isinstance(request, Cancel) and target.state == "cancelled":
             return  # A second cancellation does nothing.
         for each in (plan.task, *plan.family):
             task = self.tasks[each.task_id]
