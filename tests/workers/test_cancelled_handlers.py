@@ -69,7 +69,8 @@ def test_a_takeover_does_not_end_a_handler(engine, clock):
     with working(engine, handler):
         wait_until(lambda: seen)
         clock.advance(3600)
-        assert engine.claim_task(worker_id="other") is not None
+        # On PostgreSQL, a claim passes over the task while one of the pool's own jobs has locked it.
+        wait_until(lambda: engine.claim_task(worker_id="other"))
         is_taken_over.set()
         wait_until(lambda: len(seen) == 2)
     assert seen == ["began", "finished"]
