@@ -1,4 +1,4 @@
-"""What the generated families have found after repairs, each as a small program."""
+"""What the generated families have found after repairs, each as a small program or a seed."""
 
 from contextlib import suppress
 
@@ -255,11 +255,7 @@ def test_a_task_that_is_requeued_before_its_cancelled_ancestor_is_undone_is_repo
 )
 def test_a_descendant_that_has_an_irreversible_effect_after_the_undoing_is_reported(seed):
     source = irreversible.source_of(seed)
-    assert set(irreversible.judge(source, irreversible.operate(source, seed))) <= {
-        "undone",
-        "kept",
-        "reported",
-    }
+    assert set(irreversible.judge(source, irreversible.operate(source, seed))) <= irreversible.HARMLESS
 
 
 @pytest.mark.xfail(

@@ -11,7 +11,7 @@ from typing import Final
 
 import pytest
 
-from programs.irreversible import judge, operate, source_of
+from programs.irreversible import HARMLESS, judge, operate, source_of
 from support.searching import batches
 
 pytestmark = pytest.mark.search
@@ -32,7 +32,7 @@ def test_only_the_undo_steps_before_an_irreversible_effect_are_left_out(seeds, s
     for seed in seeds if server is None else seeds[:15]:
         ledger = operate(source := source_of(seed), seed, server)
         seen.update(judge(source, ledger))
-        if faults := seen.keys() - {"undone", "kept", "reported"}:
+        if faults := seen.keys() - HARMLESS:
             again = f"DURA_TEST_PROGRAMS={seed} pytest tests/programs/test_irreversible.py{' --postgres' * bool(server)}"
             pytest.fail("\n".join([again, *faults, "", source, "", *map(str, ledger)]), pytrace=False)
     count("undo steps left out for irreversible steps", seen["kept"])
