@@ -21,15 +21,123 @@ import dura.cli
 import dura_tui.cli
 from dura import DurableEngine
 from dura.cli.commands import COMMANDS
+from dura_tui.command.arguments import make_parser
 from released.dumps import restore
 from released.world import World
 
-try:
-    from dura_tui.command.arguments import make_parser
-except ModuleNotFoundError:  # The releases before 2.1 run this too, when they are recorded.
-    from dura_tui.arguments import make_parser
-
-_SCRIPT_2_1_DEV = """
+_SCRIPT = """
+    dura task STORE @deadline_during_a_wait --json
+    dura task STORE @asked_within_limits --json
+    dura reschedule STORE @postponed --delay 2h --priority 1 --json
+    dura reschedule STORE --filter name:async_postponed --delay 2099-01-31 --yes --json
+    dura reschedule STORE @completed --priority 1 --json
+    dura reschedule STORE @postponed
+    dura task STORE @rerun_from_a_step --json
+    dura task STORE @error_of_a_script --json
+    dura rerun STORE @completed --from-step last --json
+    dura rerun STORE @completed --from-step last --yes --json
+    dura rerun STORE @completed --from-step unknown --yes --json
+    dura rerun STORE @failed --from-step first --yes --json
+    dura tasks STORE --filter param:case="sleeping" --json
+    dura task STORE @forks_between_steps --json
+    dura task STORE @retried --json
+    dura tasks STORE --filter param:case=sleeping --json
+    dura task STORE @failed_with_work_left --json
+    dura task STORE @shipment_may_have_happened --json
+    dura task STORE @cancelled_without_a_replay --json
+    dura why STORE @cancelled_with_work_left --json
+    dura acknowledge STORE @cancelled_with_work_left --json
+    dura requeue STORE @async_cancelled_with_work_left --yes --json
+    dura task STORE @shipped_and_half_undone --json
+    dura task STORE @shipment_in_doubt_and_resumed --json
+    dura why STORE @shipment_in_doubt_and_resumed --json
+    dura answer STORE --filter name:async_shipment_in_doubt_and_undone fail --yes --json
+    dura answer STORE --filter name:async_shipment_in_doubt_and_undone fail --step dura.undo --yes --json
+    dura cancel STORE @shipped_and_cancelled --yes --json
+    dura task STORE @before_key_passed_on --json
+    dura task STORE key=key_passed_on --json
+    dura task STORE key=key_passed
+    dura why STORE key=key_passed_on --json
+    dura requeue STORE @before_key_passed_on --yes
+    dura cancel STORE key=key_passed_on --json
+    dura-tui STORE --watch key=key_passed_on
+    dura requeue STORE @before_key_passed_on --yes --json
+    dura worker released.deployed:app --lease 5m --help
+    dura worker released.deployed:app --lease soon --help
+    dura task STORE @undone_without_its_child --json
+    dura task STORE @undo_step_behind_a_bug --json
+    dura task STORE @asking_about_a_wrapped_failure --json
+    dura tasks STORE --sort took --json
+    dura task STORE @asking_and_resumed --json
+    dura why STORE @asking_and_resumed --json
+    dura answer STORE --filter step:dura.undo
+    dura answer STORE --filter name:async_asking_and_resumed again --yes --json
+    dura answer STORE --filter name:unknown again --yes --json
+    dura answer STORE @asking_and_undone fail --json
+    dura requeue STORE @resumed_without_its_undo_steps --no-undo --yes --json
+    dura requeue STORE @failed_undo --no-undo --yes --json
+    dura task STORE @map_with_a_discrepancy --json
+    dura task STORE @unfit_payload --json
+    dura set-result STORE @unfit_payload unknown --value 1 --json
+    dura emit STORE amount --payload "many"
+    dura emit STORE amount --payload "many" --force --json
+    dura replay released.deployed:app --store STORE --filter state:failed --timeout 5m --json
+    dura requeue STORE @async_requeued_from_a_step --from-step y --json
+    dura cleanup STORE --filter name:failed_undo --older-than 1d --yes --json
+    dura replay released.deployed:app --store STORE --filter name:limited --timeout 5m --json
+    dura replay released.deployed:app --store STORE --filter name:fair --timeout 5m --json
+    dura replay released.deployed:app --store STORE --filter name:fair --allow audit --timeout 5m --json
+    dura replay released.deployed:app --store STORE --filter name:unknown --json
+    dura replay released.deployed:app --store STORE --pdb
+    dura replay released.deployed:app --store OTHER
+    dura task STORE @once_and_in_doubt --json
+    dura task STORE @result_given_under_the_release --json
+    dura task STORE @cause_of_a_failure --json
+    dura task STORE @patched_under_the_release --json
+    dura task STORE @one_block_left_and_one_open --json
+    dura task STORE @last_crash --json
+    dura schedules STORE --like stocktaking --json
+    dura set-result STORE @result_given_today charge --value 1
+    dura set-result STORE @result_given_today unknown --value "paid" --json
+    dura set-result STORE @result_given_today charge --value "paid" --json
+    dura set-result STORE @once_and_finished charge --value "paid" --json
+    dura requeue STORE --filter name:async_result_given_today --yes --json
+    dura requeue STORE --filter name:unknown --yes --json
+    dura requeue STORE --filter= --yes
+    dura wake STORE --filter name:async_retry_after --yes --json
+    dura wake STORE --filter name:unknown --yes --json
+    dura cancel STORE --filter name:*own_retention --no-undo --yes --json
+    dura cancel STORE --filter name:unknown --yes --json
+    dura cleanup STORE --filter name:*own_retention --dry-run --json
+    dura cleanup STORE --filter name:*own_retention --yes --json
+    dura cleanup STORE --filter name:once_and_finished --yes --json
+    dura cleanup STORE --filter name:unknown --yes --json
+    dura upgrade STORE --backup BACKUP --json
+    dura status STORE --check --json
+    dura task STORE @unread_messages --json
+    dura task STORE @message_set_aside --json
+    dura task STORE @half_published_step --json
+    dura task STORE @rate_of_a_step --json
+    dura task STORE @noticed --json
+    dura tasks STORE --filter meta:tenant=acme --json
+    dura why STORE @waiting_map --json
+    dura why STORE @waiting_receive --json
+    dura why STORE @rate_of_a_task --json
+    dura why STORE @failed --json
+    dura why STORE unknown
+    dura metrics STORE --json
+    dura schedules STORE --like digest --json
+    dura stack STORE @running --wait 0.01s --json
+    dura send STORE @waiting_receive hello --key greeting --json
+    dura send STORE @waiting_receive again --key greeting --json
+    dura send STORE @unread_messages --value 1 --topic other --json
+    dura send STORE @completed hello
+    dura spawn STORE child item=a:b --key new --json
+    dura spawn STORE child item=a:c --key new --json
+    dura spawn STORE child unknown=1
+    dura rerun STORE @noticed round_=2 --json
+    dura acknowledge STORE @async_noticed --json
+    dura acknowledge STORE @completed
     dura status STORE --limit 100 --json
     dura tasks STORE --limit 200 --json
     dura task STORE @failed --json
@@ -102,219 +210,8 @@ _SCRIPT_2_1_DEV = """
     dura upgrade STORE --compact --json
     dura copy STORE OTHER
 """
-
-_SCRIPT_2_0 = """
-    dura status STORE --limit 100 --json
-    dura tasks STORE --json
-    dura task STORE @failed --json
-    dura task STORE @completed --json
-    dura task STORE @waiting --json
-    dura leases STORE --json
-    dura sleeping STORE --json
-    dura events STORE --json
-    dura state STORE --json
-    dura state STORE shop --json
-    dura state STORE shop stock --json
-    dura-tui STORE --watch @completed
-    dura-tui STORE --watch @failed
-    dura-tui STORE --watch @cancelled
-    dura set-state STORE shop open --value true --json
-    dura-tui STORE --json
-    dura-tui STORE --json --view overview
-    dura-tui STORE --json --view tasks
-    dura-tui STORE --json --view failures
-    dura-tui STORE --json --view leases
-    dura-tui STORE --json --view sleeping
-    dura-tui STORE --json --view events
-    dura-tui STORE --json --view workers
-    dura-tui STORE --json --view queues
-    dura-tui STORE --json --view state
-    dura-tui STORE --json --view audit
-    dura-tui STORE --json --view approvals
-    dura emit STORE proceed --payload 1 --json
-    dura emit STORE proceed --json
-    dura extend STORE @running --by 1h --json
-    dura requeue STORE @failed --json
-    dura cancel STORE @asleep --json
-    dura wake STORE @delayed --json
-    dura delete-state STORE shop open --json
-    dura audit STORE --json
-    dura cleanup STORE --dry-run --json
-    dura cleanup STORE --json
-    dura check STORE --json
-    dura upgrade STORE --compact --json
-"""
-
-_SCRIPT_2_1 = f"""
-    dura status STORE --check --json
-    dura task STORE @unread_messages --json
-    dura task STORE @message_set_aside --json
-    dura task STORE @half_published_step --json
-    dura task STORE @rate_of_a_step --json
-    dura task STORE @noticed --json
-    dura tasks STORE --filter meta:tenant=acme --json
-    dura why STORE @waiting_map --json
-    dura why STORE @waiting_receive --json
-    dura why STORE @rate_of_a_task --json
-    dura why STORE @failed --json
-    dura why STORE unknown
-    dura metrics STORE --json
-    dura schedules STORE --like digest --json
-    dura stack STORE @running --wait 0.01s --json
-    dura send STORE @waiting_receive hello --key greeting --json
-    dura send STORE @waiting_receive again --key greeting --json
-    dura send STORE @unread_messages --value 1 --topic other --json
-    dura send STORE @completed hello
-    dura spawn STORE child item=a:b --key new --json
-    dura spawn STORE child item=a:c --key new --json
-    dura spawn STORE child unknown=1
-    dura rerun STORE @noticed round_=2 --json
-    dura acknowledge STORE @async_noticed --json
-    dura acknowledge STORE @completed
-    {_SCRIPT_2_1_DEV.strip()}
-"""
-
-_SCRIPT_2_2 = f"""
-    dura replay released.deployed:app --store STORE --filter name:limited --timeout 5m --json
-    dura replay released.deployed:app --store STORE --filter name:fair --timeout 5m --json
-    dura replay released.deployed:app --store STORE --filter name:fair --allow audit --timeout 5m --json
-    dura replay released.deployed:app --store STORE --filter name:unknown --json
-    dura replay released.deployed:app --store STORE --pdb
-    dura replay released.deployed:app --store OTHER
-    dura task STORE @once_and_in_doubt --json
-    dura task STORE @result_given_under_the_release --json
-    dura task STORE @cause_of_a_failure --json
-    dura task STORE @patched_under_the_release --json
-    dura task STORE @one_block_left_and_one_open --json
-    dura task STORE @last_crash --json
-    dura schedules STORE --like stocktaking --json
-    dura set-result STORE @result_given_today charge --value 1
-    dura set-result STORE @result_given_today unknown --value "paid" --json
-    dura set-result STORE @result_given_today charge --value "paid" --json
-    dura set-result STORE @once_and_finished charge --value "paid" --json
-    dura requeue STORE --filter name:async_result_given_today --yes --json
-    dura requeue STORE --filter name:unknown --yes --json
-    dura requeue STORE --filter= --yes
-    dura wake STORE --filter name:async_retry_after --yes --json
-    dura wake STORE --filter name:unknown --yes --json
-    dura cancel STORE --filter name:*own_retention --no-undo --yes --json
-    dura cancel STORE --filter name:unknown --yes --json
-    dura cleanup STORE --filter name:*own_retention --dry-run --json
-    dura cleanup STORE --filter name:*own_retention --yes --json
-    dura cleanup STORE --filter name:once_and_finished --yes --json
-    dura cleanup STORE --filter name:unknown --yes --json
-    dura upgrade STORE --backup BACKUP --json
-    {_SCRIPT_2_1.strip()}
-"""
-
-_SCRIPT_2_3 = f"""
-    dura task STORE @map_with_a_discrepancy --json
-    dura task STORE @unfit_payload --json
-    dura set-result STORE @unfit_payload unknown --value 1 --json
-    dura emit STORE amount --payload "many"
-    dura emit STORE amount --payload "many" --force --json
-    dura replay released.deployed:app --store STORE --filter state:failed --timeout 5m --json
-    dura requeue STORE @async_requeued_from_a_step --from-step y --json
-    dura cleanup STORE --filter name:failed_undo --older-than 1d --yes --json
-    {_SCRIPT_2_2.strip()}
-"""
-
-_SCRIPT_2_4 = f"""
-    dura task STORE @asking_and_resumed --json
-    dura why STORE @asking_and_resumed --json
-    dura answer STORE --filter step:dura.undo
-    dura answer STORE --filter name:async_asking_and_resumed again --yes --json
-    dura answer STORE --filter name:unknown again --yes --json
-    dura answer STORE @asking_and_undone fail --json
-    dura requeue STORE @resumed_without_its_undo_steps --no-undo --yes --json
-    dura requeue STORE @failed_undo --no-undo --yes --json
-    {_SCRIPT_2_3.strip()}
-"""
-
-_SCRIPT_2_5 = f"""
-    dura task STORE @undone_without_its_child --json
-    dura task STORE @undo_step_behind_a_bug --json
-    dura task STORE @asking_about_a_wrapped_failure --json
-    dura tasks STORE --sort took --json
-    {_SCRIPT_2_4.strip()}
-"""
-
-_SCRIPT_2_6 = f"""
-    dura task STORE @shipped_and_half_undone --json
-    dura task STORE @shipment_in_doubt_and_resumed --json
-    dura why STORE @shipment_in_doubt_and_resumed --json
-    dura answer STORE --filter name:async_shipment_in_doubt_and_undone fail --yes --json
-    dura answer STORE --filter name:async_shipment_in_doubt_and_undone fail --step dura.undo --yes --json
-    dura cancel STORE @shipped_and_cancelled --yes --json
-    dura task STORE @before_key_passed_on --json
-    dura task STORE key=key_passed_on --json
-    dura task STORE key=key_passed
-    dura why STORE key=key_passed_on --json
-    dura requeue STORE @before_key_passed_on --yes
-    dura cancel STORE key=key_passed_on --json
-    dura-tui STORE --watch key=key_passed_on
-    dura requeue STORE @before_key_passed_on --yes --json
-    dura worker released.deployed:app --lease 5m --help
-    dura worker released.deployed:app --lease soon --help
-    {_SCRIPT_2_5.strip()}
-"""
-
-_SCRIPT_2_7 = f"""
-    dura task STORE @failed_with_work_left --json
-    dura task STORE @shipment_may_have_happened --json
-    dura task STORE @cancelled_without_a_replay --json
-    dura why STORE @cancelled_with_work_left --json
-    dura acknowledge STORE @cancelled_with_work_left --json
-    dura requeue STORE @async_cancelled_with_work_left --yes --json
-    {_SCRIPT_2_6.strip()}
-"""
-
-_SCRIPT_2_11 = f"""
-    dura task STORE @forks_between_steps --json
-    dura task STORE @retried --json
-    dura tasks STORE --filter param:case=sleeping --json
-    {_SCRIPT_2_7.strip()}
-"""
-
-_SCRIPT_2_12 = f"""
-    dura task STORE @rerun_from_a_step --json
-    dura task STORE @error_of_a_script --json
-    dura rerun STORE @completed --from-step last --json
-    dura rerun STORE @completed --from-step last --yes --json
-    dura rerun STORE @completed --from-step unknown --yes --json
-    dura rerun STORE @failed --from-step first --yes --json
-    dura tasks STORE --filter param:case="sleeping" --json
-    {_SCRIPT_2_11.strip()}
-"""
-
-_SCRIPT_2_13 = f"""
-    dura task STORE @deadline_during_a_wait --json
-    dura task STORE @asked_within_limits --json
-    dura reschedule STORE @postponed --delay 2h --priority 1 --json
-    dura reschedule STORE --filter name:async_postponed --delay 2099-01-31 --yes --json
-    dura reschedule STORE @completed --priority 1 --json
-    dura reschedule STORE @postponed
-    {_SCRIPT_2_12.strip()}
-"""
-
-_SAME_STORE = {"2.8.0": "2.7.0", "2.9.0": "2.7.0", "2.10.0": "2.7.0"}
-"""A release that stores no new kind of row uses the recorded store of an earlier one."""
-
-_EARLIER_SCRIPTS = {
-    "2.12.0": _SCRIPT_2_12,
-    "2.11.0": _SCRIPT_2_11,
-    **dict.fromkeys(("2.10.0", "2.9.0", "2.8.0", "2.7.0"), _SCRIPT_2_7),
-    "2.6.0": _SCRIPT_2_6,
-    "2.5.0": _SCRIPT_2_5,
-    "2.4.0": _SCRIPT_2_4,
-    "2.3.0": _SCRIPT_2_3,
-    "2.2.0": _SCRIPT_2_2,
-    "2.1.0": _SCRIPT_2_1,
-    "2.1.0-dev": _SCRIPT_2_1_DEV,
-    "2.0.0": _SCRIPT_2_0,
-}
-"""Each script is run in order on the store of its release. `@case` is the id of a task. OTHER and BACKUP are files that do not
-exist at first."""
+"""The lines run in this order on the store of the release. `@case` is the id of a task. OTHER and BACKUP are
+files that do not exist at first."""
 
 
 def flags() -> dict[str, list[str]]:
@@ -327,7 +224,7 @@ def flags() -> dict[str, list[str]]:
 
 def outputs(folder: Path, release: str) -> dict[str, list[str]]:
     """The exit code of each line of a release's script, and the fields that it prints with their types."""
-    fixture = f"store-{_SAME_STORE.get(release, release)}"
+    fixture = f"store-{release}"
     store, world, found = folder / "store.db", World.load(fixture), {}
     restore(fixture, store)
     world.seconds += 1
@@ -346,7 +243,7 @@ def outputs(folder: Path, release: str) -> dict[str, list[str]]:
         patch.dict(os.environ, XDG_CONFIG_HOME=str(folder)),
         patch.object(sys, "path", list(sys.path)),  # `dura replay` adds the working folder.
     ):
-        for line in map(str.strip, _EARLIER_SCRIPTS.get(release, _SCRIPT_2_13).strip().splitlines()):
+        for line in map(str.strip, _SCRIPT.strip().splitlines()):
             code, printed = run(*(meanings.get(word, word) for word in line.split()))
             fields = _fields(json.loads(printed), "") if printed and "--json" in line else ()
             found[line] = [f"exit {code}", *sorted(set(fields))]

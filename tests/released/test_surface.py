@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import subprocess
 import sys
 from pathlib import Path
@@ -21,30 +20,11 @@ if TYPE_CHECKING:
     from postgres.server import LocalServer
 
 
-COLLISIONS = {
-    "2.0.0": {
-        "dura tasks STORE --json": (".truncated:bool",),
-        "dura-tui STORE --json": (".events[].payload:str", ".approvals[].params:str", ".tasks."),
-    },
-    "2.1.0-dev": dict.fromkeys(
-        ("dura:Dura.emit", "dura:Transaction.emit", "dura.app.transactions:Writer.emit"), ("returns None",)
-    ),
-}
-"""By command line or name, the beginnings of facts that the next release changed. The later type stands."""
-
-
-def _numbers(file: Path) -> tuple[list[int], str]:
-    return [int(each) for each in re.findall(r"\d+", file.stem)], file.name
-
-
-@pytest.fixture(params=sorted(FIXTURES.glob("surface-*.json"), key=_numbers), ids=lambda file: file.stem)
+@pytest.fixture(params=sorted(FIXTURES.glob("surface-*.json")), ids=lambda file: file.stem)
 def released(request: pytest.FixtureRequest) -> Any:
-    version = request.param.stem.removeprefix("surface-")
-    surface = json.loads(request.param.read_text("utf-8")) | {"version": version}
-    for name, changed in COLLISIONS.get(version, {}).items():
-        facts = surface["names" if name in surface["names"] else "outputs"]
-        facts[name] = [each for each in facts[name] if not each.startswith(changed)]
-    return surface
+    return json.loads(request.param.read_text("utf-8")) | {
+        "version": request.param.stem.removeprefix("surface-")
+    }
 
 
 def assert_kept(before: dict[str, list[str]], now: Any) -> None:
@@ -63,7 +43,7 @@ def test_names_and_parameters_are_kept(released: Any) -> None:
     assert_kept(released["names"], found.get)
 
 
-def test_a_record_is_made_of_the_fields_that_it_had_in_2_0_0() -> None:
+def test_a_record_is_made_of_its_first_fields() -> None:
     made = maker(ClaimedTask)("run", "task", 1, "job", [2], 3, "mail", 4, 5)
     assert (made.run_id, made.params, made.queue, made.deferrals) == ("run", [2], "mail", 5)
 
