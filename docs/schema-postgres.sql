@@ -1,4 +1,4 @@
--- The tables and indexes of a store of format 18. This file is only for reading: dura creates its stores itself.
+-- The tables and indexes of a store of format 19. This file is only for reading: dura creates its stores itself.
 -- `make schema` generates it from the scripts in src/dura/store/postgres, which also have everything else.
 
 CREATE TABLE checkpoints (
@@ -334,6 +334,7 @@ CREATE TABLE tasks (
     spawned_by_undo bigint,
     requeued_from text COLLATE "C",
     first_claim bigint,
+    former_key text COLLATE "C",
     PRIMARY KEY (task_id),
     UNIQUE (rowid),
     CHECK (is_valid(tasks.*))

@@ -15,13 +15,10 @@ import pytest
 from dura import DurableEngine, EngineError, RetryStrategy, process_task
 from dura.address import is_server
 from dura.store.core import counts, transaction
-from engine import counted_stores
 from engine.counted_stores import seen
 from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address, plain, rows
-
-either = counted_stores.either
 
 
 def counted(path: Address) -> dict[tuple[str, str, str], int]:
@@ -36,9 +33,8 @@ def kept(path: Address) -> dict[tuple[str, str, str], int]:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_counters_equal_counting_after_every_operation(
-    either: DurableEngine, clock: ManualClock, path: Address, seed: int
+    engine: DurableEngine, clock: ManualClock, path: Address, seed: int
 ) -> None:
-    engine = either
     chance = random.Random(seed)
     refs = [engine.spawn_task(name="a", params=None)]
     for _ in range(80):
@@ -74,16 +70,16 @@ def test_counters_equal_counting_after_every_operation(
 
 @pytest.mark.parametrize("altered", [{"name": "b"}, {"queue": "y"}, {"task_id": "another"}])
 def test_a_claimed_task_that_its_caller_has_altered_is_counted_as_what_it_is(
-    either: DurableEngine, path: Address, altered: dict[str, Any]
+    engine: DurableEngine, path: Address, altered: dict[str, Any]
 ) -> None:
-    task = replace(started(either, name="a", queue="x"), **altered)
-    process_task(either, handlers={"a": lambda *_: 1, "b": lambda *_: 1}, task=task)
+    task = replace(started(engine, name="a", queue="x"), **altered)
+    process_task(engine, handlers={"a": lambda *_: 1, "b": lambda *_: 1}, task=task)
     assert kept(path) == counted(path) == {("x", "a", "completed"): 1}
 
 
 @pytest.mark.parametrize("most", [1, 4096])
 def test_counters_go_by_every_name_that_a_task_or_queue_can_have(
-    either: DurableEngine, path: Address, monkeypatch: pytest.MonkeyPatch, most: int
+    engine: DurableEngine, path: Address, monkeypatch: pytest.MonkeyPatch, most: int
 ) -> None:
     monkeypatch.setattr(transaction, "_MAX_COUNTER_KEYS", most)
     names = ['"', "\\", "\x01\n\t\x7f", "\u2028", "/", "é", "😀", "[1, 2]", "null", "'"]
@@ -91,13 +87,13 @@ def test_counters_go_by_every_name_that_a_task_or_queue_can_have(
         names += ["\x00a", "a\x00b"]
     for _ in range(2):
         for name in names:
-            either.spawn_task(name=name, params=None, queue=name)
-            task = claim(either, queue=name)
-            either.complete_run(run_id=task.run_id)
+            engine.spawn_task(name=name, params=None, queue=name)
+            task = claim(engine, queue=name)
+            engine.complete_run(run_id=task.run_id)
     assert kept(path) == counted(path) == {(name, name, "completed"): 2 for name in names}
-    assert either.task_counts_by_name_and_state() == {name: {"completed": 2} for name in names}
+    assert engine.task_counts_by_name_and_state() == {name: {"completed": 2} for name in names}
     assert seen(path) == {(name, name, "completed"): 2 for name in names}
-    assert either.check() == ()
+    assert engine.check() == ()
 
 
 def test_the_engine_reads_its_counters(engine: DurableEngine) -> None:

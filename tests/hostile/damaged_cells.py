@@ -36,7 +36,7 @@ def cells(path: Path) -> Iterator[tuple[str, str, int]]:
 
 
 def spoil(path: Path, table: str, column: str, number: int) -> None:
-    """Put the value into the column, in every second row, as if neither the schema nor its triggers were there."""
+    """Put the value into the column, in every second row, as if the schema forbade nothing."""
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
         ((strict,),) = connection.execute(
             "SELECT sql FROM sqlite_master WHERE type = 'table' AND name = ?", (table,)
@@ -48,16 +48,11 @@ def spoil(path: Path, table: str, column: str, number: int) -> None:
         )
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
         connection.execute("PRAGMA ignore_check_constraints=ON")
-        triggers = connection.execute("SELECT name, sql FROM sqlite_master WHERE type = 'trigger'").fetchall()
-        for name, _ in triggers:
-            connection.execute(f"DROP TRIGGER {name}")
         with suppress(sqlite3.IntegrityError):  # a column of unique values: nothing is spoilt then
             value = "CAST(? AS TEXT)" if isinstance(VALUES[number], str) else "?"
             connection.execute(
                 f"UPDATE {table} SET {column} = {value} WHERE rowid % 2 = 0", (_bytes(VALUES[number]),)
             )
-        for _, sql in triggers:
-            connection.execute(sql)
         _rewrite(connection, table, strict)
 
 

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from dura import ClaimedTask, DurableEngine, RetryStrategy, process_task
-from dura.store.sqlite.versions import statements
 from support.clocks import ManualClock
 from support.stores import TABLES
 
@@ -97,15 +96,12 @@ def stock(path: Path, clock: ManualClock) -> Scene:
 
 
 def loosen(path: Path) -> None:
-    """Make the store like an upgraded one of dura 1.3.0: tables without CHECKs, and triggers."""
+    """Make the store like an upgraded one of dura 1.3.0: its tables have no CHECKs."""
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
         for table, sql in connection.execute(
             "SELECT name, sql FROM sqlite_master WHERE type = 'table'"
         ).fetchall():
             _rewrite(connection, table, re.sub(r"(?s),\s*CHECK.*\) STRICT", ") STRICT", sql))
-    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
-        for statement in statements("compat_1_3_0/triggers.sql"):
-            connection.execute(statement)
 
 
 def cells(path: Path) -> Iterator[tuple[str, str, str]]:
@@ -135,9 +131,6 @@ def spoil(path: Path, table: str, column: str, damage: str, which: str) -> int:
             "SELECT rowid, name, sql FROM sqlite_master WHERE name = ?", (table,)
         ).fetchone()
         loose = re.sub(r"(?<!IS )NOT NULL|\bSTRICT\b", "", re.sub(r"\b(TEXT|INTEGER)\b", "BLOB", kept[2]))
-        triggers = connection.execute("SELECT name, sql FROM sqlite_master WHERE type = 'trigger'").fetchall()
-        for name, _ in triggers:
-            connection.execute(f"DROP TRIGGER {name}")
         _rewrite(connection, table, loose)
     changed = 0
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
@@ -152,8 +145,6 @@ def spoil(path: Path, table: str, column: str, damage: str, which: str) -> int:
                     row,
                 )
                 changed += 1
-        for _, sql in triggers:
-            connection.execute(sql)
         _rewrite(connection, table, kept[2])
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
         connection.execute("REINDEX")

@@ -12,7 +12,7 @@ from released.world import FIXTURES
 
 _STORE = Path(dura.store.__file__).parent
 
-_VERSIONS = {"compat_1_3_0": 2, "fences": 8}
+_VERSIONS = {"compat_1_3_0": 2}
 """By folder, for scripts that only some files get."""
 
 

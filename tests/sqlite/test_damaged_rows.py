@@ -16,7 +16,6 @@ from dura import ActionRefused, Context, DamagedValue, DurableEngine, Step, proc
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
 from dura.store.operations.steps import checkpoints
-from engine import counted_stores
 from engine.counted_stores import seen
 from hostile.damaged_rows import HANDLERS, Scene, cells, loosen, of_victims, spoil, stock
 from hostile.entry_points import EVERYTHING, once, once_as_json, reading_command
@@ -32,7 +31,6 @@ from support.waiting import wait_until
 pytestmark = pytest.mark.search
 
 # Fixtures of the shared tests.
-either = counted_stores.either
 
 EVERY: Final = 19
 """Every how many-th value is damaged."""
@@ -250,14 +248,14 @@ def is_wrong(path: Path, column: str, damage: str) -> bool:
 
 
 def test_a_task_whose_name_is_not_utf_8_is_counted_by_what_can_be_read_of_it(
-    either: DurableEngine, path: Path
+    engine: DurableEngine, path: Path
 ) -> None:
-    started(either, name="a", queue="x")
+    started(engine, name="a", queue="x")
     with plain(path) as other:
         other.execute("UPDATE tasks SET task_name = CAST(x'61ff0062' AS TEXT)")
-    either.check(repair=True)
-    assert either.task_counts_by_name_and_state() == {"a\\xff\x00b": {"running": 1}}
+    engine.check(repair=True)
+    assert engine.task_counts_by_name_and_state() == {"a\\xff\x00b": {"running": 1}}
     assert seen(path) == {("x", "a\\xff\x00b", "running"): 1}
     with plain(path) as other:
         other.execute("UPDATE tasks SET task_name = 'a'")
-    either.check(repair=True)
+    engine.check(repair=True)

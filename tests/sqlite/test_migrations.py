@@ -117,16 +117,9 @@ def test_a_store_of_every_version_is_upgraded_with_its_data(
     assert rows(path, "PRAGMA user_version") == [(NEXT,)]
     upgraded, new = schema(path), schema(tmp_path / "new.db")
     if version == 1:
-        # What 1.3.0 programs need that are still at work, and an index in the place of its UNIQUE column.
-        assert {name for name, _ in upgraded["trigger"] - new["trigger"]} >= {"runs_fence", "tasks_counted"}
+        # A new file has an index in the place of the UNIQUE column of 1.3.0.
         assert {name for name, _ in new["index"] - upgraded["index"]} == {"tasks_key"}
-        upgraded["trigger"] &= new["trigger"]
         upgraded["index"] = new["index"]
-    if version == 2:
-        fences = {name for name, _ in upgraded["trigger"] - new["trigger"]}
-        assert fences == {"runs_fence_2", "checkpoints_kind_given", "counters_fence"}
-        upgraded["trigger"] &= new["trigger"]
-        del upgraded["dura_fence"]
     assert upgraded == new
 
 

@@ -32,7 +32,7 @@ from dura.workers.worker import WorkerOptions
 
 logger = logger_of("dura.workers")
 
-DURA_VERSION: Final = "2.13.0"
+DURA_VERSION: Final = "3.0.0.dev0"
 """dura's version.
 
 It is hard-coded because reading the package metadata takes as long as starting a pool. A test checks that the
