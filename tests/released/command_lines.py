@@ -25,7 +25,7 @@ from dura_tui.command.arguments import make_parser
 from released.dumps import restore
 from released.world import World
 
-_SCRIPT = """
+_LINES = """
     dura task STORE @deadline_during_a_wait --json
     dura task STORE @asked_within_limits --json
     dura reschedule STORE @postponed --delay 2h --priority 1 --json
@@ -210,12 +210,15 @@ _SCRIPT = """
     dura upgrade STORE --compact --json
     dura copy STORE OTHER
 """
+_SCRIPT = [line.strip() for line in _LINES.strip().splitlines()]
 """The lines run in this order on the store of the release. `@case` is the id of a task. OTHER and BACKUP are
 files that do not exist at first."""
 
+_VIEWS = [line for line in _SCRIPT if line.startswith("dura-tui STORE --json")]
+
 
 def flags() -> dict[str, list[str]]:
-    """The arguments of each command."""
+    """The arguments that each command's `--help` shows."""
     parsers = {f"dura {name}": command.parser() for name, command in COMMANDS.items()}
     return {
         name: list(_arguments(parser)) for name, parser in (parsers | {"dura-tui": make_parser()}).items()
@@ -223,31 +226,15 @@ def flags() -> dict[str, list[str]]:
 
 
 def outputs(folder: Path, release: str) -> dict[str, list[str]]:
-    """The exit code of each line of a release's script, and the fields that it prints with their types."""
-    fixture = f"store-{release}"
-    store, world, found = folder / "store.db", World.load(fixture), {}
-    restore(fixture, store)
-    world.seconds += 1
-    DurableEngine(store, clock=world.now).close()
-    meanings = {f"@{case}": task_id for case, task_id in world.ids.items()}
-    meanings |= {"STORE": str(store), "OTHER": str(folder / "other.db"), "BACKUP": str(folder / "backup.db")}
+    """The exit code of each line of the script, and the fields that it prints with their types."""
+    store, world = _restored(folder, release)
+    DurableEngine(store, clock=world.now).close()  # Commands change only a store of today's format.
+    return _outputs(_SCRIPT, store, world)
 
-    class Stopped(datetime):
-        @classmethod
-        def now(cls, tz: Any = None) -> Any:
-            return world.now()
 
-    stopped = SimpleNamespace(time_ns=lambda: int(world.now().timestamp()) * 10**9)
-    with (
-        patch.multiple("dura.clock", datetime=Stopped, time=stopped),
-        patch.dict(os.environ, XDG_CONFIG_HOME=str(folder)),
-        patch.object(sys, "path", list(sys.path)),  # `dura replay` adds the working folder.
-    ):
-        for line in map(str.strip, _SCRIPT.strip().splitlines()):
-            code, printed = run(*(meanings.get(word, word) for word in line.split()))
-            fields = _fields(json.loads(printed), "") if printed and "--json" in line else ()
-            found[line] = [f"exit {code}", *sorted(set(fields))]
-    return found
+def views(folder: Path, release: str) -> dict[str, list[str]]:
+    """The same for the monitor's views, on a store that still has the format of its release."""
+    return _outputs(_VIEWS, *_restored(folder, release))
 
 
 def settings() -> list[str]:
@@ -265,9 +252,41 @@ def run(program: str, *words: str) -> tuple[int, str]:
     return int(code), printed.getvalue()
 
 
+def _restored(folder: Path, release: str) -> tuple[Path, World]:
+    store, world = folder / "store.db", World.load(f"store-{release}")
+    restore(f"store-{release}", store)
+    world.seconds += 1
+    return store, world
+
+
+def _outputs(script: list[str], store: Path, world: World) -> dict[str, list[str]]:
+    folder, found = store.parent, {}
+    meanings = {f"@{case}": task_id for case, task_id in world.ids.items()}
+    meanings |= {"STORE": str(store), "OTHER": str(folder / "other.db"), "BACKUP": str(folder / "backup.db")}
+
+    class Stopped(datetime):
+        @classmethod
+        def now(cls, tz: Any = None) -> Any:
+            return world.now()
+
+    stopped = SimpleNamespace(time_ns=lambda: int(world.now().timestamp()) * 10**9)
+    with (
+        patch.multiple("dura.clock", datetime=Stopped, time=stopped),
+        patch.dict(os.environ, XDG_CONFIG_HOME=str(folder)),
+        patch.object(sys, "path", list(sys.path)),  # `dura replay` adds the working folder.
+    ):
+        for line in script:
+            code, printed = run(*(meanings.get(word, word) for word in line.split()))
+            fields = _fields(json.loads(printed), "") if printed and "--json" in line else ()
+            found[line] = [f"exit {code}", *sorted(set(fields))]
+    return found
+
+
 def _arguments(parser: argparse.ArgumentParser) -> Iterator[str]:
     places = (f"argument {place}" for place in count(1))
     for action in parser._actions:
+        if action.help == argparse.SUPPRESS:
+            continue
         for name in action.option_strings or [next(places)]:
             yield f"{name} VALUE" if action.option_strings and action.nargs != 0 else name
             yield from (f"{name} {choice}" for choice in action.choices or ())

@@ -24,7 +24,7 @@ COMMITS = {
     "2.10.0": "63b049b1",
     "2.11.0": "8d7721e6",
     "2.12.0": "dbae3724",
-    "2.13.0": "8da0247f",
+    "2.13.0": "d3d158d6",
 }
 """The commit of each release. A `-dev` release came out between two versions, and still carries the earlier number."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sys
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from released import command_lines, python_api
 
@@ -22,10 +23,12 @@ def _without_repeats(outputs: dict[str, list[str]]) -> dict[str, list[str]]:
 
 
 if __name__ == "__main__":
-    surface = {
-        "names": {name: python_api.describe(name) for name in python_api.public_names(Path.cwd())},
-        "flags": command_lines.flags(),
-        "outputs": _without_repeats(command_lines.outputs(Path.cwd(), sys.argv[1])),
-        "settings": command_lines.settings(),
-    }
+    with TemporaryDirectory() as upgraded, TemporaryDirectory() as unchanged:
+        surface = {
+            "names": python_api.documented(Path.cwd()),
+            "flags": command_lines.flags(),
+            "outputs": _without_repeats(command_lines.outputs(Path(upgraded), sys.argv[1])),
+            "views": _without_repeats(command_lines.views(Path(unchanged), sys.argv[1])),
+            "settings": command_lines.settings(),
+        }
     json.dump(surface, sys.stdout)

@@ -1,4 +1,4 @@
-"""Programs, scripts and settings that were written for a release keep working. Additions are always allowed."""
+"""What a release's manual shows to programs, scripts and settings is kept. Additions are always allowed."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from dura.records import ClaimedTask, maker
 from dura_tui.settings import config
 from released import command_lines, python_api, return_types
-from released.dumps import restore
+from released.dumps import dump_file, restore
 from released.world import FIXTURES
 
 if TYPE_CHECKING:
@@ -56,6 +56,12 @@ def test_exit_codes_and_json_fields_are_kept(released: Any, tmp_path: Path, monk
     # `dura check` has a note only with such a SQLite, as it had when it was recorded.
     monkeypatch.setattr("dura.store.sqlite.upkeep.has_reset_bug", lambda _: True)
     assert_kept(released["outputs"], command_lines.outputs(tmp_path, released["version"]).get)
+
+
+def test_the_monitor_shows_the_store_without_an_upgrade(released: Any, tmp_path: Path) -> None:
+    assert_kept(released["views"], command_lines.views(tmp_path, released["version"]).get)
+    restore(f"store-{released['version']}", tmp_path / "untouched.db")
+    assert dump_file(tmp_path / "store.db") == dump_file(tmp_path / "untouched.db")
 
 
 def test_json_fields_of_a_copy_are_kept(tmp_path: Path, server: LocalServer | None) -> None:
