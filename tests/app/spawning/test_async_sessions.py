@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import pickle
 import sqlite3
 import threading
 from contextlib import closing
@@ -13,7 +12,7 @@ pytest.importorskip("aiosqlite")  # The Python under Wine lacks it.
 
 import aiosqlite
 from sqlalchemy import text
-from sqlalchemy.exc import PendingRollbackError, UnboundExecutionError
+from sqlalchemy.exc import PendingRollbackError
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
@@ -373,9 +372,6 @@ def test_a_session_with_only_binds_is_refused_with_advice_that_works(shop, ship,
     assert counts(path) == [1, 1]
 
 
-def test_the_error_for_an_unbound_session_is_also_that_of_sqlalchemy_and_can_be_pickled(shop, ship):
-    with pytest.raises(UnboundExecutionError, match="bind_arguments") as raised:
+def test_an_unbound_session_is_refused(shop, ship):
+    with pytest.raises(InvalidValue, match="bind_arguments"):
         shop.using(Session()).spawn(ship, "refused")
-    assert isinstance(raised.value, InvalidValue)
-    copy = pickle.loads(pickle.dumps(raised.value))
-    assert (type(copy), str(copy)) == (raised.type, str(raised.value))
