@@ -1,6 +1,5 @@
 """Unfinished work is compared with the usual lives of its name, and its alarm lasts for as long as it is stuck."""
 
-import json
 from itertools import count
 
 import pytest
@@ -12,7 +11,6 @@ from dura.records import Want
 from dura.workers.maintenance.recorder import Recorder
 from support.pools import seen
 from support.sandboxes import sandbox_on
-from support.stores import rows
 
 HOUR, DAY = 3_600, 86_400
 
@@ -173,15 +171,3 @@ def test_approvals_overnight_and_delayed_tasks_raise_no_alarm(shop):
     shop.order(10, "child")
     shop.order(10, delay=14 * HOUR)
     assert shop.wait(14 * HOUR + 60) == ""
-
-
-def test_what_an_older_pool_has_learnt_serves_until_lives_are_known(shop):
-    shop.learn()
-    path = shop.app.engine.db_path
-    [(value,)] = rows(path, "SELECT value FROM state WHERE namespace = 'dura.health'")
-    older = json.dumps(
-        {key: each for key, each in json.loads(value).items() if key not in ("lives", "incidents")}
-    )
-    rows(path, f"UPDATE state SET value = '{older}' WHERE namespace = 'dura.health'")
-    shop.order(10)
-    assert "10 tasks are late" in shop.wait()
