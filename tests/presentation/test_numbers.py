@@ -209,12 +209,15 @@ def test_failures_are_counted_by_error(store: Store) -> None:
 
 
 def test_queues_count_their_tasks(store: Store) -> None:
+    def shown_count(number: int) -> str:
+        return compact(number) if number else "·"
+
     shown = store.shows(QUEUES, "ready", *State, queues=True)
     assert shown.keys() == {"imports", "mail"}
     tasks = store.group("queue || state FROM tasks")
     for queue, (ready, *by_state) in shown.items():
-        assert by_state == [compact(tasks[queue + state]) for state in State]
-        assert ready == compact(tasks[queue + State.PENDING])
+        assert by_state == [shown_count(tasks[queue + state]) for state in State]
+        assert ready == shown_count(tasks[queue + State.PENDING])
 
 
 def test_workers_count_what_they_hold_and_did(store: Store) -> None:

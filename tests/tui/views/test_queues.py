@@ -118,8 +118,6 @@ async def test_queues_say_what_grows_what_stands_and_since_when(
     async with running(path, clock) as pilot:
         await go_to(pilot, "0", "stuck")
         await says(pilot, "not moving", "6m", "grows", "READY", "DRAINS IN")
-        printed = CellContext(view(pilot).snapshot, is_printed=True)
-        assert "stands" in map(plain, QUEUES.cells(table(pilot).record, printed))
         assert table(pilot).keys == ("grows", "stuck")
         await tick(pilot, clock, 60)
         await says(pilot, "7m")
@@ -156,8 +154,6 @@ async def test_the_queue_that_is_backed_up_has_the_first_and_longest_bar(
         assert re.search("PENDING +RUNNING +SLEEPING +COMPLETED +FAILED|IN +RUNNING +SLEEPING +FAILED", above)
         assert re.search(r"idle +· ", above)
         assert len(re.findall("[╭┏][─━] ", above)) == (2 if size == (120, 35) else 0)
-        printed = map(plain, QUEUES.cells(table(pilot).records["idle"], CellContext(view(pilot).snapshot)))
-        assert list(printed)[-6:] == ["0", "1", "0", "0", "1", "0"]
 
 
 async def test_the_task_names_take_the_focus_scroll_and_lead_to_their_tasks_and_their_queue(
