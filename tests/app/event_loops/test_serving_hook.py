@@ -119,7 +119,14 @@ def test_hook_that_is_no_async_generator_is_refused() -> None:
         def serving(self) -> Iterator[None]:
             yield
 
-    for hook in (Returns(), Ordinary()):
+    class Unrelated:
+        def serving(self, dish: str) -> str:
+            return f"served {dish}"
+
+        def running(self, ctx: AsyncContext) -> Iterator[None]:
+            yield
+
+    for hook in (Returns(), Ordinary(), Unrelated()):
         with pytest.raises(InvalidValue, match="an `async def` that yields once"):
             Dura("never.db").hook(hook)
 
@@ -145,23 +152,3 @@ def test_error_of_another_loop_leads_to_the_hook(
     first, last = caplog.text.split("failed permanently", 1)
     assert "async def serving" in first
     assert "async def serving" in last
-
-
-def test_a_method_named_serving_that_an_older_hook_has_is_left_alone(app, caplog):
-    class Older:
-        def serving(self, what):
-            return f"served {what}"
-
-        def running(self, ctx):
-            seen.append(self.serving(ctx.name))
-            yield
-
-    seen = []
-    app.hook(Older())
-
-    @app.task
-    async def fetch() -> None: ...
-
-    fetch.spawn().result()
-    assert seen == ["served fetch"]
-    assert "Older.serving is not a valid hook" in caplog.text
