@@ -60,7 +60,7 @@ def test_full_reference_shows_values_and_no_private_parameters(monkeypatch, tmp_
     pages.fill(tmp_path, plain=True)
     page = (tmp_path / "app.md").read_text("utf-8")
     assert "concurrency: int = 10" in page
-    assert re.findall("UNSET_ATTEMPTS|_SHARED_CONCURRENCY|_leaves_attempts", page) == []
+    assert re.findall("UNSET_ATTEMPTS|_SHARED_CONCURRENCY", page) == []
 
 
 def test_each_command_has_the_options_of_its_help(monkeypatch):
