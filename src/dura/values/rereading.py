@@ -4,29 +4,23 @@
 it raises for a value that it has accepted before, the instance is made from its stored fields alone, as
 `pickle` does.
 
-If the error is an `OSError`, and `__post_init__` uses no attributes of `self` other than its fields, the task
-continues with that instance. After any other failure, the task replays its finished steps and spawns, but
-starts no new ones until a deploy accepts the stored value. An error from a pydantic validator, or from a
+If the error is an `OSError`, and the class's slots allow no attributes other than its fields, that instance is
+complete, and the task continues with it. In any other case, the task replays its finished steps and spawns,
+but starts no new ones until a deploy accepts the stored value. An error from a pydantic validator, or from a
 `decode` function of `register_type`, is never ignored.
 """
 
 from __future__ import annotations
 
-import ast
 import dataclasses
-import dis
-import inspect
 from collections.abc import Callable
 from contextvars import ContextVar, copy_context
-from itertools import pairwise
-from types import CodeType
+from types import MemberDescriptorType
 from typing import Any, Final, NamedTuple, TypeVar
 
-from dura.errors import Unfit, raised_by_dura
+from dura.errors import Unfit
 
 R = TypeVar("R")
-
-_MAKERS: Final = ("__init__", "__post_init__")
 
 
 class Skipped(NamedTuple):
@@ -43,7 +37,7 @@ class Skipped(NamedTuple):
         return (
             isinstance(self.problem.__cause__, OSError)
             and self.has_all_fields
-            and _only_uses_fields(self.cls)
+            and _holds_only_fields(self.cls)
         )
 
 
@@ -107,56 +101,12 @@ def skipping(found: list[Skipped] | None, load: Callable[..., R], /, *args: Any)
     return context.run(load, *args)
 
 
-def _only_uses_fields(cls: type) -> bool:
-    """Whether it is certain that `__init__` and `__post_init__` set only attributes that are stored."""
-    names = {*_MAKERS, *(field.name for field in dataclasses.fields(cls))}
-    methods = [vars(base)[name] for base in cls.__mro__[:-1] for name in _MAKERS if name in vars(base)]
-    return all(
-        (code := getattr(method, "__code__", None)) is not None
-        and (is_generated(code) or _only_uses(code, names))
-        for method in methods
-    )
-
-
-def is_generated(code: CodeType) -> bool:
-    """Whether `dataclass` has generated a method. It compiles its methods inside `__create_fn__`."""
-    return code.co_qualname.startswith("__create_fn__")
-
-
-def _only_uses(code: CodeType, names: set[str]) -> bool:
-    """Whether one of `names` follows every use of `self`, as in `self.size` or `setattr(self, "size", 0)`."""
-    from dura.system.interpreter import is_known_python  # Imported late, to keep spawning light.
-
-    if not code.co_argcount or (own := code.co_varnames[0]) in code.co_cellvars:
-        return False
-    if not is_known_python():
-        return _source_only_uses(code, own, names)
-    for this, after in pairwise(dis.get_instructions(code)):
-        # Since Python 3.13, one instruction may load two variables.
-        loaded = this.argval if type(this.argval) is tuple else (this.argval,)
-        if "LOAD_FAST" in this.opname and own in loaded:
-            is_name = after.opname.endswith(("_ATTR", "_METHOD", "_CONST")) and after.argval in names
-            if own in loaded[:-1] or not is_name:
-                return False
-    return True
-
-
-def _source_only_uses(code: CodeType, own: str, names: set[str]) -> bool:
-    """Do the check of `_only_uses` on the source code, for Python versions whose bytecode dura does not know.
-
-    Guessing would either fail a correct task or give it an incomplete value.
-    """
-    try:
-        # The `if True:` lets the indented source of a method parse.
-        nodes = list(ast.walk(ast.parse(f"if True:\n{inspect.getsource(code)}")))
-    except raised_by_dura(OSError, SyntaxError):
-        return False
-    uses: set[ast.AST] = {each for each in nodes if isinstance(each, ast.Name) and each.id == own}
-    for each in nodes:
-        match each:
-            case ast.Attribute(owner, name) | ast.Call(args=[owner, ast.Constant(str(name)), *_]):
-                if name in names:
-                    uses.discard(owner)
-            case _:
-                pass
-    return not uses
+def _holds_only_fields(cls: type) -> bool:
+    """Whether the instances of a dataclass have no place for other attributes than its fields."""
+    places = {
+        name
+        for base in cls.__mro__
+        for name, attribute in vars(base).items()
+        if name == "__dict__" or isinstance(attribute, MemberDescriptorType)
+    }
+    return places <= {field.name for field in dataclasses.fields(cls)}

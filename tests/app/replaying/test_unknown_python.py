@@ -2,17 +2,12 @@
 
 import dis
 import time
-from dataclasses import dataclass
-from pathlib import Path
 
 import pytest
 
 from dura import AsyncContext, Context
-from dura.errors import Unfit
 from dura.system import interpreter
 from dura.testing import clock_reads
-from dura.values import codec_of
-from dura.values.rereading import reread
 
 OTHER_MEANINGS = {"GET_AWAITABLE": "POP_TOP", "LOAD_CONST": "LOAD_LITERAL", "STORE_ATTR": "SET_MEMBER"}
 
@@ -61,27 +56,3 @@ def test_a_task_may_convert_a_given_time(app, sandbox):
         return ctx.step("year", int, time.gmtime(0).tm_year)
 
     assert sandbox.check_replay(job).result() == 1970
-
-
-@dataclass(frozen=True)
-class Upload:
-    path: str
-    size: int
-
-    def __post_init__(self):
-        object.__setattr__(self, "size", Path(self.path).stat().st_size)
-
-
-@dataclass
-class Letter:
-    path: str
-
-    def __post_init__(self):
-        self.content = Path(self.path).read_bytes()
-
-
-def test_a_value_whose_file_is_gone_is_read_only_if_it_lacks_no_attribute(tmp_path):
-    gone = str(tmp_path / "gone")
-    assert reread(codec_of(Upload).load, {"path": gone, "size": 3}, "it").size == 3
-    with pytest.raises(Unfit, match="runs whenever the value is read"):
-        reread(codec_of(Letter).load, {"path": gone}, "it")

@@ -11,7 +11,7 @@ from dura.records import Want
 from support.kinds import both_kinds, task_of
 
 
-@dataclass
+@dataclass(slots=True)
 class Upload:
     path: Path
     size: int = field(init=False, default=0)
@@ -30,10 +30,26 @@ class Frozen:
         object.__setattr__(self, "size", factor * self.path.stat().st_size)
 
 
-@dataclass
+@dataclass(slots=True)
 class Inheriting(Upload):
+    name: str = "upload"
+
+
+@dataclass
+class Unslotted(Upload):
+    """It could have other attributes than its fields."""
+
+
+class HasCache:
+    __slots__ = ("cache",)
+
+
+@dataclass(slots=True)
+class Caching(HasCache):
+    path: Path
+
     def __post_init__(self):
-        super().__post_init__()
+        self.cache = self.path.read_text()
 
 
 @dataclass
@@ -43,12 +59,12 @@ class Derived(Upload):
         self.text = self.path.read_text()
 
 
-@dataclass
+@dataclass(slots=True)
 class Checked(Upload):
     def __post_init__(self):
         if not self.path.exists():
             raise ValueError("there is no such file")
-        super().__post_init__()
+        Upload.__post_init__(self)
 
 
 @dataclass
@@ -71,7 +87,7 @@ def remove(path: Path) -> None:
 
 
 @both_kinds
-@pytest.mark.parametrize("cls", [Upload, Frozen, Inheriting, Derived, Checked])
+@pytest.mark.parametrize("cls", [Upload, Frozen, Inheriting, Unslotted, Derived, Checked])
 def test_a_parent_ends_after_its_child_has_removed_the_file(app, file, kind, cls):
     @app.task
     def archive(upload: cls) -> int:
@@ -85,7 +101,7 @@ def test_a_parent_ends_after_its_child_has_removed_the_file(app, file, kind, cls
     assert batch.spawn([cls(file)]).result() == 5
 
 
-@pytest.mark.parametrize("cls", [Upload, Derived, Checked])
+@pytest.mark.parametrize("cls", [Upload, Unslotted, Derived, Checked])
 def test_a_parent_maps_over_the_result_of_a_step(app, file, cls):
     @app.task
     def archive(upload: cls) -> int:
@@ -185,7 +201,7 @@ def test_a_task_takes_and_returns_a_nested_value_whose_file_is_gone(app, file):
 
 
 @both_kinds
-@pytest.mark.parametrize("cls", [Derived, Checked])
+@pytest.mark.parametrize("cls", [Unslotted, Caching, Derived, Checked])
 @pytest.mark.parametrize("use", ["step", "spawn", "attribute"])
 def test_new_work_waits_for_a_value_that_is_incomplete_or_rejected(app, sandbox, file, done, kind, cls, use):
     @app.task
@@ -244,7 +260,7 @@ def test_a_check_refuses_a_value_that_was_changed_after_it_was_made(app):
         pay.spawn(order)
 
 
-@pytest.mark.parametrize("cls", [Upload, Derived, Checked])
+@pytest.mark.parametrize("cls", [Upload, Unslotted, Derived, Checked])
 def test_a_parent_reads_the_results_of_a_map_after_the_file_is_gone(app, file, cls):
     @app.task
     def find(path: Path) -> cls:
