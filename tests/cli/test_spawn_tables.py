@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import re
+import subprocess
+import sys
 import tracemalloc
 from collections.abc import Callable, Iterator
 from datetime import date
@@ -39,6 +42,9 @@ FILES = {
     "joined": "\ufeff".join(
         ["", *(f"sep=;\r\n{GERMAN.splitlines()[0]}\r\n{row}\r\n" for row in GERMAN.splitlines()[1:])]
     ).encode(),
+    "title with a comma": f"Orders, by name\nExported,2026-01-31\n{PLAIN}".encode(),
+    "wrapped heading": PLAIN.replace("order_id", '"Order\nID"').encode(),
+    "empty rows first": (",,,,\n" * 100 + PLAIN).encode(),
     "title with an open quote": f'"Orders\n{PLAIN}'.encode(),
     "empty row after each": PLAIN.replace("\n", "\r\r\n").encode(),
     "short years": PLAIN.replace("2026-01-31", "1/31/26").replace("2026-02-03", "2/3/26 0:00").encode(),
@@ -272,7 +278,7 @@ def test_a_single_column_does_not_show_what_a_dot_means(app: Dura, spawn: Spawn,
         ('item,text\ntea,"[\n  {\n    ""size"": 1\n  }\n]"\n', '[\n  {\n    "size": 1\n  }\n]'),
         ('item,text,"Price, net"\ntea,"  hot\n",1\n', "  hot\n"),
         ('item, text\ntea , " hot "\n', " hot "),
-        ('Note;"Columns:\nitem,text\n"\nitem;text\ntea;hot\n', "hot"),
+        ('Note;"Prices,\nby item"\nitem;text\ntea;hot\n', "hot"),
         ('item,text\ntea,"\n{""a"": ' + "1," * 1_000_001 + '"\n', '\n{"a": ' + "1," * 1_000_001),
     ],
     ids=["heading", "JSON", "comma", "padded", "title", "long"],
@@ -310,8 +316,16 @@ def test_what_stands_inside_quotes_does_not_decide_how_a_file_is_read(
         ("\ufeffemail\na@x.org\ufeffemail\nb@x.org\n", "line 2: the line ends with a copy of the header row"),
         ("Email;\n\nName;Email\n\nAnn;Email\nBob;Post\n", "nothing was spawned"),
         ('# mails\n{"email": "a@x.org"}\n', "1 bad line"),
+        ("Report,Customers\nName,Email\nAnn,a@x.org\n", "If line 2 is the header, remove the lines above it"),
+        ("Email\n\nName;Email\nAnn;a@x.org\n", "line 3: this line looks like a header, and so does line 1"),
+        ("Email\nname\temail\nAnn\ta@x.org\n", "line 2: this line looks like a header"),
+        ("Email;\n;\nName;Email\nAnn;a@x.org\n", "line 3: this line looks like a header"),
+        ("Shop\nEmail\nMarch\nMade by,Bob\n\nName,Email\nAnn,a@x.org\n", "and so does line 2"),
+        ("EMAIL\n\nEmail\na@x.org\n", "line 3: this line looks like a header"),
+        ("Email\n\nNo;Address\n1;a@x.org\n", "line 3: this line looks like a header"),
+        ("Email\na@x.org\n\nNo;Email\n1;b@x.org\n", "line 4: this line looks like a header"),
     ],
-    ids=range(13),
+    ids=range(21),
 )
 def test_a_header_that_is_in_doubt_is_refused(
     app: Dura, spawn: Spawn, path: Address, text: str, words: str
@@ -325,9 +339,9 @@ def test_a_header_that_is_in_doubt_is_refused(
     "text",
     [
         "Name,Email,By\nAnn,{},email\nBob,{},post\n",
-        "Report,Customers\nName,Email\nAnn,{}\nBob,{}\n",
-        "Report,Sales\n\nEmail,2026\n{},1\n{},2\n",
-        "Exported,2026-01-31\nEmail,2026\n{},1\n{},2\n",
+        "Report,Customers\nName,Email,City\nAnn,{},Leeds\nBob,{},York\n",
+        "Sales,\n\nEmail,2026\n{},1\n{},2\n",
+        ",email\n0,{}\n1,{}\n",
         "Customers\nEmail\n{}\n{}\n",
         "Email,2025,2026-01-31\n{},1,2\n{},3,4\n",
         "Email, private;Email\nno;{}\nno;{}\n",
@@ -342,36 +356,17 @@ def test_one_parameter_is_enough_for_a_header_that_the_rows_confirm(
 
 
 @pytest.mark.sqlite
-@pytest.mark.parametrize(
-    "text",
-    [
-        "Email\n\nName;Email\nAnn;{}\n",
-        "Email\nname\temail\nAnn\t{}\n",
-        "Email;\n;\nName;Email\nAnn;{}\n",
-        "Shop\nEmail\nMarch 2026\nMade by,Bob\n\nName,Email,2026\nAnn,{},1\n",
-        "EMAIL\n\nEmail\n{}\n",
-        "(Email)\nEmail\n{}\n",
-    ],
-)
-def test_a_title_that_spells_a_parameter_is_skipped(
-    app: Dura, spawn: Spawn, path: Address, text: str
-) -> None:
-    done = spawn(text.format("a@x.org"), name="mail")
-    assert (params(path), "above it are skipped" in done.err) == ([{"email": "a@x.org"}], True), done.err
-
-
-@pytest.mark.sqlite
-def test_the_header_of_a_single_column_is_not_skipped_as_a_title(
+def test_data_that_spells_a_parameter_or_has_a_separator_stays_data(
     app: Dura, spawn: Spawn, path: Address
 ) -> None:
-    assert (
-        "line 4: this line looks like a header"
-        in spawn("Email\na@x.org\n\nNo;Email\n1;b@x.org\n", name="mail").err
-    )
-    spawn("email\nsms;email\nfax;post\n", name="mail")
-    spawn(",Email\nAnn,Email\nBob,Post\n", name="mail")
-    assert [each["email"] for each in params(path)] == ["sms;email", "fax;post", "Email", "Post"]
-    assert "If that line is a title" in spawn("Email\n\nNo;Address\n1;a@x.org\n", name="mail").err
+    spawn("email\na@x.org;b@x.org\nc@x.org;d@x.org\n", name="mail")
+    spawn("item,text\ntea,text\n\nitem,hot\n", name="label")
+    assert params(path) == [
+        {"email": "a@x.org;b@x.org"},
+        {"email": "c@x.org;d@x.org"},
+        {"item": "tea", "text": "text"},
+        {"item": "item", "text": "hot"},
+    ]
 
 
 @pytest.mark.sqlite
@@ -411,19 +406,14 @@ def test_na_is_none_only_where_the_type_has_no_other_reading(app: Dura, spawn: S
 
 
 @pytest.mark.sqlite
-def test_a_heading_with_a_unit_stands_only_for_a_parameter_that_lacks_a_value(
+def test_a_heading_with_a_unit_names_only_a_parameter_with_that_unit(
     app: Dura, spawn: Spawn, path: Address
 ) -> None:
     assert spawn("Body Mass (kg)\n1\n", name="bird").code == 2
     assert spawn("order_id,Amount (cents)\n1,2\n").code == 2
     spawn("Body mass [g]\n1\n", name="bird")
-    spawn("(Grams),grams\n1,2\n", name="weigh")
-    spawn("item,(Text),[Text]\ntea,a,b\n", "text=hot", name="label")
-    assert params(path) == [
-        {"body_mass_g": 1},
-        {"grams": 2},
-        {"item": "tea", "text": "hot"},
-    ]
+    assert "two columns are named grams" in spawn("(Grams),grams\n1,2\n", name="weigh").err
+    assert params(path) == [{"body_mass_g": 1}]
 
 
 @pytest.mark.sqlite
@@ -476,7 +466,7 @@ def test_without_a_registration_an_array_is_read_and_csv_needs_force(
 
 
 @pytest.mark.parametrize(
-    "text", ["{}\n" * 4 + "bad", "[" + "{}," * 4 + "bad", "order_id\n" + "1\n" * 4 + '"bad']
+    "text", ["{}\n" * 4 + "bad", "[" + "{}," * 4 + "bad", "order_id\n" + "1\n" * 5 + '"bad']
 )
 def test_rows_past_the_limit_are_not_read(
     app: Dura, spawn: Spawn, text: str, monkeypatch: pytest.MonkeyPatch
@@ -504,50 +494,67 @@ def test_a_sent_yes_reaches_a_task_that_receives_a_bool(app: Dura, dura: Command
 
 @pytest.mark.sqlite
 @pytest.mark.parametrize(
-    "name",
-    ["Jürgen Größe", "„Maß“ für 5 € je m³", "ÄÖÜ äöüß", "Hélène à Besançon", "Muñoz", "São João", "Søren"],
-)
-def test_a_western_table_in_windows_1252_is_read_with_a_note(
-    app: Dura, spawn: Spawn, path: Address, name: str
-) -> None:
-    done = spawn(f"Order ID;Name\r\n1;{name}\r\n".encode("cp1252"))
-    assert (done.code, params(path)) == (0, [{"order_id": 1, "name": name}]), done.err
-    assert "read as Windows-1252" in done.err
-
-
-@pytest.mark.sqlite
-@pytest.mark.parametrize(
-    ("encoding", "names"),
+    ("encoding", "name"),
     [
-        ("cp1251", "Иванов Ян да г."),  # noqa: RUF001
-        ("cp1250", "Dvořák Černý Kovač Łódź Wałęsa Gdańsk Częstochowa Győr Petrović Braşov"),
-        ("cp1253", "Αθήνα"),
-        ("cp1254", "Yılmaz Erdoğan"),  # noqa: RUF001
+        ("cp1252", "„Maß“ für 5 € je m³"),
+        ("cp1250", "Dvořák"),
+        ("cp1251", "Иванов"),
+        ("windows-1257", "Jānis"),
         ("shift_jis", "東京"),
-        ("mac_roman", "Müller Köln Bäcker Straße René"),
-        ("cp850", "Müller Köln Bäcker Straße"),
+        ("mac_roman", "Müller"),
     ],
 )
-def test_a_table_in_another_code_page_is_refused(
-    app: Dura, spawn: Spawn, path: Address, encoding: str, names: str
+def test_a_table_in_a_code_page_is_refused_until_its_encoding_is_named(
+    app: Dura, spawn: Spawn, path: Address, encoding: str, name: str
 ) -> None:
-    for name in names.split():
-        done = spawn(f"order_id;name\n1;Ann\n2;{name}\n".encode(encoding))
-        assert (done.code, params(path)) == (2, []), name
-        assert "line 3" in done.err
-        assert "CSV UTF-8" in done.err
+    content = f"Order ID;Name\r\n1;Ann\r\n2;{name}\r\n".encode(encoding)
+    refused = spawn(content)
+    assert (refused.code, params(path)) == (2, [])
+    for words in ("not UTF-8", "line 3", "CSV UTF-8", "--encoding"):
+        assert words in refused.err
+    done = spawn(content, "--encoding", encoding)
+    assert params(path) == [{"order_id": 1, "name": "Ann"}, {"order_id": 2, "name": name}], done.err
+
+
+@pytest.mark.sqlite
+def test_the_advised_encoding_also_reads_standard_input(app: Dura, path: Address) -> None:
+    command = [sys.executable, "-m", "dura", "spawn", str(path), "order", "--lines", "-"]
+    content = GERMAN.encode("cp1252")
+    refused = subprocess.run(command, input=content, capture_output=True, check=False)
+    assert (refused.returncode, params(path)) == (2, [])
+    [advice] = re.findall(r"--encoding\s+\w+", refused.stderr.decode())
+    subprocess.run([*command, *advice.split()], input=content, capture_output=True, check=True)
+    assert params(path) == ROWS
 
 
 @pytest.mark.sqlite
 @pytest.mark.parametrize(
-    "content",
+    ("content", "words", "said"),
     [
-        '{"order_id": 1, "name": "Zoë"}'.encode("cp1252"),
-        "order_id;name\n1;Zoë\n".encode() + "2;Zoë\n".encode("cp1252"),
-        "order_id;name\n".encode("utf-8-sig") + "2;Zoë\n".encode("cp1252"),
+        ('{"order_id": 1, "name": "Zoë"}'.encode("cp1252"), (), "not UTF-8"),
+        ("order_id;name\n1;Zoë\n".encode() + "2;Zoë\n".encode("cp1252"), (), "line 3"),
+        ("order_id;name\n".encode("utf-8-sig") + "2;Zoë\n".encode("cp1252"), (), "not UTF-8"),
+        (b"order_id;name\n1;Ann\n" + "2;Bob\n".encode("utf-16-le"), (), "NUL bytes"),
+        (PLAIN.encode(), ("--encoding", "ascii"), "not ASCII text: line 2"),
+        (PLAIN.encode(), ("--encoding", "ansi-x"), "'ansi-x' is not an encoding"),
+        (PLAIN.encode(), ("--encoding", "hex"), "'hex' is not an encoding"),
     ],
-    ids=["JSON", "mixed", "marked as UTF-8"],
+    ids=["JSON", "mixed", "marked as UTF-8", "appended UTF-16", "wrong", "unknown", "not for text"],
 )
-def test_what_should_be_utf_8_is_not_read_as_windows_1252(app: Dura, spawn: Spawn, content: bytes) -> None:
-    done = spawn(content)
-    assert (done.code, "not UTF-8" in done.err) == (2, True)
+def test_a_file_that_cannot_be_decoded_spawns_nothing(
+    app: Dura, spawn: Spawn, path: Address, content: bytes, words: tuple[str, ...], said: str
+) -> None:
+    done = spawn(content, *words)
+    assert (done.code, said in done.err, params(path)) == (2, True, []), done.err
+
+
+@pytest.mark.sqlite
+def test_a_file_of_parameters_must_be_saved_as_utf_8(
+    app: Dura, dura: Command, path: Address, tmp_path: Path
+) -> None:
+    (file := tmp_path / "params.json").write_text('{"order_id": 1, "name": "Zoë"}', "cp1252")
+    command = ("spawn", path, "order", "--params-file", file)
+    refused = dura(*command)
+    assert (refused.code, "Save it as UTF-8" in refused.err, "--encoding" in refused.err) == (2, True, False)
+    assert "--encoding needs --lines" in dura(*command, "--encoding", "cp1252").err
+    assert params(path) == []
