@@ -9,7 +9,7 @@ import select
 import subprocess
 import sys
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
@@ -42,6 +42,9 @@ class Block:
     saved_as: str | None = None
     """The file that the page tells the reader to save it as, for example with \"Save this as `shop.py`:\"."""
 
+    prints: str | None = None
+    """The expected output, if the page has \"It prints:\" after the block."""
+
     @property
     def name(self) -> str:
         return f"{self.page.relative_to(ROOT)}:{self.line}"
@@ -49,16 +52,24 @@ class Block:
 
 def blocks(page: Path, language: str | None = None) -> list[Block]:
     """The fenced code blocks of a page, in order."""
+    return blocks_in(page.read_text("utf-8"), page, language)
+
+
+def blocks_in(text: str, page: Path, language: str | None = None) -> list[Block]:
+    """The fenced code blocks in the text of a page, in order."""
     found: list[Block] = []
     opened: tuple[int, str] | None = None
     lines: list[str] = []
     before = ""
-    for number, line in enumerate(page.read_text("utf-8").splitlines(), start=1):
+    for number, line in enumerate(text.splitlines(), start=1):
         if opened is None and line.startswith("```"):
             opened, lines = (number, line[3:].strip()), []
         elif opened is not None and line.startswith("```"):
             saved = re.search(r"\bas `([\w/]+\.(?:py|ini))`:$", before)
             found.append(Block(page, opened[0], opened[1], "\n".join(lines) + "\n", saved and saved[1]))
+            if before.startswith("It prints:"):
+                assert opened[1] == "text", f"{found[-2].name}: no block says what it prints"
+                found[-2] = replace(found[-2], prints=found[-1].text)
             opened, before = None, ""
         elif opened is not None:
             lines.append(line)
@@ -103,8 +114,8 @@ def masked(output: str) -> list[list[str]]:
     return sorted(words for line in output.splitlines() if (words := line.split()))
 
 
-def on_a_terminal(command: str, folder: Path) -> str:
-    """Run a shell command on a pseudo-terminal, and return its output without colours."""
+def on_a_terminal(command: str, folder: Path, exit_code: int = 0) -> str:
+    """Run a shell command on a pseudo-terminal, check its exit code, and return its output without colours."""
     reader, writer = os.openpty()
     try:
         process = subprocess.Popen(
@@ -125,4 +136,5 @@ def on_a_terminal(command: str, folder: Path) -> str:
         os.close(writer)
         os.close(reader)
     text = re.sub(r"\x1b\[[0-9;?]*[A-Za-z]", "", shown.decode().replace("\r\n", "\n"))
+    assert process.returncode == exit_code, f"{command} printed\n{text}"
     return "\n".join(line.rstrip() for line in text.splitlines()) + "\n"

@@ -2,53 +2,14 @@
 
 from __future__ import annotations
 
-import ast
-import inspect
-from collections.abc import Iterator
-
 import pytest
 
-import dura
-import dura.records
+from docs.calls import check_calls
 from docs.pages import PAGES, Block, blocks
-from dura.monitor import Monitor
-from dura.testing import Sandbox
 
 BLOCKS = [block for page in PAGES for block in blocks(page, "python") if not block.text.startswith(" ")]
-
-OBJECTS = {
-    "app": dura.Dura, "ctx": dura.Context, "engine": dura.DurableEngine, "monitor": Monitor, "dura_sandbox": Sandbox,
-}  # fmt: skip
-"""What the names in the documentation stand for."""
-
-
-def known_calls(tree: ast.AST) -> Iterator[tuple[ast.Call, object]]:
-    """Calls of known functions, each with its function."""
-    for call in ast.walk(tree):
-        if not isinstance(call, ast.Call):
-            continue
-        match call.func:
-            case ast.Attribute(value=ast.Name(id=name), attr=attribute) if name in OBJECTS:
-                yield call, getattr(OBJECTS[name], attribute)
-            case ast.Name(id="GiveUp"):
-                pass  # It has the signature of Exception, which is written in C.
-            case ast.Name(id=name) if name in dura.__all__ or name in ("Want", "TaskQuery"):
-                yield call, getattr(dura, name, None) or getattr(dura.records, name)
-            case _:
-                pass
 
 
 @pytest.mark.parametrize("block", BLOCKS, ids=lambda block: block.name)
 def test_calls_fit_their_signatures(block: Block) -> None:
-    for call, target in known_calls(ast.parse(block.text)):
-        arguments: list[object] = [*call.args]
-        if inspect.isfunction(target) and "self" in inspect.signature(target).parameters:
-            arguments.insert(0, None)
-        if any(isinstance(argument, ast.Starred) for argument in call.args):
-            continue
-        named = {keyword.arg: keyword.value for keyword in call.keywords if keyword.arg is not None}
-        assert callable(target)
-        try:
-            inspect.signature(target).bind(*arguments, **named)
-        except TypeError as error:
-            pytest.fail(f"{block.name}: {ast.unparse(call)}: {error}")
+    check_calls(block)

@@ -1,6 +1,6 @@
 """Starts `examples/chat` again and again, on one listening socket. Each server is a fork, because the libraries take seconds to load.
 
-Usage: chat_servers.py STORE SOCKET. A line of input with a number n starts a server whose model or tool hangs in its nth
+Usage: chat_servers.py EXAMPLE STORE SOCKET. A line of input with a number n starts a server whose model or tool hangs in its nth
 pause; with 0, in none.
 """
 
@@ -18,7 +18,7 @@ from pathlib import Path
 import fastapi
 import uvicorn
 
-EXAMPLE = Path(__file__).parents[2] / "examples" / "chat"
+EXAMPLE = Path(sys.argv.pop(1))
 
 
 def serve(descriptor: int, hang_at: int) -> None:
@@ -42,7 +42,7 @@ def serve(descriptor: int, hang_at: int) -> None:
 sys.path.insert(0, str(EXAMPLE))
 import shop  # noqa: E402
 
-for name in ("sse_starlette", "dura.contrib.pydantic_ai", "dura.workers.pool"):
+for name in ("sse_starlette", "dura.contrib.pydantic_ai", "dura.workers"):
     importlib.import_module(name)
 gc.freeze()
 

@@ -5,6 +5,7 @@ from uuid import uuid4
 
 import pytest
 
+from docs.pages import ROOT
 from examples.shop_customers import check_orders_through_restarts
 from support.stores import rows
 
@@ -17,6 +18,7 @@ def test_each_committed_order_has_one_task_and_no_request_fails(server, tmp_path
     name = f"shop_{uuid4().hex}"
     rows(server.url, f"CREATE DATABASE {name}")
     try:
-        check_orders_through_restarts(re.sub(r"/\w+\?", f"/{name}?", server.url, count=1), tmp_path)
+        address = re.sub(r"/\w+\?", f"/{name}?", server.url, count=1)
+        check_orders_through_restarts(ROOT / "examples" / "fastapi_shop", address, tmp_path)
     finally:
         rows(server.url, f"DROP DATABASE {name} WITH (FORCE)")

@@ -1,0 +1,92 @@
+"""The programs of the README, the manual and the examples: those of 2.13.0, and today's.
+
+The frozen pages have the code blocks of 2.13.0 byte for byte, and the few lines of prose that name a file, an output or a
+command. Every frozen file ends in `.txt`, so that no tool formats it, checks it or collects its tests.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import pytest
+
+from docs.pages import PAGES, ROOT, Block, blocks_in
+from released.documented.upgrade_steps import EDITS, upgraded
+
+FOLDER = ROOT / "tests" / "fixtures" / "documented-2.13.0"
+FROZEN = {
+    file.relative_to(FOLDER).as_posix().removesuffix(".txt"): file.read_text("utf-8")
+    for file in FOLDER.rglob("*.txt")
+}
+"""The texts of the frozen files before any upgrade step, by their paths in 2.13.0."""
+
+
+@dataclass(frozen=True)
+class Manual:
+    """The texts of pages and examples, by their paths in the checkout."""
+
+    name: str
+    files: dict[str, str] = field(repr=False)
+
+    def blocks(self, page: str, language: str | None = None) -> list[Block]:
+        return blocks_in(self.files[page], ROOT / page, language)
+
+    def block_with(self, page: str, text: str) -> str:
+        """The only block of a page that contains a text."""
+        [found] = [block.text for block in self.blocks(page) if text in block.text]
+        return found
+
+    def saved_as(self, page: str, name: str) -> str:
+        """The only block that a page tells the reader to save under a name."""
+        [found] = [block.text for block in self.blocks(page) if block.saved_as == name]
+        return found
+
+    def save_examples(self, folder: Path) -> Path:
+        """Write `examples` into a folder, and return its path."""
+        for name, text in self.files.items():
+            if name.startswith("examples/"):
+                (folder / name).parent.mkdir(parents=True, exist_ok=True)
+                (folder / name).write_text(text, "utf-8")
+        return folder / "examples"
+
+
+def manuals(*paths: str):
+    """Make the fixture `manual` for the tests of some pages, examples or folders of examples.
+
+    The tests always run on the programs of 2.13.0. They also run on today's if those differ in one of the paths. If today's
+    programs no longer fit the tests, do not change the tests: remove the paths, and test the new programs in `tests/docs`.
+    """
+    cases = [RELEASED] if have_same_programs(RELEASED, TODAY, paths) else [RELEASED, TODAY]
+
+    @pytest.fixture(params=cases, ids=lambda each: each.name)
+    def manual(request: pytest.FixtureRequest) -> Manual:
+        return request.param
+
+    return manual
+
+
+def have_same_programs(frozen: Manual, other: Manual, paths: tuple[str, ...]) -> bool:
+    """Whether the other manual has the same examples in these paths, and the same blocks and frozen lines on its pages."""
+
+    def is_same(name: str) -> bool:
+        if name not in other.files or not name.endswith(".md"):
+            return frozen.files[name] == other.files.get(name)
+        has_lines = set(frozen.files[name].splitlines()) <= set(other.files[name].splitlines())
+        before, now = ([(each.text, each.saved_as) for each in one.blocks(name)] for one in (frozen, other))
+        return has_lines and before == now
+
+    return all(is_same(name) for name in frozen.files if name.startswith(paths))
+
+
+RELEASED = Manual("2.13.0", upgraded(FROZEN, EDITS, (ROOT / "CHANGELOG.md").read_text("utf-8")))
+"""The programs of 2.13.0, after the upgrade steps."""
+
+TODAY = Manual(
+    "today",
+    {
+        file.relative_to(ROOT).as_posix(): file.read_text("utf-8")
+        for file in (*PAGES, *(ROOT / "examples").rglob("*"))
+        if file.suffix in (".md", ".py", ".html", ".ini", ".yml")
+    },
+)

@@ -1,0 +1,46 @@
+"""The changes that a user has to make to the programs of 2.13.0, each with its upgrade step in the changelog."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, kw_only=True)
+class Edit:
+    """What an upgrade step changes in one frozen file. It can change a program, a command or an output."""
+
+    step: str
+    """The bold sentence with which the step begins in the changelog, without the asterisks."""
+
+    file: str
+    """The file's path in 2.13.0, such as `docs/howto/undo.md` or `examples/booking.py`."""
+
+    old: str
+    """A text that the file has exactly once, after the earlier edits."""
+
+    new: str
+
+
+EDITS: list[Edit] = []
+
+
+def upgraded(files: dict[str, str], edits: Iterable[Edit], changelog: str) -> dict[str, str]:
+    """The files after the edits. Raises `ValueError` for an edit that has no upgrade step, or does not apply."""
+    files, steps = dict(files), steps_in(changelog)
+    for edit in edits:
+        if edit.step not in steps:
+            raise ValueError(f"No upgrade step in the changelog begins with **{edit.step}**")
+        if (count := files.get(edit.file, "").count(edit.old)) != 1:
+            raise ValueError(f"The edit for **{edit.step}** finds {edit.old!r} {count} times in {edit.file}")
+        files[edit.file] = files[edit.file].replace(edit.old, edit.new)
+    return files
+
+
+def steps_in(changelog: str) -> set[str]:
+    """The bold sentences that begin the list items under "Upgrade steps", in the releases after 2.13.0."""
+    later = changelog.partition("\n## [2.")[0]
+    sections = re.findall(r"(?ms)^### Upgrade steps\n(.*?)(?=^#{2,3} |\Z)", later)
+    sentences = re.findall(r"(?ms)^(?:-|\d+\.) \*\*(.+?)\*\*", "".join(sections))
+    return {" ".join(sentence.split()) for sentence in sentences}
