@@ -227,7 +227,7 @@ def test_cells_are_read_by_their_types_also_when_empty_or_long(
         ("order_id,password\n1,hunter2\n", "line 2: password is not valid for its type"),
         ('[\n{"order_id": 1},\n{"order_id": "x"}\n]', "line 3, item 2: order_id must be"),
         ('[{"order_id": 1}, 2]', "item 2: this item must be a JSON object"),
-        ('[\n{"order_id": 1},\n]', "trailing comma at line 2"),
+        ('[\n{"order_id": 1}\n{}]', "Expecting ',' delimiter at line 3"),
     ],
 )
 def test_a_bad_table_is_refused_with_the_cause(
