@@ -45,12 +45,12 @@ def times(timing: Cron | Every, start: str, count: int) -> list[datetime]:
         ("0 23-2 28-1 November-Feb *", "0 23,0-2 28-31,1 NOV,DEC,JAN,FEB *"),
         ("0 9 * sept Tues,thursday#2", "0 9 * SEP TUE,THU#2"),
         ("0 15 10 ? * FRIL", "0 15 10 * * 5L"),
-        ("0 0 12 15 * ? *", "0 0 12 15 * *"),
+        ("0 0 12 15 * ?", "0 0 12 15 * *"),
         ("0 9 ? * 0", "0 9 * * 0"),
         ("0  9 * jan mon-fri", "0  9 * jan mon-fri"),
     ],
 )
-def test_an_expression_is_stored_as_earlier_releases_read_it(
+def test_an_expression_is_stored_as_cronsim_reads_it(
     path: Address, engine: DurableEngine, written: str, stored: str
 ) -> None:
     scheduled(engine, Cron(written, tz="europe/berlin"))
@@ -83,18 +83,14 @@ def test_every_zone_of_the_system_keeps_its_name() -> None:
 
 
 def test_an_expression_may_name_its_zone() -> None:
-    assert (
-        Cron("CRON_TZ=Asia/Tokyo 0 2 * * *")
-        == Cron("0 2 * * * asia/tokyo")
-        == Cron("0 2 * * *", tz="Asia/Tokyo")
-    )
+    assert Cron("0 2 * * * asia/tokyo") == Cron("0 2 * * *", tz="Asia/Tokyo")
 
 
 @pytest.mark.parametrize(
     ("expression", "tz", "message"),
     [
-        ("@reboot", "UTC", "is not supported"),
-        ("@every 5m", "UTC", r"Write Every\('5m'\)"),
+        ("CRON_TZ=Asia/Tokyo 0 2 * * *", "UTC", "is not a cron expression"),
+        ("0 0 12 15 * ? *", "UTC", "wrong number of fields"),
         ("@dayly", "UTC", "The macros are"),
         ("0 15 10 ? * 6L", "UTC", "'FRIL' if 1 is Sunday, as in Quartz, or 'SATL'"),
         ("0 0 12 ? * 2-6", "UTC", "'MON-FRI' if 1 is Sunday, as in Quartz, or 'TUE-SAT'"),
