@@ -212,6 +212,18 @@ def test_only_the_projects_own_python_files_count(tmp_path: Path) -> None:
     (project / "unreadable").rmdir()
 
 
+@pytest.mark.posix(reason="it needs symbolic links")
+def test_a_link_from_an_ignored_folder_hides_no_change(tmp_path: Path) -> None:
+    for name in (".venv", "shop", "node_modules"):
+        (tmp_path / name).mkdir()
+    for name in (".venv", "node_modules"):
+        (tmp_path / name / "shop").symlink_to(tmp_path / "shop")
+    with closing(reloading._changes([tmp_path])) as changes:
+        next(changes)
+        save(file := tmp_path / "shop" / "tasks.py", "")
+        wait_until(lambda: file in next(changes))
+
+
 def test_reloading_without_watchfiles_says_what_to_install(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
