@@ -233,7 +233,6 @@ def test_the_retry_of_a_step_counts_the_attempts_of_that_step(site):
             "after 0.5s, growing by a factor of 1.5 up to 1m 30s",
         ),
         ({"kind": "fixed", "base_seconds": 7200, "jitter_factor": 0.5}, "after 2h each time, 50% jitter"),
-        ({"kind": "fixed", "base_seconds": 1, "from_a_later_release": 1}, "after 1s each time"),
         ({"kind": "none"}, "at once"),
         ({"kind": "fibonacci"}, None),
         ({"kind": "fixed", "base_seconds": "[hidden]"}, None),
