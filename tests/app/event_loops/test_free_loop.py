@@ -49,29 +49,19 @@ def test_the_key_of_a_later_round_is_read_ahead_or_the_fixture_notices(
     loop_blockers.clear()
 
 
-def test_the_due_time_is_read_ahead_for_a_function_that_names_it(real, done, reads_on_loop):
+def test_the_due_time_comes_with_the_claim(real, done, reads_on_loop):
+    def due_time(ctx):
+        return ctx.scheduled_for
+
     @real.task
     async def job(ctx: AsyncContext) -> None:
-        done.append(ctx.scheduled_for)
+        done.append(due_time(ctx))
 
     handle, due = job.spawn(), real.engine.database.now()
     real.engine.database.write(lambda tx: tx.execute("UPDATE tasks SET scheduled_for = ?", (due,)))
     with real.workers(1):
         handle.result()
     assert (done, reads_on_loop) == ([real.engine.now()], [])
-
-
-def test_a_pool_learns_that_a_helper_uses_the_due_time(real, reads_on_loop):
-    def is_scheduled(ctx):
-        return ctx.scheduled_for is not None
-
-    @real.task
-    async def job(ctx: AsyncContext) -> bool:
-        return is_scheduled(ctx) or is_scheduled(ctx)
-
-    with real.workers(1):
-        assert [job.spawn().result() for _ in range(3)] == [False] * 3
-    assert len(reads_on_loop) == 1
 
 
 def test_a_step_that_never_awaits_hears_of_its_cancellation_from_the_pool(real, done, reads_on_loop):
