@@ -16,18 +16,21 @@ from alembic.autogenerate import compare_metadata
 from alembic.config import Config
 from alembic.migration import MigrationContext
 
-from docs.pages import DOCS, ROOT, blocks
+from docs.pages import ROOT
 from dura import DurableEngine, InvalidValue
 from dura.contrib.alembic import hide_store
+from released.documented.manuals import manuals
 from released.dumps import script_of
 from support.stores import own_connection
 
-[RECIPE] = [each.text for each in blocks(DOCS / "howto" / "transactions.md") if "hide_store" in each.text]
-ENV = f"""
+PAGE = "docs/howto/transactions.md"
+manual = manuals(PAGE)
+
+ENV = """
 from alembic import context
 target_metadata = context.config.attributes["models"]
 with context.config.attributes["database"].connect() as connection:
-{indent(RECIPE, "    ").replace("configure(", "configure(include_schemas=True, ")}
+{recipe}
     with context.begin_transaction():
         context.run_migrations()
 """
@@ -65,10 +68,13 @@ def dropped(connection, own_filter=None):
     return {table.fullname for kind, table in changes if kind == "remove_table"}
 
 
-def test_generated_migration_drops_a_deleted_model_and_keeps_the_store(address, database, tmp_path, caplog):
+def test_generated_migration_drops_a_deleted_model_and_keeps_the_store(
+    manual, address, database, tmp_path, caplog
+):
     config = Config(tmp_path / "alembic.ini")
     command.init(config, str(tmp_path / "migrations"))
-    (tmp_path / "migrations" / "env.py").write_text(ENV)
+    recipe = manual.block_with(PAGE, "hide_store").replace("configure(", "configure(include_schemas=True, ")
+    (tmp_path / "migrations" / "env.py").write_text(ENV.format(recipe=indent(recipe, "    ")))
 
     def migrate(*names):
         config = Config(tmp_path / "alembic.ini", attributes={"database": database, "models": models(*names)})

@@ -13,14 +13,17 @@ import psycopg
 import pytest
 
 from cli.shop import stock
-from docs.pages import BIN, DOCS, ROOT, blocks
+from docs.pages import BIN, DOCS, blocks
 from dura import Dura, DurableEngine, StoreError, StoreNeedsUpgrade
 from postgres.server import LocalServer, programs
+from released.documented.manuals import manuals
 from released.dumps import restore
 from support.claims import started
 from support.stores import dump
 
 ADDRESS = "postgresql://shop@db.internal/shop"
+PAGE, TRANSACTIONS = "docs/howto/postgres.md", "docs/howto/transactions.md"
+manual = manuals(PAGE, TRANSACTIONS, "examples/quickstart.py", "examples/two_machines.py")
 
 
 def block_with(text: str, page: str = "postgres.md") -> str:
@@ -62,22 +65,29 @@ def administrator() -> Iterator[psycopg.Connection]:
             yield connection
 
 
+@pytest.fixture
+def checkout(manual, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return manual.save_examples(tmp_path_factory.mktemp("checkout")).parent
+
+
 @pytest.fixture(autouse=True)
 def _no_store(administrator: psycopg.Connection) -> None:
     administrator.execute("DROP SCHEMA IF EXISTS dura CASCADE")
 
 
-def test_store_is_moved_backed_up_and_restored(tmp_path: Path, administrator: psycopg.Connection) -> None:
+def test_store_is_moved_backed_up_and_restored(
+    manual, tmp_path: Path, administrator: psycopg.Connection
+) -> None:
     shop = stock(tmp_path / "shop.db")
-    shell(block_with("dura copy") + block_with("--file=shop.dump"), tmp_path)
+    shell(manual.block_with(PAGE, "dura copy") + manual.block_with(PAGE, "--file=shop.dump"), tmp_path)
     before = dump(ADDRESS)
     with closing(DurableEngine(ADDRESS)) as engine:
         engine.cancel_task(shop.waiting)
-    assert "is sound" in shell(block_with("--clean"), tmp_path)
+    assert "is sound" in shell(manual.block_with(PAGE, "--clean"), tmp_path)
     assert dump(ADDRESS) == before
 
     administrator.execute("DROP SCHEMA dura CASCADE")
-    shell(block_with("--clean"), tmp_path)
+    shell(manual.block_with(PAGE, "--clean"), tmp_path)
     with closing(DurableEngine(ADDRESS, create=False)) as engine:
         engine.complete_run(run_id=started(engine, priority=99).run_id, result=1)
         assert sum(engine.task_counts_by_state().values()) == 9
@@ -102,13 +112,13 @@ def test_going_back_from_an_upgrade_gives_the_store_of_the_old_release(
 
 
 def test_granted_permissions_are_enough(
-    administrator: psycopg.Connection, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    manual, checkout: Path, administrator: psycopg.Connection, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     DurableEngine(ADDRESS).close()
-    administrator.execute(block_with("GRANT"))
+    administrator.execute(manual.block_with(PAGE, "GRANT"))
     monkeypatch.setenv("PGPASSWORD", "choose-one")
     viewer, worker = (ADDRESS.replace("shop@", f"{user}@") for user in ("viewer", "worker"))
-    assert "completed" in shell(f"python examples/quickstart.py {worker}; dura status {viewer}", ROOT)
+    assert "completed" in shell(f"python examples/quickstart.py {worker}; dura status {viewer}", checkout)
     with closing(DurableEngine(viewer)) as engine, pytest.raises(StoreError, match="permission"):
         engine.spawn_task(name="one", params=None)
     with closing(DurableEngine(viewer)) as engine, pytest.raises(StoreError, match="permission"):
@@ -124,14 +134,14 @@ def test_granted_permissions_are_enough(
 
 
 @pytest.mark.parametrize("first", [0, 2], ids=["spawn", "step"])
-def test_program_about_transactions_needs_only_the_address(first: int, tmp_path: Path) -> None:
-    program, printed, *_ = blocks(DOCS / "howto" / "transactions.md")[first:]
+def test_program_about_transactions_needs_only_the_address(manual, first: int, tmp_path: Path) -> None:
+    program, printed, *_ = manual.blocks(TRANSACTIONS)[first:]
     (tmp_path / "program.py").write_text(program.text.replace("shop.db", ADDRESS))
     assert shell("python program.py", tmp_path) == printed.text
 
 
 @pytest.mark.crash
-def test_one_machine_finishes_the_task_of_another() -> None:
-    assert shell(block_with("two_machines"), ROOT).endswith(
+def test_one_machine_finishes_the_task_of_another(manual, checkout: Path) -> None:
+    assert shell(manual.block_with(PAGE, "two_machines"), checkout).endswith(
         "ord_1: charged on north, shipped from south, attempt 1\n"
     )
