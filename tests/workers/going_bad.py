@@ -111,8 +111,10 @@ def frozen(ctx: Context) -> None:
     ctx.step(Step("match", timeout=2.0), freeze)
 
 
-@app.task(timeout=0.05, crashes=1)
+@app.task(timeout=0.05, crashes=1, attempts=2, retry=RetryStrategy(kind="fixed", base_seconds=0))
 def overdue() -> None:
+    note_survivors()
+    note("hangs")
     time.sleep(600)
 
 

@@ -108,13 +108,15 @@ def test_a_process_whose_step_keeps_the_interpreter_lock_past_its_timeout_is_kil
 
 @not_on_macos
 @pytest.mark.parametrize("name", ["overdue", "blocking"])
-def test_a_process_is_replaced_whose_function_outlives_the_timeout_of_its_task(worker, store, name):
+def test_a_process_is_replaced_whose_function_outlives_the_timeout_of_its_task(worker, store, ledger, name):
     task = store.spawn_task(name=name, params={}).task_id
     program = worker("--supervise", "--grace=0")
     program.wait_for(f"is being replaced: the function of task {name} {task} exceeded its timeout")
     wait_until(lambda: store.get_task(task).state == "failed")
     stop(program)
-    if name == "blocking":
+    if name == "overdue":
+        assert (store.get_task(task).attempts, ledger.pids("survivor")) == (2, [])
+    else:
         assert program.log.count(f"task {task} was returned to the queue unfinished") >= 2
         assert (
             "If the call blocks the event loop, make it async"

@@ -13,8 +13,10 @@ from dura import (
     Every,
     InvalidValue,
     Limit,
+    Rate,
     RetryStrategy,
     TaskFailed,
+    raise_if_cancelled,
 )
 from dura.app.running import task_timeout
 from dura.cli import main
@@ -165,7 +167,7 @@ def test_an_async_function_behind_an_ordinary_decorator_is_retried(real, monkeyp
 
 
 @pytest.mark.parametrize("is_generator", [False, True])
-def test_an_ordinary_function_fails_for_good_and_its_late_result_is_dropped(either, is_generator):
+def test_one_attempt_keeps_a_timeout_final_and_the_late_result_is_dropped(either, is_generator):
     app, workers = either
     hooks, threads = app.hook(Hooks()), set()
 
@@ -177,20 +179,82 @@ def test_an_ordinary_function_fails_for_good_and_its_late_result_is_dropped(eith
     def generator():
         yield ordinary()
 
-    job = app.task(timeout=SHORT, retry=AT_ONCE)(generator if is_generator else ordinary)
+    job = app.task(timeout=SHORT, attempts=1)(generator if is_generator else ordinary)
     with workers():
         error = failure(handle := job.spawn())
         wait_until(lambda: hooks.raised and hooks.ends)
     for thread in threads - {threading.current_thread()}:
         thread.join(60)
-    assert "not retried, because its thread may still be running" in error.message
+    assert error.message.endswith("took longer than its timeout of 0.02 s")
     assert isinstance(error.__cause__, TimeoutError)
     assert (handle.status(), len(handle.info().runs)) == ("failed", 1)
     assert (hooks.raised, hooks.ends) == ([TimeoutError], [("failed", TimeoutError)])
 
 
+def hangs_at_first(app, hang, done, **options):
+    @app.task(timeout="1h", retry=AT_ONCE, **options)
+    def job() -> str:
+        done.append("began")
+        if len(done) > 1:
+            return "new"
+        hang.here()
+        done.append("ended")
+        return "late"
+
+    return job
+
+
+def wait_for_postponed_retry(handle):
+    wait_until(lambda: [run.state for run in handle.info().runs] == ["failed", "sleeping"])
+
+
+@pytest.mark.parametrize("rate", [None, Rate("api", 2, per="1d")], ids=["plain", "rated"])
+def test_an_ordinary_function_is_retried_once_it_has_ended(real, hang, clock, done, rate):
+    job = hangs_at_first(real, hang, done, rate=rate)
+    with real.workers(2):
+        handle = job.spawn()
+        hang.ring()
+        for _ in range(3):
+            wait_for_postponed_retry(handle)
+            clock.advance(2)
+            wait_until(lambda: handle.info().available_at > clock())
+        assert done == ["began"]
+        hang.end()
+        clock.advance(2)
+        assert handle.result(60) == "new"
+    assert done == ["began", "ended", "began"]
+    assert [run.error_class for run in handle.info().runs] == ["builtins.TimeoutError", None]
+
+
+def test_the_task_fails_if_its_function_runs_for_ten_more_seconds(real, hang, clock, done, capsys):
+    job, hooks = hangs_at_first(real, hang, done), real.hook(Hooks())
+    with real.workers(1):
+        handle = job.spawn()
+        hang.ring()
+        wait_for_postponed_retry(handle)
+        clock.advance(11)
+        error = failure(handle)
+        assert (error.kind, done) == ("TimeoutError", ["began"])
+        assert "its function is still running" in error.message
+        main(["task", real.engine.db_path, handle.task_id])
+        assert "! the function" in capsys.readouterr().out
+        hang.end()
+    assert (handle.status(), hooks.ends) == ("failed", [("failed", TimeoutError)])
+
+
+@pytest.mark.parametrize(("give_up_on", "attempts"), [((), 3), (TimeoutError, 1)])
+def test_a_function_that_stops_at_its_timeout_uses_its_attempts(sandbox, app, done, give_up_on, attempts):
+    @app.task(timeout=SHORT, attempts=3, retry=AT_ONCE, give_up_on=give_up_on)
+    def job() -> None:
+        done.append("began")
+        wait_until(raise_if_cancelled)
+
+    assert failure(job.spawn()).message == "task job took longer than its timeout of 0.02 s"
+    assert done == ["began"] * attempts
+
+
 def test_a_hung_function_frees_its_worker_and_slot_and_cannot_touch_its_requeued_task(real, hang, capsys):
-    @real.task(timeout="1h", deadline="1d", limit=Limit("one"))
+    @real.task(timeout="1h", attempts=1, deadline="1d", limit=Limit("one"))
     def job() -> str:
         if hang.threads:
             return "new"
@@ -228,7 +292,7 @@ def test_an_earlier_end_stands_and_the_worker_goes_on(real, hang, clock, caplog,
 
 
 def test_a_schedule_waits_for_the_function_that_has_overrun(real, hang, clock):
-    job = real.task(name="job", timeout="1h")(lambda: hang.here())
+    job = real.task(name="job", timeout="1h", attempts=1)(lambda: hang.here())
     real.add_schedule("sync", Every("1m", overlap="skip"), job)
     clock.advance(60)
     with real.workers(1):

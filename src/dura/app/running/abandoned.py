@@ -2,7 +2,8 @@
 
 Python cannot interrupt a thread. So a call that overruns its timeout or the task's deadline is "abandoned":
 the store records that the call is still executing, and later that it has returned. Undo steps wait a limited
-time for that return.
+time for that return. The function of a task without a context is tracked in the same way after its timeout,
+under the step name `BETWEEN_STEPS`.
 
 A "supervised" process is a worker process that a supervisor can kill. An abandoned call ends with that
 process at the latest, so undo steps and the step's next attempt wait until the call has really ended.
@@ -29,7 +30,7 @@ from dura.store.operations.steps import attempts
 logger = logger_of("dura.app")
 
 ABANDONED_SECONDS: Final = 10.0
-"""Seconds for which undo steps and `on_exit` steps wait for an abandoned call, counted from its abandonment."""
+"""Seconds after its abandonment for which undo steps, `on_exit` steps or a task's retry wait for a call."""
 
 _ASK_AGAIN_SECONDS: Final = 1.0
 """Seconds that a task sleeps before it checks again whether an abandoned call has ended."""
@@ -103,10 +104,10 @@ class Abandoned:
         """
         return self._store.guarded(self._unsupervised, known)
 
-    def undoing_waits_until(self, executing: Mapping[str, str]) -> str | None:
-        """Return the time at which to check the abandoned calls again, or None if the undo steps may begin.
+    def next_check(self, executing: Mapping[str, str]) -> str | None:
+        """Return the time at which to check the abandoned calls again, or None if their time is up.
 
-        Undo steps wait until `ABANDONED_SECONDS` after the latest call was abandoned. `executing` maps each
+        They are waited for until `ABANDONED_SECONDS` after the latest call was abandoned. `executing` maps each
         step that may still be executing to the time at which it was abandoned.
         """
         now = self._store.engine.database.now()
@@ -123,7 +124,7 @@ class Abandoned:
             return
         latest = monotonic() + ABANDONED_SECONDS
         while (executing := self.executing()) and monotonic() < latest:
-            if self.undoing_waits_until(executing) is None:
+            if self.next_check(executing) is None:
                 return
             time.sleep(_POLL_SECONDS)
 
