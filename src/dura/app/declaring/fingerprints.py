@@ -1,7 +1,9 @@
 """Short descriptions of a type and of a function, by which processes tell whether they have the same code.
 
-Stores hold these values, so their formulas must not change. `code_checksum.py` also uses the helpers here
-that walk over a function's code.
+Stores hold these values, so their formulas must not change: unchanged code would then look changed, and could
+take a message that was not meant for it. `code_checksum.py` also uses the helpers here that walk over a
+function's code. It cannot replace a fingerprint, because it misses a patch in code that a task reaches through
+an object.
 """
 
 from __future__ import annotations

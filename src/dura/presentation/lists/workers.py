@@ -34,7 +34,7 @@ def presence_of(worker: WorkerRow, pool: PoolRow | None) -> str:
 
 
 def pool_words(pool: PoolRow, now: datetime) -> str:
-    """Describe a pool, for example `4 workers for 12 task names in all queues, dura 2.0.0, started 3h ago`."""
+    """Describe a pool, for example `4 workers for 12 task names in all queues, dura 3.0.0, started 3h ago`."""
     slots = f" and {plural(pool.concurrency, 'async slot')}" if pool.concurrency else ""
     queues = "all queues" if pool.queues is None else ", ".join(pool.queues)
     when = (
