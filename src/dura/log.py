@@ -23,7 +23,8 @@ from functools import lru_cache, partial
 from typing import Any, Final
 
 from dura.errors import InvalidValue
-from dura.redaction import HIDE_VARIABLE, SHOW_VARIABLE, Redaction
+from dura.redaction import Redaction
+from dura.redaction.rules import HIDE_VARIABLE, SHOW_VARIABLE
 from dura.text.display import printable, printable_lines
 
 FAILURE_MARK: Final = "dura_failure"

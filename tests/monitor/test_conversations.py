@@ -10,7 +10,7 @@ from dura.presentation.cells import plain
 from dura.presentation.problems.verdict import verdict, with_verdict
 from dura.presentation.task.conversation import Transcript, conversation_lines
 from dura.records import Cause, TaskDetail, Want
-from dura.redaction import BUILT_IN
+from dura.redaction.rules import BUILT_IN
 from dura.store.queries import conversation
 from support.chats import Chat, chatted, publish, publisher, withdraw
 from support.clocks import ManualClock

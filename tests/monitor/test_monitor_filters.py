@@ -17,7 +17,8 @@ from hypothesis import strategies as st
 
 from dura import DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.errors import InvalidValue
-from dura.filters import FIELDS, TASK_FIELDS, parse
+from dura.filters import parse
+from dura.filters.fields import FIELDS, TASK_FIELDS
 from dura.monitor import Monitor
 from dura.records import Condition, FailureKey, Snapshot, TaskQuery, TaskRow, Want
 from dura.states import State

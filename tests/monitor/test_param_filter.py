@@ -13,10 +13,12 @@ from cli.shop import run_command
 from dura import Dura, DurableEngine
 from dura.app.dry_run.survey import replay_tasks
 from dura.errors import InvalidValue
-from dura.filters import parse, quoted, to_line, why_nothing
+from dura.filters import parse, to_line
+from dura.filters.writing import quoted, why_nothing
 from dura.monitor import Monitor
 from dura.records import Condition, TaskQuery, Want
-from dura.redaction import BUILT_IN, Redaction
+from dura.redaction import Redaction
+from dura.redaction.rules import BUILT_IN
 from support.stores import Address, rows
 
 

@@ -12,7 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dura import InvalidValue
-from dura.redaction import HIDDEN, MARK, Redaction, holds_mark
+from dura.redaction import MARK, Redaction, holds_mark
+from dura.redaction.names import HIDDEN
 
 RULES = Redaction()
 

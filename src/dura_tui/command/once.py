@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from dura.filters import parse, why_nothing
+from dura.filters import parse
+from dura.filters.writing import why_nothing
 from dura.presentation.documents import problem_document, status_document
 from dura.presentation.lists.events import EVENTS
 from dura.presentation.lists.failures import FAILURE_GROUPS

@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Final
 
-from dura.filters import FIELDS, Kind, quoted
+from dura.filters.fields import FIELDS, Kind
+from dura.filters.writing import quoted
 from dura.records import Condition, CountRow, Snapshot
 from dura.states import State
 from dura.text.letters import contains

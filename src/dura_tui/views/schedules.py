@@ -7,7 +7,7 @@ from datetime import datetime
 from rich.text import Text
 from textual.app import ComposeResult
 
-from dura.filters import quoted
+from dura.filters.writing import quoted
 from dura.presentation.lists.schedules import SCHEDULES, facts
 from dura.records import ScheduleRow
 from dura.reserved import schedule_key

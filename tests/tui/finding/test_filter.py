@@ -9,7 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dura import DurableEngine
-from dura.filters import FIELDS, TASK_FIELDS, parse
+from dura.filters import parse
+from dura.filters.fields import FIELDS, TASK_FIELDS
 from dura.monitor import Monitor
 from dura.records import CountRow, Want
 from dura_tui.settings.view_filters import complete, known_words, total
