@@ -39,6 +39,10 @@ def begin_cases(engine: dura.DurableEngine, world: World, never_closed: ExitStac
                 [original] = app.find(name=name)
                 app.remove_schedule(name)
                 world.ids[name] = engine.rerun_task(original.task_id, actor="ada").task_id
+            elif when == "scheduled":
+                [task] = app.find(name=name)
+                world.ids[name] = task.task_id
+                engine.pause_schedule(f"{name}@home", actor="ada", reason="holidays")
             else:
                 world.ids[name] = app.tasks[name].spawn(name).task_id
         return len(chosen)
@@ -61,12 +65,25 @@ def begin_cases(engine: dura.DurableEngine, world: World, never_closed: ExitStac
             until(lambda: not engine.task_counts_by_state().get("running"))
         engine.resume_queue("stopped")
 
+    def give_back(count: int) -> None:
+        with app.workers(count, queues=["given back"]):
+            until(lambda: len(world.hanging) == count)
+        world.hanging.clear()
+
+    def is_stored(namespace: str) -> bool:
+        query = "SELECT 1 FROM state WHERE namespace = ?"
+        return bool(engine.database.read(lambda store: store.execute(query, (namespace,)).fetchall()))
+
     if HAS_2_2:
         app.add_schedule("stocktaking", dura.Every(24 * HOUR, overlap="skip"), app.tasks["stocktaking"])
-    scheduled = [name for name, case in CASES.items() if case.spawned == "rerun"]
+    scheduled = [name for name, case in CASES.items() if case.spawned in ("rerun", "scheduled")]
     for name in scheduled:
-        app.add_schedule(name, dura.Every(24 * HOUR), app.tasks[name], name)
+        schedule = name if CASES[name].spawned == "rerun" else f"{name}@home"
+        app.add_schedule(schedule, dura.Every(24 * HOUR), app.tasks[name], name)
     spawn("first")
+    if HAS_2_13:
+        in_bulk = [{"name": "erased", "params": {"has_child": each}} for each in (True, False)]
+        engine.spawn_many(in_bulk, actor="ada")
     work(app)
     world.seconds += 2
     act(app, world, CASES, "early")
@@ -74,6 +91,14 @@ def begin_cases(engine: dura.DurableEngine, world: World, never_closed: ExitStac
     work(app, lambda: all(name in world.ledger for name in scheduled))
     if HAS_2_7:
         stop(spawn("stopped"))
+    if HAS_2_13:
+        spawn("scheduled")
+        give_back(spawn("given back"))
+        engine.pause_queue("paused", actor="ada", reason="repairs")
+        engine.limit_queue("paused", 1)
+        never_closed.enter_context(
+            patch("dura.workers.maintenance.recorder.Recorder.turn", side_effect=OSError("out of order"))
+        )
 
     # The public API cannot stop between the transactions of a map, and their 500 tasks would make the fixture unreadable.
     # These are the paths in the releases, whose code runs here.
@@ -91,6 +116,7 @@ def begin_cases(engine: dura.DurableEngine, world: World, never_closed: ExitStac
         spawn(when)
     if HAS_2_13:
         act(app, world, CASES, "last")
+        until(lambda: is_stored("dura.stale") and is_stored("dura.jobs"))
     if HAS_2_1:
         app.add_schedule(
             "digest", dura.Every(24 * HOUR), app.tasks["digest"].options(meta={"tenant": "acme"}), "ada"

@@ -1141,3 +1141,390 @@ async def repeated_spawn(c: Calls) -> None:
 @case_of_2_13("charge refund", "", state="failed", result="DeadlineExceeded", options={"deadline": 1})
 async def deadline_during_a_wait(c: Calls) -> None:
     await _charge_and_wait(c)
+
+
+# --- spawns and messages of code that starts again ----------------------------------------------------------
+
+case_without_ctx = partial(case_of_2_13, has_context=False, only_ordinary=True, in_order=False)
+
+
+def _spawn(c: Calls, names: str) -> None:
+    for item in c.items(names):
+        c.tasks["child"].spawn(item)
+
+
+def _spawn_around_a_kill(c: Calls) -> None:
+    """Equal calls are separate work, so `a` is due three times."""
+    _spawn(c, "a a")
+    c.hang("cut")
+    _spawn(c, "a b")
+
+
+@case_without_ctx("cut", "cut a a a b", spawned="killed")
+async def killed_fan_out(c: Calls) -> None:
+    _spawn_around_a_kill(c)
+
+
+@case_of_2_13("cut", "cut a a a b", spawned="killed", in_order=False)
+async def fan_out_of_a_killed_step(c: Calls) -> None:
+    await c.step("fan out", _spawn_around_a_kill, c)
+
+
+def _spawn_and_send_around_an_outage(c: Calls) -> None:
+    listener = c.tasks["listener"].spawn(c.case)
+    listener.send("hello")
+    _spawn(c, "a")
+    c.effect("mail", OSError("down"), times=1)
+    _spawn(c, "b")
+    listener.send("bye")
+
+
+@case_without_ctx("hello a mail", "mail b bye", options={"retry": AFTER_AN_HOUR})
+async def retried_fan_out(c: Calls) -> None:
+    _spawn_and_send_around_an_outage(c)
+
+
+@case_of_2_13("hello a mail", "mail b bye", in_order=False)
+async def fan_out_of_a_retried_step(c: Calls) -> None:
+    await c.step(dura.Step("fan out", retry=AFTER_AN_HOUR), _spawn_and_send_around_an_outage, c)
+
+
+@case_without_ctx("hello a mail", "mail b bye", options={"attempts": 1}, actions={"go": "requeue"})
+async def requeued_fan_out(c: Calls) -> None:
+    _spawn_and_send_around_an_outage(c)
+
+
+@case_of_2_13("hello a mail", "mail b bye", in_order=False, state="failed", result="GiveUp")
+async def fan_out_of_a_retried_undo_step(c: Calls) -> None:
+    await c.on_failure(dura.Step("fan out", retry=AFTER_AN_HOUR), _spawn_and_send_around_an_outage, c)
+    raise GiveUp("no")
+
+
+@case_without_ctx("a slow", "b", result=["A", "SLOW", "B"])
+async def waiting_without_a_context(c: Calls) -> list[str]:
+    return [c.tasks["child"].spawn(item).result() for item in c.items("a slow b")]
+
+
+@case_of_2_13("hello a b c d", "bye", result=[True, True], in_order=False, only_ordinary=True)
+async def writes_between_steps(c: Calls) -> list[bool]:
+    """Of these calls, some have no outcome and only a derived key."""
+    child, listener = c.tasks["child"], c.tasks["listener"].spawn(c.case)
+    firsts = [c.app.emit(c.case), listener.send("hello", key="greeting")]
+    with c.app.transaction() as tx:
+        tx.spawn(child, *c.items("a"))
+    c.app.engine.spawn_task(name="child", params={"item": c.items("b")[0]})
+    await c.transaction("book", lambda tx: tx.spawn(child, *c.items("c")).task_id)
+    await c.step("fan out", _spawn, c, "d")
+    await c.upgrade()
+    listener.send("bye")
+    return firsts
+
+
+@case_of_2_13("a", "", result="A")
+async def spawn_with_a_discrepancy(c: Calls) -> str:
+    """Only the release's second execution passes another item."""
+    is_changed = c.world.recording and c.world.now() > MIDNIGHT
+    child = await c.spawn(c.tasks["child"], *c.items("b" if is_changed else "a"))
+    await c.wait_for_event("early")
+    await c.upgrade()
+    return await c.result(child)
+
+
+@case_of_2_13("a x a x", "", result=["A"], actions={"early": "requeue all"})
+async def map_after_a_requeue(c: Calls) -> list[str]:
+    results = await c.map("all", c.tasks["child"], c.items("a"))
+    await c.do("x", GiveUp("no"), times=1)
+    await c.upgrade()
+    return list(results)
+
+
+@case_of_2_13("round1 round2", "round3", result=3)
+async def restarted_child(c: Calls) -> int:
+    return await c.result(await c.spawn(c.tasks["counter"], c.case, 1))
+
+
+# --- further waits, pauses and stops ------------------------------------------------------------------------
+
+
+@case_of_2_13("slow slow", "", result=["SLOW", "SLOW"])
+async def gathering_children(c: Calls) -> list[str]:
+    return list(await c.gather(*[await c.spawn(c.tasks["child"], item) for item in c.items("slow slow")]))
+
+
+@case_of_2_13("slow slow", "", result=["SLOW", "SLOW"], only_async=True)
+async def gathering_with_asyncio(c: Calls) -> list[str]:
+    children = [await c.spawn(c.tasks["child"], item) for item in c.items("slow slow")]
+    return await asyncio.gather(*(child.aresult() for child in children))
+
+
+@case_of_2_13("", "", result=["late", 61])
+async def polling_until_a_timeout(c: Calls) -> list[Any]:
+    found = await c.poll("look", lambda: None, every=20 * 60, timeout=HOUR, default="late")
+    return [found, await c.step("minute", lambda: c.world.seconds // 60)]
+
+
+@case_of_2_13("", "", result=["late", "late", 61], only_async=True)
+async def timers(c: Calls) -> list[Any]:
+    """The first timer has fired under the release, and the second is still running."""
+    outcomes: list[Any] = []
+    for seconds in (1, HOUR):
+        try:
+            outcomes.append(await asyncio.wait_for(c.wait_for_event(f"never {seconds}"), seconds))
+        except TimeoutError:
+            outcomes.append("late")
+    return [*outcomes, await c.step("minute", lambda: c.world.seconds // 60)]
+
+
+@case_of_2_13("", "", result=[True, True], actions={"early": "approve first", "go": "approve second"})
+async def approved_with_objects(c: Calls) -> list[bool]:
+    answers = [
+        await c.ask(name, "Ship it?", Approve | Reject, details=VALUE, to="sales", timeout="1d")
+        for name in ("first", "second")
+    ]
+    return [answer == Approve("fine") for answer in answers]
+
+
+@case_of_2_13("", "", result="hello", actions={"unseen": "tell hello"})
+async def message_of_an_operator(c: Calls) -> str:
+    return await c.receive("first", str)
+
+
+@case_of_2_13("pack", "pack", actions={"go": "wake"})
+async def woken_today(c: Calls) -> None:
+    await c.do(
+        "pack", OSError("down"), times=1, retry=dura.RetryStrategy(kind="fixed", base_seconds=48 * HOUR)
+    )
+
+
+@case_of_2_13("", "a", options={"attempts": 2})
+async def store_error_uses_no_attempt(c: Calls) -> None:
+    def book(_: dura.Transaction) -> None:
+        if c.world.now() < MIDNIGHT:
+            raise dura.StoreError("the store cannot be read")
+
+    await c.transaction("book", book)
+    await c.upgrade()
+    if c.world.seconds == 5 * 60:
+        raise OSError("down")
+    await c.do("a")
+
+
+@case_of_2_13("a", "a", spawned="killed", actions={"unseen": "stack"})
+async def killed_in_a_slow_step(c: Calls) -> None:
+    await c.step("a", c.hang, "a")
+
+
+@case_of_2_13("call", "call", spawned="killed")
+async def timed_out_step(c: Calls) -> None:
+    """The call that has timed out never returns."""
+    step = dura.Step("call", timeout=0.5 if c.world.recording else None, retry=AFTER_AN_HOUR)
+    await c.step(step, c.hang, "call")
+
+
+@case_of_2_13("a", "b", spawned="given back")
+async def given_back(c: Calls) -> None:
+    def outlast_the_stop() -> None:
+        c.ctx.progress(1, 2)
+        c.effect("a")
+        c.world.hanging.append(c.case)
+        time.sleep(2)
+
+    await c.step("a", outlast_the_stop)
+    await c.do("b")
+
+
+@case_of_2_13("", "a", spawned="last", options={"queue": "paused"})
+async def in_a_paused_queue(c: Calls) -> None:
+    await c.do("a")
+
+
+@case_of_2_13("begin", "end", spawned="scheduled", result=str(MIDNIGHT))
+async def of_a_paused_schedule(c: Calls) -> str:
+    await c.do("begin")
+    await c.upgrade()
+    await c.do("end")
+    return str(c.ctx.scheduled_for)
+
+
+@case_of_2_13("say say", "", shown="whole")
+async def withdrawn_items(c: Calls) -> None:
+    def say() -> None:
+        c.say(["whole" if c.case in c.world.ledger else "half"])
+        c.effect("say", OSError("down"), times=1)
+
+    await c.step(dura.Step("say", retry=dura.RetryStrategy(kind="fixed", base_seconds=0)), say)
+    await c.upgrade()
+
+
+@case_of_2_13("old", "", result="old")
+async def step_with_a_former_name(c: Calls) -> str:
+    first = await c.step(dura.Step("new", was="old"), c.effect, "old")
+    await c.upgrade()
+    return first
+
+
+@case_of_2_13("a", "b")
+async def caught_refusal(c: Calls) -> None:
+    await c.do("a")
+    with suppress(dura.InvalidValue):
+        await c.do("a")
+    await c.upgrade()
+    await c.do("b")
+
+
+# --- tasks that wait for corrected code ---------------------------------------------------------------------
+
+
+def _is_broken(c: Calls) -> bool:
+    """A deploy under the release has a mistake, which today's code corrects."""
+    return c.world.recording and c.world.now() > MIDNIGHT
+
+
+@case_of_2_13("a", "b")
+async def unfit_result(c: Calls) -> None:
+    await c.do("a", returns=int if _is_broken(c) else str)
+    await c.wait_for_event("early")
+    await c.do("b")
+
+
+@case_of_2_13("a", "b")
+async def unfit_dataclass(c: Calls) -> None:
+    @dataclass
+    class Parcel:
+        label: str
+
+        def __post_init__(self) -> None:
+            if _is_broken(c):
+                raise ValueError("the label is too short")
+
+    await c.step(dura.Step("a", returns=Parcel), lambda: Parcel(c.effect("a")))
+    await c.wait_for_event("early")
+    await c.do("b")
+
+
+@case_of_2_13("charge", "refund-charge", state="cancelled", actions={"early": "cancel"})
+async def unfit_undo_step(c: Calls) -> None:
+    paid = await c.do("charge", returns=int if _is_broken(c) else str)
+    await c.on_failure("refund", lambda payment: c.effect(f"refund-{payment}"), paid)
+    await c.wait_for_event("never")
+
+
+@case_of_2_13("a b", "c", in_order=False)
+async def unfit_spawns(c: Calls) -> None:
+    for item in c.items("x y" if _is_broken(c) else "a b"):
+        await c.spawn(c.tasks["child"], item)
+    await c.wait_for_event("early")
+    await c.spawn(c.tasks["child"], *c.items("c"))
+
+
+# --- irreversible steps at deadlines, in transactions and in children ---------------------------------------
+
+
+async def _charge(c: Calls) -> None:
+    await c.do("charge")
+    await c.undo("refund")
+
+
+@case_of_2_13("charge ship", "", state="failed", result="DeadlineExceeded", options={"deadline": HOUR})
+async def shipped_and_overdue(c: Calls) -> None:
+    await _charge_and_ship(c)
+    await c.wait_for_event("never")
+
+
+@case_of_2_13(
+    "charge pack", "refund", state="failed", result="DeadlineExceeded", options={"deadline": 30 * 60}
+)
+async def overdue_between_attempts(c: Calls) -> None:
+    await _charge(c)
+    await c.do("pack", OSError("down"), retry=AFTER_AN_HOUR)
+    await c.do("ship", irreversible=True)
+
+
+@case_of_2_13("charge ship", "ship", spawned="killed")
+async def killed_while_shipping(c: Calls) -> None:
+    await _charge(c)
+    await c.step(dura.Step("ship", irreversible=True), c.hang, "ship")
+
+
+@case_of_2_13("charge book", "", state="cancelled", actions={"go": "cancel"})
+async def booked_and_cancelled(c: Calls) -> None:
+    await _charge(c)
+    await c.transaction(dura.Step("book", irreversible=True), lambda _: c.effect("book"))
+    await c.wait_for_event("never")
+
+
+@case_of_2_13("charge book", "refund", state="cancelled", actions={"go": "cancel"})
+async def not_booked_and_cancelled(c: Calls) -> None:
+    """A transaction that has failed has had no effect, so nothing is in doubt."""
+    await _charge(c)
+    step = dura.Step("book", irreversible=True, retry=AFTER_AN_HOUR)
+    await c.transaction(step, lambda _: c.effect("book", OSError("down")))
+
+
+@case_of_2_13("charge ship", "revoke", state="cancelled", actions={"go": "cancel"})
+async def shipped_by_a_child(c: Calls) -> None:
+    await _charge(c)
+    await c.result(await c.spawn(c.tasks["shipment"], c.case, loses_reply=False))
+    await c.undo("revoke")
+    await c.wait_for_event("never")
+
+
+@case_of_2_13("charge ship", "ship", actions={"go": "decide again child"})
+async def waiting_for_a_child_in_doubt(c: Calls) -> None:
+    await _charge(c)
+    await c.result(await c.spawn(c.tasks["shipment"], c.case, loses_reply=True))
+
+
+@case_of_2_13("charge endless", "refund", state="cancelled", actions={"go": "cancel"})
+async def cancelled_while_waiting_for_a_child(c: Calls) -> None:
+    await _charge(c)
+    await c.result(await c.spawn(c.tasks["child"], *c.items("endless")))
+
+
+@case_of_2_13("z y x", "y x", actions={"unseen": "requeue y"})
+async def requeued_from_a_step_by_the_release(c: Calls) -> None:
+    await c.do("z")
+    await c.do("y")
+    await c.do("x", GiveUp("no"), times=1)
+
+
+# --- changes that the release has not finished (see interrupt.py) -------------------------------------------
+
+
+@case_of_2_13("charge", "refund undo1 undo2 undo3", state="cancelled", in_order=False)
+async def half_cancelled_family(c: Calls) -> None:
+    await _charge(c)
+    await c.result(await c.spawn(c.tasks["descendant"], c.case, 1))
+
+
+@case_of_2_13("", "", result="at last")
+async def half_woken(c: Calls) -> str:
+    return await c.wait_for_event("crowd", str)
+
+
+ONE_TURN = dura.Limit("turn:{case}", 1)
+
+
+def _queue_up_another_task(c: Calls) -> None:
+    """It needs this task's slot, and is not its child."""
+    with c.app.transaction() as tx:
+        tx.spawn(c.tasks["in_turn"], c.case)
+
+
+@case_without_ctx(
+    "cut",
+    "next",
+    state="cancelled",
+    spawned="killed",
+    actions={"unseen": "cancel"},
+    options={"limit": ONE_TURN},
+)
+async def holding_a_slot(c: Calls) -> None:
+    _queue_up_another_task(c)
+    c.hang("cut")
+
+
+@case_without_ctx("mail", "next", state="cancelled", options={"limit": ONE_TURN, "retry": AFTER_AN_HOUR})
+async def reserving_a_slot(c: Calls) -> None:
+    _queue_up_another_task(c)
+    c.effect("mail", OSError("down"))

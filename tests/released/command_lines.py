@@ -138,8 +138,8 @@ _LINES = """
     dura rerun STORE @noticed round_=2 --json
     dura acknowledge STORE @async_noticed --json
     dura acknowledge STORE @completed
-    dura status STORE --limit 100 --json
-    dura tasks STORE --limit 200 --json
+    dura status STORE --limit 300 --json
+    dura tasks STORE --limit 600 --json
     dura task STORE @failed --json
     dura task STORE @completed --json
     dura task STORE @half_answered --json
@@ -148,7 +148,7 @@ _LINES = """
     dura task STORE @two_of_three_attempts --json
     dura task STORE @polling --json
     dura leases STORE --json
-    dura sleeping STORE --limit 200 --json
+    dura sleeping STORE --limit 600 --json
     dura events STORE --json
     dura questions STORE --json
     dura schedules STORE --json
@@ -157,6 +157,7 @@ _LINES = """
     dura state STORE shop stock --json
     dura-tui STORE --json
     dura-tui STORE --json --view tasks
+    dura-tui STORE --json --view tasks --filter name:debounced,retry_after,failed_undo,killed_in_an_undo
     dura-tui STORE --json --view failures
     dura-tui STORE --json --view leases
     dura-tui STORE --json --view sleeping

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
 from inspect import signature
+from itertools import count
 from typing import Any
 
 import dura
@@ -41,7 +42,7 @@ HAS_2_12 = "from_step" in signature(getattr(DurableEngine, "rerun_task", Durable
 HAS_2_13 = hasattr(DurableEngine, "reschedule_task")
 """Whether it has the calls of dura 2.13."""
 
-QUEUES = ("default", "killed", "crashing", "stopped")
+QUEUES = ("default", "killed", "crashing", "stopped", "given back", "paused")
 
 
 @dataclass
@@ -73,7 +74,10 @@ class Case:
     """`first`; `killed`, if it is running when the release ends; `crashing`, if two workers in turn die as soon as they have
     claimed it; or `last`, if the release never runs it. Nor does it run `successor`, which has taken its key from a cancelled task,
     and `rerun`, which is the copy of a task that was scheduled for midnight.
-    A `stopped` task is cancelled during a step, and the release leaves its next run to today's code."""
+    A `stopped` task is cancelled during a step, and the release leaves its next run to today's code.
+    The pool of a task that is `given back` is stopped during a step. A `scheduled` task comes from a schedule
+    that is then paused."""
+    has_context: bool = True
     by_name: bool = False
     before_2_1: bool = False
     """Whether only earlier releases leave a task that behaves so."""
@@ -88,7 +92,8 @@ class Calls:
     """Either kind of context, with calls that are awaited. So one body serves as an ordinary and as an async task."""
 
     def __init__(self, ctx: Any, app: Dura, world: World, case: str, round_: int) -> None:
-        self.ctx, self.tasks, self.world, self.case, self.round = ctx, app.tasks, world, case, round_
+        self.ctx, self.app, self.tasks = ctx, app, app.tasks
+        self.world, self.case, self.round = world, case, round_
 
     def __getattr__(self, name: str) -> Any:
         async def call(*args: Any, **kwargs: Any) -> Any:
@@ -175,12 +180,16 @@ def application(engine: DurableEngine, world: World, cases: dict[str, Case]) -> 
     async def awaited(ctx: AsyncContext, case: str, round_: int = 1) -> Any:
         return await cases[case].body(Calls(ctx, app, world, case, round_))
 
+    def without_context(case: str) -> Any:
+        return ordinary(None, case)
+
     for name, case in cases.items():
         queue = case.spawned if case.spawned in QUEUES else "default"
         options = {"name": name, "queue": queue, **case.options}
         if options.pop("renamed", False) and not world.recording:
             options |= {"name": f"{name}_today", "was": name}
-        app.task(**options)(awaited if case.is_async else ordinary)
+        function = awaited if case.is_async else ordinary
+        app.task(**options)(function if case.has_context else without_context)
     app.schedule("nightly", Every(24 * HOUR), nightly)
     if HAS_2_1:
         _add_tasks_of_2_1(app, world)
@@ -188,6 +197,8 @@ def application(engine: DurableEngine, world: World, cases: dict[str, Case]) -> 
         _add_tasks_of_2_2(app, world)
     if HAS_2_3:
         _add_tasks_of_2_3(app, world)
+    if HAS_2_13:
+        _add_tasks_of_2_13(app, world)
     return app
 
 
@@ -242,6 +253,49 @@ def _add_tasks_of_2_3(app: Dura, world: World) -> None:
         world.do(case, name)
 
 
+def _add_tasks_of_2_13(app: Dura, world: World) -> None:
+    @app.task
+    def listener(ctx: Context, case: str) -> None:
+        for number in count():
+            word = ctx.receive(f"word {number}", str)
+            ctx.step(f"note {number}", world.do, case, word)
+            if word == "bye":
+                return
+
+    @app.task
+    def counter(ctx: Context, case: str, round_: int) -> int:
+        ctx.step("count", world.do, case, f"round{round_}")
+        if round_ == 2:
+            ctx.wait_for_event("go")
+        return round_ if round_ == 3 else ctx.restart(case, round_ + 1)
+
+    @app.task
+    def shipment(ctx: Context, case: str, loses_reply: bool) -> None:
+        def ship() -> None:
+            world.do(case, "ship")
+            if loses_reply and world.recording:
+                raise OSError("no reply")
+
+        ctx.on_failure("unpack", world.do, case, "unpack")
+        ctx.step(Step("ship", attempts=1, irreversible=True), ship)
+
+    @app.task
+    def descendant(ctx: Context, case: str, generation: int) -> None:
+        ctx.on_failure("undo", world.do, case, f"undo{generation}")
+        if generation < 3:
+            descendant.spawn(case, generation + 1)
+        ctx.wait_for_event("never")
+
+    @app.task(limit=Limit("turn:{case}", 1))
+    def in_turn(case: str) -> None:
+        world.do(case, "next")
+
+    @app.task
+    def erased(ctx: Context, has_child: bool) -> None:
+        if has_child:
+            erased.spawn(has_child=False).result()
+
+
 def act(app: Dura, world: World, cases: dict[str, Case], event: str) -> None:
     """Emit an event, and do what the cases ask of an operator at that time."""
     for name, case in cases.items():
@@ -269,6 +323,17 @@ def act(app: Dura, world: World, cases: dict[str, Case], event: str) -> None:
                 app.engine.reschedule_task(world.ids[name], delay=HOUR, priority=3, actor="ada")
             case ["decide", answer]:
                 app.answer(world.ids[name], answer, by="ada")
+            case ["decide", answer, "child"]:
+                [child] = [each for each in app.find(name="shipment") if each.parent_id == world.ids[name]]
+                app.answer(child.task_id, answer, by="ada")
+            case ["approve", question]:
+                app.answer(world.ids[name], Approve("fine"), question=question, by="ada")
+            case ["tell", text]:
+                app.engine.send_message(task_id=world.ids[name], message=text, actor="ada")
+            case ["stack"]:
+                app.engine.request_stack(world.ids[name], actor="ada")
+            case ["wake"]:
+                app.engine.wake_task(world.ids[name], actor="ada")
             case ["resolve"]:
                 app.answer(world.ids[name], {"result": f"found at {event}"}, by="ada")
             case ["give", step]:

@@ -43,31 +43,39 @@ def main() -> None:
 
 
 def _record_stores(release: Path, version: str) -> None:
+    def leave_tasks(address: str) -> Any:
+        world = _run(release, "begin", address)
+        if version == "2.13.0":
+            _run(release, "interrupt", address, given=world)
+        return world
+
     file = release / "store.db"
-    _write_store(f"store-{version}", _run(release, "begin", str(file)), dumps.dump_file(file))
+    _write_store(f"store-{version}", leave_tasks(str(file)), dumps.dump_file(file), release)
     if (release / "src/dura/store/postgres").exists():
         from postgres.server import LocalServer
 
         with LocalServer(fsync="off") as server:
-            world = _run(release, "begin", f"{server.url}&schema={dumps.SCHEMA}")
-            _write_store(f"store-{version}-postgres", world, dumps.dump_server(server.url))
+            world = leave_tasks(f"{server.url}&schema={dumps.SCHEMA}")
+            _write_store(f"store-{version}-postgres", world, dumps.dump_server(server.url), release)
 
 
-def _run(release: Path, module: str, *arguments: str) -> Any:
-    """Run a module of this folder with the release's code. Returns the JSON that it prints."""
+def _run(release: Path, module: str, *arguments: str, given: Any = None) -> Any:
+    """Run a module of this folder with the release's code. Returns the JSON that it prints, if any."""
     done = subprocess.run(
         [sys.executable, "-m", f"released.{module}", *arguments],
         env=os.environ | {"PYTHONPATH": f"{release / 'src'}{os.pathsep}{TESTS}"},
-        cwd=release, capture_output=True, text=True, check=False, timeout=300,
+        input=json.dumps(given), cwd=release, capture_output=True, text=True, check=False, timeout=300,
     )  # fmt: skip
     if done.returncode:
         sys.exit(done.stderr)
-    return json.loads(done.stdout)
+    return json.loads(done.stdout or "null")
 
 
-def _write_store(name: str, world: dict[str, Any], script: str) -> None:
-    without_folders = re.sub(r'(File \\*")[^"]*/', r"\1", script)  # In tracebacks.
-    (FIXTURES / f"{name}.sql.gz").write_bytes(gzip.compress(without_folders.encode(), mtime=0))
+def _write_store(name: str, world: dict[str, Any], script: str, release: Path) -> None:
+    script = re.sub(r'(File \\*")[^"]*/', r"\1", script)  # In tracebacks.
+    for folder in (release, sys.prefix, sys.base_prefix, TESTS):  # In stacks and messages.
+        script = script.replace(str(folder), "/srv")
+    (FIXTURES / f"{name}.sql.gz").write_bytes(gzip.compress(script.encode(), mtime=0))
     _write_json(name, world)
 
 

@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from released import command_lines, python_api
 
+_REASON_KEYS = "type|message|traceback|class|step|checkpoint|final|cause|origin|unknown|needs"
+_INTERNAL = re.compile(rf"\.failure_reason(?:\.cause)*\.(?!(?:{_REASON_KEYS})\b)")
+"""Matches the keys of a failure's reason that the reference of the schema calls internal."""
+
 
 def _without_repeats(outputs: dict[str, list[str]]) -> dict[str, list[str]]:
     """Leave out the fields that an earlier line of the same command has, and paths that longer ones imply."""
     seen: dict[str, set[str]] = {}
     kept = {}
-    for line, (code, *fields) in outputs.items():
+    for line, (code, *printed) in outputs.items():
+        fields = [field for field in printed if not _INTERNAL.search(field)]
         known = seen.setdefault(line.partition("STORE")[0], set())
         implied = {field[:end] for field in fields for end, mark in enumerate(field) if mark in ".[:"}
         kept[line] = [code, *sorted(set(fields) - known - implied)]

@@ -31,7 +31,12 @@ if TYPE_CHECKING:
 
 FORMATS = [*(pytest.param(each, marks=pytest.mark.sqlite) for each in ("1.3.0", "2.0.0")), *RELEASES]
 
-NOT_SAFE = {"changed_code": "inserted", "unfit_payload": "unfit", "spawn_on_the_failure_path": "renamed"}
+NOT_SAFE = {
+    "writes_between_steps": "writes",
+    "changed_code": "inserted",
+    "unfit_payload": "unfit",
+    "spawn_on_the_failure_path": "renamed",
+}
 """By case, the kind of its finding under today's code. The last case no longer raises the exception whose handler has spawned a task."""
 
 
@@ -122,8 +127,8 @@ def test_the_tasks_of_a_release_are_safe_unless_their_code_has_changed(
             vars(module)["app"] = application(engine, world, cases)
         return run_command(capsys, "replay", "recorded", "--json", *words)
 
-    with_bugs = ("*unfit_payload", "*asking_*", "*resumed_under_the_release")
-    others = " ".join(f"-name:{name}" for name in ("handler", *with_bugs))
+    with_bugs = ("*unfit_*", "*asking_*", "*resumed_under_the_release")
+    others = " ".join(f"-name:{name}" for name in ("handler", "writes_between_steps", *with_bugs))
     assert replay(f"--filter={others}", "--timeout=5m", old_code=True).code == 0
     assert replay("--task", world.ids["sleeping"][-12:], old_code=True).json["is_safe"]
     found = replay("--timeout=5m", old_code=False).json

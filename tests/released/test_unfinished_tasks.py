@@ -22,7 +22,7 @@ from released.program import act, application, work
 from released.stored_schemas import store_of
 from released.world import HOUR, RELEASES, VALUE, World, until
 from support.claims import claim
-from support.stores import Address, rows
+from support.stores import Address, dump, rows
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer
@@ -33,12 +33,32 @@ SINCE_2_6 = RELEASES[RELEASES.index("2.6.0") :]
 SINCE_2_7 = RELEASES[RELEASES.index("2.7.0") :]
 
 
+KEPT = {
+    "tasks": "task_id, task_name, params, state, attempts, enqueue_at, completed_payload, idempotency_key, queue",
+    "runs": "run_id, task_id, attempt, state, available_at, claimed_by, priority",
+    "checkpoints": "task_id, checkpoint_name, state",
+    "waits": "run_id, step_name, event_name, timeout_at",
+    "events": "event_name, payload, emitted_at",
+    "state": "namespace, key, CASE WHEN namespace != 'dura.audit' THEN value END",
+    "step_attempts": "task_id, step_name, failures, due_at",
+    "dura_failed_calls": "task_id, step_name, number, error",
+    "dura_messages": "task_id, number, topic, key, read_at, value",
+    "dura_items": "task_id, number, stream, value",
+    "dura_schedules": "name, task_name, due_at",
+    "dura_rate_slots": "rate_key, position, free_at",
+    "dura_discrepancies": "task_id, kind, step_name",
+}
+"""The columns that an upgrade must leave as they are. If a migration moves some, compare them in their new place."""
+
+
 @dataclass(frozen=True)
 class Finished:
     address: Address
     engine: DurableEngine
     recorded: World
     world: World
+    lost_rows: dict[str, set[tuple[Any, ...]]]
+    """By table, the rows that the upgrade has deleted or changed."""
     findings: tuple[Finding, ...]
     """Right after the upgrade."""
     early_states: dict[str, str]
@@ -47,11 +67,23 @@ class Finished:
     """By a reader that began under the release, and has resumed at the end."""
 
 
+def kept_rows(address: Address, tables: Iterable[str]) -> dict[str, set[tuple[Any, ...]]]:
+    """Of the engine's own rows in `state`, these include only the audit."""
+    conditions = {"state": "WHERE namespace NOT LIKE 'dura.%' OR namespace = 'dura.audit'"}
+    return {
+        table: set(rows(address, f"SELECT {KEPT[table]} FROM {table} {conditions.get(table, '')}"))
+        for table in tables
+    }
+
+
 @contextmanager
 def finish(store: str, address: Address) -> Iterator[Finished]:
     restore(store, address)
     world = World.load(store)
+    before = kept_rows(address, KEPT.keys() & dump(address).keys())
     with closing(DurableEngine(address, clock=world.now, synchronous="NORMAL")) as engine:
+        after = kept_rows(address, before)
+        lost_rows = {table: lost for table in before if (lost := before[table] - after[table])}
         findings = engine.check()
         cases = {name: case for name, case in CASES.items() if name in world.ids}
         app = application(engine, world, cases) if "nightly" in world.ledger else None
@@ -79,6 +111,7 @@ def finish(store: str, address: Address) -> Iterator[Finished]:
                     work(app, lambda: world.seconds < 24 * HOUR or schedules_have_run())
 
         read_streams()
+        engine.resume_queue("paused")
         work_at(5)
         engine.emit_event(event_name="proceed", payload=VALUE)
         for case in ("failed", "cancelled"):
@@ -90,7 +123,7 @@ def finish(store: str, address: Address) -> Iterator[Finished]:
         work_at(61, 70, 140, 24 * 60)
         read_streams()
         shown = {name: [item.value for item in items] for name, items in seen.items()}
-        yield Finished(address, engine, World.load(store), world, findings, early_states, shown)
+        yield Finished(address, engine, World.load(store), world, lost_rows, findings, early_states, shown)
 
 
 @pytest.fixture(scope="module")
@@ -122,6 +155,10 @@ def recorded(names: Iterable[str]) -> list[tuple[str, str]]:
     """Each release with those of these cases that it could run."""
     stores = {release: World.load(f"store-{release}").ids for release in RELEASES}
     return [(release, name) for release, ids in stores.items() for name in names if name in ids]
+
+
+def test_the_upgrade_loses_no_row(finished: Finished) -> None:
+    assert finished.lost_rows == {}
 
 
 def test_store_is_sound_after_the_upgrade_and_when_all_tasks_have_ended(finished: Finished) -> None:
@@ -297,6 +334,32 @@ def test_a_refund_is_reported_only_if_the_release_has_lost_a_reply(of, release):
         for case in (f"shipment_{name}", f"async_shipment_{name}"):
             kinds = discrepancies(finished.address, finished.world, case)
             assert ("may_have_happened" in kinds) is is_reported, case
+
+
+def test_a_queue_keeps_its_pause_and_its_limit(path, server):
+    restore(store_of("2.13.0", server), path)
+    with closing(DurableEngine(path, clock=World.load(store_of("2.13.0", server)).now)) as engine:
+        assert engine.claim_task(worker_id="worker", queue="paused") is None
+        assert engine.resume_queue("paused")
+        first = claim(engine, queue="paused")
+        assert engine.claim_task(worker_id="worker", queue="paused") is None
+        engine.complete_run(run_id=first.run_id)
+        assert claim(engine, queue="paused").task_id != first.task_id
+
+
+def test_any_cleanup_finishes_the_removal_that_the_release_has_begun(path, server):
+    restore(store_of("2.13.0", server), path)
+    [(parent, child)] = rows(
+        path, "SELECT parent_id, task_id FROM tasks WHERE task_name = 'erased' AND parent_id IS NOT NULL"
+    )
+    [(tasks,)] = rows(path, "SELECT count(*) FROM tasks")
+    assert rows(path, "SELECT 1 FROM checkpoints WHERE task_id = ?", parent)
+    with closing(DurableEngine(path, clock=World.load(store_of("2.13.0", server)).now)) as engine:
+        engine.cleanup(timedelta(days=30))
+        assert engine.check() == ()
+    for table in ("tasks", "runs", "checkpoints"):
+        assert rows(path, f"SELECT 1 FROM {table} WHERE task_id IN (?, ?)", parent, child) == []
+    assert rows(path, "SELECT count(*) FROM tasks") == [(tasks - 1,)]
 
 
 def discrepancies(address: Address, world: World, case: str) -> set[str]:
