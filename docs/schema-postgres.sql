@@ -20,6 +20,7 @@ CREATE TABLE checkpoints (
     slept_until text COLLATE "C",
     failure_path text COLLATE "C",
     patched_by text COLLATE "C",
+    awaited bigint,
     PRIMARY KEY (task_id, checkpoint_name),
     UNIQUE (rowid)
 );
@@ -366,9 +367,12 @@ CREATE TABLE waits (
     payload_form text COLLATE "C",
     line_queue text COLLATE "C",
     line_priority bigint,
+    blocking_claim bigint,
+    resuming bigint,
     PRIMARY KEY (run_id, step_name),
     UNIQUE (rowid)
 );
+CREATE INDEX waits_blocking ON waits (task_id) WHERE blocking_claim IS NOT NULL;
 CREATE INDEX waits_event_name ON waits (event_name, rowid);
 CREATE INDEX waits_for_places ON waits (event_name, line_queue, line_priority DESC, rowid) WHERE line_queue IS NOT NULL;
 CREATE INDEX waits_line ON waits (event_name, priority DESC, rowid) WHERE priority IS NOT NULL;
