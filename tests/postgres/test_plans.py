@@ -32,6 +32,7 @@ from model.families import QUESTIONS, Program
 from postgres import bulk_rows
 from postgres.server import LocalServer
 from support import stalled
+from support.blocking import REQUEST, begin_wait, claim_at_the_bound, end_wait
 from support.claims import started
 from support.clocks import ManualClock
 from support.every_call import converse, everything
@@ -121,7 +122,26 @@ def work(engine: DurableEngine, clock: ManualClock) -> None:
         done = Settlement(run.run_id, run.task_id, run.queue, run.name, run.claim_token, run.linked, "1")
     assert program.work("parents") == 1
     engine.cancel_task(parent)
+    wait_at_the_bound(engine)
     everything(engine, clock)
+
+
+def wait_at_the_bound(engine: DurableEngine) -> None:
+    """A blocking wait in a queue with a limit, and the claims of a pool that holds back a backlog."""
+    request = replace(REQUEST, queues=("waiting",))
+    engine.limit_queue("waiting", 1)
+    for names in (["held"] * 30, ["other"], ["held"] * 30):
+        *_, last = engine.spawn_many([{"name": name, "params": {}, "queue": "waiting"} for name in names])
+    wait = begin_wait(engine, parent := engine.claim_next(request), last.task_id)
+    for name in ("held", "other"):
+        task = claim_at_the_bound(engine, "held", {"other"}, request)
+        assert task.name == name
+        engine.complete_run(run_id=task.run_id, claim_token=task.claim_token, result=None)
+    assert claim_at_the_bound(engine, "held", {"other"}, request) is None
+    assert end_wait(engine, wait) is not None
+    engine.cancel_task(parent.task_id)
+    engine.cancel_duplicate_tasks("held")
+    engine.limit_queue("waiting", None)
 
 
 def look(monitor: Monitor) -> None:

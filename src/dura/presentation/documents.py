@@ -44,6 +44,7 @@ from dura.records import (
     TaskRow,
     Waiter,
 )
+from dura.records.activity import AwaitedTask
 from dura.reserved import StateNamespace
 from dura.states import State
 from dura.stored_json.jsontext import Stored, embedded, to_json
@@ -51,6 +52,7 @@ from dura.stored_json.jsontext import Stored, embedded, to_json
 _STORED: Final[dict[type, frozenset[str]]] = {
     Approval: frozenset({"params"}),
     AttemptRow: frozenset({"failure_reason"}),
+    AwaitedTask: frozenset({"params"}),
     CheckpointRow: frozenset({"value"}),
     Descendant: frozenset({"params"}),
     Discrepancy: frozenset({"used", "unused"}),

@@ -27,6 +27,7 @@ class QueueLimit:
     queue: str
     concurrency: int
     running: int
+    """How many slots are in use. A task without a context lends its slot while it waits for another task."""
 
     @property
     def reached(self) -> bool:

@@ -34,9 +34,9 @@ class HookOutage:
         self._since = ""
         self._database, self._signal = database, signal
         self._names, self._async_names = names, async_names
-        self._taken = set(self._names) - self._async_names
+        self.taken = set(self._names) - self._async_names
         """Names of the tasks that the pool still claims during an outage, as they seem not to need the hooks."""
-        self._search = Search(database, self._taken, stopped)
+        self._search = Search(database, self.taken, stopped)
 
     def note_failure(self, error: str) -> None:
         """Record that a hook failed to start, which begins an outage unless one is under way."""
@@ -49,12 +49,12 @@ class HookOutage:
 
         A synchronous function reveals that only by returning a coroutine.
         """
-        self._taken.discard(name)
+        self.taken.discard(name)
 
     def end(self) -> None:
         """Let the workers claim all tasks again."""
         self.error = None
-        self._taken.update(set(self._names) - self._async_names)
+        self.taken.update(set(self._names) - self._async_names)
         self._signal.notify_all()
 
     def narrowed(self, request: ClaimRequest, *, has_slot: bool) -> ClaimRequest:
@@ -70,5 +70,5 @@ class HookOutage:
         """Return the outage as JSON for the column `dura_pools.serving_failure`, or None if there is none."""
         if (error := self.error) is None:
             return None
-        left = [name for name in self._names if name not in self._taken]
+        left = [name for name in self._names if name not in self.taken]
         return json.dumps({"since": self._since, "error": error, "tasks": left})

@@ -22,6 +22,7 @@ from dura.presentation.naming import label
 from dura.presentation.printing import to_text
 from dura.presentation.table import CellContext
 from dura.presentation.task.steps import in_progress
+from dura.presentation.task.waiting import awaits_cell
 from dura.presentation.task.why import where
 from dura.presentation.text import at_least, rate, who_lost
 from dura.records import Lease, LostRun, Snapshot, WorkerRow
@@ -123,6 +124,8 @@ class WorkersView(FilteredView[WorkerRow | Lease | LostRun]):
         if isinstance(record, LostRun):
             return printable(f"{label(record)}  lost by {who_lost(record.loss)}")
         if isinstance(record, Lease):
+            if record.awaited_task is not None:
+                return printable(f"{label(record)}  {plain(awaits_cell(record.awaited_task))}")
             step = plain(in_progress(record.in_progress, now))
             return printable(f"{label(record)}{step and f'  in {step}'}")
         if (run := record.stale) and run.stack:

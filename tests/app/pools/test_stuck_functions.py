@@ -85,11 +85,11 @@ def test_slow_hooks_and_timed_out_threads_are_not_reported(real, let_time_pass, 
     if cause == "hook":
         real.hook(SlowHook())
         # Only after a timeout does the hook run before the worker is free. The function itself returns then.
-        task = real.task(lambda: arrived.wait(600), name="late", timeout=0.01)
+        task = real.task(lambda: arrived.wait(600), name="late", timeout=0.01, attempts=1)
     elif cause == "step's timeout":
         task = real.task(with_step)
     else:
-        task = real.task(lambda: hang(), name="slow", timeout=0.01)
+        task = real.task(lambda: hang(), name="slow", timeout=0.01, attempts=1)
     handle = task.spawn()
     with real.workers(1):
         try:

@@ -67,30 +67,6 @@ def test_a_spawn_whose_arguments_change_in_each_replay_is_logged_once(sandbox, a
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_a_task_without_a_context_that_starts_again_after_its_waits(sandbox, app, done, caplog, is_async):
-    @app.task
-    def book(what: str) -> None: ...
-
-    def trip() -> None:
-        done.append("charge")
-        book.spawn("flight").result()
-        book.spawn("hotel").result()
-
-    async def async_trip() -> None:
-        done.append("charge")
-        await (await book.aspawn("flight")).aresult()
-        await (await book.aspawn("hotel")).aresult()
-
-    handle = app.task(name="trip", attempts=1)(async_trip if is_async else trip).spawn()
-    handle.result()
-    assert done == ["charge"] * 3
-    assert (
-        said_once(app.engine, caplog, handle.task_id, "repeated its code after a wait").kind
-        == "started_again"
-    )
-
-
-@pytest.mark.parametrize("is_async", [False, True])
 def test_a_retry_and_a_wait_for_a_limit_are_no_discrepancy(sandbox, app, done, is_async):
     @app.task
     def mail() -> None: ...

@@ -279,7 +279,7 @@ def test_a_timeout_comes_before_a_later_child_although_no_worker_was_there(
     app: Dura, sandbox: Sandbox, child: Any
 ) -> None:
     @app.task(queue="parents")
-    async def parent() -> list[bool]:
+    async def parent(ctx: AsyncContext) -> list[bool]:
         tasks = [asyncio.create_task((await child(each)).aresult()) for each in (1, 3, 9)]
         await asyncio.wait(tasks, timeout=120)
         return ended(tasks)

@@ -11,6 +11,7 @@ from dura.presentation.cells import EMPTY, FAINT, Cell, Name, cell
 from dura.presentation.naming import task_name
 from dura.presentation.table import CellContext, Column, Table, count, latest_first, per_minute
 from dura.presentation.task.steps import in_progress
+from dura.presentation.task.waiting import awaits_cell
 from dura.presentation.text import ago, successor
 from dura.records import Lease, LostRun, PoolRow, Snapshot, Want, WorkerRow
 from dura.text.display import number, plural, printable
@@ -59,7 +60,8 @@ def _presence(worker: WorkerRow, context: CellContext) -> Cell:
 
 
 def _first_expiry(worker: WorkerRow, context: CellContext) -> Cell:
-    return cells.lease_countdown(worker.holding[0].expires_at, context.now) if worker.holding else EMPTY
+    expiries = [lease.expires_at for lease in worker.holding if lease.expires_at is not None]
+    return cells.lease_countdown(min(expiries, default=None), context.now) if worker.holding else EMPTY
 
 
 def _doing(worker: WorkerRow, context: CellContext) -> Cell:
@@ -67,6 +69,10 @@ def _doing(worker: WorkerRow, context: CellContext) -> Cell:
         how = "still in" if run.is_reported else "may be in"
         return cell(f"{how} {'lost' if run.was_taken else 'cancelled'} {printable(run.name)}", "yellow")
     if worker.holding and worker.presence != "gone":
+        if (
+            worker.holding[0].awaited_task is not None
+        ):  # The waiting tasks come last, so all of them are waiting.
+            return cell(f"idle, {number(worker.leases)} waiting", FAINT)
         steps = (in_progress(lease.in_progress, context.now) for lease in worker.holding)
         return next(filter(None, steps), cell(Name(task_name(worker.holding[0], is_piped=context.full_ids))))
     is_idle = worker.presence == "alive" and not worker.leases_capped and pool_of(worker, context.snapshot)
@@ -135,7 +141,7 @@ def lease_cells(lease: Lease, context: CellContext) -> tuple[Cell, ...]:
         "WORKER": (("  ● ", "blue"), (Name(task_name(lease)), ""), (f" {context.id(lease.task_id)}", FAINT)),
         "EXPIRES": cells.lease_countdown(lease.expires_at, context.now),
         "SINCE": cells.held_for(lease, context.now),
-        "DOING": in_progress(lease.in_progress, context.now),
+        "DOING": awaits_cell(lease.awaited_task) or in_progress(lease.in_progress, context.now),
     }
     return tuple(shown.get(column.label, EMPTY) for column in WORKERS.columns)
 

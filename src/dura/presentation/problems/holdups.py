@@ -67,6 +67,8 @@ def holdup_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:
             if lines < _MAX_KEY_BACKLOGS and seconds_since(holdup.waiting_since, now) >= _LONG_LINE_SECONDS:
                 lines += 1
                 yield _key_backlog(holdup, now)
+        elif holdup.chain[0].cause is Cause.HELD_BACK:
+            yield _held_back(holdup)
         elif holdup.chain[0].cause is Cause.RATE:
             yield _rate_deadline_problem(holdup)
         elif holdup.chain[0].cause is Cause.MESSAGE:
@@ -277,6 +279,27 @@ def _key_backlog(holdup: Holdup, now: datetime) -> Problem:
         tasks=count,
         advice=why.advice(end),
         actions=why.actions(end),
+    )
+
+
+def _held_back(holdup: Holdup) -> Problem:
+    """Return the problem that a pool starts no more tasks of a name, because too many of its tasks are waiting."""
+    end = holdup.end
+    due = f", with {number(holdup.tasks)} due" if holdup.tasks else ""
+    return Problem(
+        kind=Kind.HELD_BACK,
+        severity=Severity.WARNING if holdup.tasks else Severity.NOTICE,
+        weight=550,
+        key=f"held back {end.name}",
+        label=printable(end.name),
+        sentence=f"is held back{due}: {number(end.count or 0)} tasks without a `ctx` wait for other tasks in "
+        f"worker {printable(worker_process(end.subject))}",
+        view="leases",
+        filter=field_filter("name", end.name),
+        task_id=end.task_id,
+        tasks=holdup.tasks,
+        advice=why.advice(end),
+        subject=end.name,
     )
 
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Final
 
-from dura.presentation.cells import CAUSE_GLYPHS, GLYPHS, LIMITED, Cell, cell
+from dura.presentation.cells import CAUSE_GLYPHS, EMPTY, FAINT, GLYPHS, LIMITED, Cell, cell
+from dura.presentation.naming import task_name
 from dura.presentation.text import shown_cause
 from dura.records import Sleeper, TaskRow
+from dura.records.activity import AwaitedTask
 from dura.reserved import WaitKind, wait_target
 from dura.states import SleepCause, State
 from dura.text.display import printable
@@ -93,6 +95,15 @@ def awaited_by(row: TaskRow | Sleeper) -> Awaited:
     if cause == SleepCause.DELAY and row.debounce is not None and row.debounce.key is not None:
         return Awaited.DEBOUNCE
     return _BY_CAUSE.get(cause, Awaited.TIMER)
+
+
+def awaits_cell(awaited: AwaitedTask | None) -> Cell:
+    """Show what the function of a running task waits for, such as `awaits render`, or nothing if it is not waiting."""
+    if awaited is None:
+        return EMPTY
+    if awaited.has_ended:
+        return cell("awaits a worker", FAINT)
+    return (("awaits ", FAINT), (task_name(awaited), ""))
 
 
 def cause_cell(row: TaskRow | Sleeper, *, piped: bool = False) -> Cell:

@@ -6,7 +6,7 @@ unless `excuse_blocking` finds that a run has blocked its process too often.
 
 A run is a "suspect" once it has had two deaths without storing an outcome in between. Pools run suspects
 apart from each other (`app/running/suspects.py`). A death is therefore blamed on a run that began as a
-suspect, or that was the only run in its process.
+suspect, or that was the only run in its process, unless its function was waiting for another task.
 """
 
 from __future__ import annotations
@@ -111,7 +111,7 @@ def note_deaths(tx: Transaction, leases: Sequence[ExpiredLease]) -> dict[str, in
         if before.excused_in_a_row < MAX_EXCUSED_KILLS and _was_stopping(tx.connection, lease):
             after = before._replace(excused=before.excused + 1, excused_in_a_row=before.excused_in_a_row + 1)
         else:
-            is_blamed = before.trial is not None or not had_neighbours
+            is_blamed = (before.trial is not None or not had_neighbours) and not _was_waiting(tx, lease)
             after = before._replace(in_a_row=before.in_a_row + 1, blamed=before.blamed + is_blamed)
             crashes[lease.run_id] = lease.reclaims + 1 - before.excused
         _write(tx, lease.run_id, after._replace(trial=None))
@@ -149,6 +149,15 @@ def _note_neighbours(tx: Transaction, run_ids: Sequence[str]) -> None:
 def _was_stopping(connection: Connection, lease: ExpiredLease) -> bool:
     found = connection.execute(_WAS_STOPPING, (lease.ended_at, json.dumps(lease.worker_id))).fetchone()
     return bool(found and found[0])
+
+
+def _was_waiting(tx: Transaction, lease: ExpiredLease) -> bool:
+    found = tx.execute(
+        "SELECT 1 FROM runs r JOIN waits w ON w.run_id = r.run_id "
+        "WHERE r.run_id = ? AND w.blocking_claim = r.claim_token LIMIT 1",
+        (lease.run_id,),
+    )
+    return bool(found.fetchall())
 
 
 def _read(connection: Connection, run_id: str) -> tuple[Deaths, bool]:

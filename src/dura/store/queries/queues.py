@@ -22,6 +22,7 @@ from dura.states import LIVE, TERMINAL, State
 from dura.store.core.connection import Row
 from dura.store.core.counts import COUNTERS, parse_key
 from dura.store.core.marks import Mark
+from dura.store.lifecycle.lookup import SLOTS_IN_USE
 from dura.store.queries.read_transaction import (
     LAST_ROWID,
     OutOfTimeError,
@@ -222,7 +223,7 @@ def _queue_limit(tx: ReadTransaction, row: Row) -> QueueLimit:
     return QueueLimit(
         queue=str(row["key"]),
         concurrency=concurrency if isinstance(concurrency, int) else 0,
-        running=tx.count("SELECT count(*) FROM runs WHERE state = 'running' AND queue = ?", (row["key"],)),
+        running=tx.count(SLOTS_IN_USE, (row["key"],)),
     )
 
 

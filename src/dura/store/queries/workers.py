@@ -73,7 +73,7 @@ def workers(tx: ReadTransaction) -> tuple[WorkerRow, ...]:
             presence=present[worker_id],
             leases=len(held_by[worker_id]),
             leases_capped=leases_capped,
-            holding=tuple(held_by[worker_id][:_HOLDING]),
+            holding=tuple(sorted(held_by[worker_id], key=_is_waiting)[:_HOLDING]),
             lost=tuple(lost_by[worker_id]),
             completed=counts[0].get(worker_id, 0),
             failed=counts[1].get(worker_id, 0),
@@ -85,6 +85,10 @@ def workers(tx: ReadTransaction) -> tuple[WorkerRow, ...]:
         for worker_id in sorted(seen)
     )
     return with_stale_runs(tx, found)
+
+
+def _is_waiting(lease: Lease) -> bool:
+    return lease.awaited_task is not None
 
 
 def _current(registered: Sequence[PoolRow]) -> Iterator[PoolRow]:

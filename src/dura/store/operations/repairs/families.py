@@ -113,12 +113,13 @@ def needed_children(
     fatal_ends = (each for each in dropped if any_error or (has_failed and each.step in unhandled))
     fatal = _awaited(fatal_ends, past.outcomes)
     found = []
-    for spawn in _unread_spawns([each for each in past.outcomes if each not in gone]):
+    kept = [each for each in past.outcomes if each not in gone]
+    for spawn in (*_unread_spawns(kept), *_fatal_effects(past, dropped)):
         for task_id in _spawned(connection, parent.task_id, spawn):
             child = _latest(connection, task_id)
             if child is not None and child.state != State.COMPLETED:
                 was_dropped = child.cancellation not in (None, parent.cancellation)
-                if not was_dropped or spawn.step in fatal:
+                if not was_dropped or spawn.step in fatal or spawn.kind == OutcomeKind.STEP_SPAWN:
                     found.append(child)
     return found
 
@@ -171,6 +172,30 @@ def follow_replacements(tx: Transaction, task_id: str, kept: Sequence[Checkpoint
             )
 
 
+def keep_revived(tx: Transaction, past: Past, dropped: Sequence[CheckpointHead]) -> None:
+    """Let a requeued task without a context get the child that has failed it, if that child was requeued too.
+
+    Its next attempt would otherwise spawn a second child for the same work.
+    """
+    for spawn in _fatal_effects(past, dropped):
+        child = _latest(tx.connection, spawn.spawned or "")
+        if child is not None and child.state not in (State.FAILED, State.CANCELLED):
+            tx.execute(
+                "UPDATE checkpoints SET awaited = 1, state = ?, child_id = ? WHERE task_id = ? AND checkpoint_name = ?",
+                (of_spawn(child.task_id, in_step=True).value, child.task_id, past.task_id, spawn.step),
+            )
+
+
+def _fatal_effects(past: Past, dropped: Sequence[CheckpointHead]) -> list[CheckpointHead]:
+    """Return the spawn whose child's failure has ended a task without a context, if a new attempt would repeat it."""
+    ends = [each for each in dropped if each.kind == OutcomeKind.FAILED_RESULT]
+    if past.takes_context or past.origin is not Origin.OTHER_TASK or not ends:
+        return []
+    spawns = {each.step: each for each in past.outcomes if each.kind == OutcomeKind.STEP_SPAWN}
+    step = awaited_spawn(ends[-1].step, spawns)
+    return [] if step is None or spawns[step] in dropped else [spawns[step]]
+
+
 def _latest(connection: Connection, task_id: str) -> Member | None:
     """Return the task with this id or, if requeues have replaced it, its latest replacement."""
     found, passed = member(connection, task_id), {task_id}
@@ -182,7 +207,7 @@ def _latest(connection: Connection, task_id: str) -> Member | None:
 
 def _spawned(connection: Connection, parent_id: str, spawn: CheckpointHead) -> Collection[str]:
     """Return the ids of the tasks that a stored spawn or group created, without a group's completed members."""
-    if spawn.kind == OutcomeKind.SPAWN:
+    if spawn.kind != OutcomeKind.GROUP:
         return [spawn.spawned or ""]
     members = group_members(connection, parent_id, _group(spawn))
     return [task_id for task_id, state in members.items() if state != State.COMPLETED]

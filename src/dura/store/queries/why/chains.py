@@ -17,6 +17,7 @@ from dura.records import Cause, Reason
 
 _MOVES: Final = (Cause.RUNNING, Cause.READY)
 _CAN_COME: Final = (
+    Cause.HELD_BACK,
     Cause.RATE,
     Cause.DEBOUNCE,
     Cause.TIMER,

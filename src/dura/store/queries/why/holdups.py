@@ -11,7 +11,7 @@ or if a task that was read waits for them.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -93,7 +93,7 @@ def holdups(tx: ReadTransaction, around: Surroundings) -> tuple[Holdup, ...]:
             if name in lines and reasons[-1].cause not in TROUBLE:
                 holdup = replace(holdup, growing=_has_grown(tx, reasons))
             groups[key] = _merged(groups[key], holdup) if key in groups else holdup
-    sleepers = [*_retries(tx), *_too_late(tx), *_not_reading(tx, live)]
+    sleepers = [*_retries(tx), *_too_late(tx), *_not_reading(tx, live), *_held_back(live, due)]
     tx.truncated |= live.is_partial or not set(Surroundings._fields).isdisjoint(tx.truncated_parts)
     return (*(_with_ids(tx, each) for each in groups.values() if each.tasks or each.waiting), *sleepers)
 
@@ -195,6 +195,8 @@ def _is_counted_elsewhere(reasons: Sequence[Reason]) -> bool:
 def _group_of(reasons: Sequence[Reason], *, is_line: bool) -> object:
     """Return the key by which a chain of reasons is grouped into a `Holdup`, or None if it is not reported."""
     first, end = reasons[0], reasons[-1]
+    if end.cause is Cause.HELD_BACK:
+        return None  # `_held_back` reports these tasks.
     is_long = first.cause is Cause.RUNNING and bool(first.note)
     if end.cause not in TROUBLE and not is_long:
         return (
@@ -257,6 +259,15 @@ def _has_grown(tx: ReadTransaction, reasons: Sequence[Reason]) -> bool:
     )
     joined, started = map(moment_of, row or (None, None))
     return joined is not None and started is not None and joined > started
+
+
+def _held_back(live: LiveTasks, due: Mapping[str, int]) -> list[Holdup]:
+    """Return one `Holdup` per name that a pool holds back, with the number of due tasks that no pool will start."""
+    tasks = Counter[str]()
+    for key, count in due.items():
+        if (reason := live.nodes[key].waits[0].reason).cause is Cause.HELD_BACK:
+            tasks[reason.name] += count
+    return [_holdup((each,), tasks[each.name], capped=False) for each in live.ready.held_back()]
 
 
 def _retries(tx: ReadTransaction) -> list[Holdup]:
