@@ -1,6 +1,7 @@
 """Tasks without a context wait for their children in real worker processes."""
 
 import os
+from itertools import accumulate
 from pathlib import Path
 
 import pytest
@@ -17,16 +18,15 @@ def worker(store, start, ledger, monkeypatch):
     return lambda *options: start("-m", "dura", "worker", "workers.waiting_parents", *options)
 
 
-def test_two_processes_work_off_a_backlog_of_parents_with_few_threads(worker, store):
+def test_two_processes_work_off_a_backlog_of_parents_with_the_children_first(worker, store, ledger):
     parents = store.spawn_many([{"name": "parent", "params": {"number": number}} for number in range(150)])
     program = worker("--processes", "2", "--workers", "2")
     wait_until(lambda: store.task_counts_by_state().get("completed") == 300)
     ask_to_stop(program.process.pid)
     assert program.end() == 0, program.log
-    results, threads = zip(*(store.get_task(each.task_id).result for each in parents), strict=True)
-    assert results == tuple(range(0, 300, 2))
-    # On a slow machine, parents whose children have ended may queue for a worker, but far from all of them.
-    assert max(threads) < 50
+    assert [store.get_task(each.task_id).result for each in parents] == list(range(0, 300, 2))
+    assert ledger.lines().count("parent") == 150
+    assert max(accumulate(1 if line == "parent" else -1 for line in ledger.lines())) < 30
 
 
 @pytest.mark.crash

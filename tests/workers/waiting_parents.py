@@ -1,7 +1,6 @@
 """An application for `test_waiting_parents.py`. The environment names its store and its folder."""
 
 import os
-import threading
 import time
 from pathlib import Path
 
@@ -18,12 +17,14 @@ def note(line: str) -> None:
 
 @app.task
 def double(number: int) -> int:
+    note("child")
     return 2 * number
 
 
 @app.task
-def parent(number: int) -> list[int]:
-    return [double.spawn(number).result(), threading.active_count()]
+def parent(number: int) -> int:
+    note("parent")
+    return double.spawn(number).result()
 
 
 @app.task(queue="bank", limit=ONE)

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext, suppress
 from contextvars import copy_context
 from functools import wraps
+from itertools import accumulate
 
 import pytest
 
@@ -280,28 +281,31 @@ def test_a_sandbox_calls_the_function_again_with_its_children_if_one_needs_the_c
 
 
 @both_kinds
-def test_a_backlog_of_parents_keeps_few_waiting_and_few_executing(real, is_async):
-    executing, waits = Gauge(), Gauge()
+def test_in_a_backlog_of_parents_each_child_goes_first(real, is_async):
+    executing, begun = Gauge(), []
+    child = double_of(real, lambda: (begun.append(-1), executing.work()))
     work = (lambda: None) if is_async else executing.work
-    parent = parent_of(real, double_of(real, executing.work), is_async, waits, work)
-    handles = spawn_all(real, parent, 60)
+    parent = parent_of(real, child, is_async, lambda: nullcontext(begun.append(1)), work)
+    handles = spawn_all(real, parent, 40)
     with real.workers(2, concurrency=2):
-        assert [each.result(60) for each in handles] == [2 * number for number in range(60)]
+        assert [each.result(60) for each in handles] == [2 * number for number in range(40)]
     assert executing.most <= 2
-    assert waits.most < 30
+    assert max(accumulate(begun)) < 20, "parents have begun ahead of their children"
 
 
-def test_the_children_of_an_awaited_task_with_a_context_go_first_too(real):
-    double, waits = double_of(real), Gauge()
+def test_the_children_of_an_awaited_task_with_a_context_go_first_too(real, done, monkeypatch):
+    monkeypatch.setattr(lending, "_BUSY_SECONDS", 3600)
+    double = double_of(real, lambda: done.append("child"))
 
     @real.task
     def total(ctx: Context, number: int) -> int:
         return sum(ctx.map("doubles", double, [number, number])) + double.spawn(number).result()
 
-    handles = spawn_all(real, parent_of(real, total, is_async=False, around=waits), 12)
+    parent = parent_of(real, total, is_async=False, around=lambda: nullcontext(done.append("parent")))
+    handles = spawn_all(real, parent, 4)
     with real.workers(1):
-        assert [each.result(60) for each in handles] == [6 * number for number in range(12)]
-    assert waits.most < 12
+        assert [each.result(60) for each in handles] == [0, 6, 12, 18]
+    assert done == ["parent", "child", "child", "child"] * 4
 
 
 def test_an_awaited_task_passes_its_equals_but_no_task_of_a_higher_priority(real, done):
