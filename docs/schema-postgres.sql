@@ -21,12 +21,15 @@ CREATE TABLE checkpoints (
     failure_path text COLLATE "C",
     patched_by text COLLATE "C",
     awaited bigint,
+    series text COLLATE "C",
+    number bigint,
+    handling text COLLATE "C",
+    made_in text COLLATE "C",
     PRIMARY KEY (task_id, checkpoint_name),
     UNIQUE (rowid)
 );
 CREATE INDEX checkpoints_child ON checkpoints (child_id) WHERE child_id IS NOT NULL;
 CREATE INDEX checkpoints_kind ON checkpoints (task_id, kind) WHERE kind IS NOT NULL;
-CREATE INDEX checkpoints_unused ON checkpoints (unused_at) WHERE unused_at IS NOT NULL;
 
 CREATE TABLE dura_discrepancies (
     task_id text COLLATE "C" NOT NULL,
@@ -336,6 +339,7 @@ CREATE TABLE tasks (
     requeued_from text COLLATE "C",
     first_claim bigint,
     former_key text COLLATE "C",
+    begun_before_3 bigint,
     PRIMARY KEY (task_id),
     UNIQUE (rowid),
     CHECK (is_valid(tasks.*))

@@ -55,6 +55,15 @@ WAKEABLE: Final = (SleepCause.DELAY, SleepCause.BACKOFF, SleepCause.DEFERRED)
 """The sleeps that an operator may end early. `EVENT` and `SLEEP` are excluded, since a step set their deadline."""
 
 
+class Handling(StrEnum):
+    """What a task's function was handling when it made a spawn or a send between its steps."""
+
+    NOTHING = "nothing"
+    ERROR = "error"
+    FATAL_ERROR = "fatal_error"
+    """An exception that went on to end the attempt."""
+
+
 class OutcomeKind(StrEnum):
     """The kind of a step's stored outcome. An ordinary return value has no kind."""
 
@@ -71,7 +80,7 @@ class OutcomeKind(StrEnum):
     SPAWN = "spawn"
     """The id of a task that the function has spawned."""
     STEP_SPAWN = "step_spawn"
-    """The id of a task that was spawned inside a step."""
+    """The id of a task that was spawned inside a step, or by other code that spawns anew when it runs again."""
     RESULT = "result"
     """The awaited task has completed, or was removed."""
     FAILED_RESULT = "failed_result"

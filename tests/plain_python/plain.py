@@ -156,9 +156,6 @@ class _Handle:
         pass
 
 
-_spawned_by_step: Final[contextvars.ContextVar[list[object]]] = contextvars.ContextVar("spawned_by_step")
-
-
 @dataclass
 class _Task:
     app: _App
@@ -166,10 +163,6 @@ class _Task:
 
     def spawn(self, what: object) -> _Handle:
         self.app.stop_if_cancelled()
-        if (earlier := _spawned_by_step.get(None)) is not None:
-            if what in earlier:  # `Rule.SPAWNS_HAPPEN_ONCE`
-                return _Handle()
-            earlier.append(what)
         try:
             return _Handle(value=_finish(_complete(self.function(_copy(what)))))
         except Exception as error:  # noqa: BLE001
@@ -305,20 +298,16 @@ class _Context:
 async def _try_step(step: Step, call: Callable[[], object]) -> object:
     """`Rule.STEPS_ARE_RETRIED`"""
     failures: list[BaseException] = []
-    token = _spawned_by_step.set([])
-    try:
-        while len(failures) < step.attempts:
-            try:
-                result = await _complete(call())
-            except BaseException as error:  # noqa: BLE001
-                if not is_all(error, RetryAfter):
-                    failures.append(error)
-                if has_any(error, (GiveUp, *step.give_up_on)):
-                    break
-            else:
-                return None if step.discard_result else _copy(result)
-    finally:
-        _spawned_by_step.reset(token)
+    while len(failures) < step.attempts:
+        try:
+            result = await _complete(call())
+        except BaseException as error:  # noqa: BLE001
+            if not is_all(error, RetryAfter):
+                failures.append(error)
+            if has_any(error, (GiveUp, *step.give_up_on)):
+                break
+        else:
+            return None if step.discard_result else _copy(result)
     raise StepFailed(step.name, type(failures[-1]).__name__, str(failures[-1])) from failures[-1]
 
 

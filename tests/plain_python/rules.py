@@ -21,7 +21,6 @@ class Rule(StrEnum):
         "In a replay, the exception of a failed step is rebuilt, and may lack some of its data."
     )
     GENERATORS_ARE_CONSUMED = "dura does not store what a generator yields."
-    SPAWNS_HAPPEN_ONCE = "A new attempt of a step skips a spawn that equals one of an earlier attempt."
     FAILURES_NAME_THEIR_ROOT = (
         "A failed task reports the original exception, not the `StepFailed` or exception group around it."
     )

@@ -27,7 +27,7 @@ class DuraQueue:
     """An application for one trial. It shares the sandbox's store with earlier trials, and ignores their tasks."""
 
     def __init__(self, sandbox: Sandbox, *, repeat_spawns: bool, children_first: bool) -> None:
-        settings = {"repeat_spawns": True} if repeat_spawns else {}
+        settings = {} if repeat_spawns else {"repeat_spawns": False}
         self._app = Dura("jobs.db", attempts=5, retry=_RETRY, **settings)
         self._sandbox, self._engine = sandbox, self._app.engine
         self._child_priority = 1 if children_first else -1

@@ -37,20 +37,15 @@ REPEAT_AN_EQUAL_CALL: Final = (
     "flush_in_a_step",
 )
 
-LOSE_ROWS_WITHOUT_THE_SWITCH: Final = {
+LOSE_ROWS_IF_EQUAL_CALLS_ARE_SKIPPED: Final = {
     **dict.fromkeys(REPEAT_AN_EQUAL_CALL, "a retry skips an equal call"),
     "fan_out_requeued_after_an_outage": "an equal spawn gets the child that has failed",
 }
 
-LOSE_ROWS_ALWAYS: Final = dict.fromkeys(
-    ["waits_for_each_result", "waits_for_each_child_that_marks"],
-    "a function without a context starts again after each wait",
-)
-
 
 def known_losses(*, repeat_spawns: bool) -> dict[str, str]:
     """The reason for each program that loses rows."""
-    return LOSE_ROWS_ALWAYS | ({} if repeat_spawns else LOSE_ROWS_WITHOUT_THE_SWITCH)
+    return {} if repeat_spawns else LOSE_ROWS_IF_EQUAL_CALLS_ARE_SKIPPED
 
 
 def cases() -> Iterator[object]:
@@ -62,7 +57,7 @@ def cases() -> Iterator[object]:
                 if name in known
                 else []
             )
-            setting = "repeat_spawns" if repeat_spawns else "default"
+            setting = "default" if repeat_spawns else "skipping"
             yield pytest.param(name, repeat_spawns, marks=marks, id=f"{name}-{setting}")
 
 

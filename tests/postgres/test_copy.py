@@ -225,7 +225,7 @@ def test_the_history_of_steps_arrives_and_their_keys_stay(
     with closing(DurableEngine(pair[0], clock=clock)) as source:
         stalled.abandoned(source, clock.advance)
         stalled.branching(source, clock.advance)
-        stalled.with_other_arguments(source)
+        stalled.with_changed_question(source)
         task_id, app = stalled.begin(source, bill)
         minute = series.Period(60.0, 120.0, completed=1, ran=series.Durations({4: 1}))
         source.database.write(partial(series.replace_periods, name="bill", before=[], after=[minute]))

@@ -143,6 +143,7 @@ class Interpreter:
                 name=f"{function.__name__} {paced} {burst}",
                 attempts=3,
                 rate=rate if paced else None,
+                repeat_spawns=False if paced else None,
                 debounce=Debounce("{burst}", 2, at_most=5) if burst else None,
                 **_POLICY,
             )(function)
@@ -388,10 +389,12 @@ class Effect:
     def call(self) -> str | None:
         number = self._begin()
         if self.spawns:
-            self.run.task(self.spawns).spawn(self.run.item(self.spawns))
+            self._child().spawn(self.run.item(self.spawns))
         if self.sends:
             with suppress(ActionRefused):
-                self.run.own().send(self.run.message(self.name, self.sends), topic=self.sends)
+                self.run.own().send(
+                    self.run.message(self.name, self.sends), topic=self.sends, key=self._key()
+                )
         time.sleep(self._seconds())
         return self._end(number)
 
@@ -399,10 +402,12 @@ class Effect:
         number = self._begin()
         try:
             if self.spawns:
-                await self.run.task(self.spawns).aspawn(self.run.item(self.spawns))
+                await self._child().aspawn(self.run.item(self.spawns))
             if self.sends:
                 with suppress(ActionRefused):
-                    await self.run.own().asend(self.run.message(self.name, self.sends), topic=self.sends)
+                    await self.run.own().asend(
+                        self.run.message(self.name, self.sends), topic=self.sends, key=self._key()
+                    )
             if seconds := self._seconds():
                 await asyncio.sleep(seconds)
         except asyncio.CancelledError:
@@ -422,6 +427,13 @@ class Effect:
             with suppress(ActionRefused):
                 tx.send(self.run.task_id, self.run.message(self.name, self.sends), topic=self.sends)
         return self._end(number)
+
+    def _key(self) -> str | None:
+        """The key that makes the step's spawn and send happen once. A paced task has `repeat_spawns=False` instead."""
+        return None if "paced" in self.run.job.rpartition("/")[2] else self.run.item(self.name)
+
+    def _child(self) -> Any:
+        return self.run.task(self.spawns).options(key=self._key())
 
     def _begin(self) -> int:
         run = self.run

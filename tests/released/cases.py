@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
 from functools import partial
+from inspect import signature
 from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, Field
@@ -284,9 +285,15 @@ async def deadline(c: Calls) -> None:
 # --- children -----------------------------------------------------------------------------------------------------------
 
 
+def same_job(c: Calls) -> Any:
+    """The task `child`, after the upgrade step for a spawn whose arguments change."""
+    child = c.tasks["child"]
+    return child.options(by_position=True) if "by_position" in signature(child.options).parameters else child
+
+
 @case("a", "", result="A")
 async def lone_spawn_with_changed_arguments(c: Calls) -> Any:
-    child = await c.spawn(c.tasks["child"], *c.items("a" if c.world.recording else "b"))
+    child = await c.spawn(same_job(c), *c.items("a" if c.world.recording else "b"))
     await c.upgrade()
     return await c.result(child)
 
@@ -328,7 +335,7 @@ async def half_spawned_map(c: Calls) -> Any:
 
 @case("bad a", "", result=[["A"], [0]], in_order=False)
 async def ended_map_with_a_changed_item(c: Calls) -> Any:
-    outcomes = await c.try_map("all", c.tasks["child"], c.items("bad a" if c.world.recording else "bad b"))
+    outcomes = await c.try_map("all", same_job(c), c.items("bad a" if c.world.recording else "bad b"))
     await c.upgrade()
     return [list(outcomes.results), [failure.index for failure in outcomes.failures]]
 
@@ -762,7 +769,7 @@ async def notes_and_context_of_a_cause(c: Calls) -> Any:
 
 @case_of_2_3("a", "", result=["A"])
 async def map_with_a_discrepancy(c: Calls) -> Any:
-    results = await c.map("all", c.tasks["child"], c.items("b" if c.world.now() > MIDNIGHT else "a"))
+    results = await c.map("all", same_job(c), c.items("b" if c.world.now() > MIDNIGHT else "a"))
     await c.wait_for_event("early")  # So that the release replays the map.
     await c.upgrade()
     return list(results)
@@ -1224,7 +1231,7 @@ async def writes_between_steps(c: Calls) -> list[bool]:
 async def spawn_with_a_discrepancy(c: Calls) -> str:
     """Only the release's second execution passes another item."""
     is_changed = c.world.recording and c.world.now() > MIDNIGHT
-    child = await c.spawn(c.tasks["child"], *c.items("b" if is_changed else "a"))
+    child = await c.spawn(same_job(c), *c.items("b" if is_changed else "a"))
     await c.wait_for_event("early")
     await c.upgrade()
     return await c.result(child)

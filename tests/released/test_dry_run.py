@@ -144,6 +144,13 @@ def test_the_tasks_of_a_release_are_safe_unless_their_code_has_changed(
             if name in cases
         ),
     }
+    with (
+        monkeypatch.context() as patch
+    ):  # Without the upgrade step, the command names the tasks that need it.
+        patch.setattr("released.cases.same_job", lambda c: c.tasks["child"])
+        changed = replay("--filter=name:*lone_spawn*", old_code=False).json["findings"]
+    assert len(changed) == sum("lone_spawn" in name for name in cases)
+    assert all("by_position=True" in str(each) for each in changed)
     # Each step writes to the ledger. Only this case does so between its steps.
     assert world.ledger.keys() == {"attempts_outside_steps", "async_attempts_outside_steps"}
     assert content(path) == before

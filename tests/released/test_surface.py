@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -13,11 +14,23 @@ import pytest
 from dura.records import ClaimedTask, maker
 from dura_tui.settings import config
 from released import command_lines, python_api, return_types
+from released.documented.upgrade_steps import steps_in
 from released.dumps import dump_file, restore
 from released.world import FIXTURES
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer
+
+GIVEN_UP = {
+    "Decide what a retry may spawn twice.": ["dura:Dura no longer: repeat_spawns=False"],
+    "Stop reading `other_arguments`.": [
+        r"dura\.records:(TasksWith)?OtherArguments\S* is gone",
+        r"dura\.records:(Snapshot|TaskDetail)\.other_arguments is gone",
+        r"dura task .* no longer: \.other_arguments",
+        r"dura task STORE @map_with_a_discrepancy --json no longer: \.discrepancies\[\].*",
+    ],
+}
+"""By the bold sentence of an upgrade step, patterns for the changes that the step covers."""
 
 
 @pytest.fixture(params=sorted(FIXTURES.glob("surface-*.json")), ids=lambda file: file.stem)
@@ -29,7 +42,13 @@ def released(request: pytest.FixtureRequest) -> Any:
 
 def assert_kept(before: dict[str, list[str]], now: Any) -> None:
     broken = [f"{name} {how}" for name in before for how in python_api.breaks(before[name], now(name))]
+    given_up = "|".join(pattern for patterns in GIVEN_UP.values() for pattern in patterns)
+    broken = [each for each in broken if not re.fullmatch(given_up, each)]
     assert not broken, "\n".join(broken)
+
+
+def test_all_that_is_given_up_has_an_upgrade_step() -> None:
+    assert GIVEN_UP.keys() <= steps_in((FIXTURES.parents[1] / "CHANGELOG.md").read_text("utf-8"))
 
 
 def test_names_and_parameters_are_kept(released: Any) -> None:

@@ -68,8 +68,11 @@ class Finished:
 
 
 def kept_rows(address: Address, tables: Iterable[str]) -> dict[str, set[tuple[Any, ...]]]:
-    """Of the engine's own rows in `state`, these include only the audit."""
-    conditions = {"state": "WHERE namespace NOT LIKE 'dura.%' OR namespace = 'dura.audit'"}
+    """Of the engine's own rows in `state`, these include only the audit. No release has to keep the report of a guess."""
+    conditions = {
+        "state": "WHERE namespace NOT LIKE 'dura.%' OR namespace = 'dura.audit'",
+        "dura_discrepancies": "WHERE kind != 'map'",
+    }
     return {
         table: set(rows(address, f"SELECT {KEPT[table]} FROM {table} {conditions.get(table, '')}"))
         for table in tables

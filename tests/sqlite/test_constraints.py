@@ -202,10 +202,7 @@ BREACHES = {
     "a step that has its outcome waits no more": [
         "INSERT INTO checkpoints (task_id, checkpoint_name, state, updated_at) SELECT task_id, 's', '1', '2026-01-01T00:00:00.000000+00:00' FROM tasks WHERE task_name = 'waiting'",
     ],
-    "unused arguments belong to a spawn, and have their time": [
-        RECEIVED + "UPDATE checkpoints SET unused_params = '1', unused_at = updated_at",
-        RECEIVED + "UPDATE checkpoints SET unused_params = '1', child_id = task_id",
-    ],
+    "a call in a series has a number": [RECEIVED + "UPDATE checkpoints SET series = 'mail'"],
     "the attempts of every step belong to a task": [
         "INSERT INTO step_attempts (task_id, step_name) VALUES ('ghost', 's')"
     ],

@@ -51,26 +51,18 @@ def throttled(engine: DurableEngine) -> str:
     return begin(engine, sync_contacts)[0]
 
 
-def with_other_arguments(engine: DurableEngine) -> tuple[str, Callable[[str], None]]:
-    """It has spawned a mail to ann, which a call for bob has got too. Also returns what notes such a call for another receiver."""
-    app = Dura(engine.db_path)
-    arguments = {"subject": "Your order", "token": "hunter2"}
-
-    @app.task(name="mail", queue="unserved")
-    def mail(subject: str, token: str, to: str) -> None: ...
+def with_changed_question(engine: DurableEngine) -> tuple[str, Callable[[str], None]]:
+    """Its question about bob has got the answer to another one. Also returns what notes that for another name."""
 
     def confirm(ctx: Context) -> None:
-        mail.spawn(**arguments, to="ann")
+        ctx.sleep("pause", "30d")
 
     def note(to: str) -> None:
-        params = json.dumps(arguments | {"to": to})
-        engine.database.write(
-            partial(
-                discrepancies.note, task_id=task_id, new=NewDiscrepancy(DiscrepancyKind.SPAWN, "mail", params)
-            )
-        )
+        asked = json.dumps({"question": "Ship it?", "details": {"token": "hunter2", "to": to}})
+        new = NewDiscrepancy(DiscrepancyKind.ANSWER, "ok", asked)
+        engine.database.write(partial(discrepancies.note, task_id=task_id, new=new))
 
-    task_id, _ = begin(engine, confirm, app)
+    task_id, _ = begin(engine, confirm)
     note("bob")
     return task_id, note
 

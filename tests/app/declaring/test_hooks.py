@@ -118,9 +118,10 @@ def test_replay_calls_only_the_hook_of_the_run(
 
 
 @both_kinds
-def test_spawn_in_a_step_that_is_tried_again_is_seen_once(
+def test_a_spawn_that_a_retried_step_skips_is_seen_once(
     app: Dura, sandbox: Sandbox, seen: Recorder, kind: str
 ) -> None:
+    app.repeat_spawns = False
     child = app.task(name="child")(lambda: None)
 
     def call() -> None:

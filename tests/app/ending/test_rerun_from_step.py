@@ -216,7 +216,7 @@ def _name_by_id(ctx, app, child):
     ctx.step(f"lock {ctx.task_id}", int)
 
 
-def _spawn_through_the_engine(ctx, app, child):
+def _spawn_in_a_block(ctx, app, child):
     with app.transaction() as tx:
         tx.spawn(child, 1)
 
@@ -233,7 +233,7 @@ def _send_in_a_block(ctx, app, child):
         (_map_first, "the map 'pages' belong to the original. Rerun from 'pages'"),
         (_leave_a_child, "which is sleeping. Rerun from"),
         (_name_by_id, "seems to contain the task's id"),
-        (_spawn_through_the_engine, "would repeat the spawn of 'child'"),
+        (_spawn_in_a_block, "would repeat the spawn of 'child'"),
         (_send_in_a_block, "would repeat the message to task"),
     ],
 )
@@ -251,13 +251,36 @@ def test_a_rerun_that_could_repeat_an_earlier_effect_is_refused(sandbox, app, be
         sandbox.advance(600)
 
     add_other_work()
-    (original := order.spawn()).result()
+    original = order.spawn()
+    with app.transaction() as tx:  # Only such a task makes calls in transactions without a record.
+        tx.execute("UPDATE tasks SET begun_before_3 = 1 WHERE task_id = ?", [original.task_id])
+    original.result()
     sandbox.advance(600)
     add_other_work()
     counts = app.engine.task_counts_by_state()
     with pytest.raises(ActionRefused, match=why):
         rerun(app, order, original, "invoice")
     assert app.engine.task_counts_by_state() == counts
+
+
+@pytest.mark.parametrize("before", [_spawn_in_a_block, _send_in_a_block])
+def test_a_rerun_keeps_the_calls_of_an_earlier_transaction(sandbox, app, before):
+    child = app.task(lambda number: None, name="child")
+
+    @app.task
+    def order(ctx: Context) -> None:
+        before(ctx, app, child)
+        ctx.step("invoice", int)
+
+    def calls():
+        with app.transaction() as tx:
+            return len(app.find(name="child")), tx.execute("SELECT count(*) FROM dura_messages")
+
+    (original := order.spawn()).result()
+    sandbox.advance(days=2)
+    made = calls()
+    rerun(app, order, original, "invoice").result()
+    assert calls() == made
 
 
 def test_other_parameters_steps_and_states_are_refused(sandbox, app, done, dura):

@@ -360,7 +360,6 @@ def test_a_function_cannot_catch_the_damage_of_a_task_in_its_group(
     [
         ("child", "tasks.params", "params of the child task that step 'share'"),
         ("group", "tasks.params", "params that step 'all'"),
-        ("child", "checkpoints.failure_path", "checkpoints.failure_path of step 'share'"),
     ],
 )
 def test_a_function_cannot_catch_the_damage_of_what_it_has_spawned(

@@ -7,13 +7,12 @@ from datetime import timedelta
 
 import pytest
 
-from cli.shop import run_command
 from dura import AsyncContext, Context, Dura, GiveUp, Limit, Monitor, Step, current_context
 from dura.presentation.cells import plain
 from dura.presentation.problems.verdict import problems, with_verdict
 from dura.presentation.task.detail import facts
 from dura.records import Want
-from dura.redaction import MARK, Redaction
+from dura.redaction import Redaction
 from dura.testing import check_deploy
 from support.claims import started
 from support.stores import dump, rows
@@ -38,29 +37,11 @@ def said_once(engine, caplog, task_id, words):
     [found] = detail.discrepancies
     if found.kind != "spawn":
         assert sum(plain(fact.cells[1]).endswith(words) for fact in facts(detail, engine.now())) == 1
-        assert detail.other_arguments == look(engine).other_arguments == ()
     return found
 
 
 def nothing_said(engine, handle):
     return not notices(engine) and not look(engine, handle.task_id).task.discrepancies
-
-
-def test_a_spawn_whose_arguments_change_in_each_replay_is_logged_once(sandbox, app, done, caplog):
-    @app.task
-    def mail(number: int) -> None: ...
-
-    @app.task
-    def order(ctx: Context) -> None:
-        done.append("run")
-        mail.spawn(len(done))
-        for day in "123":
-            ctx.sleep(day, "1m")
-
-    handle = order.spawn()
-    sandbox.advance("5m")
-    found = said_once(app.engine, caplog, handle.task_id, "got an existing task that has other arguments")
-    assert (json.loads(found.used), json.loads(found.unused)) == ({"number": 1}, {"number": 4})
 
 
 # --- a task without a context -----------------------------------------------------------------------------------------
@@ -108,22 +89,6 @@ def batch_of(app, items, *, is_async=False):
     return app.task(name="batch")(async_batch if is_async else batch).spawn()
 
 
-@pytest.mark.parametrize("is_async", [False, True])
-def test_a_map_over_other_items(sandbox, app, caplog, is_async):
-    items = [{"name": "a"}, {"name": "b", "token": "hunter2"}]
-    handle = batch_of(app, items, is_async=is_async)
-    sandbox.drain()
-    items[1] = {"name": "c", "token": "hunter2"}
-    sandbox.advance("2m")
-    assert handle.result() == ["a", "b"]
-    found = said_once(app.engine, caplog, handle.task_id, "reused results for different items")
-    assert [json.loads(each)["file"] for each in (found.used, found.unused)] == [
-        {"name": "b", "token": MARK},
-        {"name": "c", "token": MARK},
-    ]
-    assert "hunter2" not in caplog.text
-
-
 def test_items_in_another_order_are_the_same_items(sandbox, app):
     items = [{"name": "a"}, {"name": "b"}]
     handle = batch_of(app, items)
@@ -132,17 +97,6 @@ def test_items_in_another_order_are_the_same_items(sandbox, app):
     sandbox.advance("2m")
     assert handle.result() == ["b", "a"]
     assert nothing_said(app.engine, handle)
-
-
-def test_removing_a_child_removes_the_item_that_it_stood_for(sandbox, app, capsys):
-    items = [{"name": "ann"}]
-    handle = batch_of(app, items)
-    sandbox.drain()
-    items[0] = {"name": "ann's"}
-    sandbox.advance("2m")
-    assert run_command(capsys, "cleanup", app.engine.db_path, "--filter", "name:scan", "--yes").code == 0
-    [found] = look(app.engine, handle.task_id).task.discrepancies
-    assert (found.used, found.unused) == (None, None)
 
 
 # --- questions --------------------------------------------------------------------------------------------------------

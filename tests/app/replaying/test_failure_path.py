@@ -2,12 +2,10 @@
 
 import asyncio
 from contextlib import nullcontext, suppress
-from uuid import UUID
 
 import pytest
 
 from dura import ActionRefused, AsyncContext, Context, GiveUp, RetryAfter, StepFailed
-from dura.app.running import run
 from dura.testing import check_deploy
 from support.kinds import both_kinds, task_of
 
@@ -100,38 +98,14 @@ def test_a_requeue_makes_them_even_if_the_handler_has_waited(sandbox, app, done,
 
 
 @both_kinds
-def test_a_call_in_finally_happens_once_although_its_timestamp_gets_old(
-    sandbox, app, done, tell, kind, monkeypatch
-):
-    monkeypatch.setattr(run, "system_clock", lambda: sandbox.now)
-    connect, tokens = failing(ConnectionError()), iter(range(9))
-
-    @task_of(app, kind)
-    async def order(ctx: AsyncContext) -> None:
-        at = sandbox.now.isoformat()
-        try:
-            connect()
-            at = await ctx.step("time", lambda: sandbox.now.isoformat())
-        finally:
-            await tell(f"receipt {UUID(int=next(tokens))} of {at}")
-        await ctx.sleep("rest", "1d")
-
-    handle = order.spawn()
-    sandbox.advance(days=2)
-    assert (handle.status(), len(done)) == ("completed", 1)
-
-
-@both_kinds
-def test_a_handler_that_gets_the_outcome_of_another_call_does_not_make_that_call_new(
-    sandbox, app, done, tell, kind
-):
+def test_a_handler_of_a_later_attempt_does_not_make_an_ordinary_call_new(sandbox, app, done, tell, kind):
     connect = failing(None, ConnectionError())
 
     @task_of(app, kind)
     async def order(ctx: AsyncContext) -> None:
         try:
             connect()
-            await tell(f"begun in attempt {ctx.attempt}")
+            await tell("begun")
         except ConnectionError:
             await tell("delayed")
             raise
@@ -140,11 +114,13 @@ def test_a_handler_that_gets_the_outcome_of_another_call_does_not_make_that_call
     handle = order.spawn()
     sandbox.advance(hours=1)
     assert handle.status() == "completed"
-    assert [each for each in done if each != "delayed"] == ["begun in attempt 1"]
+    assert done == ["begun", "delayed"]
 
 
 @both_kinds
-def test_an_exception_that_was_survived_makes_no_failure_path(sandbox, app, done, tell, kind):
+def test_the_handler_of_an_exception_that_was_survived_stands_for_no_other_call(
+    sandbox, app, done, tell, kind
+):
     look_up, connect = failing(KeyError()), failing(ConnectionError())
 
     @task_of(app, kind)
@@ -159,7 +135,7 @@ def test_an_exception_that_was_survived_makes_no_failure_path(sandbox, app, done
 
     order.spawn()
     sandbox.advance(hours=1)
-    assert done == ["dear customer"]
+    assert done == ["dear customer", "dear Ada"]
 
 
 @both_kinds
@@ -191,7 +167,8 @@ def test_dry_runs_and_undoing_make_no_call_of_the_success_path(sandbox, app, don
 
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("where", ["step", "plain task"])
-def test_the_rule_holds_in_steps_and_without_a_context(sandbox, app, done, mail, where, is_async):
+def test_code_that_skips_equal_calls_skips_those_of_handlers(sandbox, app, done, mail, where, is_async):
+    app.repeat_spawns = False
     connect = failing(ConnectionError(), ConnectionError())
 
     def ship() -> None:
@@ -220,25 +197,6 @@ def test_the_rule_holds_in_steps_and_without_a_context(sandbox, app, done, mail,
     assert (handle.status(), done) == ("completed", ["delayed", "shipped"])
 
 
-def test_a_step_in_a_finally_block_keeps_its_spawns_when_it_is_tried_again(sandbox, app, done, mail):
-    connect, archive = failing(ConnectionError()), failing(OSError())
-
-    @app.task
-    def order(ctx: Context) -> None:
-        def close() -> None:
-            mail.spawn("o1", f"closed with receipt {str(ctx.attempt) * 15}a")
-            archive()
-
-        try:
-            connect()
-        finally:
-            ctx.step("close", close)
-
-    handle = order.spawn()
-    sandbox.advance(hours=1)
-    assert (handle.status(), done) == ("completed", ["closed with receipt 111111111111111a"])
-
-
 def test_a_message_on_another_topic_is_another_message(sandbox, app, done, reader):
     connect = failing(ConnectionError())
 
@@ -254,24 +212,6 @@ def test_a_message_on_another_topic_is_another_message(sandbox, app, done, reade
     order.spawn()
     sandbox.advance(hours=1)
     assert done == ["o1"]
-
-
-def test_a_retry_does_not_repeat_a_spawn_with_the_time_in_a_text(sandbox, app, done, monkeypatch):
-    monkeypatch.setattr(run, "system_clock", lambda: sandbox.now)
-    pay, archive = (
-        app.task(name="pay")(lambda reference: done.append(reference)),
-        failing(OSError(), OSError()),
-    )
-
-    @app.task
-    def close_month() -> None:
-        for account in ("ada", "bob"):
-            pay.spawn(f"{account}-{sandbox.now.isoformat()}")
-        archive()
-
-    handle = close_month.spawn()
-    sandbox.advance(hours=1)
-    assert (handle.status(), len(done)) == ("completed", 2)
 
 
 # --- writes -----------------------------------------------------------------------------------------------------------

@@ -1,8 +1,6 @@
 """What people see of a real task's writes, unused spawn arguments and stored exceptions."""
 
-import json
-
-from dura import Context, GiveUp, Monitor, Step
+from dura import Context, GiveUp, Monitor
 from dura.records import Want
 from support.stores import rows
 
@@ -41,26 +39,3 @@ def test_a_requeue_repeats_a_failed_step_but_not_the_write_that_followed_it(sand
     app.engine.requeue_task(handle.task_id)
     handle.result()
     assert done == [True, True]
-
-
-def test_a_call_in_a_later_attempt_shows_with_both_its_arguments(sandbox, app):
-    @app.task
-    def mail(order: int, token: str) -> None: ...
-
-    tokens = ["b" * 32, "a" * 32]
-
-    def notify() -> None:
-        mail.spawn(7, tokens.pop())
-        if tokens:
-            raise OSError("down")
-
-    @app.task
-    def confirm(ctx: Context) -> None:
-        ctx.step(Step("notify", attempts=2), notify)
-
-    handle = confirm.spawn()
-    sandbox.drain()
-    sandbox.advance(60)
-    handle.result()
-    [call] = look(app, handle).task.other_arguments
-    assert [json.loads(params)["token"][0] for params in (call.used, call.unused)] == ["a", "b"]

@@ -30,24 +30,21 @@ def unfit(app):
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-@pytest.mark.parametrize("has_timestamps", [False, True])
 @pytest.mark.parametrize(
     ("first", "later"), [("a", "a"), ("abc", "abc"), ("abc", "cab"), ("a", "bca"), ("ab", "cbda")]
 )
-def test_spawns_in_a_loop_follow_their_items(
-    app, sandbox, done, mail, first, later, has_timestamps, is_async
-):
-    users, clock = list(first), count(step=has_timestamps)
+def test_spawns_in_a_loop_follow_their_items(app, sandbox, done, mail, first, later, is_async):
+    users = list(first)
 
     @app.task
     def job(ctx: Context) -> str:
-        handles = [mail.spawn(user, int(next(clock))) for user in users]
+        handles = [mail.spawn(user) for user in users]
         ctx.sleep("pause", 1)
         return "".join(ctx.gather(*handles))
 
     @app.task
     async def async_job(ctx: AsyncContext) -> str:
-        handles = [await mail.aspawn(user, int(next(clock))) for user in users]
+        handles = [await mail.aspawn(user) for user in users]
         await ctx.sleep("pause", 1)
         return "".join(await ctx.gather(*handles))
 
@@ -71,31 +68,31 @@ def test_ambiguous_spawns_stop_with_advice_that_works(app, sandbox, done, mail):
     sandbox.drain()
     users[:] = "bc"
     sandbox.advance(seconds=1)
-    assert "give each child a key" in unfit(app)
+    assert "give it a key" in unfit(app)
     assert done == ["a", "b"]
     with_keys.append(True)
     sandbox.advance(minutes=1)
     assert (handle.status(), done) == ("completed", ["a", "b", "c"])
 
 
-@pytest.mark.parametrize(("repair", "mails"), [("the same arguments", 2), ("keys", 4)])
+@pytest.mark.parametrize(("repair", "mails"), [("the same arguments", 2), ("by_position", 2), ("keys", 4)])
 def test_the_advice_says_which_repair_fits_changed_arguments(app, sandbox, done, mail, repair, mails):
-    domain, with_keys = ["old"], []
+    domain, repairs = ["old"], []
 
     @app.task
     def job(ctx: Context) -> None:
         for user in "ab":
-            (mail.options(key=user) if with_keys else mail).spawn(f"{user}@{domain[0]}")
+            options = {"key": user} if "keys" in repairs else {"by_position": "by_position" in repairs}
+            mail.options(**options).spawn(f"{user}@{domain[0]}")
         ctx.sleep("pause", 1)
 
     handle = job.spawn()
     sandbox.drain()
     domain[0] = "new"
     sandbox.advance(seconds=1)
-    assert "Keys do not help if a call's own arguments have changed" in unfit(app)
-    if repair == "keys":
-        with_keys.append(True)
-    else:
+    assert "If it is the same job, write `task.options(by_position=True).spawn(...)`" in unfit(app)
+    repairs.append(repair)
+    if repair == "the same arguments":
         domain[0] = "old"
     sandbox.advance(minutes=1)
     assert (handle.status(), len(done)) == ("completed", mails)
@@ -117,7 +114,7 @@ WAYS = {
 
 @pytest.mark.parametrize("where", ["plain", "step", "async step"])
 @pytest.mark.parametrize("way", WAYS)
-def test_code_that_is_tried_again_spawns_once_despite_a_cleanup(app, sandbox, done, mail, way, where):
+def test_code_that_skips_equal_calls_spawns_once_despite_a_cleanup(app, sandbox, done, mail, way, where):
     calls = count()
 
     def work() -> None:
@@ -132,7 +129,9 @@ def test_code_that_is_tried_again_spawns_once_despite_a_cleanup(app, sandbox, do
     async def in_async_step(ctx: AsyncContext) -> None:
         await ctx.step("work", work)
 
-    handle = app.task({"plain": work, "step": in_step, "async step": in_async_step}[where]).spawn()
+    handle = app.task(
+        {"plain": work, "step": in_step, "async step": in_async_step}[where], repeat_spawns=False
+    ).spawn()
     sandbox.advance(seconds=2)
     app.engine.cleanup(ttl=timedelta(seconds=1))
     sandbox.advance(minutes=1)
@@ -202,15 +201,17 @@ def test_results_of_a_map_follow_items_that_have_moved_even_if_children_restart(
     [
         ("aab", "aba", {0: 0, 1: 2, 2: 1}),
         ("ab", "cba", {1: 1, 2: 0}),
-        ([10, 11], [20, 21], {0: 0, 1: 1}),
-        ([("a", 1), ("b", 2)], [("b", 3), ("a", 4)], {0: 1, 1: 0}),
+        ([10, 11], [20, 21], {}),
+        ([("a", 1), ("b", 2)], [("b", 3), ("a", 4)], {}),
         ([{"x": 1, "y": 2}, {}], [{}, {"y": 2, "x": 1}], {0: 1, 1: 0}),
-        ("abc", "bcd", None),
-        ([(0, "a"), (1, "b")], [(0, "b"), (1, "a")], None),
+        ("abc", "bcd", {0: 1, 1: 2}),
+        ([(0, "a"), (1, "b")], [(0, "b"), (1, "a")], {}),
     ],
 )
-def test_items_are_matched_unless_that_would_be_a_guess(earlier, items, pairs):
-    assert match_items(list(map(json.dumps, earlier)), list(map(json.dumps, items))) == pairs
+def test_only_equal_items_are_matched(earlier, items, pairs):
+    assert (
+        match_items(list(map(json.dumps, earlier)), list(map(json.dumps, items)), lambda each: each) == pairs
+    )
 
 
 def test_a_task_that_is_spawned_by_name_gets_undo_limit_and_deadline(app, sandbox, done):

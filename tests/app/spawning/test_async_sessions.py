@@ -217,7 +217,7 @@ def test_a_task_that_is_tried_again_spawns_once(shop, ship, path, driver, in_ste
         if len(spawned) == 1:
             raise RetryAfter(0)
 
-    @shop.task
+    @shop.task(repeat_spawns=False)
     async def order(ctx: AsyncContext) -> None:
         await (ctx.step("place", place) if in_step else place())
 

@@ -10,7 +10,6 @@ from functools import partial
 import pytest
 
 from dura import AsyncContext, Context, RetryAfter, Step
-from dura.clock import system_clock
 from support.stores import rows
 from support.waiting import wait_until
 
@@ -31,8 +30,8 @@ def in_fork(*calls):
     assert code == 0
 
 
-def run(app, *attempts, place="step", times=1):
-    """Run a task that calls one of the functions in each attempt. Return the id of the last such task."""
+def run(app, *attempts, place="step"):
+    """Run a task that calls one of the functions in each attempt. Return its id."""
     left = []
 
     def work():
@@ -52,9 +51,8 @@ def run(app, *attempts, place="step", times=1):
     function = dict(zip(PLACES, [in_step, in_async_step, between_steps, work], strict=True))[place]
     task = app.task(function, name="campaign", attempts=1)
     with app.workers(1, queues=["default"]):
-        for _ in range(times):
-            left.extend(attempts)
-            (handle := task.spawn()).result(120)
+        left.extend(attempts)
+        (handle := task.spawn()).result(120)
     return handle.task_id
 
 
@@ -83,7 +81,9 @@ def messages(path):
 
 
 @pytest.mark.parametrize("place", PLACES)
-def test_each_spawn_of_the_forks_and_their_parent_is_one_child_after_a_retry(real, mail, place):
+def test_without_repeat_spawns_each_spawn_of_the_forks_and_their_parent_is_one_child(real, mail, place):
+    real.repeat_spawns = False
+
     def work():
         mail.spawn(1)
         in_fork(partial(mail.spawn, 1), partial(mail.spawn, 2))
@@ -95,38 +95,25 @@ def test_each_spawn_of_the_forks_and_their_parent_is_one_child_after_a_retry(rea
     assert {each.parent_id for each in real.find(name="mail")} == {parent}
 
 
+@pytest.mark.parametrize("repeats", [False, True])
 @pytest.mark.parametrize("place", PLACES)
-def test_each_message_of_the_forks_and_their_parent_arrives_once_after_a_retry(real, path, inbox, place):
-    def work():
-        in_fork(partial(inbox.send, 1), partial(inbox.send, 2))
-        in_fork(partial(inbox.send, 1))
-        inbox.send(1)
+def test_no_call_of_the_forks_is_taken_for_that_of_another_process(real, path, mail, inbox, place, repeats):
+    real.repeat_spawns = repeats
 
-    run(real, work, work, place=place)
-    assert messages(path) == [1, 1, 1, 2]
+    def calls():
+        mail.spawn(1), inbox.send(1)
+
+    run(
+        real, lambda: (calls(), in_fork(calls), in_fork(calls, partial(in_fork, calls)), calls()), place=place
+    )
+    assert (customers(real), messages(path)) == ([1] * 5, [1] * 5)
 
 
-@pytest.mark.parametrize("place", ["step", "async step", "no context"])
-def test_with_repeat_spawns_a_retried_fork_makes_its_calls_again(real, path, mail, inbox, place):
-    real.repeat_spawns = True
+@pytest.mark.parametrize("place", PLACES)
+def test_a_retried_fork_makes_its_calls_again(real, path, mail, inbox, place):
     work = partial(in_fork, partial(mail.spawn, 1), partial(inbox.send, 1))
     run(real, work, work, place=place)
     assert (customers(real), messages(path)) == ([1, 1], [1, 1])
-
-
-def test_with_repeat_spawns_a_fork_repeats_nothing_after_a_wait(real, path, mail, inbox):
-    real.repeat_spawns, starts = True, []
-    slow = real.task(lambda: None, name="slow")
-
-    def work():
-        in_fork(partial(mail.spawn, 1), partial(inbox.send, 1))
-        starts.append(1)
-        slow.spawn().result()
-
-    task = real.task(work, name="campaign", attempts=1)
-    with real.workers(1, queues=["default"]):
-        task.spawn().result(120)
-    assert (len(starts), customers(real), messages(path)) == (2, [1], [1])
 
 
 def test_a_fork_that_spawns_what_its_parent_has_spawned_causes_no_warning(real, mail, caplog):
@@ -151,49 +138,14 @@ def test_a_fork_sends_a_message_that_its_parent_has_sent_meanwhile(real, path, i
     assert messages(path) == [1, 1]
 
 
-def test_a_retried_fork_spawns_only_its_new_work(real, mail):
+def test_without_repeat_spawns_a_retried_fork_spawns_only_its_new_work(real, mail):
+    real.repeat_spawns = False
+
     def batch(*numbers):
-        return partial(
-            in_fork, lambda: [mail.spawn(each, "invoice", system_clock().timestamp()) for each in numbers]
-        )
+        return partial(in_fork, lambda: [mail.spawn(each) for each in numbers])
 
     run(real, batch(1, 2), batch(3, 1, 1))
     assert customers(real) == [1, 1, 2, 3]
-
-
-def test_a_child_that_a_retried_fork_has_matched_by_a_new_time_is_not_matched_again(real, mail):
-    def batch(*times):
-        return partial(in_fork, lambda: [mail.spawn(1, "invoice", each) for each in times])
-
-    now = system_clock().timestamp()
-    run(real, batch(now), batch(now + 1, now))
-    assert [each.params["at"] for each in real.find(name="mail")] == [now, now]
-
-
-def test_a_retried_fork_tells_dated_files_apart(real, mail):
-    def batch(*days):
-        return partial(in_fork, lambda: [mail.spawn(0, f"2020-01-0{each}T10:00.csv") for each in days])
-
-    run(real, batch(1, 2), batch(3, 1))
-    assert sorted(each.params["template"][9] for each in real.find(name="mail")) == ["1", "2", "3"]
-
-
-def test_the_first_fork_finds_calls_that_are_stored_as_those_of_its_parent(real, path, mail, inbox):
-    def calls():  # Release 2.10.0 stored the calls of a fork like these.
-        mail.spawn(1)
-        inbox.send(1)
-
-    run(real, calls, partial(in_fork, calls))
-    assert (customers(real), messages(path)) == ([1], [1])
-
-
-def test_a_fork_of_the_first_fork_does_not_take_the_calls_of_the_worker_for_its_own(real, path, mail, inbox):
-    def calls():
-        mail.spawn(1)
-        inbox.send(1)
-
-    run(real, calls, partial(in_fork, partial(in_fork, calls)))
-    assert (customers(real), messages(path)) == ([1, 1], [1, 1])
 
 
 def test_calls_with_keys_happen_once_in_whichever_fork_and_cause_no_warning(real, path, mail, inbox, caplog):
@@ -204,16 +156,7 @@ def test_calls_with_keys_happen_once_in_whichever_fork_and_cause_no_warning(real
 
     run(real, partial(deal, 1, 2), partial(deal, 2, 1))
     assert (customers(real), messages(path)) == ([1, 2], [1, 2])
-    assert "forked process" not in caplog.text
-
-
-@pytest.mark.parametrize("sends", [False, True], ids=["spawn", "send"])
-def test_calls_without_keys_cause_one_warning_for_the_task_name(real, mail, inbox, caplog, sends):
-    call = partial(inbox.send if sends else mail.spawn, 1)
-    run(real, lambda: [in_fork(call), in_fork(call)], times=2)
-    [warning] = [each for each in caplog.messages if "forked process" in each]
-    assert warning.startswith("campaign: ")
-    assert "`key=`" in warning
+    assert "repeat_spawns" not in caplog.text
 
 
 @pytest.mark.parametrize("place", ["step", "between steps"])

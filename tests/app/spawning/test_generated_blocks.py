@@ -79,9 +79,6 @@ def test_committed_spawns_and_messages_happen_exactly_once(
     count("programs with transaction blocks", len(seeds))
 
 
-@pytest.mark.xfail(
-    strict=True, reason="the replay takes the rolled-back spawn for one with changed arguments"
-)
 @pytest.mark.parametrize(("rolled_back", "kept"), [("x", "ab"), ("bc", "c")])
 def test_using_the_handle_of_a_spawn_that_is_never_committed_does_not_hold_up_the_replay(
     rolled_back: str, kept: str, server: LocalServer | None

@@ -219,7 +219,7 @@ def test_a_dry_run_accepts_lookups_and_spawns(real, path, clock, is_async):
         clock.advance(61)
 
 
-def test_a_spawn_that_each_replay_would_repeat_is_refused_and_the_advice_works(app, sandbox):
+def test_a_spawn_in_a_transaction_is_not_repeated_by_a_replay(app, sandbox):
     button = button_of(app)
 
     def start() -> None:
@@ -236,12 +236,21 @@ def test_a_spawn_that_each_replay_would_repeat_is_refused_and_the_advice_works(a
             start()
         ctx.sleep("pause", 60)
 
-    with pytest.raises(TaskFailed, match="Move the spawn into a step"):
-        parent.spawn("between").result()
-    for how in ("step", "transaction"):
+    for how in ("between", "step", "transaction"):
         parent.spawn(how)
         sandbox.advance(61)
-    assert app.engine.task_counts_by_state()["completed"] == 4
+    assert app.engine.task_counts_by_state() == {"completed": 6}
+
+
+def test_a_spawn_into_another_store_that_each_replay_would_repeat_is_refused(app, sandbox):
+    button = button_of(Dura("other.db", name="other"))
+
+    @app.task
+    def parent(ctx: Context) -> None:
+        button.spawn()
+
+    with pytest.raises(TaskFailed, match="Move the spawn into a step"):
+        parent.spawn().result()
 
 
 def test_racing_spawns_rollbacks_and_requeues_leave_one_unfinished_task(ready_store):

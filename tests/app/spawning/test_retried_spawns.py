@@ -1,18 +1,15 @@
 """What a new attempt of a step, or of a task without a context, does with the spawns of earlier attempts."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import closing, suppress
 from contextvars import Context as Variables
-from datetime import timedelta
 from itertools import count
 
 import pytest
 
-from dura import Context, Debounce, Dura, InvalidValue, RetryAfter, RetryStrategy, current_context
-from dura.app.replay.lookalikes import Fingerprint, Lookalikes
-from dura.app.replay.spawns import _Series
-from dura.app.replay.state import Replay
-from dura.app.running.store import RunStore
+from dura import Context, Debounce, Dura, GiveUp, InvalidValue, RetryStrategy, current_context
+from dura.address import is_server
+from support.stores import own_connection
 
 
 class WorkerGone(BaseException):
@@ -49,7 +46,7 @@ def credit(app, done):
     return credit
 
 
-@pytest.fixture(params=["spawn", "tx.spawn", "send", "new_if_ended"])
+@pytest.fixture(params=["spawn", "tx.spawn", "using", "engine", "send", "new_if_ended"])
 def pay(request, app, done, credit):
     """A call that adds "ada" to `done`, in one of the ways that a retry can skip."""
     if request.param == "send":
@@ -66,12 +63,24 @@ def pay(request, app, done, credit):
         with app.transaction() as tx:
             return tx.spawn(credit, "ada")
 
+    def on_connection():
+        with closing(connection_to(app)) as connection:
+            app.using(connection).spawn(credit, "ada")
+            connection.commit()
+
     keyed = credit.options(key="ada", new_if_ended=True)
     return {
         "spawn": lambda: credit.spawn("ada"),
         "tx.spawn": in_transaction,
+        "using": on_connection,
+        "engine": lambda: app.engine.spawn_task(name=credit.name, params={"customer": "ada"}),
         "new_if_ended": lambda: keyed.spawn("ada"),
     }[request.param]
+
+
+def connection_to(app):
+    """A connection of the application. The sandbox accepts one to any database."""
+    return own_connection(app.engine.db_path if is_server(app.engine.db_path) else ":memory:")
 
 
 def warnings_of(caplog):
@@ -80,8 +89,8 @@ def warnings_of(caplog):
 
 @each_fault
 @pytest.mark.parametrize("place", ["task", "async task", "step"])
-@pytest.mark.parametrize(("repeats", "paid"), [(False, 1), (True, 2)])
-def test_only_with_repeat_spawns_is_an_equal_call_made_again(
+@pytest.mark.parametrize(("repeats", "paid"), [(False, 1), (True, 2), (None, 2)])
+def test_an_equal_call_is_made_again_unless_the_task_says_otherwise(
     sandbox, app, done, pay, fault, place, repeats, paid
 ):
     strike = once(fault, app)
@@ -170,37 +179,6 @@ def test_a_debounced_spawn_in_a_transaction_counts_in_a_retry_but_not_in_a_repla
 
 
 @each_fault
-def test_with_repeat_spawns_a_replay_after_a_wait_repeats_nothing(sandbox, app, done, pay, fault):
-    strike, slow = once(fault, app), app.task(lambda: None, name="slow").options(delay=60)
-
-    @app.task(repeat_spawns=True)
-    def pay_out() -> None:
-        pay()
-        strike()
-        slow.spawn().result()
-
-    handle = pay_out.spawn()
-    sandbox.advance(hours=1)
-    assert (handle.status(), done) == ("completed", ["ada", "ada"])
-
-
-@each_fault
-def test_with_repeat_spawns_a_replay_gets_the_child_that_it_has_waited_for(sandbox, app, done, credit, fault):
-    strike = once(fault, app)
-
-    @app.task(repeat_spawns=True)
-    def pay_out() -> None:
-        first = credit.options(delay=60).spawn("ada")
-        strike()
-        first.result()
-        credit.spawn("ada")
-
-    handle = pay_out.spawn()
-    sandbox.advance(hours=1)
-    assert (handle.status(), done) == ("completed", ["ada"] * 3)
-
-
-@each_fault
 def test_with_repeat_spawns_a_retry_can_wait_for_a_child_from_a_transaction(
     sandbox, app, done, credit, fault
 ):
@@ -218,42 +196,6 @@ def test_with_repeat_spawns_a_retry_can_wait_for_a_child_from_a_transaction(
     assert (handle.result(), done) == ("paid", ["ada", "ada"])
 
 
-@pytest.mark.parametrize(("repeats", "deleted"), [(False, 0), (True, 1)])
-def test_a_cleanup_keeps_a_task_for_a_retry_only_without_repeat_spawns(
-    sandbox, app, credit, repeats, deleted
-):
-    def spawn() -> None:
-        with app.transaction() as tx:
-            tx.spawn(credit, "ada")
-
-    @app.task(repeat_spawns=repeats)
-    def pay_out(ctx: Context) -> None:
-        ctx.step("pay", spawn)
-        ctx.sleep("pause", "1d")
-
-    pay_out.spawn()
-    sandbox.advance(hours=1)
-    assert app.engine.cleanup(ttl=timedelta(seconds=1)) == deleted
-
-
-def test_with_repeat_spawns_a_replay_gets_no_child_from_the_transaction_of_a_failed_attempt(
-    sandbox, app, credit
-):
-    strike, children = once(fail, app), []
-
-    @app.task(repeat_spawns=True)
-    def pay_out() -> None:
-        with app.transaction() as tx:
-            children.append(tx.spawn(credit, "ada").task_id)
-        strike()
-        credit.options(delay=60).spawn("bob").result()
-
-    pay_out.spawn()
-    sandbox.advance(hours=1)
-    first, retried, replayed = children
-    assert first != retried == replayed
-
-
 @each_fault
 @pytest.mark.parametrize("repeats", [False, True])
 def test_a_task_whose_values_always_differ_can_wait_in_its_retry(sandbox, app, credit, fault, repeats):
@@ -262,30 +204,13 @@ def test_a_task_whose_values_always_differ_can_wait_in_its_retry(sandbox, app, c
     @app.task(repeat_spawns=repeats)
     def convert() -> list[str]:
         folder = next(folders)
-        handles = [credit.options(delay=60).spawn(name, folder) for name in ("ada", "bob")]
+        handles = [credit.spawn(name, folder) for name in ("ada", "bob")]
         strike()
         return [each.result() for each in handles]
 
     handle = convert.spawn()
     sandbox.advance(hours=1)
     assert handle.result() == ["folder 1", "folder 1"]
-
-
-def test_a_retry_that_has_repeated_one_call_and_changed_another_can_wait(sandbox, app, done):
-    strike, unread, tokens = once(fail, app), {"ada": 0, "bob": 0}, (f"{n:031}a" for n in count())
-    digest = app.task(lambda user, unread, token: done.append(user), name="digest").options(delay=60)
-
-    @app.task
-    def send_digests() -> None:
-        handles = [digest.spawn(*each, next(tokens)) for each in unread.items()]
-        unread["bob"] = 1
-        strike()
-        for each in handles:
-            each.result()
-
-    handle = send_digests.spawn()
-    sandbox.advance(hours=1)
-    assert (handle.status(), sorted(done)) == ("completed", ["ada", "bob", "bob"])
 
 
 def test_a_task_that_waits_for_each_row_gets_through_all_rows(sandbox, app, credit):
@@ -317,42 +242,10 @@ def test_a_new_call_is_stored_before_spawn_returns(sandbox, app, credit, details
     assert stored == [3]
 
 
-def test_an_equal_call_is_new_if_a_similar_call_has_got_its_task(sandbox, app, done, credit):
-    attempts = [["a" * 32], ["b" * 32, "a" * 32]]
-
-    @app.task
-    def dispatch() -> None:
-        assert all(credit.spawn("ada", token).task_id for token in attempts.pop(0))
-        if attempts:
-            raise ConnectionError
-
-    handle = dispatch.spawn()
-    sandbox.advance(hours=1)
-    assert (handle.status(), done) == ("completed", ["ada", "ada"])
-
-
-def test_a_call_that_was_rolled_back_is_no_second_call(sandbox, app, done, credit, caplog):
-    strike, tokens = once(fail, app), (f"{n:031}a" for n in count())
-
-    @app.task
-    def invite() -> None:
-        for rolls_back in (True, False):
-            with suppress(KeyError), app.transaction():
-                credit.spawn("ada", next(tokens))
-                credit.spawn("bob")
-                if rolls_back:
-                    raise KeyError
-        strike()
-
-    invite.spawn()
-    sandbox.advance(hours=1)
-    assert (sorted(done), warnings_of(caplog)) == (["ada", "bob"], [])
-
-
 def test_a_retry_can_roll_back_an_equal_call_together_with_a_new_one(sandbox, app, done, credit):
     strike, left = once(fail, app), [["ada", "bob"], ["ada", "cy"]]
 
-    @app.task
+    @app.task(repeat_spawns=False)
     def invite() -> None:
         names = left.pop(0)
         with suppress(KeyError), app.transaction():
@@ -367,186 +260,134 @@ def test_a_retry_can_roll_back_an_equal_call_together_with_a_new_one(sandbox, ap
     assert (handle.status(), sorted(done)) == ("completed", ["ada", "bob"])
 
 
-def calls_of(monkeypatch, owner, name):
-    """Return a list that gets an item for each call of a method."""
-    calls, method = [], getattr(owner, name)
-    monkeypatch.setattr(owner, name, lambda *args: (calls.append(name), method(*args))[1])
-    return calls
-
-
-def test_a_similar_call_costs_the_same_after_any_number_of_spawns(sandbox, app, done, credit, monkeypatch):
-    strike, tokens, users = once(fail, app), (f"{n:031}a" for n in count()), 40
-    checks, searches = calls_of(monkeypatch, _Series, "has_task_for"), calls_of(monkeypatch, Replay, "waits")
-
-    @app.task
-    def invite() -> None:
-        for number in range(users):
-            credit.spawn(f"user {number}", next(tokens))
-        strike()
-
-    invite.spawn()
-    sandbox.advance(hours=1)
-    assert len(done) == users
-    assert len(checks) < 3 * users
-    assert len(searches) < users
-
-
-def test_a_dated_file_costs_the_same_after_any_number_of_spawns(sandbox, app, done, credit, monkeypatch):
-    strike, left = once(fail, app), [f"2020-01-01T10:{minute:02}.csv" for minute in range(60)]
-    compared = calls_of(monkeypatch, Fingerprint, "other_timestamps")
-
-    @app.task
-    def dispatch() -> None:
-        while left:
-            credit.spawn(left.pop())
-            if len(left) == 30:
-                strike()
-
-    dispatch.spawn()
-    sandbox.advance(hours=1)
-    assert len(done) == 60
-    assert len(compared) < 5 * 60
-
-
-def test_only_an_interrupted_attempt_pays_for_disowning_its_spawns(sandbox, app, credit, monkeypatch):
-    writes, strike = calls_of(monkeypatch, RunStore, "disown_spawns"), once(stop_worker, app)
+@each_fault
+@pytest.mark.parametrize("pay", ["spawn", "tx.spawn", "using", "engine", "send"], indirect=True)
+def test_by_default_no_equal_voucher_is_lost(sandbox, app, done, pay, fault):
+    strike, unpaid = once(fault, app), list(range(6))
 
     @app.task
     def pay_out() -> None:
-        credit.spawn("ada")
-        strike()
-
-    handle = pay_out.spawn()
-    sandbox.advance(hours=1)
-    assert (handle.status(), len(writes)) == ("completed", 1)
-
-
-def test_a_retry_reads_the_earlier_spawns_once(sandbox, app, credit, monkeypatch):
-    strike, left, read = once(fail, app), [f"user {number}" for number in range(60)], count()
-    fingerprint = Lookalikes._fingerprint
-    monkeypatch.setattr(Lookalikes, "_fingerprint", lambda *args: (next(read), fingerprint(*args))[1])
-
-    @app.task
-    def dispatch() -> None:
-        while left:
-            credit.spawn(left.pop(), "reminder")
-            if len(left) == 30:
+        while unpaid:
+            pay()
+            unpaid.pop()
+            if len(unpaid) == 3:
                 strike()
 
-    dispatch.spawn()
+    pay_out.spawn()
     sandbox.advance(hours=1)
-    assert 60 <= next(read) < 70
+    assert done == ["ada"] * 6
+
+
+@pytest.mark.parametrize("place", ["task", "step"])
+def test_without_repeat_spawns_only_as_many_equal_calls_are_skipped_as_were_made(
+    sandbox, app, done, credit, place
+):
+    attempts = [[("ada", "1"), ("ada", "1"), ("bob", "a" * 32)], [("bob", "b" * 32), *[("ada", "1")] * 3]]
+
+    def work() -> None:
+        for call in attempts.pop(0):
+            credit.spawn(*call)
+        if attempts:
+            raise ConnectionError
+
+    def in_step(ctx: Context) -> None:
+        ctx.step("work", work)
+
+    app.task(work if place == "task" else in_step, name="pay_out", repeat_spawns=False).spawn()
+    sandbox.advance(hours=1)
+    assert sorted(done) == ["ada"] * 3 + ["bob"] * 2
+
+
+@pytest.mark.parametrize("place", ["task", "step"])
+def test_without_repeat_spawns_a_call_that_was_rolled_back_counts_in_no_attempt(
+    sandbox, app, done, credit, place
+):
+    commits = [{"ada": [False, True], "bob": [False]}, {"ada": [False, True], "bob": [True]}]
+
+    def work() -> None:
+        for name, ends in commits.pop(0).items():
+            for is_committed in ends:
+                with suppress(KeyError), app.transaction() as tx:
+                    tx.spawn(credit, name)
+                    if not is_committed:
+                        raise KeyError
+        if commits:
+            raise ConnectionError
+
+    def in_step(ctx: Context) -> None:
+        ctx.step("work", work)
+
+    app.task(work if place == "task" else in_step, name="pay_out", repeat_spawns=False).spawn()
+    sandbox.advance(hours=1)
+    assert sorted(done) == ["ada", "bob"]
+
+
+@pytest.mark.parametrize("pay", ["spawn", "tx.spawn", "using", "engine", "send"], indirect=True)
+@each_fault
+def test_a_retried_undo_step_refunds_once(sandbox, app, done, pay, fault):
+    strike = once(fault, app)
+
+    def refund() -> None:
+        pay()
+        strike()
+
+    @app.task
+    def order(ctx: Context) -> None:
+        ctx.on_failure("refund", refund)
+        raise GiveUp("sold out")
+
+    handle = order.spawn()
+    sandbox.advance(hours=1)
+    assert (handle.status(), done) == ("failed", ["ada"])
+
+
+@pytest.mark.parametrize("pay", ["spawn", "tx.spawn", "using"], indirect=True)
+@pytest.mark.parametrize("place", ["task", "step", "between steps"])
+def test_a_spawn_is_a_child_in_any_transaction(sandbox, app, pay, place):
+    def in_step(ctx: Context) -> None:
+        ctx.step("work", lambda: pay() and None)
+
+    def between_steps(ctx: Context) -> None:
+        pay()
+
+    function = {"task": lambda: pay() and None, "step": in_step, "between steps": between_steps}[place]
+    handle = app.task(function, name="pay_out").spawn()
+    sandbox.drain()
+    assert [each.parent_id for each in app.find(name="credit")] == [handle.task_id]
 
 
 @pytest.mark.parametrize("pay", ["spawn", "tx.spawn", "send"], indirect=True)
-@pytest.mark.parametrize(("repeats", "warnings"), [(False, 1), (True, 0)])
-def test_equal_calls_of_one_attempt_cause_one_warning(sandbox, app, pay, caplog, repeats, warnings):
-    @app.task(repeat_spawns=repeats)
-    def pay_out() -> None:
-        pay(), pay(), pay()
+@pytest.mark.parametrize("place", ["task", "step"])
+@pytest.mark.parametrize(("repeats", "warnings"), [(None, 1), (False, 0)])
+def test_a_repeated_call_is_logged_once(sandbox, app, pay, caplog, place, repeats, warnings):
+    strikes = [fail, fail]
 
-    pay_out.spawn(), pay_out.spawn()
-    sandbox.drain()
-    assert ["key=" in each for each in warnings_of(caplog)] == [True] * warnings
+    def work() -> None:
+        pay(), pay()
+        if strikes:
+            strikes.pop()(app)
+
+    def in_step(ctx: Context) -> None:
+        ctx.step("work", work)
+
+    app.task(work if place == "task" else in_step, name="pay_out", repeat_spawns=repeats).spawn()
+    sandbox.advance(hours=1)
+    assert ["give the call a key" in each for each in warnings_of(caplog)] == [True] * warnings
 
 
-def test_calls_that_no_retry_can_confuse_cause_no_warning(sandbox, app, credit, caplog):
-    strike = once(fail, app)
+def test_calls_that_repeat_no_earlier_attempt_are_not_logged(sandbox, app, credit, caplog):
+    strike, rows = once(fail, app), count()
     flush = app.task(lambda: None, name="flush", debounce=Debounce("flush", 1))
 
     @app.task
     def careful() -> None:
-        for number in range(2):
-            credit.spawn("bob", str(number))
-            credit.options(key="voucher").spawn("ada")
-            flush.spawn()
-            with app.transaction() as tx:
-                tx.spawn(flush)
+        row = str(next(rows))
+        credit.spawn("bob", row), credit.spawn("bob", row)
+        credit.options(key="voucher").spawn("ada", row)
+        flush.spawn()
         strike()
-        credit.options(delay=5).spawn("cy").result()
 
-    @app.task
-    def replayed(ctx: Context) -> None:
-        credit.spawn("ada"), credit.spawn("ada")
-        for name in ("first", "second"):
-            ctx.step(name, lambda: credit.spawn("ada").task_id)
-
-    handles = careful.spawn(), replayed.spawn()
+    handle = careful.spawn()
     sandbox.advance(hours=1)
-    assert ([each.status() for each in handles], warnings_of(caplog)) == (["completed"] * 2, [])
-
-
-def test_a_replay_continues_past_a_long_wait_to_the_waits_beside_it(sandbox, app, done, credit):
-    details, export = map(str, count()), app.task(lambda: None, name="export").options(delay=600)
-
-    async def pay_all():
-        for name in ("ada", "bob"):
-            await (await credit.options(delay=1).aspawn(name, next(details))).aresult()
-
-    @app.task
-    async def job() -> None:
-        await asyncio.gather((await export.aspawn()).aresult(), pay_all())
-
-    handle = job.spawn()
-    sandbox.advance(hours=1)
-    assert (handle.status(), done) == ("completed", ["ada", "bob"])
-
-
-def test_a_replay_continues_to_a_finished_wait_for_a_child_that_precedes_the_awaited_one(
-    sandbox, app, done, credit
-):
-    details, export = map(str, count()), app.task(lambda: None, name="export").options(delay=600)
-    slow = credit.options(delay=1)
-
-    async def chain(first):
-        await asyncio.sleep(0)
-        await slow.aspawn("bob", next(details))
-        await first.aresult()
-
-    @app.task
-    async def job() -> None:
-        first = await slow.aspawn("ada")
-        await asyncio.gather((await export.aspawn()).aresult(), chain(first))
-
-    handle = job.spawn()
-    sandbox.advance(hours=1)
-    assert (handle.status(), sorted(done)) == ("completed", ["ada", "bob"])
-
-
-@pytest.mark.parametrize("error", [ConnectionError(), RetryAfter(5)], ids=["failure", "pause"])
-def test_an_attempt_that_fails_as_it_resumes_is_followed_by_a_new_attempt(sandbox, app, done, credit, error):
-    left, starts = ["ada", "bob"], count(1)
-
-    @app.task
-    def dispatch() -> None:
-        if next(starts) == 2:
-            left.extend(["cy", "dee", "eve"])
-            raise error
-        handles = [credit.options(delay=1).spawn(name, "reminder") for name in left]
-        left.clear()
-        for each in handles:
-            each.result()
-
-    handle = dispatch.spawn()
-    sandbox.advance(hours=1)
-    assert (handle.status(), sorted(done)) == ("completed", ["ada", "bob", "cy", "dee", "eve"])
-
-
-@each_fault
-def test_a_retry_that_waits_for_each_call_with_a_token_gets_each_ones_result(sandbox, app, done, fault):
-    strike, tokens = once(fault, app), (f"{n:031}a" for n in count())
-    invite = app.task(lambda name, token: done.append(name) or name, name="invite").options(delay=1)
-
-    @app.task
-    def invite_all() -> list[str]:
-        names = []
-        for name in ("ada", "bob", "cy"):
-            handle = invite.spawn(name, next(tokens))
-            if name == "bob":
-                strike()
-            names.append(handle.result())
-        return names
-
-    handle = invite_all.spawn()
-    sandbox.advance(hours=1)
-    assert handle.result() == done == ["ada", "bob", "cy"]
+    assert handle.status() == "completed"
+    assert [each for each in caplog.messages if "key" in each] == []

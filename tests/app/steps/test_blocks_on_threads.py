@@ -1,7 +1,6 @@
 """A task's `with app.transaction()` beside its other threads."""
 
 import asyncio
-import logging
 import sys
 import threading
 import traceback
@@ -30,7 +29,7 @@ def test_a_spawn_in_a_block_and_one_beside_it_both_happen(real, is_awaited):
     def book(loop):
         with real.transaction():
             opened.set()
-            wait_until(lambda: greeted.is_set() or is_any_thread_in("acquire_lock_of"))
+            wait_until(lambda: greeted.is_set() or is_any_thread_in("_write_own"))
             loop.call_soon_threadsafe((loop_runs := threading.Event()).set, context=Variables())
             wait_until(loop_runs.is_set)
             mail.spawn("booked")
@@ -64,7 +63,7 @@ def test_a_block_that_waits_for_another_thread_s_spawn_does_not_wait_for_ever(ap
     assert len(list(app.find(name="mail"))) == (1 if on_server else 0)
 
 
-def test_a_rollback_behind_another_thread_s_spawn_advises_tx_spawn(real, path, caplog):
+def test_a_rollback_behind_another_thread_s_spawn_does_not_make_a_replay_repeat_that_spawn(real, path):
     if not is_server(str(path)):
         pytest.skip("on a file, the other thread waits for the end of the block")
     mail = real.task(name="mail")(lambda text: None)
@@ -75,11 +74,11 @@ def test_a_rollback_behind_another_thread_s_spawn_advises_tx_spawn(real, path, c
             mail.spawn("rolled back")
             threads.submit(copy_context().run, mail.spawn, "kept").result()
             raise KeyError
+        ctx.sleep("pause", 0.01)
 
-    with caplog.at_level(logging.WARNING), real.workers():
+    with real.workers():
         order.spawn().result(120)
     assert [each.params["text"] for each in real.find(name="mail")] == ["kept"]
-    assert "Use `tx.spawn` in transactions on several threads." in caplog.text
 
 
 @pytest.mark.sqlite
@@ -98,12 +97,10 @@ def test_an_awaited_spawn_does_not_overtake_one_that_has_waited_for_a_block(real
         block = asyncio.create_task(asyncio.to_thread(hold_block))
         await asyncio.to_thread(opened.wait)
         first = asyncio.create_task(book.aspawn(1))
-        await asyncio.to_thread(wait_until, lambda: is_any_thread_in("acquire_lock_of"))
+        await asyncio.to_thread(wait_until, lambda: is_any_thread_in("_write_own"))
         may_close.set()
         # Block the loop, so that the lock is free while the first call has not yet been resumed.
-        wait_until(
-            lambda: not is_any_thread_in("hold_block") and not is_any_thread_in("_wait_for_spawns_lock")
-        )
+        wait_until(lambda: not is_any_thread_in("hold_block"))
         await book.aspawn(2)
         await asyncio.gather(first, block)
 

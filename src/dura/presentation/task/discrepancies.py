@@ -12,7 +12,7 @@ from dura.presentation.task.fact import Fact, section
 from dura.presentation.text import at, json_line, stored_size
 from dura.records import Discrepancy, TaskDetail
 from dura.records.discrepancy_kinds import DiscrepancyKind, original_of, words_of
-from dura.text.display import printable, short_id
+from dura.text.display import printable
 
 
 class _Arguments(NamedTuple):
@@ -28,9 +28,7 @@ def discrepancy_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
         name, key = printable(each.step_name), f"discrepancy\0{each.kind}\0{each.step_name}"
         what, is_copy = printable(words_of(each.kind, each.step_name).what), original_of(each.step_name)
         name = "" if is_copy else name
-        if each.kind == DiscrepancyKind.SPAWN:
-            what = f"reused existing task {printable(short_id(each.child_id or ''))}"
-        elif each.kind == DiscrepancyKind.WORK_LEFT and name:
+        if each.kind == DiscrepancyKind.WORK_LEFT and name:
             what = "took effect, but the task was left unfinished"
         subject = (("  ≠ ", "yellow"), (name or "the task", ""))
         shown = (subject, cell(what, "yellow"), EMPTY, EMPTY, cell(at(each.at, now), FAINT))

@@ -51,7 +51,7 @@ _MIN_QUERY_SECONDS: Final = 0.05
 """Seconds that a query gets even after its time limit has expired, which is enough to look up a row."""
 
 _INDEXES: Final = frozenset(
-    ("checkpoints_unused", "dura_messages_unread", "events_emitted", "runs_failed", "runs_lost",
+    ("dura_messages_unread", "events_emitted", "runs_failed", "runs_lost",
      "runs_pending", "tasks_children", "tasks_live", "tasks_terminal", "dura_discrepancies_noted")
 )  # fmt: skip
 """The indexes that queries check for, because older SQLite files lack them. PostgreSQL stores have all."""

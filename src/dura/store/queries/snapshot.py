@@ -12,7 +12,7 @@ from typing import Any, Concatenate, Final, ParamSpec
 from dura.records import Holdup, Snapshot, StoreFile, Want, WorkerRow
 from dura.states import LIVE
 from dura.store.queries.conditions import known_words
-from dura.store.queries.discrepancies import tasks_with_discrepancies, tasks_with_other_arguments
+from dura.store.queries.discrepancies import tasks_with_discrepancies
 from dura.store.queries.events import (
     approvals,
     awaited_event,
@@ -199,7 +199,6 @@ def _read_problems(parts: _Parts, want: Want) -> None:
         parts.read("asking", asking_tasks)
     if want.other_arguments:
         parts.read("discrepancies", tasks_with_discrepancies)
-        parts["other_arguments"] = tasks_with_other_arguments(parts.get("discrepancies", ()))
 
 
 def _read_schedules(parts: _Parts, want: Want) -> None:

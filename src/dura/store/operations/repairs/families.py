@@ -164,7 +164,7 @@ def follow_replacements(tx: Transaction, task_id: str, kept: Sequence[Checkpoint
         if child is not None and child.task_id != spawn.spawned:
             tx.execute(
                 "UPDATE checkpoints SET state = ?, child_id = ? WHERE task_id = ? AND checkpoint_name = ?",
-                (of_spawn(child.task_id, in_step=False).value, child.task_id, task_id, spawn.step),
+                (of_spawn(child.task_id).value, child.task_id, task_id, spawn.step),
             )
             # Delete the wait for the old child, which still exists if the task paused to ask whether to undo.
             tx.execute(
@@ -182,7 +182,7 @@ def keep_revived(tx: Transaction, past: Past, dropped: Sequence[CheckpointHead])
         if child is not None and child.state not in (State.FAILED, State.CANCELLED):
             tx.execute(
                 "UPDATE checkpoints SET awaited = 1, state = ?, child_id = ? WHERE task_id = ? AND checkpoint_name = ?",
-                (of_spawn(child.task_id, in_step=True).value, child.task_id, past.task_id, spawn.step),
+                (of_spawn(child.task_id).value, child.task_id, past.task_id, spawn.step),
             )
 
 

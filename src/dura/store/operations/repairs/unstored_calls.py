@@ -1,7 +1,8 @@
 """Finds the spawns and messages that a task has made between its steps, and that have no outcome.
 
-A replay recognises such a call only by a key that is made from the task's id. No index leads from the task to
-them, so the search first narrows each table down to the rows that were inserted while the task was running.
+Releases before 3.0 made such calls in transactions, and recognised them only by a key that is made from the task's
+id. No index leads from the task to them, so the search first narrows each table down to the rows that were inserted
+while the task was running.
 """
 
 from __future__ import annotations

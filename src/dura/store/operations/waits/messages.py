@@ -9,6 +9,7 @@ from dura.errors import ActionRefused, NotStorable, TaskNotFound
 from dura.records.constants import MAX_UNREAD_MESSAGES
 from dura.records.outcomes import Stored
 from dura.reserved import message_event
+from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import mailbox
 from dura.store.lifecycle.outcomes import forget
@@ -90,6 +91,12 @@ def send(tx: Transaction, new: NewMessage) -> bool:
     )
     wake_waiting(tx, message_event(task_id, new.topic), lambda: Stored(new.value), tx.now)
     return True
+
+
+def sent_by_same(connection: Connection, new: NewMessage) -> set[tuple[str, str]]:
+    """Return the topics and values of the stored messages that have the sender and the receiver of `new`."""
+    sql = "SELECT topic, value FROM dura_messages WHERE task_id = ? AND sent_by = ?"
+    return {(topic, value) for topic, value in connection.execute(sql, (new.task_id, new.sent_by)).fetchall()}
 
 
 def set_aside(tx: Transaction, receiving: Wait, why: str) -> None:
