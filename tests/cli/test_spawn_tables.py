@@ -341,6 +341,7 @@ def test_a_header_that_is_in_doubt_is_refused(
         "Name,Email,By\nAnn,{},email\nBob,{},post\n",
         "Report,Customers\nName,Email,City\nAnn,{},Leeds\nBob,{},York\n",
         "Sales,\n\nEmail,2026\n{},1\n{},2\n",
+        "Exported,2026-01-31\nName,Email\nAnn,{}\nBob,{}\n",
         ",email\n0,{}\n1,{}\n",
         "Customers\nEmail\n{}\n{}\n",
         "Email,2025,2026-01-31\n{},1,2\n{},3,4\n",
@@ -454,6 +455,7 @@ def test_without_a_registration_an_array_is_read_and_csv_needs_force(
 ) -> None:
     assert "--force" in spawn("id,code\n1,007\n").err
     assert "line 3: this line looks like a header" in spawn("Made by,Ann\n\nid,code\n1,007\n", "--force").err
+    assert "line 3: this line looks like a header" in spawn("Codes\n\nid\n1\n", "--force").err
     for text in (
         "Codes\nid,code\n1,007\n",
         '[{"id": 2}, {"id": 3}]',
