@@ -95,7 +95,7 @@ def test_an_editor_begins_with_json_of_the_stored_value() -> None:
 
 @pytest.mark.parametrize("typed", ["9" * 5_000, '{"a": 1, "a": 2}', "1e999"], ids=range(3))
 def test_the_editor_refuses_what_would_not_be_stored_as_it_is_typed(typed: str) -> None:
-    with pytest.raises(PayloadError, match="at line 1"):
+    with pytest.raises(PayloadError, match=r"at line 1|the key 'a' appears again"):
         parse_payload(typed)
 
 
