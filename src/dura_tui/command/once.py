@@ -32,7 +32,7 @@ _ALWAYS_IN_JSON: Final = (
     "entry", "event", "event_waits", "failed_tasks", "finished_steps", "found", "known", "removable", "state",
     "task", "template",
 )  # fmt: skip
-"""Snapshot fields that scripts for dura 2.0.0 expect in every document. They are empty if not read."""
+"""Snapshot fields that every document has, whichever view it is for. They are empty if not read."""
 
 
 def _tables(view: str | None) -> tuple[Table[Any], ...]:
