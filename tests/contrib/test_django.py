@@ -15,7 +15,8 @@ import pytest
 
 from dura import DurableEngine
 from dura.ids import new_ids
-from support.stores import dump, own_connection, rows
+from released.dumps import restore
+from support.stores import dump, own_connection, plain, rows
 from support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -92,6 +93,21 @@ def test_migrate_creates_the_store_of_a_project_without_models(project):
     project.manage("migrate")
     assert rows(project.store, "SELECT count(*) FROM tasks") == [(0,)]
     assert "No changes detected" in project.manage("makemigrations", "--check")
+
+
+@pytest.mark.sqlite
+@pytest.mark.parametrize("words", [("migrate",), ("dura", "upgrade")])
+def test_the_projects_own_connection_does_not_keep_its_store_from_being_upgraded(project, words):
+    restore("store-2.13.0", project.store)
+    with (project.folder / "shop" / "tasks.py").open("a") as tasks:
+        tasks.write(
+            "\nfrom django.db import connection\nconnection.cursor().execute('SELECT * FROM state LIMIT 0')\n"
+        )
+    with plain(project.store) as web_server:
+        web_server.execute("SELECT * FROM state").fetchall()
+        assert "dura upgrade" in project.manage(*words, code=1 if words == ("migrate",) else 3)
+    project.manage(*words)
+    DurableEngine(project.store, upgrade=False).close()
 
 
 @pytest.mark.sqlite

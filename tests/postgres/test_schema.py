@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import os
 import shlex
-import shutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -16,6 +16,7 @@ import pytest
 from cli.shop import run_command
 from dura import (
     DamagedValue,
+    Dura,
     DurableEngine,
     Monitor,
     NotADuraStore,
@@ -24,14 +25,14 @@ from dura import (
     StoreNotFound,
     StoreTooNew,
 )
-from dura.store.core import schema_version, tables
+from dura.store.core import tables
 from dura.store.core.damage import columns_of
-from dura.store.postgres import schema
 from dura.store.postgres.server import Server
 from released.dumps import restore
-from support import conversations, stalled
+from support import conversations, forked, stalled
 from support.clocks import ManualClock
-from support.stores import TABLES, plain, rows
+from support.next_release import ADD_COLOUR, NEXT, NextRelease
+from support.stores import TABLES, own_connection, plain, rows
 from support.waiting import wait_until
 from tui.harness import running, says, text, until
 
@@ -86,21 +87,62 @@ def test_a_store_whose_state_was_emptied_is_not_upgraded_again(path: str) -> Non
 def test_an_upgrade_keeps_the_tasks_and_stops_older_programs(path: str, tmp_path: Path) -> None:
     old = DurableEngine(path)
     old.spawn_task(name="job", params=None)
-    scripts, newer = shutil.copytree(schema.script_folder(), tmp_path / "scripts"), schema_version.VERSION + 1
-    (scripts / "migrations" / f"{newer:04}.sql").write_text(
-        "ALTER TABLE tasks ADD COLUMN colour text DEFAULT 'red'"
-    )
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(schema, "script_folder", lambda: scripts)
-        patch.setattr(schema_version, "VERSION", newer)
+    with NextRelease(path, tmp_path)():
         with pytest.raises(StoreNeedsUpgrade):
             DurableEngine(path, upgrade=False)
         assert DurableEngine(path).upgrade_report
     assert rows(path, "SELECT colour FROM tasks") == [("red",)]
-    with pytest.raises(StoreTooNew, match=f"version {newer}"):
+    with pytest.raises(StoreTooNew, match=f"version {NEXT}"):
         old.claim_task(worker_id="old")
     with pytest.raises(StoreTooNew, match=Server(path).schema):
         DurableEngine(path)
+
+
+def test_a_lease_keeps_a_store_from_being_upgraded_until_its_run_ends(path, tmp_path):
+    with closing(DurableEngine(path)) as old:
+        old.spawn_task(name="job", params=None)
+        task = old.claim_task(worker_id="plain-loop", timeout_secs=3600)
+        newer = NextRelease(path, tmp_path)
+        with newer(), pytest.raises(StoreNeedsUpgrade, match="the worker plain-loop, whose lease ends at"):
+            DurableEngine(path)
+        old.complete_run(run_id=task.run_id, claim_token=task.claim_token)
+    with newer(), closing(DurableEngine(path)) as new:
+        assert new.upgrade_report
+
+
+def test_a_pool_without_a_lock_keeps_a_store_from_being_upgraded_until_it_is_silent(path, tmp_path):
+    app = Dura(path)
+    app.task(name="job")(lambda: None)
+    with closing(app.engine), app.workers(1):
+        wait_until(lambda: rows(path, "SELECT 1 FROM dura_pools"))
+    rows(path, "UPDATE dura_pools SET lock_number = NULL, stopped_at = NULL")  # As behind a pooler.
+    with NextRelease(path, tmp_path)():
+        with pytest.raises(StoreNeedsUpgrade, match=f"in process {os.getpid()} .* count as alive until"):
+            DurableEngine(path)
+        rows(path, "UPDATE dura_pools SET seen_at = time_text(now() - interval '91 s')")
+        with closing(DurableEngine(path)) as new:
+            assert new.upgrade_report
+
+
+def test_the_pools_of_another_database_do_not_keep_a_store_from_being_upgraded(path, tmp_path):
+    DurableEngine(path).close()
+    lock = "SELECT pg_advisory_lock_shared(hashtext(%s || ' pools'), 1)"
+    with closing(own_connection(path, dbname="template1")) as other, NextRelease(path, tmp_path)():
+        other.execute(lock, (Server(path).schema,))
+        with closing(DurableEngine(path)) as new:
+            assert new.upgrade_report
+
+
+def test_the_server_ends_the_migration_of_a_killed_upgrade(path, tmp_path):
+    DurableEngine(path).close()
+    release = NextRelease(path, tmp_path, f"{ADD_COLOUR} SELECT pg_sleep(3600)")
+    with forked.Popen(release.command("upgrade", path)) as upgrade:
+        try:
+            wait_until(lambda: rows(path, "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
+        finally:
+            upgrade.kill()
+    with closing(DurableEngine(path, upgrade=False, busy_timeout_ms=60_000)) as old:
+        old.spawn_task(name="job", params=None)
 
 
 def test_an_upgrade_that_deadlocks_with_a_reader_is_repeated(path: str) -> None:

@@ -84,9 +84,9 @@ def test_an_old_store_is_read_as_its_upgrade_would_be(
         assert seen == (histories(reader, ids), reader.task_counts_by_state())
 
 
-@pytest.mark.parametrize(("upgrade", "effect"), [(True, "will upgrade it"), (False, "cannot open it")])
+@pytest.mark.parametrize("upgrade", [True, False])
 def test_the_command_asks_for_an_upgrade_until_its_advice_is_followed(
-    path, server, upgrade, effect, capsys, monkeypatch
+    path, server, upgrade, capsys, monkeypatch
 ):
     restore(store_of("2.1.0-dev", server), path)
     monkeypatch.setattr(sys, "path", list(sys.path))
@@ -98,7 +98,7 @@ def test_the_command_asks_for_an_upgrade_until_its_advice_is_followed(
 
     before = replay()
     assert (before.code, before.json["needs_upgrade"]) == (0, True)
-    assert effect in before.err
+    assert "older format" in before.err
     [advice] = re.findall(r"`dura (upgrade .+)`", before.err)
     assert run_command(capsys, *shlex.split(advice)).code == 0
     after = replay()

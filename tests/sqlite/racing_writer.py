@@ -9,15 +9,12 @@ from __future__ import annotations
 
 import _sqlite3
 import json
-import logging
 import os
-import shutil
 import sqlite3
 import sys
 from collections.abc import Callable
 from contextlib import closing, suppress
 from ctypes import CDLL, CFUNCTYPE, POINTER, Structure, c_int, c_int64, c_void_p, cast, pointer
-from pathlib import Path
 from typing import Any, ClassVar
 
 from dura import Dura, DurableEngine
@@ -82,7 +79,7 @@ class Rival:
 def race(path: str, action: Callable[[str], None]) -> dict[str, Any]:
     """Run the action, with a rival in the checkpoints of all connections that it opens."""
     rival = Rival(path)
-    rival.write(len(LARGE) if action is upgrade else 1)
+    rival.write()
     find = CDLL(getattr(_sqlite3, "__file__", None)).sqlite3_vfs_find
     find.restype = POINTER(Vfs)
     vfs = find(None).contents
@@ -163,20 +160,12 @@ def compact(path: str) -> None:
         engine.compact()
 
 
-def upgrade(path: str) -> None:
-    DurableEngine(path).close()
-
-
 def main() -> None:
     vars(wal).update(_CHECK_SECONDS=0, _BACKGROUND_SECONDS=60)
-    logging.disable()  # The upgrade reports its changes.
     results = {}
-    for action in (unprotected, write, transaction, using, compact, upgrade):
+    for action in (unprotected, write, transaction, using, compact):
         path = os.path.join(sys.argv[1], f"{action.__name__}.db")
-        if action is upgrade:
-            shutil.copyfile(Path(__file__).parents[1] / "fixtures" / "store-1.3.0.db", path)
-        else:
-            DurableEngine(path).close()
+        DurableEngine(path).close()
         results[action.__name__] = race(path, action)
         os.remove(path)
     json.dump(results, sys.stdout)

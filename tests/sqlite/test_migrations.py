@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -21,10 +20,9 @@ from hostile.entry_points import EVERYTHING
 from sqlite.earlier_formats import take_back
 from support.claims import started
 from support.clocks import ManualClock
+from support.next_release import NEXT, NextRelease
 from support.old_store import RELEASE_1_3_0
 from support.stores import dump, plain, rows
-
-NEXT = schema_version.VERSION + 1
 
 SCRIPT = """
 -- A column with a CHECK, a table, an index and a trigger, and a change of what is there.
@@ -38,22 +36,8 @@ UPDATE tasks SET colour = 'red' WHERE state = 'failed';
 
 
 @pytest.fixture
-def newer(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Callable[[], Any]:
-    """Within its block, this program is the next version of dura."""
-    scripts = tmp_path_factory.mktemp("newer") / "scripts"
-    shutil.copytree(
-        str(versions.script_folder()), scripts, ignore=shutil.ignore_patterns("*.py", "__pycache__")
-    )
-    (scripts / "migrations" / f"{NEXT:04}.sql").write_text(SCRIPT)
-
-    @contextmanager
-    def newer() -> Iterator[None]:
-        with monkeypatch.context() as patched:
-            patched.setattr(schema_version, "VERSION", NEXT)
-            patched.setattr(versions, "script_folder", lambda: scripts)
-            yield
-
-    return newer
+def newer(path: Path, tmp_path_factory: pytest.TempPathFactory) -> NextRelease:
+    return NextRelease(path, tmp_path_factory.mktemp("newer"), SCRIPT)
 
 
 def make(path: Path, version: int) -> None:
@@ -152,12 +136,13 @@ def test_a_header_that_is_the_applications_stays(path: Path, newer: Callable[[],
     assert rows(path, "PRAGMA user_version") == [(2,)]
 
 
-def test_an_older_program_that_has_the_store_open_writes_no_more(
+def test_an_older_program_that_had_closed_the_store_writes_no_more(
     path: Path, newer: Callable[[], Any]
 ) -> None:
-    """It holds a run and has its connections open while a newer dura upgrades the store and goes on with the work."""
+    """It holds a run while a newer dura upgrades the store and goes on with the work."""
     old = DurableEngine(path)
     task = started(old, lease=0.001)
+    old.close()
     with newer():
         new = DurableEngine(path)
         assert len(new.upgrade_report) == 1

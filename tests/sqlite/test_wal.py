@@ -56,7 +56,7 @@ def test_no_writer_can_restart_the_log_during_a_checkpoint(tmp_path: Path) -> No
     # Whether this one loses commits depends on the SQLite.
     assert results.pop("unprotected")["races"] == 1
     safe = {"races": 0, "locked_out": True, "sound": True}
-    assert results == dict.fromkeys(("write", "transaction", "using", "compact", "upgrade"), safe)
+    assert results == dict.fromkeys(("write", "transaction", "using", "compact"), safe)
 
 
 @pytest.mark.parametrize("page_size", [1024, 4096, 65536])

@@ -1,19 +1,16 @@
-"""Workers exit when their store gets a newer format, and the upgrade names them."""
+"""Workers exit when their store gets a newer format."""
 
 from __future__ import annotations
 
-import shutil
-import socket
 import subprocess
 import sys
 import threading
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 
 import pytest
 
 from dura import AsyncContext, Context, Dura, DurableEngine, StoreTooNew, run_worker, run_workers
 from dura.store.core import schema_version
-from dura.store.sqlite import versions
 from support import forked
 from support.stores import rows
 from support.waiting import wait_until
@@ -138,35 +135,3 @@ def test_the_error_of_another_store_is_an_ordinary_failure(store, path, tmp_path
     job.spawn()
     with app.workers(1):
         wait_until(lambda: store.task_counts_by_state() == {"failed": 1})
-
-
-@pytest.mark.session
-def test_an_upgrade_names_only_the_pools_that_live(
-    store, path, server, tmp_path, start_worker, monkeypatch, caplog
-):
-    def has_registered(pid):
-        return (pid,) in rows(path, "SELECT pid FROM dura_pools")
-
-    with start_worker("--grace=1h") as living, start_worker() as killed:
-        wait_until(lambda: has_registered(living.pid) and has_registered(killed.pid))
-        killed.kill()
-        killed.wait(60)
-        [(lock, release)] = rows(
-            path, f"SELECT lock_number, version FROM dura_pools WHERE pid = {killed.pid}"
-        )
-        wait_until(lambda: not store.database.living([lock]).get(lock))
-        # The step keeps the pool alive until the upgrade has looked for it.
-        store.spawn_task(name="endless", params={})
-        wait_until((tmp_path / "begun").exists)
-        if server is None:
-            owner = versions
-        else:
-            from dura.store.postgres import schema as owner
-        scripts = shutil.copytree(owner.script_folder(), tmp_path / "scripts")
-        (scripts / "migrations" / f"{NEWER:04}.sql").write_text("ALTER TABLE tasks ADD COLUMN colour TEXT;\n")
-        monkeypatch.setattr(owner, "script_folder", lambda: scripts)
-        monkeypatch.setattr(schema_version, "VERSION", NEWER)
-        with closing(DurableEngine(path, busy_timeout_ms=60_000)) as newer:
-            _, warning = newer.upgrade_report
-    assert f"dura {release} in process {living.pid} on {socket.gethostname()}" in warning
-    assert warning in caplog.text

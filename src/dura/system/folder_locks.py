@@ -11,6 +11,7 @@ import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
+from typing import Literal
 
 from dura.system.forks import at_fork
 from dura.system.kept_locks import lock_within, share
@@ -59,24 +60,25 @@ def locked_bytes(folder: str, starts: Iterable[int], length: int) -> dict[int, i
     return found
 
 
-def exclusive_holder(path: str, byte: int) -> int | None:
-    """Return the id of the process with an exclusive POSIX lock on a file's byte, or None if none is known.
+def lock_holders(path: str, byte: int, kind: Literal["READ", "WRITE"]) -> list[int]:
+    """Return the ids of the processes that are known to hold a POSIX lock of this kind on a file's byte.
 
     This reads `/proc/locks`. Testing the lock directly would need a descriptor of the file, and closing that
     would drop this process's own locks.
     """
+    holders: list[int] = []
     if sys.platform == "linux":
         with suppress(OSError, ValueError):
             found = os.stat(path)
             file = f"{os.major(found.st_dev):02x}:{os.minor(found.st_dev):02x}:{found.st_ino}"
             for line in Path("/proc/locks").read_text("utf-8").splitlines():
                 match line.split():
-                    case [_, "POSIX", _, "WRITE", pid, locked, first, last] if locked == file:
+                    case [_, "POSIX", _, held, pid, locked, first, last] if (held, locked) == (kind, file):
                         if last != "EOF" and int(first) <= byte <= int(last) and int(pid) > 0:
-                            return int(pid)
+                            holders.append(int(pid))
                     case _:
                         pass
-    return None
+    return holders
 
 
 if sys.platform == "linux":

@@ -5,8 +5,8 @@ from __future__ import annotations
 import signal
 import sys
 import threading
-from collections.abc import Iterable
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Final
 
 from dura.system.waits import slices
@@ -33,6 +33,20 @@ def receiving_sigterm() -> AbstractContextManager[None]:
 
         return taking_requests()
     return nullcontext()
+
+
+@contextmanager
+def interrupting_on_stop() -> Iterator[None]:
+    """Inside the block, a stop signal that would kill the process raises `KeyboardInterrupt`, as Ctrl-C does."""
+    is_main = threading.current_thread() is threading.main_thread()
+    fatal = [number for number in STOP_SIGNALS if is_main and signal.getsignal(number) == signal.SIG_DFL]
+    try:
+        for number in fatal:
+            signal.signal(number, signal.default_int_handler)
+        yield
+    finally:
+        for number in fatal:
+            signal.signal(number, signal.SIG_DFL)
 
 
 def join_interruptibly(thread: threading.Thread) -> None:

@@ -25,7 +25,7 @@ from zlib import crc32
 from dura.records.write_faults import WriteCause
 from dura.store.lifecycle.holders import is_pool_number, lock_kind, new_pool_number
 from dura.system import lock_files
-from dura.system.folder_locks import FolderLock, exclusive_holder, locked_bytes
+from dura.system.folder_locks import FolderLock, lock_holders, locked_bytes
 
 _PROCESSES: Final = 1 << 24
 """An upper bound for process ids on Linux."""
@@ -121,7 +121,7 @@ def reported_faults(path: str) -> dict[WriteCause, int]:
 
 def write_lock_holder(path: str) -> int | None:
     """Return the id of the process that holds SQLite's write lock, or None if there is none or it is unknown."""
-    return exclusive_holder(f"{path}-shm", _WRITE_LOCK)
+    return next(iter(lock_holders(f"{path}-shm", _WRITE_LOCK, "WRITE")), None)
 
 
 def _first_byte(path: str, fault: WriteCause) -> int:

@@ -31,7 +31,8 @@ from dura.records import WriteFault
 from dura.store.queries.read_transaction import ReadStatus
 from dura.store.sqlite import forks
 from dura.store.sqlite.faults import translating_errors
-from dura.store.sqlite.store_files import StoreFiles, store_files
+from dura.store.sqlite.store_files import StoreFiles, store_files, upgrade_lock_file
+from dura.store.sqlite.upgrade_lock import is_being_upgraded
 from dura.store.sqlite.write_faults import FileFaults
 from dura.text.letters import search
 
@@ -89,6 +90,7 @@ class Reader:
         """
         with self._lock:
             try:
+                self._give_way_to_upgrade()
                 if self._version is None or not self._is_current(store_files(self.path)):
                     return True
                 return self._reading == "live" and _data_version(self._connection) != self._version
@@ -121,6 +123,7 @@ class Reader:
         )
 
     def _read(self, query: Callable[[sqlite3.Connection, ReadStatus], R]) -> R:
+        self._give_way_to_upgrade()
         files = store_files(self.path)
         if self._connection is None or not self._is_current(files):
             self._close()
@@ -136,6 +139,16 @@ class Reader:
         if self._reading == "still" and store_files(self.path) != files:
             raise _ChangedError
         return result
+
+    def _give_way_to_upgrade(self) -> None:
+        """Close the file if a program wants to upgrade it, and raise `StoreBusy` unless that ends soon."""
+        if os.path.exists(upgrade_lock_file(self.path)) and is_being_upgraded(self.path, 0):
+            self._close()
+            if is_being_upgraded(self.path, self._busy_timeout):
+                raise StoreBusy(
+                    f"{self.path}: another program is upgrading the store. Try again when it has finished.",
+                    path=self.path,
+                )
 
     def _is_current(self, files: StoreFiles) -> bool:
         """Whether the open connection is still valid for `files`, so that it need not be reopened."""

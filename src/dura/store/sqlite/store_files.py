@@ -92,6 +92,11 @@ def store_files(path: str) -> StoreFiles:
     )
 
 
+def upgrade_lock_file(path: str) -> str:
+    """Return the file that exists beside a store while a program upgrades it; see `upgrade_lock`."""
+    return f"{os.path.realpath(path)}-dura-upgrade"
+
+
 def _stamp(found: os.stat_result) -> FileStamp:
     return FileStamp(found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns)
 

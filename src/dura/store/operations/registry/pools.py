@@ -14,7 +14,6 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
-from dura.address import is_server
 from dura.clock import add_seconds
 from dura.errors import UNREADABLE, raised_by_dura
 from dura.records.constants import LOST_SECONDS, MAX_LOST_PROCESSES
@@ -79,6 +78,14 @@ class Trace(NamedTuple):
     """Whether the pool has stopped, or was asked to stop."""
 
 
+class UnendedPool(NamedTuple):
+    """A pool that is alive if it holds its lock or, without a lock, has sent a heartbeat lately."""
+
+    lock_number: str | None
+    seen_at: str
+    description: str
+
+
 class Owner(NamedTuple):
     """The application that defines a task."""
 
@@ -115,11 +122,6 @@ _FIRST_PENDING: Final = f"""
         WHERE state = 'pending' AND queue > '' ORDER BY queue, priority DESC, available_at LIMIT 1000
     ) r CROSS JOIN tasks t ON t.task_id = r.task_id
     WHERE NOT EXISTS (SELECT 1 FROM state WHERE namespace = '{StateNamespace.PAUSED}' AND key = r.queue)
-"""  # noqa: S608 - a constant
-
-_BEFORE_UPGRADE: Final = f"""
-    SELECT file, lock_number, seen_at, version, pid, host FROM dura_pools WHERE stopped_at IS NULL AND missed_at IS NULL
-    AND started_at < (SELECT updated_at FROM state WHERE namespace = '{StateNamespace.SCHEMA}' AND key = 'version')
 """  # noqa: S608 - a constant
 
 
@@ -180,18 +182,25 @@ def traces(connection: Connection) -> list[Trace]:
     return [Trace(row[0], row[1], row[2], row[3], tuple(row[4:7]), bool(row[7])) for row in rows]
 
 
-def shut_out(database: Backend) -> tuple[str, ...]:
-    """Return a warning for each pool that has registered before the store's upgrade, and still lives."""
-    file = None if is_server(database.path) else file_name(database.path)
-    rows = [row[1:] for row in database.read(partial(fetch, sql=_BEFORE_UPGRADE)) if row[0] == file]
-    locks = database.living({row[0] for row in rows if is_pool_number(str(row[0]))})
-    silent_since = add_seconds(database.now(), -SILENT_SECONDS)
-    return tuple(
-        f"the workers of dura {version} in process {pid} on {host} can no longer write to the store. "
-        "Restart them with this release. The steps that they are running may run again"
-        for lock, seen_at, version, pid, host in rows
-        if locks.get(lock, str(seen_at) >= silent_since)
+def unended_pools(connection: Connection, file: str | None) -> list[UnendedPool]:
+    """Return the pools of a store that have neither stopped nor been found dead. `file` is None on a server.
+
+    An upgrade asks this of an older store, so the query has only columns that the table has always had.
+    """
+    rows = fetch(
+        connection,
+        "SELECT file, lock_number, seen_at, version, pid, host FROM dura_pools "
+        "WHERE stopped_at IS NULL AND missed_at IS NULL ORDER BY rowid",
     )
+    return [
+        UnendedPool(
+            lock_number=str(lock) if is_pool_number(str(lock)) else None,
+            seen_at=str(seen_at),
+            description=f"the workers of dura {version} in process {pid} on {host}",
+        )
+        for its_file, lock, seen_at, version, pid, host in rows
+        if its_file == file
+    ]
 
 
 def renews_leases(definitions: Mapping[str, object]) -> bool:
