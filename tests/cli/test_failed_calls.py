@@ -42,14 +42,13 @@ def test_calls_are_listed_under_their_step(dura: Command, engine: DurableEngine,
     ]
 
 
-def test_calls_that_are_not_recorded_come_from_their_attempts(
+def test_without_recorded_calls_the_page_still_has_the_errors_of_the_runs(
     dura: Command, engine: DurableEngine, clock: ManualClock
 ) -> None:
     task_id = retried(engine, clock)
     engine.database.write(lambda tx: tx.changes("DELETE FROM dura_failed_calls", ()))
     page = dura("task", engine.db_path, task_id).out
-    assert re.search(r"✗ attempt 1 +TimeoutError: the airline does not answer", page)
-    assert len(labels(page, "RUNS", "")) == 2
+    assert "TimeoutError: the airline does not answer" in page
 
 
 def test_calls_that_were_dropped_are_counted(

@@ -29,21 +29,22 @@ def test_every_action_with_an_actor_leaves_one_entry(engine: DurableEngine) -> N
     engine.wake_task(delayed.task_id, **by)
     engine.emit_event(event_name="e", payload={"n": 1}, **by)
     common = {"at": "2026-01-01T00:00:00.000000+00:00", "actor": "ana", "reason": "the bank called"}
+    on_task = common | {"on_task": True}
     assert entries(engine) == [
         {
-            **common, "action": "extend", "target": task.task_id, "run_id": task.run_id, "before": "running",
+            **on_task, "action": "extend", "target": task.task_id, "run_id": task.run_id, "before": "running",
             "after": "2026-01-01T00:10:00.000000+00:00",
         },
         {
-            **common, "action": "cancel", "target": task.task_id, "run_id": task.run_id, "before": "running",
+            **on_task, "action": "cancel", "target": task.task_id, "run_id": task.run_id, "before": "running",
             "after": "cancelled",
         },
         {
-            **common, "action": "requeue", "target": task.task_id, "run_id": ref.run_id, "before": "cancelled",
+            **on_task, "action": "requeue", "target": task.task_id, "run_id": ref.run_id, "before": "cancelled",
             "after": "pending",
         },
         {
-            **common, "action": "wake", "target": delayed.task_id, "run_id": delayed.run_id, "before": "sleeping",
+            **on_task, "action": "wake", "target": delayed.task_id, "run_id": delayed.run_id, "before": "sleeping",
             "after": "pending",
         },
         {**common, "action": "emit", "target": "e", "run_id": None, "before": None, "after": '{"n": 1}'},

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
+import re
 from contextlib import closing
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -35,6 +37,14 @@ def old(path: Address, version: int) -> Address:
     return path
 
 
+def without_origin(row: tuple[Any, ...]) -> list[Any]:
+    """Decode the reasons of `UndoFailed`, and leave out the origin that the upgrade adds to them."""
+    return [
+        json.loads(cell) | {"origin": None} if re.match(r'{"type": ?"UndoFailed"', str(cell)) else cell
+        for cell in row
+    ]
+
+
 def test_it_is_upgraded_with_all_its_rows(
     old: Address, version: int, tmp_path: Path, server: LocalServer | None
 ) -> None:
@@ -44,7 +54,9 @@ def test_it_is_upgraded_with_all_its_rows(
         assert f"version {version} to" in engine.upgrade_report[0]
         after = dump(old)
         for table, kept in before.items():
-            assert [row[: len(was)] for row, was in zip(after[table], kept, strict=True)] == kept
+            assert [without_origin(row[: len(was)]) for row, was in zip(after[table], kept, strict=True)] == [
+                *map(without_origin, kept)
+            ]
         stalled.throttled(engine)
         conversations.begin(engine)
         assert engine.check() == ()

@@ -332,25 +332,6 @@ def test_a_restart_begins_a_round_without_the_earlier_calls(engine, finish, roun
     assert calls_of(engine, task_id) == [("fetch", 1, f"in round {rounds}")]
 
 
-def test_the_runs_of_an_older_dura_stand_for_its_calls(engine, clock):
-    fail = raising(OSError("one"), OSError("two"), GiveUp("three"))
-
-    def order(ctx: Context) -> None:
-        ctx.on_failure("refund", int)
-        ctx.step("ship", fail)
-
-    task_id, app = stalled.begin(engine, order)
-    rows(engine.db_path, "DELETE FROM dura_failed_calls")
-    for _ in range(2):
-        clock.advance(400)
-        stalled.work(engine, app)
-    expected = [("ship", 1, "one"), ("ship", 2, "two"), ("ship", 3, "three")]
-    assert calls_of(engine, task_id) == expected
-    assert [call.began_at is None for call in detail_of(engine, task_id).failed_calls] == [True, False, False]
-    rows(engine.db_path, "DELETE FROM dura_failed_calls")
-    assert calls_of(engine, task_id) == expected
-
-
 @pytest.mark.crash
 def test_a_call_outlives_a_worker_that_is_killed_before_its_run_ends(engine, clock):
     command = [sys.executable, killed_call.__file__, engine.db_path, clock().isoformat()]

@@ -4,7 +4,7 @@ from contextlib import suppress
 
 import pytest
 
-from dura import AsyncContext, Context, GiveUp, Step, TaskFailed
+from dura import AsyncContext, Context, GiveUp, Step, TaskFailed, process_task
 from dura.actions.perform import perform
 from dura.actions.request import Target
 from dura.actions.tasks import Requeue
@@ -159,19 +159,18 @@ def test_the_engine_stores_the_origin_of_its_own_errors(sandbox, app, origin):
 
 
 @pytest.mark.parametrize(
-    ("reason", "origin"),
+    ("error", "origin"),
     [
-        ({"type": "DeadlineExceeded", "class": "dura.errors.DeadlineExceeded"}, Origin.DEADLINE),
-        ({"type": "DeadlineExceeded", "class": "cloud.DeadlineExceeded"}, Origin.APPLICATION),
-        ({"type": "DeadlineExceeded", "class": "dura.errors.GiveUp"}, Origin.APPLICATION),
-        ({"type": "DeadlineExceeded"}, Origin.DEADLINE),
-        ({"type": "TaskFailed", "class": "dura.errors.TaskFailed"}, Origin.OTHER_TASK),
-        ({"type": "UndoFailed", "step": "refund", "cause": None}, Origin.UNDOING),
-        ({"type": "TaskFailed", "origin": ["of", "the", "application"]}, Origin.OTHER_TASK),
-        ({"type": ["TaskFailed"]}, Origin.APPLICATION),
-        ("DeadlineExceeded", Origin.APPLICATION),
-        (None, Origin.APPLICATION),
+        (TaskFailed("no", task_id="child", kind="OSError"), "task"),
+        (error_named("TaskFailed")(), "application"),
+        (error_named("UndoFailed")(), "application"),
+        (OSError(), None),
     ],
 )
-def test_a_reason_without_an_origin_is_read_by_its_class_or_else_by_its_type(reason, origin):
-    assert origin_in(reason) is origin
+def test_a_handler_of_the_engine_stores_the_origin_of_its_error(engine, error, origin):
+    def handler(*_):
+        raise error
+
+    task_id = engine.spawn_task(name="job", params=None, max_attempts=1).task_id
+    process_task(engine, handlers={"job": handler}, task=engine.claim_task(worker_id="w"))
+    assert engine.get_task(task_id).failure_reason.get("origin") == origin

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dura.ids import new_id
-from dura.records import ON_TASKS, BulkAction
+from dura.records import BulkAction
 from dura.reserved import StateNamespace
 from dura.store.core.state import get, put
 from dura.store.core.transaction import Transaction
@@ -58,7 +58,7 @@ def record(
         return
     entry = {
         "at": tx.now, "actor": by.actor, "action": action, "target": target, "run_id": run_id,
-        "before": before, "after": after, "reason": by.reason, **_kind(action, on_task=on_task),
+        "before": before, "after": after, "reason": by.reason, **({"on_task": True} if on_task else {}),
     }  # fmt: skip
     put(tx, StateNamespace.AUDIT, [(entry_id or new_id(), json.dumps(entry))])
 
@@ -95,7 +95,7 @@ def record_bulk(
         "at": tx.now, "actor": bulk.actor, "action": action, "target": bulk.about, "run_id": None, "before": None,
         "after": ", ".join(counts), "reason": bulk.reason, "total": bulk.total, "changed": bulk.changed,
         "skipped": bulk.skipped, "refused": bulk.refused, "ended": ended, "each": each,
-        **_kind(action, on_task=on_task),
+        **({"on_task": True} if on_task else {}),
     }  # fmt: skip
     put(tx, StateNamespace.AUDIT, [(bulk.entry, json.dumps(entry))])
 
@@ -109,11 +109,6 @@ def record_whole_bulk(tx: Transaction, bulk: BulkAction, task_ids: Sequence[str]
     put(tx, StateNamespace.AUDIT_TARGETS, rows)
     record_bulk(tx, bulk, action=action, on_task=True)  # The end takes `on_task` from this entry.
     record_bulk(tx, bulk, action=action, ended="done")
-
-
-def _kind(action: str, *, on_task: bool) -> dict[str, bool]:
-    """Return the `on_task` field of an entry. Actions in `ON_TASKS` need none, since they always target tasks."""
-    return {"on_task": True} if on_task and action not in ON_TASKS else {}
 
 
 def _targets_key(bulk: BulkAction, place: int) -> str:

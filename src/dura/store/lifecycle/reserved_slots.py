@@ -4,10 +4,9 @@ An application's transaction must not lock a limit key when it cancels a task (s
 must not wait for the lock of the next waiting task, which such a transaction may hold. Both reserve the slot
 instead, and the next `fill_slots` for the key releases the reservation.
 
-A reservation is stored as two rows that workers of 2.4.0 understand. The first is a held slot without a
-worker (see `held_slots`), which keeps the slot taken. It is already expired, so a pool of any release passes
-it on within a second. The second is a "note" in `dura.cancels`, which makes the next claim do so sooner. The
-note names no task, so an earlier release only deletes it.
+A reservation is stored as two rows. The first is a held slot without a worker (see `held_slots`), which keeps
+the slot taken. It is already expired, so any pool passes it on within a second. The second is a "note" in
+`dura.cancels`, which makes the next claim do so sooner.
 """
 
 from __future__ import annotations

@@ -68,7 +68,7 @@ def registered_tasks(tx: ReadTransaction) -> tuple[RegisteredTask, ...]:
 def allowed_attempts(tx: ReadTransaction, names: Set[str]) -> dict[str, int]:
     """Return the `attempts` option with which pools have defined each of these task names.
 
-    Pools of 2.5.0 and older do not register it, so names can be missing from the result.
+    A name is missing from the result if no pool has registered that option for it.
     """
     found: dict[str, int | None] = {}
     for pool in sorted(pools(tx), key=lambda pool: pool.presence != "alive"):

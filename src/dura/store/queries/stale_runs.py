@@ -1,8 +1,8 @@
 """Finds stale runs: runs that a living worker no longer holds, but may still be executing.
 
-A pool normally reports its stale runs. A frozen pool, a pool of an earlier release and a plain loop around
-`claim_task` do not. So if a worker has lost a run and has done nothing since, it is presumed to be executing
-that run for as long as the run is pending or running.
+A pool normally reports its stale runs. A frozen pool and a plain loop around `claim_task` do not. So if a
+worker has lost a run and has done nothing since, it is presumed to be executing that run for as long as the
+run is pending or running.
 """
 
 from __future__ import annotations

@@ -238,12 +238,8 @@ def _rule(value: str) -> Rule:
             None if found[key] is None else timedelta(seconds=found[key])
             for key in ("retention", "failure_retention")
         )
-        # Earlier releases did not store the options, so guess them. With this guess, a shortened retention
-        # for failed tasks counts as a removed one.
-        guessed = [Option.RETENTION] if usual else []
-        if failure != usual:
-            guessed.append(Option.FAILURE_RETENTION)
-        options = frozenset(map(Option, found.get("options", guessed)))
+        # The monitor also reads files that are not upgraded, whose rules may lack the options.
+        options = frozenset(map(Option, found.get("options", ())))
         former = tuple(
             Former(
                 bool(each["of_failed"]),
