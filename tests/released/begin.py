@@ -8,14 +8,15 @@ import socket
 import sys
 from contextlib import ExitStack
 from functools import partial
+from importlib.util import find_spec
 from unittest.mock import patch
 
 import dura
 from released import handlers
-from released.world import HOUR, World, until
+from released.world import EARLY_RELEASES, HOUR, World, until
 
 
-def begin_cases(engine: dura.DurableEngine, world: World, never_closed: ExitStack) -> None:
+def begin_cases(engine: dura.DurableEngine, world: World, release: str, never_closed: ExitStack) -> None:
     from released.cases import CASES
     from released.program import HAS_2_1, HAS_2_2, HAS_2_7, HAS_2_13, act, application, work
 
@@ -25,7 +26,7 @@ def begin_cases(engine: dura.DurableEngine, world: World, never_closed: ExitStac
         chosen = {
             name: case
             for name, case in CASES.items()
-            if case.spawned == when and not (case.before_2_1 and HAS_2_1)
+            if case.spawned == when and case.only_under in (None, release)
         }
         for name, case in chosen.items():
             if case.by_name:
@@ -102,7 +103,7 @@ def begin_cases(engine: dura.DurableEngine, world: World, never_closed: ExitStac
 
     # The public API cannot stop between the transactions of a map, and their 500 tasks would make the fixture unreadable.
     # These are the paths in the releases, whose code runs here.
-    run_store = "dura.app.running.store" if HAS_2_2 else "dura.app.run_store"
+    run_store = "dura.app.running.store" if find_spec("dura.app.running") else "dura.app.run_store"
     never_closed.enter_context(patch("dura.app.children.BATCH", 2))
     never_closed.enter_context(patch(f"{run_store}.RunStore.continue_group", lambda *_: world.hang("map")))
     killed = spawn("killed")
@@ -127,9 +128,10 @@ if __name__ == "__main__":
     socket.gethostname = lambda: "host"
     __file__ = "/srv/released/cases.py"  # A failure stores the script's path if its class is in `__main__`.
     world, stack = World(recording=True), ExitStack()
-    engine = dura.DurableEngine(sys.argv[1], clock=world.now)
-    if hasattr(dura, "Dura"):
-        begin_cases(engine, world, stack)
+    address, release = sys.argv[1:]
+    engine = dura.DurableEngine(address, clock=world.now)
+    if release not in EARLY_RELEASES:
+        begin_cases(engine, world, release, stack)
     handlers.begin(engine, world)
     assert engine.check() == ()
     json.dump({"seconds": world.seconds, "ids": world.ids, "ledger": world.ledger}, sys.stdout)

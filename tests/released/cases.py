@@ -159,14 +159,14 @@ async def changed_code(c: Calls) -> Any:
     return first
 
 
-@case("a", "b", by_name=True, before_2_1=True, options={"deadline": 60})
+@case("a", "b", by_name=True, only_under="2.1.0-dev", options={"deadline": 60})
 async def spawned_by_name_gains_no_deadline(c: Calls) -> None:
     await c.do("a")
     await c.upgrade()
     await c.do("b")
 
 
-@case("", "a", by_name=True, before_2_1=True, spawned="last", options={"deadline": 60})
+@case("", "a", by_name=True, only_under="2.1.0-dev", spawned="last", options={"deadline": 60})
 async def spawned_by_name_and_not_begun(c: Calls) -> None:
     await c.do("a")
 

@@ -10,10 +10,20 @@ ROOT = Path(__file__).parents[2]
 
 COMMITS = {
     "2.0.0": "f67ff24",
+    "format-3": "65c9eb2",
+    "format-4": "146991c",
+    "format-5": "1e62ef5",
+    "format-6": "d77c344",
     "2.1.0-dev": "11dd368",
+    "format-8": "6653004",
+    "format-9": "35d3e96",
+    "format-10": "e49cb1e",
     "2.1.0": "d42fff8",
     "2.2.0-dev": "9799747f",
+    "format-13": "9e0bc4bb",
+    "format-14": "31320a18",
     "2.2.0": "3d700cba",
+    "format-16": "e00bc1ee",
     "2.3.0": "d281aee7",
     "2.4.0": "7d50e732",
     "2.5.0": "f61d58da",
@@ -26,7 +36,10 @@ COMMITS = {
     "2.12.0": "dbae3724",
     "2.13.0": "d3d158d6",
 }
-"""The commit of each release. A `-dev` release came out between two versions, and still carries the earlier number."""
+"""The commit of each release. Users install from the main branch, so each format counts as a release.
+
+A `-dev` release, and one that is named after its format, came out between two versions.
+"""
 
 
 def missing(version: str) -> str | None:

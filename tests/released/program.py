@@ -9,16 +9,17 @@ from itertools import count
 from typing import Any
 
 import dura
+import dura.records
 from dura import AsyncContext, Context, Dura, DurableEngine, Every, GiveUp, Handle, Limit, Step
 from released.world import HOUR, World, until
 
 HAS_2_1 = hasattr(dura, "Item")
 """Whether the code that runs has the calls of dura 2.1."""
 
-HAS_2_2 = hasattr(Context, "patched")
+HAS_2_2 = "crashes" in signature(Dura.task).parameters
 """Whether it has those of dura 2.2."""
 
-HAS_2_3 = hasattr(getattr(dura, "FullTaskInfo", None), "replaced_by")
+HAS_2_3 = hasattr(dura.records, "Discrepancy")
 """Whether it has those of dura 2.3."""
 
 HAS_2_4 = hasattr(dura, "Expect")
@@ -79,8 +80,8 @@ class Case:
     that is then paused."""
     has_context: bool = True
     by_name: bool = False
-    before_2_1: bool = False
-    """Whether only earlier releases leave a task that behaves so."""
+    only_under: str | None = None
+    """The only release that leaves a task which behaves so."""
     actions: dict[str, str] = field(default_factory=dict)
     """By the name of an event: what an operator does when it is emitted (see `act`)."""
     options: dict[str, Any] = field(default_factory=dict)

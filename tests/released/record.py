@@ -44,7 +44,7 @@ def main() -> None:
 
 def _record_stores(release: Path, version: str) -> None:
     def leave_tasks(address: str) -> Any:
-        world = _run(release, "begin", address)
+        world = _run(release, "begin", address, version)
         if version == "2.13.0":
             _run(release, "interrupt", address, given=world)
         return world

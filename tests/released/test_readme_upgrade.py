@@ -65,7 +65,7 @@ def test_waiting_orders_finish_and_no_effect_is_repeated(
 
 
 @pytest.mark.parametrize(
-    "release", ["2.4.0", "2.5.0", "2.6.0", "2.7.0", "2.8.0", "2.9.0", "2.10.0", "2.11.0", "2.12.0"]
+    "release", ["2.4.0", "2.5.0", "2.6.0", "2.7.0", "2.8.0", "2.9.0", "2.10.0", "2.11.0", "2.12.0", "2.13.0"]
 )
 def test_orders_of_a_release_finish_after_shipping_has_become_irreversible(
     release: str, path: Address, tmp_path: Path
@@ -73,7 +73,7 @@ def test_orders_of_a_release_finish_after_shipping_has_become_irreversible(
     if problem := history.missing(release):
         pytest.skip(problem)
     history.extract(release, tmp_path, "src")
-    # The release lacks the option, so the upgrade's deploy adds it.
+    # The upgrade's deploy adds the option.
     (tmp_path / "shop.py").write_text(PAID_ORDER.replace(", irreversible=True", ""), "utf-8")
 
     assert effects_of("begin", tmp_path / "src", tmp_path, path) == [

@@ -20,13 +20,14 @@ from released.cases import CASES
 from released.dumps import restore
 from released.program import act, application, work
 from released.stored_schemas import store_of
-from released.world import HOUR, RELEASES, VALUE, World, until
+from released.world import EARLY_RELEASES, HOUR, RELEASES, VALUE, World, until
 from support.claims import claim
 from support.stores import Address, dump, rows
 
 if TYPE_CHECKING:
     from postgres.server import LocalServer
 
+SINCE_2_1 = RELEASES[RELEASES.index("2.1.0") :]
 SINCE_2_2 = RELEASES[RELEASES.index("2.2.0") :]
 SINCE_2_4 = RELEASES[RELEASES.index("2.4.0") :]
 SINCE_2_6 = RELEASES[RELEASES.index("2.6.0") :]
@@ -146,7 +147,9 @@ def of(
         yield of
 
 
-@pytest.fixture(params=[pytest.param("2.0.0", marks=pytest.mark.sqlite), *RELEASES])
+@pytest.fixture(
+    params=[*(pytest.param(each, marks=pytest.mark.sqlite) for each in EARLY_RELEASES), *RELEASES]
+)
 def finished(request: pytest.FixtureRequest, of: Callable[[str], Finished]) -> Finished:
     return of(request.param)
 
@@ -230,7 +233,7 @@ def test_schedules_go_on_and_their_tasks_know_their_times(
     expected = [f"{step} 2026-03-0{day} 00:00:00+00:00" for day in (1, 2) for step in ("begin", "end")]
     assert finished.recorded.ledger["nightly"] == expected[:1]
     assert finished.world.ledger["nightly"] == expected
-    if release != "2.1.0-dev":
+    if release in SINCE_2_1:
         assert finished.world.ledger["digest"] == ["ada acme 2026-03-02 00:00:00+00:00"]
     if release in SINCE_2_2:
         assert finished.recorded.ledger["stocktaking"] == expected[:1]
@@ -294,7 +297,7 @@ def test_a_stored_notice_rule_holds_before_any_pool_has_started(
             run_id=claim(engine, queue="bare").run_id, reason={"type": "OSError"}, retryable=False
         )
     told = rows(path, "SELECT task_name FROM tasks WHERE meta LIKE ?", f"%{task_id}%")
-    assert told == ([] if release == "2.1.0-dev" else [("tell",)])
+    assert told == ([("tell",)] if release in SINCE_2_1 else [])
 
 
 @pytest.mark.parametrize("release", SINCE_2_6)

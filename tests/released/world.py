@@ -14,9 +14,15 @@ FIXTURES = Path(__file__).parents[1] / "fixtures"
 
 RELEASES = (
     "2.1.0-dev",
+    "format-8",
+    "format-9",
+    "format-10",
     "2.1.0",
     "2.2.0-dev",
+    "format-13",
+    "format-14",
     "2.2.0",
+    "format-16",
     "2.3.0",
     "2.4.0",
     "2.5.0",
@@ -27,6 +33,9 @@ RELEASES = (
     "2.13.0",
 )
 """The releases whose stores have the tasks of cases.py, on both databases."""
+
+EARLY_RELEASES = ("2.0.0", "format-3", "format-4", "format-5", "format-6")
+"""The releases whose stores have only the tasks of handlers.py, on SQLite."""
 
 HOUR = 3600
 MIDNIGHT = datetime(2026, 3, 1, tzinfo=UTC)
