@@ -100,6 +100,18 @@ def test_a_running_step_is_never_shut_out(older, newer, tmp_path, capsys):
     assert (version_of(older), (tmp_path / "ledger").read_text()) == (NEXT, "charged\n")
 
 
+def test_a_lease_keeps_a_store_from_being_upgraded_until_its_run_ends(older, newer):
+    old = DurableEngine(older)
+    task = old.claim_task(worker_id="plain-loop", timeout_secs=3600)
+    old.close()  # A fork in the handler closes the file too.
+    with newer(), pytest.raises(StoreNeedsUpgrade, match="the worker plain-loop, whose lease ends at"):
+        DurableEngine(older)
+    old.complete_run(run_id=task.run_id, claim_token=task.claim_token)
+    old.close()
+    with newer(), closing(DurableEngine(older)) as new:
+        assert new.upgrade_report
+
+
 def test_programs_that_start_together_all_open_the_store(older, newer, monkeypatch):
     monkeypatch.setattr(upgrading, "_MAX_WAIT_FOR_USERS_SECONDS", 60)
     together = threading.Barrier(6)

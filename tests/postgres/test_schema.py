@@ -98,18 +98,6 @@ def test_an_upgrade_keeps_the_tasks_and_stops_older_programs(path: str, tmp_path
         DurableEngine(path)
 
 
-def test_a_lease_keeps_a_store_from_being_upgraded_until_its_run_ends(path, tmp_path):
-    with closing(DurableEngine(path)) as old:
-        old.spawn_task(name="job", params=None)
-        task = old.claim_task(worker_id="plain-loop", timeout_secs=3600)
-        newer = NextRelease(path, tmp_path)
-        with newer(), pytest.raises(StoreNeedsUpgrade, match="the worker plain-loop, whose lease ends at"):
-            DurableEngine(path)
-        old.complete_run(run_id=task.run_id, claim_token=task.claim_token)
-    with newer(), closing(DurableEngine(path)) as new:
-        assert new.upgrade_report
-
-
 def test_a_pool_without_a_lock_keeps_a_store_from_being_upgraded_until_it_is_silent(path, tmp_path):
     app = Dura(path)
     app.task(name="job")(lambda: None)

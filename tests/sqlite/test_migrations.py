@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine, StoreNeedsUpgrade, StoreTooNew
+from dura.clock import system_clock, to_text
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
 from dura.store.core import schema_version
@@ -23,6 +24,7 @@ from support.clocks import ManualClock
 from support.next_release import NEXT, NextRelease
 from support.old_store import RELEASE_1_3_0
 from support.stores import dump, plain, rows
+from support.waiting import wait_until
 
 SCRIPT = """
 -- A column with a CHECK, a table, an index and a trigger, and a change of what is there.
@@ -139,10 +141,11 @@ def test_a_header_that_is_the_applications_stays(path: Path, newer: Callable[[],
 def test_an_older_program_that_had_closed_the_store_writes_no_more(
     path: Path, newer: Callable[[], Any]
 ) -> None:
-    """It holds a run while a newer dura upgrades the store and goes on with the work."""
+    """Its lease has expired, and a newer dura upgrades the store and goes on with the work."""
     old = DurableEngine(path)
     task = started(old, lease=0.001)
     old.close()
+    wait_until(lambda: rows(path, "SELECT claim_expires_at FROM runs")[0][0] < to_text(system_clock()))
     with newer():
         new = DurableEngine(path)
         assert len(new.upgrade_report) == 1

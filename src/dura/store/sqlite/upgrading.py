@@ -14,15 +14,18 @@ import os
 import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from time import monotonic, sleep
 from typing import Final
 
+from dura.clock import system_clock, to_text
 from dura.errors import StoreError, StoreNeedsUpgrade
 from dura.store.core import schema_version, tables
 from dura.store.core.counts import rebuild
 from dura.store.core.transaction import Transaction
 from dura.store.core.upgrade import POLL_SECONDS, Upgrade, still_in_use
-from dura.store.operations.registry.pools import file_name, unended_pools
+from dura.store.operations.registry.older_workers import lease_holders, unended_pools
+from dura.store.operations.registry.pools import file_name
 from dura.store.sqlite import liveness, versions
 from dura.store.sqlite.backup import back_up
 from dura.store.sqlite.connections import execute_when_free, use_wal
@@ -69,7 +72,7 @@ def upgrade_file(database: Database, command: Upgrade | None) -> tuple[str, ...]
                 is_alone = _try_exclusive_lock(connection)
                 if versions.store_version(connection, path) == schema_version.VERSION:
                     return ()
-                refuse_live_pools(connection, path)
+                refuse_workers(connection, path)
                 if is_alone:
                     return _upgrade_alone(connection, database, upgrade)
             if monotonic() >= deadline:
@@ -78,13 +81,15 @@ def upgrade_file(database: Database, command: Upgrade | None) -> tuple[str, ...]
             sleep(POLL_SECONDS)
 
 
-def refuse_live_pools(connection: sqlite3.Connection, path: str) -> None:
-    """Raise `StoreNeedsUpgrade` if a pool works on an older store. A pool closes the file while it forks."""
-    if "dura_pools" in versions.own_tables(connection):
-        pools = unended_pools(connection, file_name(path))
-        locks = liveness.living(path, {pool.lock_number for pool in pools if pool.lock_number})
-        if live := [pool.description for pool in pools if locks.get(pool.lock_number or "")]:
-            raise still_in_use(path, live)
+def refuse_workers(connection: sqlite3.Connection, path: str) -> None:
+    """Raise `StoreNeedsUpgrade` if workers use an older store. The file's lock misses a worker that has forked."""
+    pools = (
+        unended_pools(connection, file_name(path)) if "dura_pools" in versions.own_tables(connection) else []
+    )
+    locks = liveness.living(path, {pool.lock_number for pool in pools if pool.lock_number})
+    live = [pool.description for pool in pools if locks.get(pool.lock_number or "")]
+    if users := live or lease_holders(connection, to_text(system_clock()), partial(liveness.living, path)):
+        raise still_in_use(path, users)
 
 
 def migrate_to_newest(

@@ -22,7 +22,7 @@ from dura.store.core.backend import Backend
 from dura.store.core.connection import Connection
 from dura.store.core.damage import fetch
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.holders import is_pool_number, pool_number, presence_by_id
+from dura.store.lifecycle.holders import pool_number, presence_by_id
 from dura.stored_json.codec import decode
 
 HEARTBEAT_SECONDS: Final = 30.0
@@ -76,14 +76,6 @@ class Trace(NamedTuple):
     work: tuple[object, ...]
     has_left: bool = False
     """Whether the pool has stopped, or was asked to stop."""
-
-
-class UnendedPool(NamedTuple):
-    """A pool that is alive if it holds its lock or, without a lock, has sent a heartbeat lately."""
-
-    lock_number: str | None
-    seen_at: str
-    description: str
 
 
 class Owner(NamedTuple):
@@ -180,27 +172,6 @@ def traces(connection: Connection) -> list[Trace]:
         "COALESCE(stopped_at, stop_asked_at) IS NOT NULL FROM dura_pools ORDER BY rowid DESC",
     )
     return [Trace(row[0], row[1], row[2], row[3], tuple(row[4:7]), bool(row[7])) for row in rows]
-
-
-def unended_pools(connection: Connection, file: str | None) -> list[UnendedPool]:
-    """Return the pools of a store that have neither stopped nor been found dead. `file` is None on a server.
-
-    An upgrade asks this of an older store, so the query has only columns that the table has always had.
-    """
-    rows = fetch(
-        connection,
-        "SELECT file, lock_number, seen_at, version, pid, host FROM dura_pools "
-        "WHERE stopped_at IS NULL AND missed_at IS NULL ORDER BY rowid",
-    )
-    return [
-        UnendedPool(
-            lock_number=str(lock) if is_pool_number(str(lock)) else None,
-            seen_at=str(seen_at),
-            description=f"the workers of dura {version} in process {pid} on {host}",
-        )
-        for its_file, lock, seen_at, version, pid, host in rows
-        if its_file == file
-    ]
 
 
 def renews_leases(definitions: Mapping[str, object]) -> bool:
