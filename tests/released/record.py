@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import gzip
 import json
+import logging
 import os
 import re
 import subprocess
@@ -13,7 +14,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from released import checksums, dumps, history
+from released import checksums, dumps, history, stored_keys
 from released.world import FIXTURES
 
 TESTS = FIXTURES.parent
@@ -28,9 +29,13 @@ def main() -> None:
     ):
         commands.add_parser(what, help=about).add_argument("version", choices=history.COMMITS)
     commands.add_parser("checksums", help="the SQL of a version that has none yet")
+    commands.add_parser("keys", help="the keys of the stored JSON, for a new format")
     arguments = parser.parse_args()
     if arguments.what == "checksums":
         _write_json("checksums", checksums.extended(checksums.recorded(), checksums.present()))
+        return
+    if arguments.what == "keys":
+        _record_keys()
         return
     if problem := history.missing(arguments.version):
         sys.exit(problem)
@@ -40,6 +45,14 @@ def main() -> None:
             _record_stores(Path(folder), arguments.version)
         else:
             _write_json(f"surface-{arguments.version}", _run(Path(folder), "surface", arguments.version))
+
+
+def _record_keys() -> None:
+    logging.disable()  # Many of the tasks fail on purpose.
+    with tempfile.TemporaryDirectory() as folder:
+        present = stored_keys.present(Path(folder))
+    stored_keys.require_new_format(stored_keys.recorded(), present)
+    _write_json("stored-keys", present)
 
 
 def _record_stores(release: Path, version: str) -> None:
