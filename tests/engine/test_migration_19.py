@@ -20,6 +20,7 @@ from dura.store.lifecycle.failure_reasons import Origin, origin_in
 from dura.store.operations.registry import schedules
 from dura.store.upkeep.retention_rules import Option, stored_rules
 from released.dumps import restore
+from released.stored_schemas import schema_after_opening
 from support.stores import Address, dump, plain, rows
 
 NOW = datetime(2026, 3, 1, 0, 10, tzinfo=UTC)
@@ -98,6 +99,27 @@ def add_state(path: Address, namespace: str, key: str, value: Any) -> None:
 
 def failure(step: str, **facts: Any) -> dict[str, Any]:
     return {"type": "OSError", "message": f"{step} \0 \ud83d is down", "traceback": "", "step": step} | facts
+
+
+@pytest.mark.sqlite
+def test_nothing_remains_that_served_programs_of_1_3_0_and_2_0_0(
+    path: Address, tmp_path: Path, written_by: Restore
+) -> None:
+    written_by("2.13.0")
+    fences = ("runs_fence", "runs_fence_2", "counters_fence", "checkpoints_kind_given")
+    helpers = ("tasks_counted", "tasks_recounted", "tasks_uncounted", "runs_cause_given", "runs_cause_kept")
+    with plain(path) as store:
+        for trigger in (*fences, *helpers):
+            store.execute(f"CREATE TRIGGER {trigger} AFTER UPDATE ON tasks BEGIN SELECT 1; END")
+        store.execute("CREATE TABLE dura_fence (unused)")
+        store.execute("DELETE FROM failure_counts")
+        # A program of 1.3.0 has opened the file since its first upgrade.
+        store.execute("DROP VIEW runs_state_available")
+        store.execute("CREATE INDEX runs_state_available ON runs (state, available_at)")
+        store.execute("CREATE INDEX runs_claimable ON runs (priority)")
+    with upgraded(path) as engine:
+        assert engine.check() == ()
+    assert schema_after_opening(path) == schema_after_opening(tmp_path / "new.db")
 
 
 def test_a_former_key_moves_to_its_column_and_the_kept_times_stay(path: Address, written_by: Restore) -> None:
