@@ -142,10 +142,12 @@ def test_old_store_is_hidden_before_and_after_its_upgrade(tmp_path, fixture):
     else:
         with closing(own_connection(path)) as connection:
             connection.executescript(script_of(old.stem))
-    with sa.create_engine(f"sqlite:///{path}", poolclass=sa.NullPool).connect() as connection:
+    database = sa.create_engine(f"sqlite:///{path}", poolclass=sa.NullPool)
+    with database.begin() as connection:
         connection.exec_driver_sql("CREATE TABLE users (id integer)")
         assert dropped(connection) == {"users"}
-        DurableEngine(path).close()
+    DurableEngine(path).close()
+    with database.connect() as connection:
         assert dropped(connection) == {"users"}
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from cli.shop import run_command
-from dura import DurableEngine, Monitor, StoreBusy, StoreError, StoreNeedsUpgrade
+from dura import DamagedValue, DurableEngine, Monitor, StoreBusy, StoreError, StoreNeedsUpgrade
 from dura.store.core import upgrade
 from dura.store.sqlite import upgrading
 from support import forked
@@ -146,6 +146,18 @@ def test_the_next_backup_removes_what_a_killed_one_has_left(older, newer):
     assert any(name.endswith("-part") for name in os.listdir(older.parent))
     forked.run(newer.command(*line), check=True, timeout=60)
     assert sorted(os.listdir(older.parent)) == [older.name, f"{older.name}.before"]
+
+
+def test_a_damaged_value_is_left_to_the_check_of_the_older_release(older, tmp_path_factory, capsys):
+    script = "UPDATE tasks SET params = json_array(json(params));\n"
+    newer = NextRelease(older, tmp_path_factory.mktemp("release"), script)
+    rows(older, "UPDATE tasks SET params = '{' WHERE rowid = 7")
+    with newer(), pytest.raises(DamagedValue, match="`dura check` of the older release"):
+        DurableEngine(older)
+    assert "params" in run_command(capsys, "check", older).out
+    rows(older, "UPDATE tasks SET params = '{}' WHERE rowid = 7")
+    with newer():
+        assert DurableEngine(older).upgrade_report
 
 
 def test_a_refused_upgrade_makes_no_backup(older, newer, capsys):

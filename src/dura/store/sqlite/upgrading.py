@@ -19,7 +19,7 @@ from time import monotonic, sleep
 from typing import Final
 
 from dura.clock import system_clock, to_text
-from dura.errors import StoreError, StoreNeedsUpgrade
+from dura.errors import DamagedValue, StoreError, StoreNeedsUpgrade
 from dura.store.core import schema_version, tables
 from dura.store.core.counts import rebuild
 from dura.store.core.transaction import Transaction
@@ -190,16 +190,24 @@ def _require_room(path: str, store_bytes: int, backup: str | None) -> None:
 
 @contextmanager
 def _naming_causes(connection: sqlite3.Connection, path: str, upgrade: Upgrade) -> Iterator[None]:
-    """Let Ctrl-C interrupt a long statement of the command, and say which disks may have been too small."""
+    """Let Ctrl-C interrupt a long statement of the command, and give errors the advice that fits an upgrade."""
     if upgrade.is_command:
         # Python handles signals when SQLite calls it. Their exception is dropped, but ends the statement.
         connection.set_progress_handler(lambda: None, _INSTRUCTIONS_BETWEEN_SIGNALS)
     try:
-        yield
-    except sqlite3.OperationalError as error:
-        if error.sqlite_errorcode == sqlite3.SQLITE_INTERRUPT:
+        with translating_errors(path):
+            yield
+    except DamagedValue as error:
+        raise DamagedValue(
+            f"{path}: the upgrade has met a damaged value, and the store keeps its older format. Run "
+            "`dura check` of the older release, repair the values that it lists, and try again.",
+            path=path,
+        ) from error
+    except StoreError as error:
+        code = getattr(error.__cause__, "sqlite_errorcode", None)
+        if code == sqlite3.SQLITE_INTERRUPT:
             raise KeyboardInterrupt from None
-        if error.sqlite_errorcode == sqlite3.SQLITE_FULL:
+        if code == sqlite3.SQLITE_FULL:
             raise StoreNeedsUpgrade(
                 f"{path}: the upgrade has run out of disk space, in {folder_of(path)} or in the folder for "
                 "temporary files (TMPDIR). The store keeps its older format. Free some space, and try again.",
