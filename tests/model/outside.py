@@ -155,5 +155,5 @@ def _note(
     if by.actor is not None:
         store.audit.append(
             {"at": now, "actor": by.actor, "action": action, "target": target, "run": run, "before": before,
-             "after": after, "reason": by.reason}
+             "after": after, "reason": by.reason, **({"on_task": True} if target in store.tasks else {})}
         )  # fmt: skip

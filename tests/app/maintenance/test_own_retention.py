@@ -195,7 +195,10 @@ def test_a_short_retention_that_is_removed_removes_nothing_more(
 def test_a_rule_of_an_earlier_release_keeps_its_tasks_when_it_is_removed(
     engine: DurableEngine, clock: ManualClock
 ) -> None:
-    rule = json.dumps({"app": "shop", "retention": 5.0 * DAY, "failure_retention": 10.0 * DAY})
+    options = ["failure_retention", "retention"]  # The upgrade adds these to such a rule.
+    rule = json.dumps(
+        {"app": "shop", "retention": 5.0 * DAY, "failure_retention": 10.0 * DAY, "options": options}
+    )
     engine.database.write(lambda tx: put(tx, "dura.retentions", [("order", rule)]))
     for state in ("completed", "failed"):
         end(engine, "order", state)

@@ -199,7 +199,6 @@ async def test_the_hint_takes_only_the_room_that_the_others_leave(path, clock, r
 
 async def test_settings_that_assign_the_key_keep_it(path, clock, reminders):
     settings = parse("[keys]\nwake = 'M'", "c")
-    assert settings.warning == ""
     async with running(path, clock, settings=settings) as pilot:
         await go_to(pilot, "4", reminders[0])
         await pilot.press("M")

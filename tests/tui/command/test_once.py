@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 from contextlib import redirect_stdout
+from importlib.metadata import version
 from pathlib import Path
 
 import pytest
@@ -188,7 +189,7 @@ def test_what_cannot_be_done_is_a_line_or_two_and_a_code(
 
 
 def test_the_version_is_that_of_the_distribution() -> None:
-    assert run("--version").stdout.startswith("dura-tui 2.")
+    assert run("--version").stdout == f"dura-tui {version('dura-tui')}\n"
 
 
 def test_the_demo_says_where_its_store_was_and_removes_it() -> None:
