@@ -396,7 +396,8 @@ def test_the_settings_let_a_task_cancel_its_children_before_it_undoes(
 @pytest.mark.parametrize(
     ("options", "repeats"),
     [
-        ({}, False),
+        ({}, None),
+        ({"repeat_spawns": False}, False),
         ({"repeat_spawns": True}, True),
         ({"defaults": {"repeat_spawns": True}}, True),
         ({"repeat_spawns": True, "tasks": {"site_tests.order": {"repeat_spawns": False}}}, False),

@@ -7,6 +7,7 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import cycle, product
+from operator import le
 from random import Random
 from typing import Any
 
@@ -79,8 +80,10 @@ def judge(program: Program, trial: Trial, sandbox: Sandbox, *, repeat_spawns: bo
     if not all(found.times):
         raise RowsLostError(f"dura has lost rows{report}")
     assert set(found.incomplete) <= set(expected.incomplete), f"tasks have not completed{report}"
-    if program.duplicates is Duplicates.AS_IN_MODEL and repeat_spawns:
+    if program.duplicates in (Duplicates.AS_IN_MODEL, Duplicates.WITH_OTHER_ARGUMENTS) and repeat_spawns:
         assert found.times == expected.times, f"not every spawn of a retry was new{report}"
+    elif program.duplicates is Duplicates.WITH_OTHER_ARGUMENTS:
+        assert all(map(le, found.times, expected.times)), f"dura has repeated more than the model{report}"
     elif program.duplicates is Duplicates.NEVER or not (
         program.duplicates is Duplicates.ALLOWED or repeat_spawns
     ):

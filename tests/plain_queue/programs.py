@@ -29,6 +29,8 @@ class Duplicates(Enum):
     """Only with `repeat_spawns`."""
     AS_IN_MODEL = auto()
     """Only with `repeat_spawns`, and then exactly as often as the model does."""
+    WITH_OTHER_ARGUMENTS = auto()
+    """As often as the model does. Without `repeat_spawns`, a call whose arguments happen to be equal is skipped."""
     NEVER = auto()
 
 
@@ -280,7 +282,7 @@ def same_messages_again(site):
     site.start(partial(site.fan_out, site.queue.mailbox(site.tables.process, site.tables.row_type)))
 
 
-@program(Duplicates.AS_IN_MODEL)
+@program(Duplicates.WITH_OTHER_ARGUMENTS)
 def same_rows_with_a_new_time(site):
     def mail(row: site.tables.row_type, requested_at: datetime) -> None:
         site.tables.process(row)
@@ -289,7 +291,7 @@ def same_rows_with_a_new_time(site):
     site.start(partial(site.fan_out, lambda row: task.spawn(row, site.queue.now())))
 
 
-@program(Duplicates.AS_IN_MODEL)
+@program(Duplicates.WITH_OTHER_ARGUMENTS)
 def same_rows_with_a_new_token(site):
     def mail(row: site.tables.row_type, request_id: UUID) -> None:
         site.tables.process(row)

@@ -23,7 +23,14 @@ class Edit:
     new: str
 
 
-EDITS: list[Edit] = []
+EDITS: list[Edit] = [
+    Edit(
+        step="Decide what a retry may spawn twice.",
+        file="docs/reference/rules.md",
+        old="@app.task\ndef greet(",
+        new="@app.task(repeat_spawns=False)\ndef greet(",
+    ),
+]
 
 
 def upgraded(files: dict[str, str], edits: Iterable[Edit], changelog: str) -> dict[str, str]:
