@@ -77,7 +77,8 @@ class World:
         self.states: dict[str, str] = {}
         self.calls: Counter[str] = Counter()
         self.actions_left, self.is_repaired = _ACTIONS, False
-        self.app = Dura("families.db", **options)
+        # The judge knows each child by its function, so a step that runs again has to get its earlier child.
+        self.app = Dura("families.db", repeat_spawns=False, **options)
         functions: dict[str, Any] = {}
         known = {
             each.__name__: each

@@ -190,12 +190,13 @@ def receiver(app):
 
 def test_a_replay_sends_nothing_again(sandbox, app, receiver):
     clock = iter(range(100))
+    by_position = app.tasks[receiver.info().name].options(by_position=True).handle(receiver.task_id)
 
     @app.task
     def ordinary(ctx: Context) -> None:
         for round_ in range(2):
             receiver.send("same")
-            receiver.send(next(clock))
+            by_position.send(next(clock))
             ctx.sleep(f"pause {round_}", 1)
 
     @app.task
@@ -209,7 +210,9 @@ def test_a_replay_sends_nothing_again(sandbox, app, receiver):
     assert sorted(unread(app)) == ['"a"'] * 2 + ['"same"'] * 2 + ["0", "2"]
 
 
-def test_another_attempt_of_a_step_or_a_plain_task_sends_nothing_again(sandbox, app, receiver):
+def test_without_repeat_spawns_another_attempt_sends_nothing_again(sandbox, app, receiver):
+    app.repeat_spawns = False
+
     def send_and_fail(text: str) -> None:
         assert receiver.send(text)
         assert receiver.send(text)
