@@ -94,7 +94,7 @@ def test_a_task_has_one_attempt_and_its_exception_is_logged(dura_sandbox, caplog
     ]
 
 
-def test_further_attempts_do_not_enqueue_again(dura_sandbox):
+def test_without_repeat_spawns_further_attempts_do_not_enqueue_again(dura_sandbox):
     result = tasks.flaky.enqueue()
     dura_sandbox.drain()
     result.refresh()

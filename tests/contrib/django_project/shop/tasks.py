@@ -37,7 +37,7 @@ def fail():
     raise OutOfStockError("no tea")
 
 
-@task(takes_context=True, attempts=3)
+@task(takes_context=True, attempts=3, repeat_spawns=False)
 def flaky(context):
     for text in "aab":
         write.enqueue(text)
