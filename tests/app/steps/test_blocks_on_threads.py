@@ -74,10 +74,13 @@ def test_a_rollback_behind_another_thread_s_spawn_does_not_make_a_replay_repeat_
             mail.spawn("rolled back")
             threads.submit(copy_context().run, mail.spawn, "kept").result()
             raise KeyError
-        ctx.sleep("pause", 0.01)
+        ctx.wait_for_event("go")
 
     with real.workers():
-        order.spawn().result(120)
+        handle = order.spawn()
+        wait_until(lambda: handle.status() == "sleeping")
+        real.emit("go")
+        handle.result(120)
     assert [each.params["text"] for each in real.find(name="mail")] == ["kept"]
 
 
