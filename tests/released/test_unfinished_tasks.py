@@ -72,7 +72,7 @@ def kept_rows(address: Address, tables: Iterable[str]) -> dict[str, set[tuple[An
     """Of the engine's own rows in `state`, these include only the audit. No release has to keep the report of a guess."""
     conditions = {
         "state": "WHERE namespace NOT LIKE 'dura.%' OR namespace = 'dura.audit'",
-        "dura_discrepancies": "WHERE kind != 'map'",
+        "dura_discrepancies": "WHERE kind NOT IN ('map', 'started_again')",
     }
     return {
         table: set(rows(address, f"SELECT {KEPT[table]} FROM {table} {conditions.get(table, '')}"))

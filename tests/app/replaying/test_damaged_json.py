@@ -83,7 +83,7 @@ class Shop:
         rows(
             self.path,
             "INSERT INTO dura_discrepancies (task_id, kind, step_name, restarts, noted_at) "
-            "SELECT task_id, 'started_again', '', 0, enqueue_at FROM tasks",
+            "SELECT task_id, 'unread_message', '', 0, enqueue_at FROM tasks",
         )
 
     def work(self):
