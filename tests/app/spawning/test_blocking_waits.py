@@ -252,6 +252,31 @@ def test_an_async_function_that_cancels_its_wait_goes_on_with_its_slots(real):
         assert [job.spawn().result(60) for _ in range(2)] == [[1, 0]] * 2
 
 
+def test_a_task_that_fails_in_line_for_its_slot_keeps_its_backoff(real, clock, done):
+    limit, double, go = Limit("api", 1, only_running=True), double_of(real), threading.Event()
+    other = real.task(name="other", limit=limit)(lambda: go.wait(60))
+    in_line = "SELECT 1 FROM waits JOIN runs USING (run_id) WHERE step_name = 'dura.limit' AND state = 'running'"
+
+    async def refuse():
+        await asyncio.to_thread(wait_until, lambda: rows(real.engine.db_path, in_line))
+        raise ConnectionError
+
+    @real.task(limit=limit, retry=RetryStrategy(kind="fixed", base_seconds=3600))
+    async def job() -> None:
+        done.append(await other.aspawn())
+        if len(done) == 1:
+            await asyncio.gather((await double.aspawn(1)).aresult(), refuse())
+
+    with real.workers(2):
+        handle = job.spawn()
+        wait_until(lambda: handle.status() == "sleeping")
+        go.set()
+        done[0].result(60)
+        assert handle.status() == "sleeping"
+        clock.advance(3600)
+        handle.result(60)
+
+
 def test_a_task_that_would_wait_for_its_own_slot_fails(either):
     app, workers = either
     job = parent_of(app, double_of(app, limit=Limit("one")), is_async=False, limit=Limit("one"))
