@@ -549,6 +549,23 @@ def test_an_ended_task_leaves_its_wait_and_its_requeue_gets_the_same_child(
     assert (paid, tasks_named(real, "double"), executing.most) == ([1], 1, 1)
 
 
+def test_a_deadline_at_the_very_end_of_a_wait_costs_the_pool_no_worker(real, clock, monkeypatch):
+    take_back, threads = lending.Lending.take_back, []
+
+    def after_the_deadline(self, claim, task_id):
+        threads.append(threading.current_thread())
+        clock.advance(10)
+        wait_until(lambda: claim.pool.abandoned)
+        return take_back(self, claim, task_id)
+
+    monkeypatch.setattr(lending.Lending, "take_back", after_the_deadline)
+    job = parent_of(real, double := double_of(real), is_async=False, deadline=10)
+    with real.workers(1):
+        handle = job.spawn(1)
+        wait_until(lambda: threads and not threads[0].is_alive())
+        assert (handle.status(), double.spawn(2).result(60)) == ("failed", 4)
+
+
 @pytest.mark.parametrize("first", ["parent", "child"])
 def test_a_requeue_after_an_outage_runs_the_failed_child_once_more(sandbox, app, capsys, done, first):
     outage = [True]
