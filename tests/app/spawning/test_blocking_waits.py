@@ -17,6 +17,7 @@ from dura import (
     Limit,
     RetryStrategy,
     TaskFailed,
+    run_worker,
     run_workers,
 )
 from dura.app.running import task_timeout
@@ -26,7 +27,7 @@ from dura.monitor import Monitor
 from dura.presentation.problems.verdict import problems
 from dura.records import Want
 from dura.store.queries.why import ready
-from dura.workers import lending
+from dura.workers import lending, pool
 from support.stores import rows
 from support.waiting import wait_until
 
@@ -117,6 +118,18 @@ def tasks_named(app, name):
     return rows(app.engine.db_path, f"SELECT count(*) FROM tasks WHERE task_name = '{name}'")[0][0]
 
 
+@contextmanager
+def lone_worker(app):
+    stop = threading.Event()
+    with ThreadPoolExecutor(1) as thread:
+        call = thread.submit(run_worker, app.engine, handlers=app.handlers(), worker_id="w", stop_event=stop)
+        try:
+            yield call
+        finally:
+            stop.set()
+    call.result()
+
+
 def said(capsys, *words):
     capsys.readouterr()
     main(list(words))
@@ -145,6 +158,30 @@ def test_a_function_that_takes_rows_and_waits_for_each_runs_once(either, is_asyn
     with workers():
         job.spawn().result(60)
     assert (prices, tasks_named(app, "double")) == ({1: 2, 2: 4, 3: 6}, 3)
+
+
+def test_a_lone_worker_calls_a_waiting_function_once_and_one_function_at_a_time(real, done):
+    executing = Gauge()
+    inner = parent_of(real, double_of(real, executing.work), False, work=executing.work, name="inner")
+    outer = parent_of(real, inner, False, lambda: nullcontext(done.append("began")), executing.work)
+    handles = spawn_all(real, outer, 5)
+    with lone_worker(real):
+        assert [each.result(60) for each in handles] == [0, 2, 4, 6, 8]
+    assert (done, executing.most) == (["began"] * 5, 1)
+
+
+def test_a_lone_worker_outlives_a_cancelled_wait_and_returns_a_waiting_task_at_its_stop(real, monkeypatch):
+    monkeypatch.setattr(pool, "SHUTDOWN_GRACE_SECONDS", 0)
+    job = parent_of(real, double_of(real).options(delay="1h"), is_async=False, around=(waits := Gauge()))
+    with lone_worker(real) as call:
+        first = job.spawn(1)
+        wait_until(lambda: waiting(real))
+        first.cancel()
+        wait_until(lambda: not waits.now)
+        second = job.spawn(2)
+        wait_until(lambda: waiting(real))
+        assert not call.done()
+    assert (second.status(), waits.now) == ("pending", 0)
 
 
 def test_async_children_use_the_loop_of_their_gathering_parent_and_others_the_usual_thread(either, done):
@@ -255,7 +292,9 @@ def test_an_async_function_that_cancels_its_wait_goes_on_with_its_slots(real):
 def test_a_task_that_fails_in_line_for_its_slot_keeps_its_backoff(real, clock, done):
     limit, double, go = Limit("api", 1, only_running=True), double_of(real), threading.Event()
     other = real.task(name="other", limit=limit)(lambda: go.wait(60))
-    in_line = "SELECT 1 FROM waits JOIN runs USING (run_id) WHERE step_name = 'dura.limit' AND state = 'running'"
+    in_line = (
+        "SELECT 1 FROM waits JOIN runs USING (run_id) WHERE step_name = 'dura.limit' AND state = 'running'"
+    )
 
     async def refuse():
         await asyncio.to_thread(wait_until, lambda: rows(real.engine.db_path, in_line))
@@ -470,8 +509,8 @@ def test_a_pool_of_the_engine_renews_the_lease_of_a_waiting_task(real, clock, do
     job = parent_of(real, double_of(real).options(delay=3), is_async=False, work=lambda: done.append(1))
     handle, stop = job.spawn(2), threading.Event()
     options = {"worker_count": 1, "stop_event": stop, "claim_timeout_secs": 2, "handle_signals": False}
-    pool = threading.Thread(target=lambda: run_workers(real.engine, handlers=real.handlers(), **options))
-    pool.start()
+    thread = threading.Thread(target=lambda: run_workers(real.engine, handlers=real.handlers(), **options))
+    thread.start()
     try:
         lease = "SELECT claim_expires_at FROM runs WHERE state = 'running'"
         wait_until(lambda: waiting(real))
@@ -483,7 +522,7 @@ def test_a_pool_of_the_engine_renews_the_lease_of_a_waiting_task(real, clock, do
         assert handle.result(60) == 4
     finally:
         stop.set()
-        pool.join(60)
+        thread.join(60)
     assert len(done) == 2
 
 

@@ -4,7 +4,7 @@ The wait is recorded in the store, where the run lends its slots (`store/operati
 pool, where it lends its place (`workers/lending.py`). An error of the store does not end the wait.
 
 A test's sandbox has no pool. It runs the other tasks inside the wait instead, and parks the run if the awaited task
-needs the clock or the test to go on. So does a worker that cannot start another thread. The function is then called
+needs the clock or the test to go on. So does `process_task`, which has only its caller's thread. The function is then called
 again, and gets the children and the outcomes of its waits back, as does one that release 2 has parked.
 """
 
@@ -291,7 +291,7 @@ class Blocking:
         return self._write(wait, partial(blocking.take_slots_back, wait=wait))
 
     def _keep_claim(self) -> None:
-        """Call `_check`. In a pool of `run_workers`, also renew the lease and watch the deadline, as no job does."""
+        """Call `_check`. Under `run_worker(s)`, also renew the lease and watch the deadline, as no job does."""
         self._check()
         run, notes = self._run, self._run.claim.notes
         if run.claim.is_renewed or run.loop is not None:
