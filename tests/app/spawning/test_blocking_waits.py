@@ -341,6 +341,44 @@ def test_a_sandbox_calls_the_function_again_with_its_children_if_one_needs_the_c
     assert (handle.result(), tasks_named(app, "double")) == ([2, 4, 6], 3)
 
 
+@both_kinds
+@pytest.mark.parametrize("orders", [[1], [1, 2, 3]], ids=["last row", "further rows"])
+def test_a_sandbox_fails_a_function_that_does_not_come_back_to_its_child(sandbox, app, is_async, orders):
+    later, orders = double_of(app).options(delay="1h"), orders.copy()
+
+    def ordinary() -> None:
+        while orders:
+            later.spawn(orders.pop()).result()
+
+    async def awaiting() -> None:
+        while orders:
+            await (await later.aspawn(orders.pop())).aresult()
+
+    handle = app.task(awaiting if is_async else ordinary).spawn()
+    sandbox.drain()
+    sandbox.advance("1d")
+    with pytest.raises(TaskFailed, match="has repeated or lost work"):
+        handle.result()
+
+
+def test_a_sandbox_calls_a_gathering_function_again_for_each_child_that_needs_the_clock(sandbox, app):
+    double = double_of(app)
+
+    @app.task
+    async def job() -> list[int]:
+        async def twice(number):
+            for _ in range(2):
+                number = await (await double.options(delay=60 * number).aspawn(number)).aresult()
+            return number
+
+        return await asyncio.gather(*map(twice, (1, 3, 20)))
+
+    handle = job.spawn()
+    sandbox.drain()
+    sandbox.advance("1d")
+    assert (handle.result(), tasks_named(app, "double")) == ([4, 12, 80], 6)
+
+
 # --- lending, and the bound ---------------------------------------------------------------------------------
 
 

@@ -26,7 +26,7 @@ from dura.app.running.task_timeout import TaskTimeout
 from dura.clock import FOREVER, monotonic, seconds_between
 from dura.context_managers import contextmanager
 from dura.current import Lender
-from dura.errors import StoreError
+from dura.errors import InvalidRunState, StoreError
 from dura.locks import Lock
 from dura.log import logger_of
 from dura.records.outcomes import Stored
@@ -73,6 +73,8 @@ class Blocking:
         self._awaited: set[str] = set()
         """The ids of the tasks that the function has waited for, if its run may be parked."""
         self._was_parked = False
+        self._parked_for: set[str] = set()
+        """Without a pool, the tasks for which the last call was parked, until this call waits for one of them."""
         self._renew_at = 0.0
 
     @classmethod
@@ -85,9 +87,11 @@ class Blocking:
     def forget_interrupted(self) -> None:
         """Delete the waits that an earlier call of the function has left. Call this before the function starts."""
         run_id, token, _ = self._run.store.holder
-        self._was_parked = self._run.store.write(
-            partial(blocking.forget_interrupted, run_id=run_id, token=token)
-        )
+        parked_for = self._run.store.write(partial(blocking.forget_interrupted, run_id=run_id, token=token))
+        self._was_parked = bool(parked_for)
+        if self._lender is None:
+            self._parked_for = parked_for
+            self._run.before_result = self._require_same_path
 
     def result(self, spawn: str, task_id: str, seconds: float | None) -> tuple[str, Stored]:
         """Block until a task has ended or the time is up, and return the wait's step name and its outcome.
@@ -147,6 +151,8 @@ class Blocking:
             self._open.add(name)
             if self._lender is None:
                 self._awaited.add(task_id)
+            if task_id in self._parked_for:
+                self._parked_for.clear()
         dismiss(run)  # The awaited task may be suspected of crashes too.
         try:
             yield wait
@@ -194,6 +200,7 @@ class Blocking:
 
     def _let_go(self) -> None:
         self._run.parts.pop(Blocking, None)
+        self._run.before_result = None
         if self._lender is not None:
             self._lender.leave(self._run.claim)
 
@@ -338,7 +345,22 @@ class Blocking:
         assert self._run.loop is not None
         return await self._run.loop.wait("result", wait, again=True)
 
+    def _require_same_path(self) -> None:
+        """Fail the task if the function is about to end or be parked, and has not come back to its parked wait.
+
+        Its result would differ from that in a pool, and it might spawn another child in every call.
+        """
+        if self._parked_for:
+            error = InvalidRunState(
+                f"task {self._run.definition.name} had to start again, because only workers can keep a function "
+                f"without a `ctx` waiting. This time it did not wait for task {min(self._parked_for)}, so it has "
+                "repeated or lost work. Run the task with `app.workers()`, or give it a `ctx`."
+            )
+            self._run.end.note_failure(None, error)
+            raise self._run.end.fail_for_good(error, undone=True)
+
     def _prepare_parking(self, wait: Wait) -> None:
+        self._require_same_path()
         definition = self._run.definition
         if definition.warnings.is_first("parked without a context"):
             logger.warning(

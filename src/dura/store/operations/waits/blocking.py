@@ -102,15 +102,15 @@ def prepare_parking(tx: Transaction, wait: Wait, children: Collection[str]) -> N
     )
 
 
-def forget_interrupted(tx: Transaction, run_id: str, token: int) -> bool:
-    """Delete the blocking waits of a task's earlier claims. Return whether the task was parked at a wait instead."""
+def forget_interrupted(tx: Transaction, run_id: str, token: int) -> set[str]:
+    """Delete the blocking waits of a task's earlier claims. Return the ids of the tasks for which it was parked."""
     task_id = require_held(tx, run_id, token).task_id
     tx.execute("DELETE FROM waits WHERE task_id = ? AND blocking_claim IS NOT NULL", (task_id,))
     parked = tx.execute(
-        "SELECT 1 FROM waits WHERE task_id = ? AND event_name LIKE ? AND unreached IS NULL LIMIT 1",
+        "SELECT event_name FROM waits WHERE task_id = ? AND event_name LIKE ? AND unreached IS NULL",
         (task_id, f"{ENDED}%"),
     )
-    return bool(parked.fetchall())
+    return {wait_target(event).subject for (event,) in parked.fetchall()}
 
 
 def _lend_slots(tx: Transaction, run: Run, wait: Wait) -> bool:
