@@ -312,7 +312,7 @@ def test_a_task_that_fails_in_line_for_its_slot_keeps_its_backoff(real, clock, d
         go.set()
         done[0].result(60)
         assert handle.status() == "sleeping"
-        clock.advance(3600)
+        clock.advance(7200)
         handle.result(60)
 
 

@@ -4,8 +4,8 @@ The wait is recorded in the store, where the run lends its slots (`store/operati
 pool, where it lends its place (`workers/lending.py`). An error of the store does not end the wait.
 
 A test's sandbox has no pool. It runs the other tasks inside the wait instead, and parks the run if the awaited task
-needs the clock or the test to go on. So does `process_task`, which has only its caller's thread. The function is then called
-again, and gets the children and the outcomes of its waits back, as does one that release 2 has parked.
+needs the clock or the test to go on. So does `process_task`, which has only its caller's thread. The function is
+then called again, and gets the children and the outcomes of its waits back, as does one that release 2 has parked.
 """
 
 from __future__ import annotations
@@ -140,11 +140,7 @@ class Blocking:
         """Name and check a wait. The task's timeout stands still while any such block is open."""
         run, timeout = self._run, self._run.parts.get(TaskTimeout)
         with self._lock:
-            name = result_step(spawn)
-            if self._was_parked:
-                name = run.replay.waiting_again(name)
-            while name in self._open or self._is_outdated(name):
-                name = next_result_step(name)
+            name = self._free_name(spawn)
             wait = run.waits.wanted(run.begin(name, "result", again=True), f"{ENDED}{task_id}", seconds)
             if timeout is not None and not self._open:
                 timeout.pause()
@@ -163,6 +159,14 @@ class Blocking:
                     timeout.resume()
             if run.stopped and self._lender is not None:
                 self._lender.leave(run.claim)
+
+    def _free_name(self, spawn: str) -> str:
+        name = result_step(spawn)
+        if self._was_parked:
+            name = self._run.replay.waiting_again(name)
+        while name in self._open or self._is_outdated(name):
+            name = next_result_step(name)
+        return name
 
     def _is_outdated(self, name: str) -> bool:
         """Whether an earlier attempt has stored a failure or a timeout under this name, which may not hold now."""
@@ -369,7 +373,8 @@ class Blocking:
                 "logged once per task name.",
                 *(definition.name, self._run.task_id),
             )
-        self._write(wait, partial(blocking.prepare_parking, wait=wait, children=self._awaited.copy()))
+        attempt, children = self._run.effects.attempt, self._awaited.copy()
+        self._write(wait, partial(blocking.prepare_parking, wait=wait, attempt=attempt, children=children))
 
 
 def _slot_pauses() -> Iterator[float]:

@@ -84,10 +84,10 @@ def can_advance(connection: Connection, wait: Wait) -> bool:
     return not is_held or has_happened(connection, wait)
 
 
-def prepare_parking(tx: Transaction, wait: Wait, children: Collection[str]) -> None:
+def prepare_parking(tx: Transaction, wait: Wait, attempt: str, children: Collection[str]) -> None:
     """Turn a wait into an ordinary one, at which a run is parked if no pool can keep its function waiting.
 
-    The function's next call then gets the children that this run has spawned, and those in `children`.
+    The function's next call then gets the children that `attempt` has spawned, and those in `children`.
     """
     require_held(tx, wait.run_id, wait.token)
     tx.execute(
@@ -97,8 +97,8 @@ def prepare_parking(tx: Transaction, wait: Wait, children: Collection[str]) -> N
     limits.leave_line(tx, wait.task_id)
     tx.execute(
         "UPDATE checkpoints SET awaited = 1 WHERE task_id = ? AND child_id IS NOT NULL "
-        "AND (owner_run_id = ? OR child_id IN (SELECT value FROM json_each(?)))",
-        (wait.task_id, wait.run_id, json.dumps(sorted(children))),
+        "AND (made_in = ? OR child_id IN (SELECT value FROM json_each(?)))",
+        (wait.task_id, attempt, json.dumps(sorted(children))),
     )
 
 
