@@ -7,7 +7,7 @@ from itertools import count
 
 import pytest
 
-from dura import Context, Debounce, Dura, GiveUp, InvalidValue, RetryStrategy, current_context
+from dura import Context, Debounce, Dura, GiveUp, InvalidValue, RetryAfter, RetryStrategy, current_context
 from dura.address import is_server
 from support.stores import own_connection
 
@@ -391,3 +391,81 @@ def test_calls_that_repeat_no_earlier_attempt_are_not_logged(sandbox, app, credi
     sandbox.advance(hours=1)
     assert handle.status() == "completed"
     assert [each for each in caplog.messages if "key" in each] == []
+
+
+@pytest.mark.parametrize("call", ["spawn", "step", "map"])
+def test_a_task_that_gains_a_context_takes_no_earlier_spawn_for_another_call(sandbox, done, call):
+    def deploy(work):
+        app = Dura("shop.db")
+        pay = app.task(lambda who: done.append(who), name="pay")
+
+        def plain() -> None:
+            pay.spawn("ann")
+            raise RetryAfter(60)
+
+        def replayed(ctx: Context) -> None:
+            work(ctx, pay)
+
+        return app.task(plain if work is None else replayed, name="pay_out")
+
+    def calling(name):
+        return {
+            "spawn": lambda ctx, pay: pay.spawn("bob"),
+            "step": lambda ctx, pay: ctx.step(name, done.append, "bob"),
+            "map": lambda ctx, pay: ctx.map(name, pay, ["bob"]),
+        }[call]
+
+    handle = deploy(None).spawn()
+    sandbox.drain()
+    handle = deploy(calling("pay")).handle(handle.task_id)
+    assert handle.status() == "sleeping"
+    sandbox.advance(hours=1)
+    if call != "spawn":
+        assert (handle.status(), done) == ("sleeping", ["ann"])
+        handle = deploy(calling("pay bob")).handle(handle.task_id)
+        assert handle.status() == "sleeping"
+        sandbox.advance(hours=1)
+    assert (handle.status(), done) == ("completed", ["ann", "bob"])
+
+
+def test_a_replay_finds_the_task_of_an_engines_spawn_after_it_has_restarted(sandbox, app, done):
+    @app.task(name="counter")
+    def counter(ctx: Context, number: int) -> None:
+        done.append(number)
+        if number < 2:
+            ctx.restart(number=number + 1)
+
+    @app.task
+    def parent(ctx: Context) -> None:
+        app.engine.spawn_task(name="counter", params={"number": 1})
+        ctx.sleep("pause", 60)
+
+    handle = parent.spawn()
+    sandbox.advance(hours=1)
+    assert (handle.status(), done) == ("completed", [1, 2])
+
+
+@pytest.mark.parametrize("through", ["handle", "transaction"])
+def test_a_message_from_a_transaction_reaches_another_store_once(sandbox, done, through):
+    shop, bank = Dura("shop.db"), Dura("bank.db")
+
+    @bank.task
+    def account(ctx: Context) -> None:
+        for number in count():
+            ctx.step(f"book {number}", done.append, ctx.receive(f"deposit {number}", int))
+
+    receiver = account.spawn()
+
+    @shop.task(attempts=1)
+    def order(ctx: Context) -> None:
+        with shop.transaction():
+            if through == "handle":
+                receiver.send(5)
+            else:
+                with bank.transaction() as tx:
+                    tx.send(receiver, 5)
+        ctx.sleep("pause", 60)
+
+    handle = order.spawn()
+    sandbox.advance(hours=1)
+    assert (handle.status(), done) == ("completed", [5])
