@@ -146,7 +146,7 @@ def test_a_parent_gets_the_results_of_the_tasks_that_replace_its_undone_children
     def whole(ctx: Context) -> list[int]:
         return list(ctx.map("parts", shop.undoing, [1, 2, 3])) if how == "map" else plain()
 
-    parent = shop.app.task(plain if how == "no context" else whole).spawn()
+    parent = shop.app.task(plain if how == "no context" else whole, repeat_spawns=False).spawn()
     shop.requeue(parent.task_id)
     assert (parent.result(), shop.ran) == ([1, 2, 3], [1, 3])
 

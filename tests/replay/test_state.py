@@ -6,7 +6,7 @@ from dura import InvalidValue
 from dura.app.declaring.steps import Undo
 from dura.app.replay.order import Order
 from dura.app.replay.state import ENDED, RUN, SKIP, Replay, Stop
-from dura.records.outcomes import CANCELLED, Ending, History, Owed, Stored, of_spawn, of_write
+from dura.records.outcomes import CANCELLED, Ending, History, Owed, Stored, of_write
 
 pytestmark = pytest.mark.core
 
@@ -96,28 +96,6 @@ def test_a_task_that_is_undone_writes_nothing_that_follows_a_skipped_step():
     assert replay.write("emit") is RUN
     replay.skip("charge")
     assert replay.write("emit") is SKIP
-
-
-def test_an_attempt_is_repeated_until_the_function_is_back_at_its_wait():
-    outcomes = {"mail": of_spawn("m", in_step=False), "result of mail": Stored("1", kind="result")}
-    assert not Replay("t", History(outcomes=outcomes)).is_repeating_attempt()
-    replay = Replay("t", History(outcomes=outcomes, of_this_attempt=set(outcomes)))
-    assert replay.is_repeating_attempt()
-    replay.begin("result of mail")
-    assert not replay.is_repeating_attempt()
-
-
-@pytest.mark.parametrize("repeats_first", [False, True])
-def test_a_finished_wait_before_an_open_one_counts_only_if_its_spawn_is_repeated(repeats_first):
-    spawns = {step: of_spawn(step, in_step=False) for step in ("mail", "mail #2")}
-    outcomes, waits = spawns | {"result of mail": Stored("1", kind="result")}, {"result of mail #2": False}
-    replay = Replay("t", History(outcomes=outcomes, of_this_attempt=set(outcomes), waits=waits))
-    for step in ["mail"] * repeats_first + ["mail #2", "result of mail #2"]:
-        assert replay.is_repeating_attempt()
-        replay.begin(step)
-    assert replay.is_repeating_attempt() == repeats_first
-    replay.begin("result of mail")
-    assert not replay.is_repeating_attempt()
 
 
 def test_an_async_function_gets_outcomes_in_the_order_in_which_they_were_stored():

@@ -34,11 +34,11 @@ from support.stores import Address, plain
 from tui.harness import fill
 from tui.stored import found
 
-STATEMENTS, OF_LARGER_VIEWS = 40, {"overview": 217, "leases": 55}
+STATEMENTS, OF_LARGER_VIEWS = 40, {"overview": 219, "leases": 58}
 """That a look at a view may ask; the overview counts two outcomes in each of sixty buckets of time, and judges
 three minutes of a store in which no pool records. Leases also finds out which steps hang, which leases are renewed,
 which workers are still in a run that they have lost, and what their tasks are called. It also reads the
-steps of the runs that expire first."""
+steps of the runs that expire first, and the tasks for which running ones wait."""
 
 # Fixtures of the shared tests.
 look = verdict_lines.look
