@@ -95,7 +95,7 @@ def test_generated_migration_drops_a_deleted_model_and_keeps_the_store(
 
 
 def test_namesakes_in_a_database_without_a_store_are_not_hidden(database):
-    names = {"tasks", "runs", "checkpoints", "events", "waits", "state", "step_attempts"}
+    names = {"tasks", "runs", "checkpoints", "events", "waits", "state", "dura_calls"}
     models(*names).create_all(database)
     with database.connect() as connection:
         assert dropped(connection) == names

@@ -51,7 +51,7 @@ def test_each_migration_adds_the_tables_and_the_column_that_are_listed_for_it(se
         }
         marks = [since for since, column in tables.ADDED_COLUMN.items() if column in columns]
         assert max(marks, default=min(version, 2)) == version
-    assert names == (tables.IN_FILES if server is None else tables.ON_SERVERS)
+    assert names == (tables.IN_FILES if server is None else tables.ON_SERVERS) - tables.RENAMED
     for name, table in tables.ALL.items():
         assert {(name, column) for column in table.key + table.all_json} <= set(history[VERSION])
         assert table.belongs_to_task == (name != "tasks" and (name, "task_id") in history[VERSION])

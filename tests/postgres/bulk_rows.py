@@ -32,7 +32,7 @@ _BELONGINGS: Final = {
     "sleeping": [f"INSERT INTO waits SELECT run, 'pay', task, 'paid:' || task, {_FAR} FROM made"],
     "failed": [
         "INSERT INTO checkpoints SELECT task, 'pay', '1', run, at FROM made",
-        "INSERT INTO step_attempts (task_id, step_name, failures, reason) SELECT task, 'pay', 1, 'no' FROM made",
+        "INSERT INTO dura_calls (task_id, step_name, failures, reason) SELECT task, 'pay', 1, 'no' FROM made",
         "INSERT INTO dura_failed_calls SELECT task, 1, run, 'pay', 1, at, at, '{}' FROM made",
         "INSERT INTO dura_discrepancies SELECT task, 'unread_message', '', 0, at FROM made",
         "INSERT INTO dura_messages SELECT task, 1, 't', 'a', at, NULL, NULL, NULL, NULL, NULL, '1' FROM made",

@@ -201,7 +201,7 @@ def test_an_upgrade_gives_the_new_table_the_owner_and_the_grants_of_the_others(p
     with closing(DurableEngine(path.replace("dura@", f"worker_{name}@"))) as engine:
         task_id = stalled.throttled(engine)
         assert len(list(conversations.begin(engine).stream(follow=False))) == 4
-    assert (task_id,) in rows(path, "SELECT task_id FROM step_attempts")
+    assert (task_id,) in rows(path, "SELECT task_id FROM dura_calls")
 
 
 def test_a_program_without_psycopg_is_told_what_to_install() -> None:

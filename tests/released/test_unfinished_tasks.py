@@ -68,14 +68,19 @@ class Finished:
     """By a reader that began under the release, and has resumed at the end."""
 
 
-def kept_rows(address: Address, tables: Iterable[str]) -> dict[str, set[tuple[Any, ...]]]:
+def kept_rows(
+    address: Address, tables: Iterable[str], *, upgraded: bool = False
+) -> dict[str, set[tuple[Any, ...]]]:
     """Of the engine's own rows in `state`, these include only the audit. No release has to keep the report of a guess."""
     conditions = {
         "state": "WHERE namespace NOT LIKE 'dura.%' OR namespace = 'dura.audit'",
         "dura_discrepancies": "WHERE kind NOT IN ('map', 'started_again')",
     }
+    names = {"step_attempts": "dura_calls"} if upgraded else {}
     return {
-        table: set(rows(address, f"SELECT {KEPT[table]} FROM {table} {conditions.get(table, '')}"))
+        table: set(
+            rows(address, f"SELECT {KEPT[table]} FROM {names.get(table, table)} {conditions.get(table, '')}")
+        )
         for table in tables
     }
 
@@ -86,7 +91,7 @@ def finish(store: str, address: Address) -> Iterator[Finished]:
     world = World.load(store)
     before = kept_rows(address, KEPT.keys() & dump(address).keys())
     with closing(DurableEngine(address, clock=world.now, synchronous="NORMAL")) as engine:
-        after = kept_rows(address, before)
+        after = kept_rows(address, before, upgraded=True)
         lost_rows = {table: lost for table in before if (lost := before[table] - after[table])}
         findings = engine.check()
         cases = {name: case for name, case in CASES.items() if name in world.ids}

@@ -64,7 +64,7 @@ def scans(found: Plans) -> list[str]:
                 "tasks",
                 "runs",
                 "checkpoints",
-                "step_attempts",
+                "dura_calls",
                 "dura_failed_calls",
                 "dura_series",
                 "a",

@@ -204,7 +204,7 @@ BREACHES = {
     ],
     "a call in a series has a number": [RECEIVED + "UPDATE checkpoints SET series = 'mail'"],
     "the attempts of every step belong to a task": [
-        "INSERT INTO step_attempts (task_id, step_name) VALUES ('ghost', 's')"
+        "INSERT INTO dura_calls (task_id, step_name) VALUES ('ghost', 's')"
     ],
     "every failed call belongs to a task": [
         "INSERT INTO dura_failed_calls SELECT 'ghost', 1, 'r', 's', 1, enqueue_at, enqueue_at, '{}', NULL FROM tasks LIMIT 1"

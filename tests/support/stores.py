@@ -122,7 +122,7 @@ TABLES = (
     "events",
     "waits",
     "state",
-    "step_attempts",
+    "dura_calls",
     "dura_rate_slots",
     "dura_schedules",
     "dura_messages",

@@ -297,7 +297,7 @@ def wait_until_held_back(engine, path, clock):
 
 
 def is_abandoned(path):
-    return bool(rows(path, "SELECT 1 FROM step_attempts WHERE abandoned_until IS NOT NULL"))
+    return bool(rows(path, "SELECT 1 FROM dura_calls WHERE abandoned_until IS NOT NULL"))
 
 
 def let_go(hanging, path):

@@ -174,7 +174,7 @@ def test_a_pause_that_is_over_and_the_waits_of_other_tasks_are_not_named(sandbox
     "change",
     [
         "UPDATE waits SET unreached = 1",
-        "UPDATE step_attempts SET reason = NULL",
+        "UPDATE dura_calls SET reason = NULL",
         "UPDATE checkpoints SET was = 'print'",
     ],
     ids=["unreached wait", "no reason", "finished under a new name"],

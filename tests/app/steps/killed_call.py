@@ -14,9 +14,7 @@ from support.waiting import wait_until
 
 def pack() -> None:
     if __name__ == "__main__":
-        wait_until(
-            lambda: engine.database.read(lambda db: db.execute("SELECT 1 FROM step_attempts").fetchone())
-        )
+        wait_until(lambda: engine.database.read(lambda db: db.execute("SELECT 1 FROM dura_calls").fetchone()))
         os.kill(os.getpid(), 9)
 
 

@@ -93,7 +93,7 @@ def question_of(app):
 
 def test_a_step_that_succeeds_asks_nothing_and_leaves_no_doubt(app, deploy):
     assert deploy().spawn().result() == 1
-    assert rows(app.engine.database.path, "SELECT begun_at FROM step_attempts") == [(None,)]
+    assert rows(app.engine.database.path, "SELECT begun_at FROM dura_calls") == [(None,)]
 
 
 def test_an_exception_asks_one_question_that_names_the_step_and_the_error(sandbox, app, doubted, done):
@@ -225,7 +225,7 @@ def test_the_question_after_a_timeout_warns_of_the_call_that_still_executes(path
         wait_until(app.engine.open_questions)
         asked = question_of(app).question
         release.set()
-        wait_until(lambda: rows(path, "SELECT abandoned FROM step_attempts") == [(0,)])
+        wait_until(lambda: rows(path, "SELECT abandoned FROM dura_calls") == [(0,)])
         app.answer(handle, "done")
         handle.result()
     assert ("StepTimeout" in asked, "may still be executing" in asked, done) == (True, True, ["charge"])

@@ -23,7 +23,7 @@ class Tree:
 
 
 def forms(app):
-    found = rows(app.engine.database.path, "SELECT step_name, result_form FROM step_attempts")
+    found = rows(app.engine.database.path, "SELECT step_name, result_form FROM dura_calls")
     return {step: form and json.loads(form) for step, form in found}
 
 

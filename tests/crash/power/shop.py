@@ -28,7 +28,7 @@ def stored(table, condition):
 def effect(ctx, key, step) -> None:
     note("effect", key, step.name)
     if step.once:
-        begun = "SELECT task_id, step_name FROM step_attempts UNION ALL SELECT task_id, checkpoint_name FROM checkpoints"
+        begun = "SELECT task_id, step_name FROM dura_calls UNION ALL SELECT task_id, checkpoint_name FROM checkpoints"
         stored(f"({begun})", f"task_id = '{ctx.task_id}' AND step_name = '{step.name}'")
 
 

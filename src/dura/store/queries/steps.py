@@ -1,6 +1,6 @@
 """Reads the steps that wait for a retry, and the steps that were abandoned after a timeout.
 
-A row of `step_attempts` stays after its step has finished, so it counts only while the step has no outcome.
+A row of `dura_calls` stays after its step has finished, so it counts only while the step has no outcome.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ def abandoned_steps(tx: ReadTransaction, task_id: str) -> tuple[AbandonedStep, .
     rows = tx.rows(
         """
         SELECT step_name, abandoned AS calls, abandoned_at AS at, COALESCE(abandoned_by, '') AS worker_id
-        FROM step_attempts WHERE task_id = ? AND abandoned > 0 ORDER BY step_name LIMIT ?
+        FROM dura_calls WHERE task_id = ? AND abandoned > 0 ORDER BY step_name LIMIT ?
         """,
         (task_id, _MAX_SHOWN_STEPS),
     )
@@ -125,7 +125,7 @@ def supervised_calls(tx: ReadTransaction, task_ids: Sequence[str]) -> dict[str, 
     rows = tx.rows(
         """
         SELECT a.task_id, a.step_name, a.abandoned_at, a.abandoned_by, a.abandoned_until
-        FROM json_each(?) pick CROSS JOIN step_attempts a ON a.task_id = pick.value WHERE a.abandoned_until > ?
+        FROM json_each(?) pick CROSS JOIN dura_calls a ON a.task_id = pick.value WHERE a.abandoned_until > ?
         """,
         (json.dumps(task_ids), tx.now),
     )
@@ -140,7 +140,7 @@ def result_forms(tx: ReadTransaction, task_id: str) -> tuple[ResultForm, ...]:
     if not tx.records_steps:
         return ()
     forms = (
-        "SELECT step_name, result_form FROM step_attempts WHERE task_id = ? AND result_form IS NOT NULL "
+        "SELECT step_name, result_form FROM dura_calls WHERE task_id = ? AND result_form IS NOT NULL "
         "ORDER BY step_name"
     )
     if not (rows := tx.rows(forms, (task_id,))):
@@ -175,7 +175,7 @@ def unfit_payload(tx: ReadTransaction, task: TaskRow) -> ResultForm | None:
 
 
 def _unfinished(tx: ReadTransaction, task_ids: list[str]) -> defaultdict[str, list[Row]]:
-    """Return the `step_attempts` rows of steps that wait to be called again, by task id, in order of due time."""
+    """Return the `dura_calls` rows of steps that wait to be called again, by task id, in order of due time."""
     found: defaultdict[str, list[Row]] = defaultdict(list)
     if not task_ids or not tx.records_steps:
         return found
@@ -183,7 +183,7 @@ def _unfinished(tx: ReadTransaction, task_ids: list[str]) -> defaultdict[str, li
     rows = tx.rows(
         """
         SELECT a.task_id, a.step_name, a.failures, a.pauses, a.due_at, a.reason, a.allowed AS attempts
-        FROM json_each(?) pick CROSS JOIN step_attempts a ON a.task_id = pick.value
+        FROM json_each(?) pick CROSS JOIN dura_calls a ON a.task_id = pick.value
         WHERE a.reason IS NOT NULL
         AND (SELECT 1 FROM checkpoints c WHERE c.task_id = a.task_id AND c.checkpoint_name = a.step_name) IS NULL
         """,

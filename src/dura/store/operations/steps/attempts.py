@@ -3,7 +3,7 @@
 A call is "abandoned" if dura has stopped waiting for it after a timeout, although its thread still runs.
 
 A failure is stored when it happens, so it counts however the run ends. A step that succeeds at its first
-attempt has no row in `step_attempts`, unless it has `once` (see `doubts.py`).
+attempt has no row in `dura_calls`, unless it has `once` (see `doubts.py`).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def postpone(
     Args:
         tx: The write transaction.
         holder: The caller's claim.
-        step: The step's name in `step_attempts`.
+        step: The step's name in `dura_calls`.
         counted: The step's new counts.
         delay: Seconds until the next attempt.
         reason: Why the last attempt failed or paused.
@@ -47,7 +47,7 @@ def postpone(
     due_at = add_seconds(tx.now, delay) if delay > 0 else None
     tx.execute(
         """
-        INSERT INTO step_attempts (task_id, step_name, failures, pauses, due_at, reason, allowed, result_form)
+        INSERT INTO dura_calls (task_id, step_name, failures, pauses, due_at, reason, allowed, result_form)
         VALUES (?, ?, ?, ?, ?, ?, ?, ?)
         ON CONFLICT (task_id, step_name) DO UPDATE SET
             failures = excluded.failures, pauses = excluded.pauses, due_at = excluded.due_at, reason = excluded.reason,
@@ -70,7 +70,7 @@ def note_last_call(
     failed_calls.record(tx, task_id, run_id, call)
     tx.execute(
         """
-        INSERT INTO step_attempts (task_id, step_name, result_form) VALUES (?, ?, ?)
+        INSERT INTO dura_calls (task_id, step_name, result_form) VALUES (?, ?, ?)
         ON CONFLICT (task_id, step_name) DO UPDATE SET result_form = excluded.result_form
         """,
         (task_id, call.step, result_form),
@@ -86,10 +86,10 @@ def abandon(tx: Transaction, holder: Holder, step: str, seconds_to_end: float | 
     require_held(tx, holder.run_id, holder.token)
     tx.execute(
         """
-        INSERT INTO step_attempts (task_id, step_name, abandoned, abandoned_at, abandoned_by, abandoned_until)
+        INSERT INTO dura_calls (task_id, step_name, abandoned, abandoned_at, abandoned_by, abandoned_until)
         SELECT task_id, ?, 1, ?, claimed_by, ? FROM runs WHERE run_id = ?
         ON CONFLICT (task_id, step_name) DO UPDATE SET
-            abandoned = step_attempts.abandoned + CASE WHEN step_attempts.abandoned_until IS NULL THEN 1 ELSE 0 END,
+            abandoned = dura_calls.abandoned + CASE WHEN dura_calls.abandoned_until IS NULL THEN 1 ELSE 0 END,
             abandoned_at = excluded.abandoned_at, abandoned_by = excluded.abandoned_by,
                 abandoned_until = excluded.abandoned_until
         """,
@@ -111,7 +111,7 @@ def note_death(tx: Transaction, task_id: str, step: str, process: str, seconds: 
     tx.lock_tasks([task_id])
     until = add_seconds(tx.now, seconds)
     tx.execute(
-        "UPDATE step_attempts SET abandoned_until = ? WHERE task_id = ? AND step_name = ? AND abandoned_until > ? "
+        "UPDATE dura_calls SET abandoned_until = ? WHERE task_id = ? AND step_name = ? AND abandoned_until > ? "
         "AND substr(abandoned_by, 1, length(?)) = ?",
         (until, task_id, step, until, process, process),
     )
@@ -121,7 +121,7 @@ def note_return(tx: Transaction, task_id: str, step: str, *, is_supervised: bool
     """Record that an abandoned call has returned. Return False if a requeue or restart has deleted its record."""
     return bool(
         tx.changes(
-            "UPDATE step_attempts SET abandoned = abandoned - 1, abandoned_until = CASE WHEN abandoned > 1 "
+            "UPDATE dura_calls SET abandoned = abandoned - 1, abandoned_until = CASE WHEN abandoned > 1 "
             "AND ? = 0 THEN abandoned_until END "
             "WHERE task_id = ? AND step_name = ? AND abandoned > 0",
             (int(is_supervised), task_id, step),
@@ -131,7 +131,7 @@ def note_return(tx: Transaction, task_id: str, step: str, *, is_supervised: bool
 
 def make_due(tx: Transaction, task_id: str) -> None:
     """End the retry backoff of all steps of a task, so that they can be tried at once."""
-    tx.execute("UPDATE step_attempts SET due_at = NULL WHERE task_id = ?", (task_id,))
+    tx.execute("UPDATE dura_calls SET due_at = NULL WHERE task_id = ?", (task_id,))
 
 
 def reset(tx: Transaction, task_id: str) -> None:
@@ -140,12 +140,12 @@ def reset(tx: Transaction, task_id: str) -> None:
     A step that is in doubt stays in doubt, and an abandoned call in a supervised process is still waited for.
     """
     tx.execute(
-        "DELETE FROM step_attempts WHERE task_id = ? AND begun_at IS NULL AND abandoned_until IS NULL",
+        "DELETE FROM dura_calls WHERE task_id = ? AND begun_at IS NULL AND abandoned_until IS NULL",
         (task_id,),
     )
     tx.execute(
         """
-        UPDATE step_attempts SET failures = 0, pauses = 0, abandoned = CASE
+        UPDATE dura_calls SET failures = 0, pauses = 0, abandoned = CASE
             WHEN abandoned_until IS NULL THEN 0 ELSE 1 END,
             due_at = CASE WHEN begun_at IS NOT NULL THEN due_at END, reason = CASE
                 WHEN begun_at IS NOT NULL THEN reason END
@@ -157,4 +157,4 @@ def reset(tx: Transaction, task_id: str) -> None:
 
 def forget(tx: Transaction, task_id: str) -> None:
     """Delete all that is known of the attempts of a task's steps."""
-    tx.execute("DELETE FROM step_attempts WHERE task_id = ?", (task_id,))
+    tx.execute("DELETE FROM dura_calls WHERE task_id = ?", (task_id,))

@@ -24,7 +24,7 @@ class Failure(NamedTuple):
     """A call of a step's function that has raised an exception or overrun its timeout."""
 
     step: str
-    """The step's name in `step_attempts`."""
+    """The step's name in `dura_calls`."""
     number: int
     began_at: str
     ended_at: str
