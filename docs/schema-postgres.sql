@@ -338,7 +338,7 @@ CREATE TABLE tasks (
     keeps_children bigint,
     earlier_calls text COLLATE "C",
     kept_times text COLLATE "C",
-    spawned_by_undo bigint,
+    independent bigint,
     requeued_from text COLLATE "C",
     first_claim bigint,
     former_key text COLLATE "C",

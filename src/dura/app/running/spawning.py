@@ -72,6 +72,8 @@ def deferring(run: TaskRun) -> Iterator[None]:
 
 def request(run: TaskRun, spawn: Spawn, prepare: Prepare) -> Spawn:
     """Match a spawn that the task's function makes outside of transactions, or else leave it undecided."""
+    if spawn.in_handler:
+        run.failure_path.note_call(spawn, handled_error())
     try:  # `with deferring` would slow down every spawn.
         is_matched = (
             run.spawns.match(spawn) if run.definition.takes_context else run.effects.match(spawn, None)
@@ -81,13 +83,13 @@ def request(run: TaskRun, spawn: Spawn, prepare: Prepare) -> Spawn:
     if not is_matched:
         spawn.new = prepare(spawn.new)
         run.spawns.postpone(spawn)
-    if spawn.in_handler:
-        run.failure_path.note_call(spawn, handled_error())
     return spawn
 
 
 def spawn_effect(run: TaskRun, spawn: Spawn, prepare: Prepare, write: Write | None) -> None:
     """Make a spawn from code that is not replayed. `write` is the application's transaction, if any."""
+    if spawn.in_handler and run.executing() is None:
+        run.failure_path.note_call(spawn, handled_error())
     if not run.effects.match(spawn, write):
         spawn.new = prepare(spawn.new)
         run.store_spawns([spawn], write)

@@ -11,7 +11,7 @@ from dura.records.outcomes import Ending
 _MAX_GENERATIONS: Final = 20
 
 _TASKS: Final = """
-    SELECT t.task_id, CASE WHEN t.spawned_by_undo IS NULL THEN t.parent_id END, t.ending
+    SELECT t.task_id, CASE WHEN t.independent IS NULL THEN t.parent_id END, t.ending
     FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value
 """
 """Selects each task's parent and `ending`.

@@ -28,7 +28,7 @@ _CAUSED_BY_CHILDREN: Final = (Origin.OTHER_TASK, Origin.DEADLINE)
 _SPAWNS: Final = (OutcomeKind.SPAWN, OutcomeKind.GROUP)
 
 _MEMBERS: Final = """
-    SELECT task_id, last_attempt_run, task_name, state, undoes, parent_step, cancellation, spawned_by_undo,
+    SELECT task_id, last_attempt_run, task_name, state, undoes, parent_step, cancellation, independent,
         restarts, ending, owed
     FROM tasks
 """
@@ -44,7 +44,7 @@ class Member(NamedTuple):
     undoes: int
     parent_step: str | None
     cancellation: str | None
-    spawned_by_undo: int | None
+    independent: int | None
     restarts: int
     ending: Ending | None
     """The outcome that the task gets after its undo steps, or None if it has not begun to undo."""
