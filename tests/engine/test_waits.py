@@ -15,6 +15,7 @@ from dura import (
     RetryStrategy,
     StepConflict,
     WorkflowSuspended,
+    process_task,
 )
 from support.claims import claim, holding, started
 from support.clocks import ManualClock
@@ -159,6 +160,42 @@ def test_a_step_that_waits_for_one_event_cannot_wait_for_another(
         engine.sleep(run_id=again.run_id, task_id=again.task_id, step_name="s", seconds=5)
     assert dump(path) == before
     assert wait(engine, again, timeout_secs=60, on_timeout="late") == (False, "late")
+
+
+@pytest.mark.parametrize("is_suspended", [False, True])
+def test_a_handler_does_not_get_the_first_payload_for_a_second_event(
+    engine: DurableEngine, caplog: pytest.LogCaptureFixture, is_suspended: bool
+) -> None:
+    steps = {"manager": "approval", "auditor": "approval"}
+
+    def pay(engine: DurableEngine, task: ClaimedTask) -> list[bool]:
+        ids = {"run_id": task.run_id, "task_id": task.task_id}
+        return [engine.wait_for_event(**ids, step_name=step, event_name=who) for who, step in steps.items()]
+
+    def work() -> None:
+        process_task(engine, handlers={"pay": pay}, task=claim(engine))
+
+    task_id = engine.spawn_task(name="pay", params={}).task_id
+    if is_suspended:
+        work()
+    engine.emit_event(event_name="manager", payload=True)
+    engine.emit_event(event_name="auditor", payload=False)
+    work()
+    assert "waited for event 'manager'" in caplog.text
+    steps["auditor"] = "audit"
+    work()
+    assert engine.get_task(task_id).result == [True, False]
+
+
+def test_a_handler_may_repeat_a_checkpoint_and_a_wait_for_the_same_event(engine: DurableEngine) -> None:
+    def pay(engine: DurableEngine, task: ClaimedTask) -> list[Any]:
+        results = [engine.checkpoint(task_id=task.task_id, step_name="c", fn=each) for each in (int, str)]
+        return [*results, wait(engine, task)[1], wait(engine, task)[1]]
+
+    task_id = engine.spawn_task(name="pay", params={}).task_id
+    engine.emit_event(event_name="e", payload=7)
+    process_task(engine, handlers={"pay": pay}, task=claim(engine))
+    assert engine.get_task(task_id).result == [0, 0, 7, 7]
 
 
 def test_a_wait_of_one_task_is_not_made_on_a_run_of_another(engine: DurableEngine, path: Address) -> None:
