@@ -1,4 +1,4 @@
-"""A row of SQLModel is stored without its relationships, and a warning says so."""
+"""A row of SQLModel is stored without its relationships, so it is refused if it has loaded one."""
 
 from datetime import date
 
@@ -40,7 +40,7 @@ def there_and_back(annotation, value):
     return codec_of(annotation).load(codec_of(annotation).dump(value))
 
 
-@pytest.mark.parametrize(
+carried = pytest.mark.parametrize(
     "carry",
     [
         lambda bill: there_and_back(Bill, bill),
@@ -49,9 +49,23 @@ def there_and_back(annotation, value):
     ],
     ids=["alone", "in a list", "in a model"],
 )
-def test_the_columns_arrive_and_one_warning_names_the_relationships(session, caplog, carry):
+
+
+@carried
+def test_a_row_with_a_loaded_relationship_is_refused(session, carry):
     bill = session.get(Bill, 7)
     assert len(bill.lines) == 2
+    with pytest.raises(NotStorable, match=r"\.lines would come back empty.*Pass the row's id"):
+        carry(bill)
+
+
+def test_a_loaded_relationship_without_rows_loses_nothing():
+    assert there_and_back(Bill, Bill(id=8, lines=[])).lines == []
+
+
+@carried
+def test_the_columns_arrive_and_one_warning_names_the_unloaded_relationships(session, caplog, carry):
+    bill = session.get(Bill, 7)
     for _ in range(2):
         back = carry(bill)
         assert (back.id, back.lines) == (7, [])
