@@ -34,6 +34,7 @@ from dura.records.dry_run import FindingKind
 from dura.stored_json.codec import decode
 from dura.workers.aio.event_loop import EventLoop
 from dura.workers.aio.store_calls import call_at_once
+from dura.workers.django_connections import atomic_depth
 from dura.workers.journal import drop_journal
 
 logging.getLogger("dura.app").addFilter(lambda _: not is_dry_run())
@@ -135,6 +136,7 @@ class Runner:
         )  # fmt: skip
         claim = CurrentClaim(self._engine, task)
         claim.policy, claim.notes.meta, claim.notes.ending = policy, position.meta, position.ending
+        claim.outer_atomics = atomic_depth()
         try:
             with suppress(Stop):
                 copy_context().run(self._call, claim, policy)
