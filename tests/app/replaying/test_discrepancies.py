@@ -105,11 +105,13 @@ def test_items_in_another_order_are_the_same_items(sandbox, app):
 def approved(sandbox, app, invoice, *, is_async=False):
     def settle(ctx: Context) -> None:
         ctx.ask("approval", invoice["text"], details=invoice["details"])
+        ctx.step("pay", bool)
         for day in "123":
             ctx.sleep(day, "1m")
 
     async def async_settle(ctx: AsyncContext) -> None:
         await ctx.ask("approval", invoice["text"], details=invoice["details"])
+        await ctx.step("pay", bool)
         for day in "123":
             await ctx.sleep(day, "1m")
 

@@ -1,0 +1,108 @@
+"""An answer counts only for the question that was shown."""
+
+import pytest
+
+from dura import AsyncContext, Context, Question
+from dura.testing import UnsafeDeploy, check_deploy
+
+
+def payout_of(app, bill, done, *, is_async):
+    def payout(ctx: Context) -> None:
+        is_approved = ctx.ask("approve", "Pay?", details=bill["amount"])
+        ctx.wait_for_event("booked")
+        ctx.sleep("Thursday", "1d")
+        ctx.sleep("Friday", "1d")
+        if is_approved:
+            ctx.step("pay", done.append, bill["amount"])
+
+    async def async_payout(ctx: AsyncContext) -> None:
+        is_approved = await ctx.ask("approve", "Pay?", details=bill["amount"])
+        await ctx.wait_for_event("booked")
+        await ctx.sleep("Thursday", "1d")
+        await ctx.sleep("Friday", "1d")
+        if is_approved:
+            await ctx.step("pay", done.append, bill["amount"])
+
+    return app.task(name="payout")(async_payout if is_async else payout)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("second_answer", [False, True])
+def test_a_question_that_changes_during_later_waits_is_asked_again(
+    sandbox, app, done, is_async, second_answer
+):
+    bill = {"amount": 100}
+    handle = payout_of(app, bill, done, is_async=is_async).spawn()
+    sandbox.drain()
+    app.answer(handle, True)
+    app.emit("booked")
+    sandbox.advance("36h")
+    bill["amount"] = 900
+    with pytest.raises(UnsafeDeploy, match="would ask `approve` again") as unsafe:
+        check_deploy(app)
+    assert len(unsafe.value.report.findings) == 1
+    sandbox.advance("3d")
+    assert (done, [each.details for each in app.engine.open_questions()]) == ([], [900])
+    app.answer(handle, second_answer)
+    sandbox.drain()
+    assert (handle.status(), done) == ("completed", [900] * second_answer)
+
+
+def test_only_the_changed_one_of_several_questions_is_asked_again(sandbox, app):
+    prices = {"legal": 1, "price": 100}
+
+    @app.task
+    def deal(ctx: Context) -> list[bool]:
+        answers = ctx.ask_all(*(Question(name, "Agreed?", details=price) for name, price in prices.items()))
+        ctx.sleep("think it over", "1d")
+        return answers
+
+    handle = deal.spawn()
+    sandbox.drain()
+    for name in prices:
+        app.answer(handle, True, question=name)
+    sandbox.drain()
+    prices["price"] = 900
+    sandbox.advance("2d")
+    assert [each.step for each in app.engine.open_questions()] == ["price"]
+    app.answer(handle, False, question="price")
+    sandbox.drain()
+    assert handle.result() == [True, False]
+
+
+def test_a_child_that_changes_the_details_does_not_void_its_approval(sandbox, app):
+    balance = [100]
+
+    @app.task
+    def pay() -> None:
+        balance[0] = 0
+
+    @app.task
+    def payout(ctx: Context) -> None:
+        if ctx.ask("approve", "Pay?", details=balance[0]):
+            pay.spawn().result()
+
+    handle = payout.spawn()
+    sandbox.drain()
+    app.answer(handle, True)
+    sandbox.drain()
+    assert handle.status() == "completed"
+
+
+def test_a_cancelled_task_is_undone_without_a_new_question(sandbox, app, done):
+    amount = [100]
+
+    @app.task
+    def payout(ctx: Context) -> None:
+        if ctx.ask("approve", f"Pay {amount[0]}?"):
+            ctx.on_failure("release", done.append, "release")
+            ctx.sleep("Friday", "1d")
+
+    handle = payout.spawn()
+    sandbox.drain()
+    app.answer(handle, True)
+    sandbox.drain()
+    amount[0] = 900
+    handle.cancel()
+    sandbox.drain()
+    assert (handle.status(), done) == ("cancelled", ["release"])
