@@ -10,7 +10,7 @@ import time
 from dura import AlreadyAnswered, Context, Dura, GiveUp, Step, TaskFailed
 
 # After a bug or an outage, the order is tried five times, and then asks a person before it refunds.
-app = Dura("approval.db", ask_before_undo=True)  # `__main__` replaces the path.
+app = Dura("approval.db")  # `__main__` replaces the path.
 
 
 @app.task

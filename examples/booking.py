@@ -10,7 +10,7 @@ import tempfile
 from dura import Context, Dura, GiveUp, StepFailed, TaskFailed
 
 # A bug or an outage cancels nothing: the trip is tried five times, and then asks a person.
-app = Dura("booking.db", ask_before_undo=True)  # `__main__` replaces the path.
+app = Dura("booking.db")  # `__main__` replaces the path.
 
 
 @app.task

@@ -10,7 +10,6 @@ INSTALLED_APPS = ["dura.contrib.django", "expenses"]
 TASKS = {
     "default": {
         "BACKEND": "dura.contrib.django.DuraBackend",
-        "OPTIONS": {"ask_before_undo": True},
     }
 }
 DATABASES = {

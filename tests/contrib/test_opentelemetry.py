@@ -313,7 +313,7 @@ def test_caught_failure_stays_on_its_step_and_a_pause_is_no_failure(
 def test_undo_steps_are_in_the_trace_and_the_failure_is_not_repeated(
     app: Dura, sandbox: Sandbox, traces: Traces, kind: str
 ) -> None:
-    @task_of(app, kind, attempts=1)
+    @task_of(app, kind, attempts=1, ask_before_undo=False)
     async def job(ctx: AsyncContext) -> None:
         ctx.on_failure("refund", str)
         raise KeyError("sku")

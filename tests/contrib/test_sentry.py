@@ -140,7 +140,7 @@ def test_final_failure_is_one_event_with_the_real_exception(
 def test_an_ignored_error_is_no_event_after_undo_steps_but_their_failure_is(
     app, sandbox, events, in_step, amount, expected
 ):
-    @app.task(attempts=1)
+    @app.task(attempts=1, ask_before_undo=False)
     def order(ctx: Context):
         ctx.on_failure(Step("refund", attempts=1), int, amount)
         ctx.step(Step("charge", attempts=1), charge) if in_step else charge()

@@ -152,7 +152,7 @@ class Poll:
     """A schedule whose tasks do what the test says."""
 
     def __init__(self, shop: Shop) -> None:
-        self.shop, self.app = shop, Dura(shop.path, attempts=1)
+        self.shop, self.app = shop, Dura(shop.path, attempts=1, ask_before_undo=False)
         self.app.use(shop.engine)
 
         @self.app.task

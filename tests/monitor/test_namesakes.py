@@ -21,7 +21,7 @@ def test_only_a_failed_undoing_is_critical(engine, clock, is_own, kind):
     app = Dura(engine.db_path, attempts=1)
     app.use(engine)
 
-    @app.task
+    @app.task(ask_before_undo=False)
     def edit(ctx: Context) -> None:
         if is_own:
             ctx.on_failure("restore", refuse)

@@ -146,7 +146,7 @@ class Calls:
 
 
 def application(engine: DurableEngine, world: World, cases: dict[str, Case]) -> Dura:
-    app = Dura("released.db", name="released")
+    app = Dura("released.db", name="released", **({"ask_before_undo": False} if HAS_2_4 else {}))
     app.use(engine)
 
     @app.task

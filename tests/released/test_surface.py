@@ -23,6 +23,9 @@ if TYPE_CHECKING:
 
 GIVEN_UP = {
     "Decide what a retry may spawn twice.": ["dura:Dura no longer: repeat_spawns=False"],
+    "Give a `deadline` to a task with undo steps that nobody watches.": [
+        "dura:Dura no longer: ask_before_undo=False"
+    ],
     "Stop reading `other_arguments`.": [
         r"dura\.records:(TasksWith)?OtherArguments\S* is gone",
         r"dura\.records:(Snapshot|TaskDetail)\.other_arguments is gone",

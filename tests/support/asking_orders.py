@@ -54,9 +54,9 @@ class Orders:
                 ctx.step("approved", effect, "approved")
 
         self.tasks: dict[str, Any] = {
-            "order": self.app.task(name="order", ask_before_undo=True)(order),
-            "hasty": self.app.task(name="hasty")(order),
-            "boxed": self.app.task(name="boxed", ask_before_undo=True)(boxed),
+            "order": self.app.task(name="order")(order),
+            "hasty": self.app.task(name="hasty", ask_before_undo=False)(order),
+            "boxed": self.app.task(name="boxed")(boxed),
             "log_in": self.app.task(name="log_in")(log_in),
             "pay": self.app.task(name="pay")(pay),
             "approve": self.app.task(name="approve")(approve),

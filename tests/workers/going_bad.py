@@ -16,7 +16,7 @@ from dura.system.resident_memory import resident_bytes
 from workers.appending import append
 from workers.program import exists
 
-folder, app = Path(os.environ["BAD_FOLDER"]), Dura(os.environ["BAD_STORE"])
+folder, app = Path(os.environ["BAD_FOLDER"]), Dura(os.environ["BAD_STORE"], ask_before_undo=False)
 leaked: list[bytes] = []
 
 SLEEP = [sys.executable, "-S", "-c", "import time; time.sleep(600)"]

@@ -341,7 +341,7 @@ def define(app, what, hanging):
             ctx.on_failure("after", hanging.events.append, "after")
         await ctx.step(step, hanging)
 
-    return app.task(asynchronous if "async" in what else plain)
+    return app.task(asynchronous if "async" in what else plain, ask_before_undo=False)
 
 
 @pytest.mark.session

@@ -89,7 +89,7 @@ def failing_function(error: BaseException | None) -> str | None:
 def test_the_cause_is_live_before_and_after_the_last_attempt(
     app: Dura, sandbox: Sandbox, function: Any
 ) -> None:
-    handle = app.task(function).spawn()
+    handle = app.task(ask_before_undo=False)(function).spawn()
     waiting = raised(EventTimeout, handle)
     assert "waits for its next attempt, after KeyError: 'surname'" in str(waiting)
     assert failing_function(waiting.__cause__) == "surname"
@@ -98,7 +98,7 @@ def test_the_cause_is_live_before_and_after_the_last_attempt(
 
 
 def test_a_failed_undo_step_is_the_cause(app: Dura, sandbox: Sandbox) -> None:
-    handle = app.task(after_a_failed_undo).spawn()
+    handle = app.task(ask_before_undo=False)(after_a_failed_undo).spawn()
     sandbox.advance(hours=1)
     assert failing_function(raised(TaskFailed, handle).__cause__) == "broken_undo"
 

@@ -521,7 +521,7 @@ def test_hook_that_fails_before_an_undoing_run_is_logged_and_prevents_no_undo_st
 def test_task_whose_hook_fails_for_good_undoes_its_earlier_steps(
     app: Dura, sandbox: Sandbox, done: list[object], kind: str
 ) -> None:
-    @task_of(app, kind, attempts=1)
+    @task_of(app, kind, attempts=1, ask_before_undo=False)
     async def job(ctx: AsyncContext) -> None:
         await ctx.step("charge", str)
         ctx.on_failure("refund", done.append, "refund")

@@ -52,7 +52,7 @@ def test_a_generator_whose_result_is_discarded_runs_to_its_end(sandbox, app, don
         yield
         done.append(name)
 
-    @task_of(app, kind)
+    @task_of(app, kind, ask_before_undo=False)
     async def job(ctx: AsyncContext) -> None:
         ctx.on_failure("undo", pages, "undo")
         await ctx.step(Step("step", discard_result=True), pages, "step")

@@ -44,7 +44,7 @@ class Service:
 
 @pytest.fixture
 def app(sandbox: Sandbox) -> Dura:
-    return Dura("app.db", ask_before_undo=True, attempts=2)
+    return Dura("app.db", attempts=2)
 
 
 @pytest.fixture
@@ -384,10 +384,12 @@ def test_a_refusal_frees_the_resource_of_on_exit_without_a_question(sandbox, app
 
 def using_a_machine(app: Dura, kind: str, done: list[object], work: Callable[[], None]) -> Any:
     def ordinary(ctx: Context) -> None:
+        ctx.on_failure("refund", str)
         with ctx.on_exit("stop", done.append, "stop"):
             ctx.step("work", work)
 
     async def awaited(ctx: AsyncContext) -> None:
+        ctx.on_failure("refund", str)
         async with ctx.on_exit("stop", done.append, "stop"):
             await ctx.step("work", work)
 

@@ -123,7 +123,7 @@ def test_an_undo_never_overtakes_a_thread_by_itself(real, clock, done, release, 
         await ctx.step(step, charge)
         ctx.on_failure("apology", done.append, "apology")
 
-    handle = real.task(deadline=30)(awaiting if is_async else ordinary).spawn()
+    handle = real.task(deadline=30, ask_before_undo=False)(awaiting if is_async else ordinary).spawn()
     with real.workers(1):
         wait_until(lambda: done)
         clock.advance(30 * (limit == "deadline"))

@@ -19,23 +19,15 @@ from support.stores import rows
 from support.waiting import wait_until
 
 FATES = {
-    # owes, hides_undo, on_purpose, may_ask
-    (False, False, False, False): Fate.FAILS,
-    (False, False, False, True): Fate.FAILS,
-    (False, False, True, False): Fate.FAILS,
-    (False, False, True, True): Fate.FAILS,
-    (False, True, False, False): Fate.FAILS,
-    (False, True, False, True): Fate.ASKS,
-    (False, True, True, False): Fate.FAILS,
-    (False, True, True, True): Fate.FAILS,
-    (True, False, False, False): Fate.UNDOES,
-    (True, False, False, True): Fate.ASKS,
-    (True, False, True, False): Fate.UNDOES,
-    (True, False, True, True): Fate.UNDOES,
-    (True, True, False, False): Fate.UNDOES,
-    (True, True, False, True): Fate.ASKS,
-    (True, True, True, False): Fate.UNDOES,
-    (True, True, True, True): Fate.UNDOES,
+    # owes, on_purpose, may_ask
+    (False, False, False): Fate.FAILS,
+    (False, False, True): Fate.FAILS,
+    (False, True, False): Fate.FAILS,
+    (False, True, True): Fate.FAILS,
+    (True, False, False): Fate.UNDOES,
+    (True, False, True): Fate.ASKS,
+    (True, True, False): Fate.UNDOES,
+    (True, True, True): Fate.UNDOES,
 }
 
 ENDS = {
@@ -67,10 +59,10 @@ def execute(app, ending):
     return settlement, bool(unfit), ends[0].error
 
 
-@pytest.mark.parametrize("facts", list(product([False, True], repeat=4)), ids=str)
-def test_four_facts_decide_the_fate(facts):
-    owes, hides_undo, on_purpose, may_ask = facts
-    assert fate_of(owes=owes, hides_undo=hides_undo, on_purpose=on_purpose, may_ask=may_ask) is FATES[facts]
+@pytest.mark.parametrize("facts", list(product([False, True], repeat=3)), ids=str)
+def test_three_facts_decide_the_fate(facts):
+    owes, on_purpose, may_ask = facts
+    assert fate_of(owes=owes, on_purpose=on_purpose, may_ask=may_ask) is FATES[facts]
 
 
 @pytest.mark.parametrize("second", Way)

@@ -144,7 +144,7 @@ WITHOUT_EFFECT = {
 @both_kinds
 @pytest.mark.parametrize("how", WITHOUT_EFFECT)
 def test_a_step_that_had_no_effect_is_refunded_unasked(app, sandbox, paid, done, kind, how):
-    handle = paid(app, kind, WITHOUT_EFFECT[how]).spawn()
+    handle = paid(app, kind, WITHOUT_EFFECT[how], ask_before_undo=False).spawn()
     sandbox.advance(hours=1)
     assert (done, handle.status()) == (["refund"], "failed")
 
@@ -333,7 +333,7 @@ def test_a_doubt_in_a_child_takes_one_answer(app, sandbox, paid, done, kind, chi
     child = (
         paid(app, kind, lose_reply, name="child") if child_undoes else calling(app, kind, "child", lose_reply)
     )
-    handle = paid(app, kind, awaiting(child)).spawn()
+    handle = paid(app, kind, awaiting(child), ask_before_undo=False).spawn()
     sandbox.advance(hours=1)
     [question] = app.engine.open_questions()
     assert (done, question.question[:10]) == ([], "Has 'ship'")

@@ -73,7 +73,7 @@ def test_an_error_of_the_store_costs_a_second_and_no_attempt(app, sandbox, done,
 
 
 def test_the_replay_for_undo_steps_meets_the_timeout_that_has_failed_the_task(app, sandbox, done):
-    @app.task(attempts=1)
+    @app.task(attempts=1, ask_before_undo=False)
     async def order(ctx: AsyncContext) -> None:
         try:
             async with asyncio.timeout(None) as limit:

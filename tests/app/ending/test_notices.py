@@ -59,7 +59,7 @@ def fail() -> None:
 def test_failure_is_told_once_after_the_last_attempt_and_the_undo_steps(
     app: Dura, sandbox: Sandbox, notices: list[Any], kind: str
 ) -> None:
-    @task_of(app, kind, queue="orders")
+    @task_of(app, kind, queue="orders", ask_before_undo=False)
     async def order(ctx: AsyncContext) -> None:
         ctx.on_failure("refund", notices.append, "refunded")
         await ctx.step(Step("charge", attempts=3), fail)

@@ -58,7 +58,7 @@ def test_it_runs_after_the_last_use_although_the_task_waits_and_is_retried(sandb
 def test_it_runs_among_the_undo_steps_when_the_task_ends_inside_the_block(
     sandbox, app, done, kind, on_exit, end
 ):
-    @task_of(app, kind, deadline=600 if end == "deadline" else None, attempts=2)
+    @task_of(app, kind, deadline=600 if end == "deadline" else None, attempts=2, ask_before_undo=False)
     async def job(ctx: AsyncContext) -> None:
         ctx.on_failure("refund", done.append, "refund")
         async with on_exit(ctx, "stop"):

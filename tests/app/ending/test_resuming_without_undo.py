@@ -179,7 +179,7 @@ def test_the_step_of_an_exit_that_ran_before_the_failure_counts_as_called(sandbo
 def test_a_cancelled_task_does_not_resume(sandbox, app, how):
     world = World()
 
-    @app.task(attempts=1)
+    @app.task(attempts=1, ask_before_undo=False)
     def order(ctx: Context) -> None:
         world.check()
         ctx.step("charge", str)

@@ -182,23 +182,14 @@ def test_a_missed_deadline_does_not_lose_the_refund(sandbox, done, kind):
 
 @both_kinds
 def test_a_second_undo_step_is_not_lost_when_the_attempts_are_used_up(sandbox, done, kind):
-    shop = Shop(kind, done, f'{PACK}\nctx.on_failure("unpack", record, "unpack")\n{OWING["above"]}')
+    shop = Shop(
+        kind,
+        done,
+        f'{PACK}\nctx.on_failure("unpack", record, "unpack")\n{OWING["above"]}',
+        ask_before_undo=False,
+    )
     assert_a_requeue_refunds(sandbox, shop, done, "failed")
     assert done == ["pack", "charge", "unpack", "refund"]
-
-
-@both_kinds
-@pytest.mark.parametrize("answer", ["again", "fail"])
-def test_a_bug_above_the_first_undo_step_asks(sandbox, done, kind, answer):
-    shop = Shop(kind, done, OWING["above"], ask_before_undo=True)
-    sandbox.advance(hours=1)
-    shop.app.answer(shop.order, answer)
-    if answer == "fail":
-        assert_a_requeue_refunds(sandbox, shop, done, "failed")
-    else:
-        shop.correct()
-        sandbox.drain()
-        assert done == ["charge", "ship"]
 
 
 def test_a_task_that_does_not_ask_names_the_undo_step_and_resumes_after_a_requeue(sandbox, done):
@@ -214,7 +205,9 @@ def test_a_task_that_does_not_ask_names_the_undo_step_and_resumes_after_a_requeu
 
 def test_a_task_that_refuses_a_payment_with_raise_fails_with_its_own_error(sandbox, done):
     first = 'ctx.on_failure("unpack", record, "unpack")'
-    shop = Shop("ordinary", done, f"{first}\nif not {CHARGE}:\n    raise ValueError\n{REFUND}")
+    shop = Shop(
+        "ordinary", done, f"{first}\nif not {CHARGE}:\n    raise ValueError\n{REFUND}", ask_before_undo=False
+    )
     sandbox.advance(hours=1)
     assert (shop.failure()["type"], done) == ("ValueError", ["charge", "unpack"])
 

@@ -71,7 +71,7 @@ def test_the_options_set_the_attempts(sandbox, app, done, kind, place, give_up_o
             if place != "exit":
                 raise OSError
 
-    handle = app.task(attempts=1)(awaited if kind == "async" else ordinary).spawn()
+    handle = app.task(attempts=1, ask_before_undo=False)(awaited if kind == "async" else ordinary).spawn()
     sandbox.advance(minutes=10)
     assert (done, reason_of(handle)) == (seconds, "ConnectionError" if place == "exit" else "UndoFailed")
 

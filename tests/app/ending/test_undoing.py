@@ -295,7 +295,7 @@ def test_what_was_registered_before_the_first_step_is_undone_too(
 def test_a_function_that_exits_fails_and_undoes_its_steps(
     app: Dura, sandbox: Sandbox, done: list[object]
 ) -> None:
-    @app.task
+    @app.task(ask_before_undo=False)
     def order(ctx: Context) -> None:
         ctx.step("charge", done.append, "charge")
         ctx.on_failure("refund", done.append, "refund")

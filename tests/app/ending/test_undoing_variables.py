@@ -3,7 +3,7 @@
 from contextvars import ContextVar
 from threading import Thread
 
-from dura import AsyncContext, Context, current_context
+from dura import AsyncContext, Context, GiveUp, current_context
 from support.kinds import both_kinds, task_of
 
 tenant: ContextVar[str | None] = ContextVar("tenant", default=None)
@@ -44,7 +44,7 @@ def test_an_async_undo_step_sees_them_and_spawns_children(app, sandbox, done):
     async def order(ctx: AsyncContext) -> None:
         tenant.set("acme")
         ctx.on_failure("refund", refund)
-        raise ValueError
+        raise GiveUp("no")
 
     handle = order.spawn()
     sandbox.drain()
@@ -64,7 +64,7 @@ def test_one_that_a_thread_registers_sees_what_the_hooks_have_set(app, sandbox, 
         thread = Thread(target=ctx.on_failure, args=("refund", lambda: done.append(tenant.get())))
         thread.start()
         thread.join()
-        raise ValueError
+        raise GiveUp("no")
 
     order.spawn()
     sandbox.drain()

@@ -251,10 +251,7 @@ def test_an_accident_records_what_a_requeue_or_an_answer_has_to_retry(app, sandb
     assert (reason["final"], reason["raised_from"], reason["handled"]["tell"]) == (True, ["pack"], "pack")
     assert reason.get("passes_on") == (["pack"] if asks else None)
     assert ("tell" in reason.get("handlers", ())) == asks
-    assert (
-        f"order: task {handle.task_id} failed permanently: ValueError: no box "
-        "(The task now runs its undo steps;" in caplog.text
-    ) != asks
+    assert (f"order: task {handle.task_id} failed permanently: ValueError: no box" in caplog.text) != asks
 
 
 def test_the_advice_names_an_undo_step_that_a_bug_has_hidden(app, sandbox, caplog):

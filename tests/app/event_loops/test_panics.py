@@ -17,7 +17,7 @@ class Panic(BaseException):
 @both_kinds
 @pytest.mark.parametrize("error", [Panic, GeneratorExit])
 def test_panic_fails_the_attempt_and_the_undo_steps_run(real, done, kind, error):
-    @task_of(real, kind, attempts=1)
+    @task_of(real, kind, attempts=1, ask_before_undo=False)
     async def order(ctx: AsyncContext) -> None:
         await ctx.step("charge", done.append, "charged")
         ctx.on_failure("refund", done.append, "refunded")

@@ -35,7 +35,7 @@ def work(name):
     began.remove(name)
 
 
-@app.task(crashes=2)
+@app.task(crashes=2, ask_before_undo=False)
 def poison(ctx: Context) -> None:
     ctx.on_failure("tidy", note, "tidied")
     if sys.argv[3] == "in a step":

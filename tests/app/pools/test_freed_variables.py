@@ -183,7 +183,7 @@ def without_collector() -> Iterator[None]:
 @pytest.mark.parametrize("has_hooks", [False, True])
 @pytest.mark.parametrize("kind", ["ordinary", "async", "threaded"])
 def test_ended_executions_free_their_variables(ready_store: Address, kind: str, has_hooks: bool) -> None:
-    app = Dura(ready_store, retry=LATER)
+    app = Dura(ready_store, retry=LATER, ask_before_undo=False)
     if has_hooks:
         app.hook(Hooks())
     program = Program(app.engine, kind)

@@ -88,7 +88,7 @@ async def in_a_branch(ctx, pay):
     ],
 )  # fmt: skip
 def test_a_call_that_is_dropped_or_tested_fails_before_the_next_line(sandbox, app, done, body, method):
-    @app.task
+    @app.task(ask_before_undo=False)
     async def job(ctx: AsyncContext) -> None:
         await ctx.step("reserve", done.append, "reserve")
         ctx.on_failure("release", done.append, "release")
@@ -182,7 +182,7 @@ def test_a_task_that_has_passed_the_line_goes_on(sandbox, app, done, end):
 @both_kinds
 @pytest.mark.parametrize("call", ["step", "transaction", "poll", "on_failure", "on_exit"])
 def test_a_result_in_place_of_a_function_is_computed_only_once(sandbox, app, done, kind, call):
-    @task_of(app, kind)
+    @task_of(app, kind, ask_before_undo=False)
     async def job(ctx: AsyncContext) -> None:
         ctx.on_failure("release", done.append, "release")
         await ctx.step("reserve", done.append, "reserve")

@@ -236,7 +236,7 @@ def test_explicit_options_of_a_spawn_by_name_win(app, sandbox, done):
         done.append((sandbox.now - began).total_seconds())
         raise ConnectionError("away")
 
-    @app.task
+    @app.task(ask_before_undo=False)
     def order(ctx: Context) -> None:
         ctx.on_failure("refund", done.append, "refund")
         ctx.step("ship", fail)

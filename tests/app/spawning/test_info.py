@@ -52,7 +52,7 @@ def test_each_attempt_has_the_class_of_the_error_inside_its_step(
             ctx.on_failure("undo", int)
         await ctx.step(Step("parse", attempts=2), loads, "{")
 
-    handle = (app.task(awaiting) if is_async else app.task(ordinary)).spawn()
+    handle = app.task(ask_before_undo=False)(awaiting if is_async else ordinary).spawn()
     sandbox.advance(hours=1)
     info = handle.info()
     assert (info.state, info.failure_reason["type"]) == ("failed", JSONDecodeError.__name__)

@@ -126,7 +126,7 @@ def test_the_sandbox_gives_the_exception_that_has_failed_the_task(sandbox, app, 
         if len(done) == 1:
             raise ConnectionError
 
-    @app.task(attempts=1)
+    @app.task(attempts=1, ask_before_undo=False)
     def order(ctx: Context) -> None:
         ctx.on_failure("refund", refund)
         raise error

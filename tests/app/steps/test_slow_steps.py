@@ -168,7 +168,7 @@ def test_steps_of_every_kind_are_shown_with_their_stacks(
         "undo": (undo, {"refund": "wait"}),
         "async function": (bare, {"": "wait_async"}),
     }[kind]
-    live.task(attempts=1)(function).spawn()  # type: ignore[call-overload]
+    live.task(attempts=1, ask_before_undo=False)(function).spawn()  # type: ignore[call-overload]
     with hanging(live, gate, len(expected)):
         clock.advance(5)
         steps = shown(live, lambda steps: sum(bool(step.stack) for step in steps) == len(expected))
