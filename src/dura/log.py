@@ -102,6 +102,11 @@ def logger_of(name: str) -> Log:
     return Log(logger, {})
 
 
+def without_secrets(text: str) -> str:
+    """Return a text with the secrets hidden that the log would hide."""
+    return _present_rules().text(text)
+
+
 def log_failure(
     name: str, task_id: str, why: object, *, step: str | None = None, asks: bool = False, exc_info: Any = None
 ) -> None:

@@ -73,6 +73,64 @@ def test_failure_is_told_once_after_the_last_attempt_and_the_undo_steps(
     ]
 
 
+class TokenError(Exception):
+    pass
+
+
+@pytest.mark.parametrize("asks", [False, True])
+@pytest.mark.parametrize(
+    "error",
+    [
+        ConnectionError("cannot reach https://shop:hunter2@crm.invalid/api"),
+        OSError("503 for /look-up?key=hunter2"),
+        ValueError("refused iban=hunter2"),
+        TokenError("hunter2"),
+    ],
+    ids=repr,
+)
+def test_message_hides_what_the_log_hides(
+    app: Dura,
+    sandbox: Sandbox,
+    notices: list[Notice],
+    monkeypatch: pytest.MonkeyPatch,
+    error: Exception,
+    asks: bool,
+) -> None:
+    monkeypatch.setenv("DURA_HIDE", "iban")
+
+    def call() -> None:
+        raise error
+
+    @app.task(ask_before_undo=asks)
+    def order(ctx: Context) -> None:
+        ctx.on_failure("refund", str)
+        ctx.step(Step("call", attempts=1), call)
+
+    order.spawn()
+    sandbox.drain()
+    [notice] = notices
+    assert notice.kind == ("question" if asks else "failure")
+    assert str(error).replace("hunter2", "[hidden]") in notice.message
+    assert "hunter2" not in repr(notice)
+
+
+def test_details_stay_whole_and_a_bad_pattern_loses_no_notice(
+    app: Dura, sandbox: Sandbox, notices: list[Notice], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    link = "https://shop.invalid/review?sig=s1"
+
+    @app.task
+    def order(ctx: Context) -> None:
+        monkeypatch.setenv("DURA_HIDE", "-")
+        ctx.ask("ship", f"Ship {link}", details=link)
+
+    order.spawn()
+    sandbox.drain()
+    assert [(each.message, each.details) for each in notices] == [
+        ("Ship https://shop.invalid/review?sig=[hidden]", link)
+    ]
+
+
 def test_caught_failures_and_cancellations_are_not_told(
     app: Dura, sandbox: Sandbox, notices: list[Notice]
 ) -> None:
