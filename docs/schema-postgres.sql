@@ -342,6 +342,7 @@ CREATE TABLE tasks (
     requeued_from text COLLATE "C",
     first_claim bigint,
     former_key text COLLATE "C",
+    defaults text COLLATE "C",
     begun_before_3 bigint,
     PRIMARY KEY (task_id),
     UNIQUE (rowid),

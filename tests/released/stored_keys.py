@@ -27,7 +27,7 @@ from released.world import FIXTURES, HOUR, World, until
 _FILE = FIXTURES / "stored-keys.json"
 
 _VALUES = re.compile(
-    r"""tasks\.(params|first_params|completed_payload|meta) | runs\.result | events\.payload
+    r"""tasks\.(params|defaults|first_params|completed_payload|meta) | runs\.result | events\.payload
     | dura_(messages|items)\.value | dura_discrepancies\.unused | state\.value\ shop
     | checkpoints\.(unused_)?params\ \w+ | checkpoints\.state\ (None|message|result\.value)
     | .*[._](form|details|attributes|answer|params|meta)""",

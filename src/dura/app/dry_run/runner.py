@@ -136,6 +136,7 @@ class Runner:
         )  # fmt: skip
         claim = CurrentClaim(self._engine, task)
         claim.policy, claim.notes.meta, claim.notes.ending = policy, position.meta, position.ending
+        claim.notes.defaults = position.defaults
         claim.outer_atomics = atomic_depth()
         try:
             with suppress(Stop):

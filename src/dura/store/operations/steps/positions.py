@@ -43,6 +43,7 @@ class Position:
     run_id: str
     name: str
     params: str
+    defaults: str
     state: str
     attempt: int
     queue: str
@@ -87,14 +88,14 @@ def read_position(connection: Connection, task_id: str) -> Position | None:
                    WHERE f.task_id = t.task_id AND f.attempt >= r.attempt - 1 AND f.failed_at IS NOT NULL
                 ORDER BY f.attempt DESC LIMIT 1), t.undoes,
                t.attempts > 1, (SELECT 1 FROM dura_messages WHERE task_id = t.task_id AND read_at IS NULL LIMIT 1),
-               t.first_started_at
+               t.first_started_at, COALESCE(t.defaults, '')
         FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?
         """,
         (task_id,),
     ).fetchone()
     if row is None:
         return None
-    *facts, started_at = row
+    *facts, started_at, defaults = row
     run_id, name, params, state, attempt, queue, meta, ending, reason, undoes, has_failed, has_unread = facts
     history = read_history(connection, task_id, run_id)
     has_children = any(
@@ -111,6 +112,7 @@ def read_position(connection: Connection, task_id: str) -> Position | None:
         run_id=run_id,
         name=name,
         params=params,
+        defaults=defaults,
         state=state,
         attempt=attempt,
         queue=queue,
