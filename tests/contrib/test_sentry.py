@@ -262,6 +262,18 @@ def test_secrets_are_not_sent_and_arguments_only_as_local_variables(
     assert ("lovelace" in json.dumps(event)) == has_arguments
 
 
+def test_tags_keep_to_the_length_and_the_one_line_that_sentry_allows(app, sandbox, events):
+    @app.task(name="n" * 201, queue="q" * 201)
+    def order(ctx: Context) -> None:
+        ctx.step(Step("s" * 201, attempts=1), charge)
+
+    order.options(meta={"long": "x" * 500, "fits": "y" * 200, "lines": "a\nb"}).spawn()
+    sandbox.drain()
+    [tags] = [event["tags"] for event in events]
+    assert max(map(len, tags.values())) == 200
+    assert (tags["long"], tags["fits"], tags["lines"]) == ("x" * 197 + "...", "y" * 200, "a b")
+
+
 def test_other_errors_in_the_log_are_still_events(app: Dura, events: list[Any]) -> None:
     app.hook(SimpleNamespace(ended=lambda *_: charge()))
     app.task(name="job")(lambda: None).spawn().result()

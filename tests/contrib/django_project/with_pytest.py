@@ -1,5 +1,6 @@
 """Runs under pytest-django."""
 
+import copy
 from datetime import timedelta
 from uuid import UUID
 
@@ -126,6 +127,21 @@ def test_the_clock_of_the_sandbox_drives_delays_sleeps_rates_and_debouncing(dura
     dura_sandbox.advance(hours=1)
     assert [value(each) for each in results[1:]] == ["rested", None, None, 2, 2]
     assert value(results[0])
+
+
+@pytest.mark.parametrize("hours", [None, 1, 5])
+@pytest.mark.parametrize(("priority", "shown"), [(7, 7), (500, 100)])
+def test_a_result_has_the_time_and_the_priority_to_which_its_task_was_moved(
+    dura_sandbox, hours, priority, shown
+):
+    result = tasks.echo.using(run_after=hours and timezone.now() + timedelta(hours=hours)).enqueue()
+    moved = get_app().engine.now() + timedelta(hours=3)
+    get_app().engine.reschedule_task(result.id, delay=moved, priority=priority)
+    for status in ("READY", "SUCCESSFUL"):
+        result.refresh()
+        assert (result.status, result.task.run_after, result.task.priority) == (status, moved, shown)
+        assert copy.copy(result) == result == tasks.echo.get_result(result.id)
+        dura_sandbox.advance(hours=4)
 
 
 def test_a_schedule_runs_a_task_of_django(dura_sandbox, monkeypatch):
