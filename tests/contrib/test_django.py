@@ -172,3 +172,12 @@ def test_requests_that_race_for_a_key_start_one_task_and_a_rollback_none(project
     project.manage("migrate", "--run-syncdb")
     project.manage("shell", "-c", "import racing_for_a_key")
     assert rows(project.store, "SELECT state FROM tasks") == [("cancelled",)] * 3
+
+
+@pytest.mark.sqlite
+@pytest.mark.posix(reason="permissions on Windows are not modes")
+def test_the_option_mode_sets_the_permissions_of_a_new_store(project):
+    with (project.folder / "settings.py").open("a") as settings:
+        settings.write("TASKS['default']['OPTIONS'] = {'path': 'jobs.db', 'mode': 0o664}\n")
+    project.manage("shell", "-c", "from dura.contrib.django import get_app; get_app().engine")
+    assert (project.folder / "jobs.db").stat().st_mode & 0o777 == 0o664

@@ -179,6 +179,8 @@ def test_what_may_not_even_be_read_is_named(nobody: Visitor, folder: Path, what:
     writer = Writer(shop.path)
     writer.write()
     writer.die()
+    for file in inner.iterdir():
+        file.chmod(0o644)
     {"file": shop.path, "folder": inner, "log": inner / "store.db-wal"}[what].chmod(0)
     looks = nobody.visit(shop.path, shop.failed, "look")
     acts = nobody.visit(shop.path, shop.failed, "act")

@@ -48,7 +48,7 @@ def test_going_back_gives_exactly_the_store_of_the_old_release(store, tmp_path):
         engine.spawn_task(name="newcomer", params=None)
     follow("mkdir", tmp_path)
     assert dump_file(store) == dump_file(expected)
-    assert store.stat().st_mode & 0o777 == 0o660
+    assert store.stat().st_mode & 0o607 == 0o600
     assert "newcomer" in follow("dura tasks", tmp_path)
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from dura import DurableEngine, InvalidValue, StoreError
+from dura import Dura, DurableEngine, InvalidValue, StoreError
 from dura.actions.permission import write_objection
 from dura.cli import main
 from dura.cli.exits import Exit
@@ -42,7 +42,7 @@ def umask(request: pytest.FixtureRequest) -> Iterator[int]:
 def test_without_a_mode_a_new_file_and_those_beside_it_follow_the_umask(path: Path, umask: int) -> None:
     engine = DurableEngine(path)
     started(engine)
-    assert modes(path.parent) == dict.fromkeys(FILES, 0o666 & ~umask)
+    assert modes(path.parent) == dict.fromkeys(FILES, 0o660 & ~umask)
     engine.close()
 
 
@@ -59,6 +59,22 @@ def test_the_mode_is_that_of_the_file_and_of_those_beside_it_under_any_umask(
     again.spawn_task(name="job", params=None)
     assert modes(path.parent) == dict.fromkeys(FILES, mode)
     again.close()
+
+
+@pytest.mark.posix(reason="permissions on Windows are not modes")
+def test_an_application_passes_its_mode_on(path: Path, umask: int) -> None:
+    Dura(path, mode=0o664).engine.close()
+    assert modes(path.parent) == {"store.db": 0o664}
+    with pytest.raises(InvalidValue, match="mode must be"):
+        Dura(path, mode=660)
+
+
+@pytest.mark.parametrize("of_store", [0o600, 0o644, 0o666], ids=oct)
+@pytest.mark.posix(reason="permissions on Windows are not modes")
+def test_a_backup_allows_no_more_than_its_store_or_a_new_store(path: Path, umask: int, of_store: int) -> None:
+    DurableEngine(path, mode=of_store).close()
+    assert main(["upgrade", str(path), "--backup", str(path.with_name("copy.db"))]) == Exit.DONE
+    assert modes(path.parent) == {"store.db": of_store, "copy.db": of_store & 0o660 & ~umask}
 
 
 @pytest.mark.parametrize("content", ["empty", "a store"])
@@ -279,7 +295,7 @@ def test_whose_file_is_not_there_is_not_told_of_permissions(path: Path) -> None:
 def test_commands_say_at_once_that_the_store_may_not_be_written(shared: Path) -> None:
     """Before a task is looked up, a question asked, or a payload waited for; what only looks goes on."""
     path = shared / "store.db"
-    work(path)
+    work(path, mode=0o644)
     shared.chmod(0o755)
     nothing_comes, _ = os.pipe()
 

@@ -119,7 +119,7 @@ def restore(omitted=""):
     guide = (DOCS / "howto" / "backups.md").read_text("utf-8")
     open_shop()
     buy("plain-a-0")
-    shell(re.search(r"`(sqlite3 [^`]*\.backup .*?)`", guide)[1])
+    shell(re.search(r"`(\(umask [^`]*\.backup .*?)`", guide)[1])
     app.engine.close()
     shell("mkdir old; mv shop.db* old; sync")
     shell(re.search(r"Run `(cp .*?)`", guide)[1].removesuffix(omitted))

@@ -85,6 +85,6 @@ class Reserve:
     def _fill(self, size: int) -> None:
         if size >= _BLOCK_BYTES:
             with open(self._file, "xb", buffering=0) as file:
+                set_mode(file.fileno(), os.stat(self._store).st_mode & 0o777)
                 # The bytes are random, because a file system that compresses would use no space for zeros.
                 file.writelines(os.urandom(_BLOCK_BYTES) for _ in range(size // _BLOCK_BYTES))
-                set_mode(file.fileno(), os.stat(self._store).st_mode & 0o777)

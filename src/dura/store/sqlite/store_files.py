@@ -15,6 +15,9 @@ from typing import Final, NamedTuple
 from dura.errors import NotADuraStore, StoreError, StoreNotFound, raised_by_dura
 from dura.system.files import HAS_LAZY_TIMES
 
+STORE_MODE: Final = 0o660
+"""The most that a new store or backup allows by default. It holds arguments and results in plain text."""
+
 _CLOCK_TICK: Final = 50_000_000
 """Nanoseconds within which two writes may get the same time."""
 
