@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine, NotADuraStore, StoreError
+from dura.cli import main
 from dura.monitor import Monitor
 from dura.store.core.schema_version import VERSION
 from support.claims import started
@@ -97,7 +98,6 @@ def test_litestreams_tables_may_come_later(path: Path, clock: ManualClock) -> No
             marks=pytest.mark.posix(reason="on Windows, the application keeps its journal open"),
         ),
         "auto_vacuum=FULL",
-        "encoding='UTF-16'",
     ],
 )
 def test_an_adopted_database_keeps_what_it_has(
@@ -205,3 +205,48 @@ def test_only_what_is_a_database_can_be_adopted(path: Path) -> None:
         assert other.execute("PRAGMA user_version").fetchone() == (VERSION,)
     other.close()
     engine.close()
+
+
+@pytest.mark.parametrize(
+    "script", [APPLICATION, "CREATE TABLE gone (x); DROP TABLE gone"], ids=["tables", "none"]
+)
+def test_a_database_in_utf_16_is_refused_and_left_alone(path: Path, script: str) -> None:
+    with plain(path) as application:
+        application.executescript(f"PRAGMA encoding='UTF-16'; {script}")
+    before = path.read_bytes()
+    with pytest.raises(NotADuraStore, match="UTF-16"):
+        DurableEngine(path, adopt=True)
+    assert path.read_bytes() == before
+
+
+@pytest.mark.parametrize("is_open", [False, True])
+@pytest.mark.parametrize(
+    "script",
+    [
+        'CREATE TABLE "my ""orders" (day); CREATE INDEX by_day ON "my ""orders" (own(day))',
+        'CREATE TABLE "my ""orders" (day COLLATE own UNIQUE)',
+    ],
+    ids=["function", "collation"],
+)
+def test_a_check_names_the_table_that_needs_the_applications_code_and_checks_the_others(
+    path: Path, capsys: pytest.CaptureFixture[str], script: str, is_open: bool
+) -> None:
+    with plain(path) as application:
+        application.create_function("own", 1, str, deterministic=True)
+        application.create_collation("own", lambda *_: 0)
+        application.executescript(f"""{script}; INSERT INTO "my ""orders" VALUES ('monday')""")
+    with closing(DurableEngine(path, adopt=True)) as engine:
+        engine.spawn_task(name="job", params=None)
+        if not is_open:
+            engine.close()
+        assert main(["check", str(path)]) == 0
+    assert """the table 'my "orders' was not checked""" in capsys.readouterr().out
+    if main(["upgrade", str(path), "--compact"]):  # SQLite can copy some of these tables without the code.
+        assert "only the application defines" in capsys.readouterr().err
+    with plain(path) as application:
+        application.executescript(  # The index no longer matches its table.
+            "CREATE INDEX odd ON runs (run_id); PRAGMA writable_schema=ON;"
+            "UPDATE sqlite_master SET sql = 'CREATE INDEX odd ON runs (queue)' WHERE name = 'odd'"
+        )
+    assert main(["check", str(path)]) == 1
+    assert "broken: SQLite's integrity check passes" in capsys.readouterr().out
