@@ -18,7 +18,6 @@ DATABASES = {
         "NAME": BASE_DIR / "site.db",
         "OPTIONS": {
             "transaction_mode": "IMMEDIATE",
-            "init_command": "PRAGMA wal_autocheckpoint=0",
             "timeout": 30,
         },
     }

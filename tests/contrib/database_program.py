@@ -56,10 +56,21 @@ def refresh_beside_a_writer():
 def checks_of_a_file():
     assert checked() == []
     assert checked("jobs") == [("dura.I001", False)]
-    with mock.patch.object(connection.Database, "sqlite_version_info", (3, 51, 2)):
-        for value, is_off in {"=1000": False, "": False, " = -1": True, "(0)": True, "=OFF": True}.items():
-            options = DATABASE["OPTIONS"] | {"init_command": f"PRAGMA WAL_autocheckpoint{value}"}
-            assert checked(OPTIONS=options) == ([] if is_off else [("dura.W002", True)]), value
+
+
+def checkpoints():
+    for version, alias, expected in [
+        ((3, 51, 2), "default", 0),
+        ((3, 51, 2), "jobs", 0),
+        ((3, 51, 3), "default", 1000),
+    ]:
+        with (
+            mock.patch.object(connection.Database, "sqlite_version_info", version),
+            closing(connections[alias]) as own,
+        ):
+            assert own.cursor().execute("PRAGMA wal_autocheckpoint").fetchall() == [(expected,)]
+    with mock.patch.dict(connections["jobs"].settings_dict, NAME=f"{DATABASE['NAME']}.other"):
+        assert connections["jobs"].cursor().execute("PRAGMA wal_autocheckpoint").fetchall() == [(1000,)]
 
 
 def testserver():

@@ -17,6 +17,7 @@ PROGRAM = Path(__file__).with_name("database_program.py")
     [
         "refresh_beside_a_writer",
         "checks_of_a_file",
+        "checkpoints",
         "testserver",
         "shell",
         "renamed_test_state",
@@ -24,6 +25,6 @@ PROGRAM = Path(__file__).with_name("database_program.py")
     ],
 )
 def test_the_backend_follows_djangos_rules_for_a_file(tmp_path: Path, case: str) -> None:
-    options = {"transaction_mode": "IMMEDIATE", "init_command": "PRAGMA wal_autocheckpoint=0"}
+    options = {"transaction_mode": "IMMEDIATE"}
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "site.db"), "OPTIONS": options}
     subprocess.run([sys.executable, "-B", PROGRAM, case, json.dumps(database)], timeout=300, check=True)

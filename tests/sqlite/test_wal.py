@@ -113,7 +113,11 @@ def test_the_log_stays_short_if_each_process_writes_once_and_dies(
 
 
 @pytest.mark.parametrize("automatic", [0, PAGES])
-def test_the_log_stays_short_if_only_the_application_commits(path: Path, automatic: int) -> None:
+@pytest.mark.parametrize("version", [(3, 51, 2), (3, 51, 3)], ids=["unsafe", "repaired"])
+def test_the_log_stays_short_if_only_the_application_commits(
+    path: Path, monkeypatch: pytest.MonkeyPatch, automatic: int, version: tuple[int, int, int]
+) -> None:
+    monkeypatch.setattr("dura.store.sqlite.borrowed.has_reset_bug", lambda _: wal.has_reset_bug(version))
     app = Dura(path)
     with closing(app.engine), plain(path) as own:
         own.execute(f"PRAGMA wal_autocheckpoint={automatic}")
@@ -123,7 +127,7 @@ def test_the_log_stays_short_if_only_the_application_commits(path: Path, automat
             own.execute("COMMIT")
             file_of(app.engine)._log.wait_for_background()
         assert log_size(path) < 2 * FULL
-        assert own.execute("PRAGMA wal_autocheckpoint").fetchall() == [(automatic,)]
+        assert own.execute("PRAGMA wal_autocheckpoint").fetchall() == [(automatic if version[2] == 3 else 0,)]
     assert os.listdir(path.parent) == [path.name]
 
 

@@ -13,8 +13,6 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from dura.contrib.django.store import address_of, check_arguments, database_of, uses_scratch
 
-_AUTOCHECKPOINT: Final = re.compile(r"""(?i)wal_autocheckpoint\s*[=(]\s*['"]?([-+]?\w+)""")
-
 _DEFAULT_ISOLATION: Final = re.compile(r"(?i)default[_-]transaction[_-]isolation=(serializable|repeatable)")
 
 
@@ -51,20 +49,6 @@ def _check_file(connection: Any, where: str) -> Iterator[Any]:
             "and that write.",
             hint=f'Add "transaction_mode": "IMMEDIATE" to {where}.', id="dura.W001",
         )  # fmt: skip
-    if connection.Database.sqlite_version_info < (3, 51, 3) and _checkpoints(given.get("init_command", "")):
-        yield checks.Warning(
-            "Before SQLite 3.51.3, automatic checkpoints can lose commits of other connections.",
-            hint=f'Add "init_command": "PRAGMA wal_autocheckpoint=0" to {where}.', id="dura.W002",
-        )  # fmt: skip
-
-
-def _checkpoints(init_command: str) -> bool:
-    """Whether `init_command` leaves SQLite's automatic WAL checkpoints on.
-
-    The last `wal_autocheckpoint` value counts, and SQLite reads a word such as OFF as zero.
-    """
-    values = _AUTOCHECKPOINT.findall(init_command)
-    return not values or re.match(r"\+?0*[1-9]", values[-1]) is not None
 
 
 def _check_server(connection: Any, where: str) -> Iterator[Any]:
