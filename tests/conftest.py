@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import logging
 import os
 import shlex
 import shutil
@@ -84,8 +83,6 @@ def pytest_configure(config: pytest.Config) -> None:
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         # A shell's background job ignores Ctrl-C, and so would every program that a test starts.
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    # The tests make all their stores themselves, also those on servers whose addresses look real.
-    logging.getLogger("dura.pytest").setLevel(logging.ERROR)
     os.environ.pop("COLORFGBG", None)  # It would choose the monitor's theme.
     # Screens show local time, here and in the programs that tests start.
     os.environ["TZ"] = "UTC"

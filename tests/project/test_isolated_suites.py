@@ -1,4 +1,4 @@
-"""With `dura_isolate`, a suite leaves the real store alone. Without it, workers on that store cause a warning."""
+"""With `dura_isolate`, a suite leaves the real store alone."""
 
 import subprocess
 import sys
@@ -40,18 +40,6 @@ def seeded():
 def test_it(server_loop, turn):
     assert mail.spawn().result() == server_loop
     assert app.engine.task_counts_by_state() == {"completed": 1}
-"""
-
-NOT_ISOLATED = """
-def test_first(server_loop, dura_sandbox):
-    assert mail.spawn().result() != server_loop
-
-@pytest.mark.parametrize("name", ["real.db", "other.db", None])
-def test_workers(name, tmp_path, caplog):
-    other = Dura(name or tmp_path / "temporary.db")
-    other.task(name="job")(lambda: None)
-    with other.workers(1):
-        assert "real store" not in caplog.text
 """
 
 SETTINGS = """
@@ -110,7 +98,7 @@ def project(tmp_path):
 
 def test_fixtures_of_every_scope_get_a_sandbox(project):
     (project / "pyproject.toml").write_text('[tool.pytest]\ndura_isolate = true\nusefixtures = ["seeded"]\n')
-    assert "real store" not in run_pytest(project, SHOP + ISOLATED)
+    assert "2 passed" in run_pytest(project, SHOP + ISOLATED)
 
 
 def test_with_pytest_django_under_xdist(project):
@@ -135,9 +123,3 @@ def test_outer_sandbox_lets_django_drop_its_test_database(tmp_path, server):
     (tmp_path / "settings.py").write_text(f"{SETTINGS}DATABASES['default'] = {database}\n")
     output = run_pytest(tmp_path, DJANGO, "-p", "django", "--ds", "settings", "-o", "dura_isolate=true")
     assert "teardown test databases" not in output
-
-
-def test_workers_on_a_real_store_are_named_once_and_fail_no_test(tmp_path):
-    output = run_pytest(tmp_path, SHOP + NOT_ISOLATED, "-W", "error::UserWarning")
-    assert output.count("workers on the real store") == output.count("dura_isolate = true") == 2
-    assert "test_it.py::test_first has started workers" in output

@@ -115,6 +115,8 @@ class SchedulingCalls(OpenedStore):
         """
         from dura.store.operations.registry import schedules
 
+        if self._refuse_tests:
+            self._refuse_tests()
         return self.database.write(
             partial(schedules.run_now, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
         )

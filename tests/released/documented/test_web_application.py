@@ -179,6 +179,7 @@ def _saved(manual, tmp_path: Path) -> None:
 
 def test_workers_in_the_server_s_process(tmp_path: Path) -> None:
     (tmp_path / "test_server.py").write_text(IN_THE_SERVER)
+    (tmp_path / "pytest.ini").write_text("[pytest]\ndura_isolate = false\n")  # The tests need real workers.
     run_pytest(tmp_path)
 
 
