@@ -371,17 +371,20 @@ def test_data_that_spells_a_parameter_or_has_a_separator_stays_data(
 
 
 @pytest.mark.sqlite
-def test_a_total_is_spawned_with_a_warning(app: Dura, spawn: Spawn, path: Address) -> None:
+def test_a_total_is_refused_until_every_row_is_declared_a_task(
+    app: Dura, spawn: Spawn, path: Address
+) -> None:
     totals = ["Total", "GRAND TOTAL:", "Sum", "Sub-total", "North Total", "Total (EUR)", "Summe", "All", ""]
     for label in (*totals, "TotalEnergies", "Summer", "All Saints"):
         done = spawn(f"Name,Amount\nMill,1.50\nCafe,2\n{label},3.50\n,\n", "order_id=1")
-        assert (done.code, "line 4 looks like a total" in done.err) == (0, label in totals), label
-    assert len(params(path)) == 36
-    done = spawn("order_id,amount\n1,2\nSubtotal,2\n2,3\nTotal,5\n")
-    assert (
-        done.code,
-        "line 5 looks like a total (as well as 1 earlier row, starting at line 3)" in done.err,
-    ) == (2, True)
+        expected = (2, True) if label in totals else (0, False)
+        assert (done.code, "line 4 looks like a total" in done.err) == expected, label
+    assert len(params(path)) == 9
+    text = "order_id,name\n1,Total Energies\n2,Mill\n3,Sum\n"
+    refused = spawn(text)
+    assert re.findall(r"line \d|--\S+s", refused.err) == ["line 2", "line 4", "--with-totals"]
+    done = spawn(text, "--with-totals")
+    assert (done.code, "total" in done.err, len(params(path))) == (0, False, 12)
 
 
 @pytest.mark.sqlite
@@ -418,9 +421,12 @@ def test_a_heading_with_a_unit_names_only_a_parameter_with_that_unit(
 
 
 @pytest.mark.sqlite
-def test_a_row_that_fills_no_parameter_gets_a_warning(app: Dura, spawn: Spawn) -> None:
-    done = spawn("Email,Amount\n,$\na@x.org,1\n", name="mail")
-    assert (done.code, "line 2 has values only in skipped columns, but" in done.err) == (0, True)
+def test_a_row_that_fills_no_parameter_is_refused_like_a_total(
+    app: Dura, spawn: Spawn, path: Address
+) -> None:
+    done = spawn(text := "Email,Amount\n,$\na@x.org,1\n", name="mail")
+    assert (done.code, "line 2 has values only in skipped columns" in done.err, params(path)) == (2, True, [])
+    assert spawn(text, "--with-totals", name="mail").code == 0
 
 
 @pytest.mark.sqlite
