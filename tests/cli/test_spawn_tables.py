@@ -77,6 +77,11 @@ def app(ready_store: Address) -> Iterator[Dura]:
     def needs_all(text: str, count: int | None, tags: list[str], anything) -> None: ...
 
     @app.task
+    def loose(
+        cell, pieces: int = 0, price: Decimal | None = None, either: float | str = 0, token=None
+    ) -> None: ...
+
+    @app.task
     def mail(email: str) -> None: ...
 
     @app.task
@@ -183,6 +188,69 @@ def test_an_ambiguous_cell_is_refused_with_fixes_that_work(
         assert fix in refused.err
         assert spawn(template.format(fix)).code == 0
         assert value in params(path)[before].values()
+
+
+@pytest.mark.sqlite
+@pytest.mark.parametrize(
+    ("cells", "values"),
+    [
+        ("1|-30|0", [1, -30, 0]),
+        ("19.5|7|1.0|TRUE|null|[1.50]|", [19.5, 7, 1.0, True, None, [1.5], None]),
+        ("10115|02134|", ["10115", "02134", None]),
+        ("3.9.2|007|NaN|12,5|Null", ["3.9.2", "007", "NaN", "12,5", "Null"]),
+        ("|", [None, None]),
+    ],
+)
+def test_a_column_without_a_type_is_read_as_a_whole(
+    app: Dura, spawn: Spawn, path: Address, cells: str, values: list[Any]
+) -> None:
+    done = spawn(
+        "pieces;cell\n" + "".join(f"1;{cell}\n" for cell in cells.split("|")), "--with-totals", name="loose"
+    )
+    assert repr([each["cell"] for each in params(path)]) == repr(values), done.err
+
+
+@pytest.mark.sqlite
+@pytest.mark.parametrize(
+    ("cells", "odd"),
+    [
+        ("3.9.2|3.10|3.8.1", 3),
+        ("12345e67|a41f09bc|b52c", 2),
+        ("1|2|n/a", 4),
+        ("Leeds|true", 3),
+        ("007|12|A7", 3),
+        ("1.5|19.50", 3),
+        ("1|-0", 3),
+        ("0.1234567890123456789", 2),
+    ],
+)
+def test_a_column_without_a_type_that_is_in_doubt_is_refused_at_its_odd_line(
+    app: Dura, spawn: Spawn, path: Address, cells: str, odd: int
+) -> None:
+    text = "".join(f"{cell},{cell}\n" for cell in cells.split("|"))
+    done = spawn(f"cell,token\n{text}", name="loose")
+    assert (done.code, re.findall(r"line (\d+): cell has no type", done.err), params(path)) == (
+        2,
+        [str(odd)],
+        [],
+    )
+    secret = spawn("token\n" + cells.replace("|", "\n"), "cell=1", name="loose").err
+    assert ("token has no type" in secret, "'" in secret) == (True, False)
+    assert spawn(f"item,text\n{text}", name="label").code == 0  # With a type, as the message advises.
+
+
+@pytest.mark.sqlite
+@pytest.mark.parametrize("separator", ",;\t")
+@pytest.mark.parametrize("column", ["price", "either", "token"])
+@pytest.mark.parametrize("below", ["40|900", "40|0.5", "1.234.567|0.5", "1.234.567|900"])
+def test_a_dot_never_means_two_things_in_one_file(
+    app: Dura, spawn: Spawn, path: Address, separator: str, column: str, below: str
+) -> None:
+    done = spawn(f"pieces|{column}\n1.200|12.505\n{below}\n".replace("|", separator), "cell=1", name="loose")
+    if (column, below) == ("price", "1.234.567|900"):
+        assert params(path)[0] == {"cell": 1, "pieces": 1200, "price": "12505"}
+    else:
+        assert (done.code, "line 2: " in done.err, params(path)) == (2, True, [])
 
 
 def test_cells_are_read_by_their_types_also_when_empty_or_long(
