@@ -45,7 +45,7 @@ def test_a_spawned_task_is_stored_as_the_application_would_store_it(
     columns = "t.params, t.queue, r.priority, t.undoes, t.limit_key, t.max_reclaims, t.deadline_at IS NULL"
     ours, theirs = rows(path, f"SELECT {columns} FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run")
     assert tuple(ours) == tuple(theirs)
-    again = dura("spawn", path, "send_invoice", "order=007", "--key", "k", "--json")
+    again = dura("spawn", path, "send_invoice", "order=007", "rate=1.25", "copies=0", "--key", "k", "--json")
     assert (again.code, again.json["tasks"]) == (0, [task | {"created": False}])
     assert dura("audit", path).out.count("send_invoice in queue mail") == 1
 

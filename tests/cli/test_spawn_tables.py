@@ -253,6 +253,37 @@ def test_a_dot_never_means_two_things_in_one_file(
         assert (done.code, "line 2: " in done.err, params(path)) == (2, True, [])
 
 
+def test_each_row_whose_key_has_other_values_is_named_and_the_others_are_spawned(
+    app: Dura, spawn: Spawn, path: Address, caplog: pytest.LogCaptureFixture
+) -> None:
+    def table(count: int, price: int) -> str:
+        return "order_id,amount\n0,5\n" + "".join(f"{number},{price}\n" for number in range(1, count + 1))
+
+    app.tasks["order"].options(key="o:0").spawn(0, amount=Decimal(5))
+    assert [spawn(table(12, 49), "--key", "o:{order_id}").code for _ in range(2)] == [0, 0]
+    done = spawn(table(13, 4900), "--key", "o:{order_id}", "--json")
+    assert (done.code, done.json["created"]) == (1, 1)
+    named = [(str(line), task["task_id"]) for line, task in enumerate(done.json["tasks"], 2)][1:-1]
+    assert re.findall(r"line (\d+): task (\w+)", done.err) == named
+    assert [each["amount"] for each in params(path)] == ["5", *["49"] * 12, "4900"]
+    assert "idempotency key" not in caplog.text
+
+
+def test_a_single_spawn_or_rerun_says_that_its_key_has_other_values(
+    app: Dura, dura: Command, path: Address
+) -> None:
+    [task] = dura("spawn", path, "mail", "email=a", "--key", "k", "--json").json["tasks"]
+    for command in (("spawn", path, "mail"), ("rerun", path, task["task_id"])):
+        assert dura(*command, "email=a", "--key", "k").code == 0
+        done = dura(*command, "email=b", "--key", "k")
+        assert (done.code, "with other parameters" in done.out, task["task_id"] in done.err) == (
+            1,
+            True,
+            True,
+        )
+    assert params(path) == [{"email": "a"}]
+
+
 def test_cells_are_read_by_their_types_also_when_empty_or_long(
     app: Dura, spawn: Spawn, path: Address
 ) -> None:

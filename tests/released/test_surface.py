@@ -26,6 +26,9 @@ GIVEN_UP = {
     "Give a `deadline` to a task with undo steps that nobody watches.": [
         "dura:Dura no longer: ask_before_undo=False"
     ],
+    "Expect the exit code 1 from a spawn whose key exists with other parameters.": [
+        "dura spawn STORE child item=a:c --key new --json no longer: exit 0"
+    ],
     "Stop reading `other_arguments`.": [
         r"dura\.records:(TasksWith)?OtherArguments\S* is gone",
         r"dura\.records:(Snapshot|TaskDetail)\.other_arguments is gone",
