@@ -35,6 +35,8 @@ LONG = "Zq9x7Lm4Tt8Rw2Kp"
         ("<a href=/x?a=1&amp;sig=@>", "a1"),
         (r"the body was {\"url\": \"/x?a=1\u0026sig=@\"}", "a1"),
         ("/login?next=/a?code=@", "a1"),
+        ("postgresql://db/shop?scram_client_key=@", LONG),
+        ("https://a.example/?user=@", LONG),
         ("?appid=@", "Zq9x…"),
     ],
 )
@@ -52,6 +54,7 @@ def test_a_credential_is_hidden_in_text_and_in_json(template: str, secret: str) 
         "/x?since=2026-01-31T09:00:00Z&to=2026-01-31T09%3A00%3A00.123456%2B01%3A00",
         "/x?X-Amz-Date=20260131T093000Z&at=09:30:00.123456+01:00&key=&monkey=1",
         f"Is it right? key=1, code=404, id={LONG}",
+        "postgresql://shop@/shop?host=/var/run/postgresql&schema=background_jobs_eu: it is busy",
         "UPDATE t SET a=?,code=?,key=? WHERE id=?",
         'File "a.py", line 1, in f\n    get(f"/x?key={key}&who={customer.account_number}")',
     ],
@@ -80,6 +83,7 @@ def test_a_rerun_puts_hidden_values_back_for_the_same_host() -> None:
     ("stored", "edited"),
     [
         ("https://a.example/?sig=1", "https://b.example/?sig=@"),
+        ("https://a.example/?sig=1", "http://a.example/?sig=@"),
         ("https://a.example/?sig=1", "https://a.example/?key=@"),
         ("https://a.example/?sig=1", "https://a.example/?sig=@2"),
         ("https://a.example/?sig=1&sig=2", "https://a.example/?sig=@"),
