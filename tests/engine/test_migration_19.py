@@ -354,3 +354,27 @@ def test_damaged_json_stays_as_it_is(path: Address, written_by: Restore) -> None
     before = damaged_rows()
     upgrade(path)
     assert damaged_rows() == before
+
+
+@pytest.mark.parametrize(
+    ("name", "run"),
+    [
+        ("v1.2-3", "2026-03-01T00:00:00+00:00"),
+        ("digest:ada@example.com", EARLIER),
+        ("digest:ada@example.com", f"{'0a' * 16}@{EARLIER}"),
+    ],
+)
+def test_a_scheduled_task_gets_the_name_of_its_schedule(
+    written_by: Restore, path: Address, name: str, run: str
+) -> None:
+    written_by("2.13.0")
+    [(task_id,)] = rows(path, "SELECT min(task_id) FROM tasks WHERE state = 'sleeping'")
+    with plain(path) as store:
+        store.execute(
+            "UPDATE tasks SET idempotency_key = ?, scheduled_for = ? WHERE task_id = ?",
+            (f"schedule:{name}@{run}", EARLIER, task_id),
+        )
+    with upgraded(path) as engine:
+        added = engine.database.read(lambda each: schedules.added_page(each, "", "", 10))
+    assert rows(path, f"SELECT schedule FROM tasks WHERE task_id = '{task_id}'") == [(name,)]
+    assert (None, "wait") in [(each.timing.missed, each.timing.overlap) for _, each in added if each]

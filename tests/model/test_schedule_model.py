@@ -21,7 +21,10 @@ _MOVES = st.tuples(st.integers(0, 30), st.sampled_from(["look", "look", "restart
 
 @pytest.mark.parametrize("missed", ["once", "all", "skip"])
 def test_schedule_and_model_agree(missed: Missed, path: Address, new_store: NewStore) -> None:
-    timings: list[Cron | Every] = [Cron("*/5 * * * *", missed=missed), Every(300, missed=missed)]
+    timings: list[Cron | Every] = [
+        Cron("*/5 * * * *", missed=missed, overlap="allow"),
+        Every(300, missed=missed, overlap="allow"),
+    ]
 
     @settings(max_examples=rounds(path, 25), database=None)
     @given(st.sampled_from(timings), st.lists(_MOVES, min_size=8, max_size=30))

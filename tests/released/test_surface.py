@@ -29,6 +29,9 @@ GIVEN_UP = {
     "Expect the exit code 1 from a spawn whose key exists with other parameters.": [
         "dura spawn STORE child item=a:c --key new --json no longer: exit 0"
     ],
+    'Pass `overlap="allow"` to a schedule whose tasks must overlap.': [
+        r"dura:(Cron|Every)(\.missed .*| .*(missed|overlap)=.*)",
+    ],
     "Stop reading `other_arguments`.": [
         r"dura\.records:(TasksWith)?OtherArguments\S* is gone",
         r"dura\.records:(Snapshot|TaskDetail)\.other_arguments is gone",

@@ -58,6 +58,8 @@ class SchedulingCalls(OpenedStore):
     def pause_schedule(self, name: str, *, actor: str | None = None, reason: str | None = None) -> bool:
         """Pause a schedule: it spawns no tasks until `resume_schedule`, also after workers have restarted.
 
+        The due times that it holds for an earlier task are dropped.
+
         Args:
             name: The schedule.
             actor: Who acts, for the audit.

@@ -144,8 +144,8 @@ class ScheduleRow:
     """`next_at`, and the next two due times that have not passed. It is empty while the schedule is paused."""
     added: bool = False
     """True if `add_schedule` stored it at run time. Every pool that knows its task then serves it."""
-    overlap: str = "allow"
-    """`skip` if it spawns no task while an earlier task has not ended. Otherwise `allow`."""
+    overlap: str = "wait"
+    """What happens at a due time while an earlier task is at work: `wait`, `allow` or `skip`."""
     skipped: int = 0
     """How many due times it has skipped because an earlier task had not ended."""
     skipped_in_a_row: int = 0
@@ -155,7 +155,11 @@ class ScheduleRow:
     skipped_for: ScheduledTask | None = None
     """The task that had not ended at `skipped_at`, with its present state."""
     stuck: bool = False
-    """True if the schedule still waits for that task, and the task takes unusually long."""
+    """True if that task is unfinished and takes unusually long, or if `held_since` is at least an hour ago."""
+    held_since: datetime | None = None
+    """The first due time that waits for an earlier task, or None if the schedule holds no due time."""
+    held_for: ScheduledTask | None = None
+    """The task that holds those due times, with its present state."""
 
     @property
     def failed(self) -> ScheduledTask | None:
@@ -184,7 +188,7 @@ class AddedSchedules:
     paused: int
     paused_capped: bool
     stuck: int = 0
-    """How many of the schedules skip their due times because a task takes unusually long."""
+    """How many of the schedules hold or skip their due times because a task takes unusually long."""
     stuck_capped: bool = False
     failed: tuple[ScheduledTask, ...] = ()
     """The `ScheduleRow.failed` tasks of these schedules. Some of those tasks may be missing here."""

@@ -136,7 +136,7 @@ def test_an_old_pool_follows_what_the_newest_one_has_registered(
     sandbox: Sandbox, done: list[object], caplog: pytest.LogCaptureFixture
 ) -> None:
     sandbox.run_schedules = False
-    versions = program(done, a=HOUR, b=HOUR), program(done, a=Cron("15 * * * *"))
+    versions = program(done, a=HOUR, b=HOUR), program(done, a=Cron("15 * * * *", overlap="allow"))
     old, _ = (Scheduler(app.engine, app.name, app.schedules) for app in versions)
     for _hour in range(2):
         sandbox.now += HOUR

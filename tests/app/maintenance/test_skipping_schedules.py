@@ -202,5 +202,5 @@ def test_pools_agree_also_if_one_has_older_code(path, clock):
     "make", [lambda: Every(1, overlap=False), lambda: Cron("@daily", overlap="never")], ids=["every", "cron"]
 )
 def test_another_value_is_refused(make):
-    with pytest.raises(InvalidValue, match="overlap must be 'allow' or 'skip'"):
+    with pytest.raises(InvalidValue, match="overlap must be 'wait', 'allow' or 'skip'"):
         make()

@@ -195,7 +195,7 @@ def test_a_schedule_that_is_spelled_anew_neither_loses_nor_repeats_a_time(
     for expression, tz in (("0 0 * * *", "UTC"), ("@daily", "utc"), ("0 0 0 ? * mon-sun", "Etc/UTC")):
         clock.advance(86_400)
         for _restart in range(2):
-            scheduled(engine, Cron(expression, tz=tz, missed="all")).spawn_due()
+            scheduled(engine, Cron(expression, tz=tz, missed="all", overlap="allow")).spawn_due()
     due = rows(path, "SELECT scheduled_for FROM tasks ORDER BY scheduled_for")
     assert [time[:13] for (time,) in due] == ["2026-01-03T00", "2026-01-04T00"]
 

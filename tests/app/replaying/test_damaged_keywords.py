@@ -174,7 +174,7 @@ def test_a_schedule_with_an_unknown_rule_spawns_nothing_and_stops_no_other(app, 
         done.append(kind)
 
     make, column = (app.add_schedule, "dura_schedules.value") if added else (app.schedule, "state.value")
-    make("damaged", Every(3600, overlap="skip"), report, "damaged")
+    make("damaged", Every(3600, missed="once", overlap="skip"), report, "damaged")
     make("sound", Every(3600, missed="all"), report, "sound")
     sandbox.add(app)
     respell(app, column, word, "novel")

@@ -39,6 +39,7 @@ def _schedules_arguments(parser: ArgumentParser) -> None:
         "Lists the schedules that are declared in code, and then the schedules that were added at run "
         "time. Among the added schedules, those that are overdue, stuck or paused come first. A schedule "
         "becomes overdue if it is due and no running worker spawns its task.\n\n"
+        "A schedule is shown as held while a due time waits for an earlier task. "
         "The column SKIPPED counts the due times that were skipped because the schedule's previous task "
         "had not ended."
     ),

@@ -10,7 +10,6 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final
 
-from dura.reserved import schedules_of_key
 from dura.store.core.connection import Row
 from dura.store.queries.read_transaction import ReadTransaction
 from dura.store.queries.schedules import schedules_named
@@ -37,14 +36,13 @@ Tasks with an `ending` are excluded, because they have run undo steps or may sti
 def superseded(tx: ReadTransaction, tasks: Iterable[Row]) -> set[str]:
     """Return the ids of the failed tasks whose work later tasks of the same schedule have done.
 
-    Each row needs `task_id` and `schedule_key`, which is the idempotency key of a scheduled task. Only
-    scheduled tasks are known to repeat one job. Two other tasks with equal arguments may be two separate
-    payments.
+    Each row needs `task_id` and `schedule`. Only scheduled tasks are known to repeat one job. Two other tasks
+    with equal arguments may be two separate payments.
     """
     failed = defaultdict(list)
     for row in tasks:
-        for name in schedules_of_key(str(row["schedule_key"])) if row["schedule_key"] else ():
-            failed[name].append(str(row["task_id"]))
+        if row["schedule"] is not None:
+            failed[str(row["schedule"])].append(str(row["task_id"]))
     values = [
         (json.dumps(failed[each.name]), json.dumps([task.task_id for task in each.recent]), _LATER)
         for each in (schedules_named(tx, list(failed)) if failed else ())
