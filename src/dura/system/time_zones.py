@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from functools import lru_cache
 from typing import Final
@@ -32,11 +34,40 @@ def to_local(moment: datetime) -> datetime:
     return moment.astimezone()
 
 
-@lru_cache(4)
-def _named(name: str) -> tzinfo | None:
+@lru_cache(1024)
+def load_zone(name: str) -> tzinfo:
+    """Return the zone with an IANA name, with the rules of the system or the package `tzdata`, whichever is newer.
+
+    `ZoneInfo` alone prefers the system, which in a container is often years old. It raises the same errors.
+    """
+    from importlib.resources import files
     from zoneinfo import ZoneInfo  # Imported lazily, because it is slow to load.
 
+    zone = ZoneInfo(name)
+    with suppress(ImportError, OSError, ValueError):
+        import tzdata
+
+        if tzdata.IANA_VERSION > _system_version(name):
+            with files("tzdata.zoneinfo").joinpath(name).open("rb") as file:
+                return ZoneInfo.from_file(file, key=name)
+    return zone
+
+
+def _system_version(name: str) -> str:
+    """Return the release, such as `2025b`, of the system's folder that has a zone, or "" if it is unknown."""
+    import zoneinfo
+    from pathlib import Path
+
+    folder = next((Path(each) for each in zoneinfo.TZPATH if Path(each, name).is_file()), None)
+    for file in () if folder is None else (folder / "tzdata.zi", folder / "+VERSION"):
+        with suppress(OSError), file.open("rb") as lines:
+            if version := re.search(rb"\d{4}[a-z]+", lines.readline()):
+                return version[0].decode()
+    return ""
+
+
+def _named(name: str) -> tzinfo | None:
     try:
-        return ZoneInfo(name.removeprefix(":")) if name else None
+        return load_zone(name.removeprefix(":")) if name else None
     except (LookupError, OSError, ValueError):
         return None

@@ -11,6 +11,7 @@ from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from typing import Final
 
+from dura.system.time_zones import load_zone
 from dura.text.durations import in_seconds, parse_duration
 from dura.text.numbers import AmbiguousError, ReadingError
 
@@ -234,10 +235,8 @@ def _zone(text: str) -> tzinfo:
         if length < timedelta(days=1):
             return timezone(-length if sign == "-" else length)
     elif "/" in name:
-        from zoneinfo import ZoneInfo  # Slow to import.
-
         with suppress(LookupError, ValueError, OSError):
-            return ZoneInfo(name)
+            return load_zone(name)
     advice = "write UTC, an offset such as +01:00, or after a date a name such as Europe/Berlin"
     if re.fullmatch(r"[A-Z]{2,3}T", name):
         raise AmbiguousError(

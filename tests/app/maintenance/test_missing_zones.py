@@ -1,10 +1,11 @@
-"""A worker's system lacks a time zone that another machine has stored."""
+"""A worker's system lacks a time zone that another machine has stored, or has outdated rules for it."""
 
 import os
 import subprocess
 import sys
 from contextlib import closing
 from datetime import datetime
+from importlib.resources import files
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -52,3 +53,24 @@ def test_tzdata_supplies_the_zone_or_is_named_as_the_cure(path, tmp_path, has_pa
     ):
         wait_until(lambda: all(each in log.read_text() for each in wanted))
     assert "delete" not in log.read_text()
+
+
+@pytest.mark.parametrize(
+    ("file", "text", "hour"),
+    [
+        ("tzdata.zi", "# version 2023c", 4),
+        ("tzdata.zi", "# version 2999a", 3),
+        ("+VERSION", "2999a", 3),
+        ("other", "", 4),
+    ],
+)
+def test_the_newer_rules_of_a_zone_apply(tmp_path, file, text, hour):
+    (tmp_path / "Asia").mkdir()
+    (tmp_path / "Asia/Almaty").write_bytes(files("tzdata.zoneinfo.Etc").joinpath("GMT-6").read_bytes())
+    (tmp_path / file).write_text(text)
+    program = (
+        "import datetime, dura; "
+        "print(dura.Cron('0 9 * * *', tz='Asia/Almaty').after(datetime.datetime(2025, 6, 2, tzinfo=datetime.UTC)).hour)"
+    )
+    environment = os.environ | {"PYTHONTZPATH": str(tmp_path)}
+    assert int(subprocess.check_output([sys.executable, "-c", program], env=environment)) == hour
