@@ -78,7 +78,9 @@ class Weekly:
         if not added:
             schedule = engine.database.read(lambda connection: schedules.read(connection, "mia@shop"))
             definition = schedule.timing, schedule.task
-            engine.database.write(lambda tx: schedules.register_one(tx, schedule.app, "mia@shop", definition))
+            engine.database.write(
+                lambda tx: schedules.register_one(tx, schedule.app, (), "mia@shop", definition)
+            )
 
     def begin(self):
         self.clock.advance(7 * DAY)

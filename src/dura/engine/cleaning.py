@@ -104,7 +104,7 @@ def clean_up(
             if count and progress is not None:
                 progress(removed)
             sleep(retention.PAUSE)
-        unneeded = database.read(partial(retention.events_unneeded_before, cutoff=cutoffs.usual))
+        unneeded = database.read(partial(retention.events_unneeded_before, cutoff=cutoffs.events))
         remove_events = partial(retention.remove_events, before=min([unneeded, *passed]))
         _finish(database, remove_events, retention.remove_rate_slots, is_halted=is_halted)
         if by.actor is not None:

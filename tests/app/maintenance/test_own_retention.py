@@ -209,38 +209,50 @@ def test_a_rule_of_an_earlier_release_keeps_its_tasks_when_it_is_removed(
 
 
 @pytest.mark.parametrize(
-    ("of_blog", "of_shop", "of_invoice", "warns"),
+    ("of_blog", "of_shop", "of_invoice", "kept"),
     [
-        ({"retention": "1d"}, {}, {}, True),
-        ({"retention": "1d"}, {"retention": "2d"}, {}, True),
-        ({"retention": "1d"}, {}, {"failure_retention": "2d"}, True),
-        ({"failure_retention": "1d"}, {"retention": "2d"}, {}, True),
-        ({"retention": "1d"}, {"retention": "1d"}, {}, False),
-        ({"retention": "1d"}, {}, {"retention": "2d"}, False),
-        ({"retention": "1d"}, {"name": "blog"}, {}, False),
+        ({"retention": "1d"}, {}, {}, 2),
+        ({"retention": "1d"}, {"retention": "3d"}, {}, 2),
+        ({"retention": "1d"}, {}, {"failure_retention": "1d"}, 1),
+        ({"failure_retention": "1d"}, {"retention": "3d"}, {}, 2),
+        ({"retention": "1d"}, {"retention": "1d"}, {}, 0),
+        ({"retention": "1d"}, {}, {"retention": "1d"}, 0),
+        ({"retention": "1d"}, {"name": "blog"}, {}, 2),
     ],
 )
-def test_a_pool_warns_once_if_its_retention_cuts_short_that_of_another_application(
+def test_a_pool_keeps_another_applications_tasks_as_long_as_that_application_does(
     engine: DurableEngine,
-    path: Address,
-    caplog: pytest.LogCaptureFixture,
+    clock: ManualClock,
     of_blog: dict[str, Any],
     of_shop: dict[str, Any],
     of_invoice: dict[str, Any],
-    warns: bool,
+    kept: int,
 ) -> None:
-    cleaner = deploy(engine, {"post": {}}, name="blog", **of_blog)._cleaner()
-    assert cleaner is not None
-    cleaner.turn(bool)
-    with deploy(engine, {"invoice": of_invoice, "post": {}}, **{"name": "shop"} | of_shop).workers(1):
-        wait_until(lambda: rows(path, "SELECT 1 FROM dura_pools"))
-    for _ in range(2):
-        cleaner.turn(bool)
-    warnings = [each for each in caplog.messages if "the retention of" in each]
-    assert len(warnings) == warns
-    assert all(
-        "'blog'" in each and "'shop'" in each and "Affected tasks: invoice." in each for each in warnings
-    )
+    blog = deploy(engine, {"post": {}}, name="blog", **of_blog)
+    deploy(engine, {"invoice": of_invoice}, **{"name": "shop"} | of_shop)
+    for name, state in (("invoice", "completed"), ("invoice", "failed"), ("post", "failed")):
+        end(engine, name, state)
+    clock.advance(2 * DAY)
+    assert turn(blog) == ["invoice"] * kept
+
+
+def test_events_stay_as_long_as_another_application_keeps_its_tasks(
+    engine: DurableEngine, clock: ManualClock, path: Address
+) -> None:
+    deploy(engine, {"invoice": {}}, name="shop", retention="3d")
+    blog = deploy(engine, {"post": {}}, name="blog", retention="1d")
+    engine.emit_event(event_name="paid")
+    for left in (1, 0):
+        clock.advance(2 * DAY)
+        turn(blog)
+        assert len(rows(path, "SELECT 1 FROM events")) == left
+
+
+def test_tasks_that_have_left_the_code_are_still_removed(engine: DurableEngine, clock: ManualClock) -> None:
+    deploy(engine, {"post": {}, "digest": {}}, name="blog", retention="1d")
+    end(engine, "digest")
+    clock.advance(2 * DAY)
+    assert turn(deploy(engine, {"post": {}}, name="blog", retention="1d")) == []
 
 
 def test_a_shortened_retention_reaches_the_tasks_that_were_spared(

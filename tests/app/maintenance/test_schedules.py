@@ -238,3 +238,23 @@ def test_mistakes_are_reported_when_the_module_is_imported(
     app = program([], a=HOUR)
     with pytest.raises(InvalidValue, match=message):
         mistake(app, app.tasks["note"])
+
+
+def test_applications_of_one_name_without_a_common_task_keep_their_schedules(
+    sandbox: Sandbox, done: list[object]
+) -> None:
+    sandbox.add(program(done, task="back_up", backup=HOUR))
+    sandbox.add(pictures := program(done, task="resize", thumbnails=HOUR))
+    assert names(pictures) == ["backup", "thumbnails"]
+    with pytest.raises(InvalidValue, match="has none of this one's tasks"):
+        sandbox.add(program(done, task="mail", backup=HOUR))
+
+
+def test_a_schedule_that_has_left_the_code_with_its_task_is_removed(
+    sandbox: Sandbox, done: list[object]
+) -> None:
+    monday = program(done, backup=HOUR)
+    monday.schedule("digest", HOUR, monday.task(name="digest")(lambda: None))
+    sandbox.add(monday)
+    sandbox.add(tuesday := program(done, backup=HOUR))
+    assert names(tuesday) == ["backup"]

@@ -4,6 +4,9 @@ A "cutoff" is the time before which a task must have ended to be removed. Rules 
 they apply to every task of that name, however and whenever it was spawned, and in every program that cleans
 up.
 
+A pool stores a rule for each of its task names, even without a retention. The rule has the application's
+retention too, so that no other application's pool removes those tasks sooner.
+
 A retention that is removed from the code, perhaps only by a rollback, becomes a "former" retention. It still
 protects the tasks that had ended by then. It never shortens their life: if the current retention is longer,
 that one applies.
@@ -12,7 +15,7 @@ that one applies.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import timedelta
 from enum import StrEnum
 from itertools import product
@@ -61,6 +64,8 @@ class Rule(NamedTuple):
     options: frozenset[Option] = frozenset()
     """The options that the code sets. They distinguish a removed retention from a shortened one."""
     former: tuple[Former, ...] = ()
+    app_retention: timedelta | None = None
+    """The `retention` of the application, or None if it keeps its tasks for ever."""
 
     def of(self, ended_as: str) -> timedelta | None:
         """Return the retention for tasks that ended in the state `ended_as`."""
@@ -83,37 +88,27 @@ def stored_rules(connection: Connection) -> dict[str, Rule]:
 def changed_rules(connection: Connection, rules: Mapping[str, Rule]) -> dict[str, Rule]:
     """Return the rules that differ from the stored ones, and so have to be written.
 
-    A rule without any retention is only returned if it replaces a rule of the same application, or a damaged
-    one.
+    A rule without a retention of the task's own does not replace another application's rule that has one.
     """
     stored = stored_rules(connection)
-    return {
-        name: rule
-        for name, rule in rules.items()
-        if rule != ((old := stored.get(name)) and old._replace(former=()))
-        and (
-            rule.retention or rule.failure_retention or (old and old.app in (rule.app, _UNREADABLE_RULE.app))
-        )
-    }
+    return {name: rule for name, rule in rules.items() if name not in stored or _replaces(rule, stored[name])}
 
 
 def store_rules(tx: Transaction, rules: Mapping[str, Rule]) -> None:
-    """Store the rules by task name. A rule without any current or former retention is deleted instead."""
+    """Store the rules by task name."""
     state.lock_key(tx, StateNamespace.RETENTIONS)
     stored = stored_rules(tx.connection)
     for name, rule in sorted(rules.items()):
         former = _former(stored[name], rule, tx.now) if name in stored else []
-        if rule.retention or rule.failure_retention or former:
-            value = {
-                "app": rule.app,
-                "retention": rule.retention and rule.retention.total_seconds(),
-                "failure_retention": rule.failure_retention and rule.failure_retention.total_seconds(),
-                "options": sorted(rule.options),
-                "former": [each._asdict() | {"retention": each.retention.total_seconds()} for each in former],
-            }
-            state.put(tx, StateNamespace.RETENTIONS, [(name, json.dumps(value))])
-        else:
-            state.delete(tx, StateNamespace.RETENTIONS, name)
+        value = {
+            "app": rule.app,
+            "app_retention": rule.app_retention and rule.app_retention.total_seconds(),
+            "retention": rule.retention and rule.retention.total_seconds(),
+            "failure_retention": rule.failure_retention and rule.failure_retention.total_seconds(),
+            "options": sorted(rule.options),
+            "former": [each._asdict() | {"retention": each.retention.total_seconds()} for each in former],
+        }
+        state.put(tx, StateNamespace.RETENTIONS, [(name, json.dumps(value))])
 
 
 class Span(NamedTuple):
@@ -127,18 +122,28 @@ class Cutoffs(NamedTuple):
     """The times before which tasks must have ended, and events been emitted, to be removed."""
 
     usual: str
-    """The cutoff for events, and for completed and cancelled tasks that have no rule."""
+    """The cutoff for completed and cancelled tasks that have no rule."""
     failed: str
     """The cutoff for failed tasks that have no rule."""
     own: Mapping[str, Mapping[str, str]]
     """Cutoffs by state and task name, for the names that differ from the default or appear in `held`."""
     held: Mapping[str, Mapping[str, Sequence[Span]]]
     """By state and task name, the sorted spans of end times that a former retention protects despite the cutoff."""
+    events: str
+    """The cutoff for events."""
 
     @classmethod
-    def of_pool(cls, rules: Mapping[str, Rule], now: str, usual: str, failed: str) -> Cutoffs:
-        """Return the cutoffs for a pool's automatic cleanup, where a task's own retention always applies."""
-        return cls._of_rules(rules, now, usual, failed, shortens=True)
+    def of_pool(
+        cls, rules: Mapping[str, Rule], now: str, usual: str, failed: str, app: str, names: Collection[str]
+    ) -> Cutoffs:
+        """Return the cutoffs for a pool's automatic cleanup, where a task's own retention always applies.
+
+        The pool belongs to the application `app`, and has the tasks `names`. It keeps other tasks at least as long
+        as their application does. Events belong to nobody, so it keeps them as long as any other application.
+        """
+        cutoffs = cls._of_rules(rules, now, usual, failed, shortens=True, names=names)
+        others = (rule for name, rule in rules.items() if name not in names and rule.app != app)
+        return cutoffs._replace(events=min([usual, *(cutoff_of(rule.app_retention, now) for rule in others)]))
 
     @classmethod
     def on_request(cls, rules: Mapping[str, Rule], now: str, before: str) -> Cutoffs:
@@ -146,19 +151,28 @@ class Cutoffs(NamedTuple):
 
         A task's own retention only applies if it keeps the task longer.
         """
-        return cls._of_rules(rules, now, before, before, shortens=False)
+        return cls._of_rules(rules, now, before, before, shortens=False, names=rules)
 
     @classmethod
     def _of_rules(
-        cls, rules: Mapping[str, Rule], now: str, usual: str, failed: str, *, shortens: bool
+        cls,
+        rules: Mapping[str, Rule],
+        now: str,
+        usual: str,
+        failed: str,
+        *,
+        shortens: bool,
+        names: Collection[str],
     ) -> Cutoffs:
         own: dict[str, dict[str, str]] = {each.value: {} for each in TERMINAL}
         held: dict[str, dict[str, list[Span]]] = {each.value: {} for each in TERMINAL}
-        cutoffs = cls(usual, failed, own, held)
+        cutoffs = cls(usual, failed, own, held, usual)
         for ended_as, (name, rule) in product(own, rules.items()):
             cutoff = default = cutoffs.default(ended_as)
             if ttl := rule.of(ended_as):
                 cutoff = cutoff_of(ttl, now) if shortens else min(cutoff_of(ttl, now), default)
+            elif name not in names:
+                cutoff = min(cutoff_of(rule.app_retention, now), default)
             spans = (
                 Span(cutoff_of(each.retention, now), min(each.until, cutoff))
                 for each in rule.former
@@ -201,6 +215,13 @@ def cutoff_of(ttl: timedelta | None, now: str) -> str:
     return NEVER if ttl is None else add_seconds(now, -ttl.total_seconds())
 
 
+def _replaces(new: Rule, old: Rule) -> bool:
+    if new == old._replace(former=()):
+        return False
+    is_others = old.app not in (new.app, _UNREADABLE_RULE.app) and (old.retention or old.failure_retention)
+    return bool(new.retention or new.failure_retention or not is_others)
+
+
 def _former(old: Rule, new: Rule, now: str) -> list[Former]:
     """Return the former retentions that still protect tasks after the rule `new` replaces `old`.
 
@@ -234,9 +255,9 @@ def _former(old: Rule, new: Rule, now: str) -> list[Former]:
 def _rule(value: str) -> Rule:
     try:
         found = json.loads(value)
-        usual, failure = (
-            None if found[key] is None else timedelta(seconds=found[key])
-            for key in ("retention", "failure_retention")
+        usual, failure, of_app = (
+            None if seconds is None else timedelta(seconds=seconds)
+            for seconds in (found["retention"], found["failure_retention"], found.get("app_retention"))
         )
         # The monitor also reads files that are not upgraded, whose rules may lack the options.
         options = frozenset(map(Option, found.get("options", ())))
@@ -250,5 +271,9 @@ def _rule(value: str) -> Rule:
         )
     except raised_by_dura(*UNREADABLE, KeyError, TypeError, OverflowError):
         return _UNREADABLE_RULE
-    is_sound = all(each is None or each > timedelta(0) for each in (usual, failure))
-    return Rule(str(found.get("app", "")), usual, failure, options, former) if is_sound else _UNREADABLE_RULE
+    is_sound = all(each is None or each > timedelta(0) for each in (usual, failure, of_app))
+    return (
+        Rule(str(found.get("app", "")), usual, failure, options, former, of_app)
+        if is_sound
+        else _UNREADABLE_RULE
+    )

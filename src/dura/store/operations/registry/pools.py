@@ -1,6 +1,6 @@
 """Maintains the table `dura_pools`, where each worker pool describes itself, and prunes ended pools.
 
-Only these depend on the rows: the monitor, a warning of the cleaner, rolling deploys with patches, not
+Only these depend on the rows: the monitor, rolling deploys with patches, not
 counting a kill during a stop as a crash, and the time to renew leases after the machine has slept. A living
 pool writes its row again if it is missing, so a copy of the store leaves the rows out, and a check does not
 read them.
@@ -76,14 +76,6 @@ class Trace(NamedTuple):
     work: tuple[object, ...]
     has_left: bool = False
     """Whether the pool has stopped, or was asked to stop."""
-
-
-class Owner(NamedTuple):
-    """The application that defines a task."""
-
-    app: str
-    retention: float | None
-    """The application's retention in seconds."""
 
 
 _REGISTER: Final = f"""
@@ -192,20 +184,6 @@ def workers_of_applications(connection: Connection) -> set[str]:
             if renews_leases(decode(definitions)):
                 found.update(decode(workers))
         except raised_by_dura(*UNREADABLE, TypeError, AttributeError):
-            continue  # The row is damaged.
-    return found
-
-
-def owners(connection: Connection) -> dict[str, Owner]:
-    """Return the application that defines each task name, according to the newest pool that registered it."""
-    found = {}
-    for (stored,) in fetch(connection, "SELECT definitions FROM dura_pools ORDER BY rowid"):
-        try:
-            for name, each in json.loads(stored).items():
-                if "app_name" in each:
-                    seconds = each["app_retention"]
-                    found[name] = Owner(str(each["app_name"]), None if seconds is None else float(seconds))
-        except raised_by_dura(*UNREADABLE, AttributeError, KeyError, TypeError, OverflowError):
             continue  # The row is damaged.
     return found
 
