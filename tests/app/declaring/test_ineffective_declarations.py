@@ -8,7 +8,7 @@ from functools import partial, wraps
 
 import pytest
 
-from dura import AsyncContext, Context, Limit, TaskFailed
+from dura import AsyncContext, Context, InvalidValue, Limit, TaskFailed
 
 
 @dataclass
@@ -32,17 +32,20 @@ def refund_and_wait() -> None:
 
 
 @pytest.mark.parametrize(
-    ("field", "warnings"),
-    [("order.tenant", 1), ("order.shop.lower", 1), ("order.label", 0), ("order.shop", 0)],
+    ("field", "is_method"),
+    [("order.tenant", True), ("order.shop.lower", True), ("order.label", False), ("order.shop", False)],
 )
-def test_key_that_names_a_method_is_warned_of_once(app, caplog, tmp_path, field, warnings):
-    @app.task(name=f"ship {tmp_path.name}", limit=Limit(f"shop:{{{field}}}", 1))
+def test_key_that_names_a_method_is_refused(app, field, is_method):
+    @app.task(limit=Limit(f"shop:{{{field}}}", 1))
     def ship(order: Order) -> str:
         return order.shop
 
-    assert [ship.spawn(Order(shop)).result() for shop in ("north", "south")] == ["north", "south"]
-    assert caplog.text.count(f"refers to the method {{{field}}}") == warnings
-    assert "north" not in caplog.text
+    if is_method:
+        with pytest.raises(InvalidValue, match="refers to the method") as caught:
+            ship.spawn(Order("north"))
+        assert "north" not in str(caught.value)
+    else:
+        assert ship.spawn(Order("north")).result() == "north"
 
 
 @pytest.mark.parametrize(("undo", "warnings"), [(refund, 1), (partial(refund), 1), (refund_and_wait, 0)])
