@@ -47,7 +47,7 @@ def load_zone(name: str) -> tzinfo:
     with suppress(ImportError, OSError, ValueError):
         import tzdata
 
-        if tzdata.IANA_VERSION > _system_version(name):
+        if _system_version(name) < tzdata.IANA_VERSION:
             with files("tzdata.zoneinfo").joinpath(name).open("rb") as file:
                 return ZoneInfo.from_file(file, key=name)
     return zone

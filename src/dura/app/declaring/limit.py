@@ -39,7 +39,8 @@ class Limit:
     The limit applies across all pools and processes of a store. Each task that counts holds one slot. Tasks
     get slots in the order in which they became due, whatever their priority, unless the limit has
     `only_running`. A task that is spawned by its name, as with `engine.spawn_task` or `dura spawn`, gets in
-    line only when a worker has claimed it, so later tasks can overtake it.
+    line only when a worker has claimed it. Such tasks keep their order if they have the same queue and priority,
+    but a task from `Task.spawn` can overtake them.
 
     If you add a limit or lower its count, that also applies to the tasks that have not begun. Any other change
     applies only to new tasks.
