@@ -18,6 +18,7 @@ from dura import DurableEngine, Monitor
 from dura.records import ON_TASKS, FailedCall, TaskDetail, Want
 from dura.store.lifecycle.failure_reasons import Origin, origin_in
 from dura.store.operations.registry import schedules
+from dura.store.operations.waits.messages import NewMessage
 from dura.store.upkeep.retention_rules import Option, stored_rules
 from released.dumps import restore
 from released.stored_schemas import schema_after_opening
@@ -330,6 +331,33 @@ def test_audit_entries_about_tasks_say_so_and_stay_on_the_tasks_page(
     ]
     cancelled = next(entry["target"] for entry in before if entry["action"] == "cancel")
     assert "cancel" in [each.action for each in detail(path, cancelled).actions]
+
+
+@pytest.mark.parametrize(
+    ("before", "value", "classes"),
+    [
+        ('{"b": 1e-07, "a": "é", "$dura": {"class": "Zoë"}}', {"b": 1e-07, "a": "é"}, '"Zoë"'),
+        ('{"$dura": {"class": "Pause"}}', {}, '"Pause"'),
+        ('{"a": 1, "$dura": {"set": [], "class": "Box[int]"}}', {"a": 1, "$dura": {"set": []}}, '"Box[int]"'),
+        ('{"a": "$dura", "b": {"c": 1, "class": "B"}}', {"a": "$dura", "b": {"c": 1, "class": "B"}}, None),
+    ],
+)
+def test_the_class_of_a_message_moves_to_its_column_and_the_message_keeps_its_key(
+    path: Address, written_by: Restore, before: str, value: dict[str, Any], classes: str | None
+) -> None:
+    written_by("2.13.0")
+    add_task(path, "chat", "completed")
+    insert(path, "dura_messages", task_id="chat", number=1, topic="t", sent_at=EARLIER, value=before)
+    outcome = {"task_id": "chat", "updated_at": EARLIER}
+    insert(path, "checkpoints", checkpoint_name="next", kind="message", state=before, **outcome)
+    insert(path, "checkpoints", checkpoint_name="ask", kind="answer", state='{"class": "Reject"}', **outcome)
+    upgrade(path)
+    of_step = "SELECT state, classes FROM checkpoints WHERE task_id = 'chat' AND checkpoint_name = ?"
+    [(text, names)] = rows(path, "SELECT value, classes FROM dura_messages WHERE task_id = 'chat'")
+    assert (list(json.loads(text).items()), names) == (list(value.items()), classes)
+    assert rows(path, of_step, "next") == [(text, names)]
+    assert rows(path, of_step, "ask")[0][1] == '"Reject"'
+    assert NewMessage("chat", "t", text, classes=names).identity(begun_before_3=True) == before
 
 
 def test_damaged_json_stays_as_it_is(path: Address, written_by: Restore) -> None:

@@ -30,7 +30,7 @@ def test_a_boolean_is_read_alike_in_answers_json_and_messages(words: str, value:
     for word in words.split():
         assert read_answer(form_of(bool), word) is value
         assert fit_answer(form_of(list[bool | None]), [word])[0] is value
-        assert read_payload(codec_of(bool), word) is value
+        assert read_payload(codec_of(bool), word, None) is value
     assert fit_answer(form_of(bool), int(value)) is value
 
 

@@ -32,6 +32,7 @@ from dura import AsyncContext, Context, Dura, InvalidValue, NotStorable, Step, r
 from dura.testing import Sandbox
 from dura.values import as_payload, codec_of, parameters, returns
 from dura.values.builder import forget_annotations
+from dura.values.naming import load_named
 from dura.values.registry import registered
 
 Mixed = Enum("Mixed", {"PAID": "paid"}, type=str)
@@ -149,7 +150,7 @@ def test_each_way_that_a_refusal_offers_works(carry, name):
 def test_the_advice_works_for_a_payload(name):
     make, _, expected = REFUSED[name]
     value, annotation = followed(refusal(as_payload, make()), make(), Any)
-    assert_same(codec_of(annotation).load_payload(as_payload(value)), expected)
+    assert_same(load_named(codec_of(annotation), as_payload(value), None), expected)
 
 
 @pytest.mark.parametrize("name", ["SafeString", "Markup", "translation"])

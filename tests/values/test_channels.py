@@ -1,10 +1,9 @@
 """A value arrives as what was sent, through every channel, in the first run and in a replay.
 
-If dura cannot know which member of a union was meant, it has to refuse the value or log a warning.
+If dura cannot know which member of a union was meant, it has to refuse the value.
 """
 
 import json
-import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -16,7 +15,7 @@ from typing import Any, Final
 import pytest
 
 from cli.shop import run_command
-from dura import Context, Dura, GiveUp, NotStorable, Step, TaskFailed
+from dura import Context, Dura, GiveUp, NotStorable, Step, TaskFailed, Unfit
 from dura.testing import Sandbox
 from support.sandboxes import sandbox_on
 from support.searching import SOAK, usual_or_new
@@ -31,7 +30,7 @@ EXCEPTIONS: Final = {
         ("field of a model", channel)
         for channel in (
             "parameter by object", "parameter from a schedule", "parameter of a restart",
-            "result of a step", "result of a task", "result of a child",
+            "result of a step", "result of a task", "result of a child", "answer", "message", "event", "stream",
         )
     ],
     "pydantic reads the fields of a model itself, and knows no tags, so the commands refuse them": [
@@ -40,14 +39,11 @@ EXCEPTIONS: Final = {
     "a union with only one class needs no tag, so the commands refuse it": [
         *product(["optional model"], _TAGGED)
     ],
-    "a message that is stored as a string has no place for the name of its class, so dura warns": [
-        ("enums with equal values", "message"), ("str or UUID", "message")
-    ],
 }  # fmt: skip
-"""For each reason, the unions and channels that should be exact, but may refuse a value or warn."""
+"""For each reason, the unions and channels that should be exact, but may refuse a value."""
 
 KNOWN_FAULTS: Final = {
-    "pydantic chooses the first member for typed JSON, and dura does not warn": [
+    "pydantic chooses the first member for JSON that a person has typed": [
         *product(
             ["field of a model"],
             ["parameter by name", "parameter from the command", "typed answer", "set-result"],
@@ -56,7 +52,8 @@ KNOWN_FAULTS: Final = {
 }
 """For each fault, the unions and channels that show it."""
 
-_OUTAGE: Final = "the service is gone"
+_TYPED: Final = ("typed answer", "set-result", "parameter from the command", "parameter by name")
+"""The channels of plain JSON, where the standard spelling of a UUID means a UUID, and no `str` can be meant."""
 
 _numbers: Final = count()
 
@@ -82,7 +79,7 @@ class Trip:
         return UNIONS[self.union_name]
 
     def task(self, function, **annotations):
-        """Declare a task under a new name, because dura warns only once for each name."""
+        """Declare a task under a new name."""
         function.__annotations__.update(annotations)
         self.task_names.append(name := f"task_{next(_numbers)}")
         return self.app.task(function, name=name)
@@ -197,18 +194,14 @@ def stream(trip):
     def publish(ctx: Context) -> None:
         ctx.publish(trip.sent)
 
-    def read(kind) -> None:
-        trip.arrived += [item.value for _ in range(2) for item in handle.stream(kind)]
-
     handle = trip.task(publish).spawn()
     trip.sandbox.drain()
-    # Outside of a task, only the first reader of a union in the whole process would get the warning.
-    trip.task(lambda: read(trip.union.annotation)).spawn().result()
+    trip.arrived += [item.value for _ in range(2) for item in handle.stream(trip.union.annotation)]
 
 
 def set_result(trip, *, with_tag=False):
     def fail():
-        raise GiveUp(_OUTAGE)
+        raise GiveUp("the service is gone")
 
     handle = trip.reader(lambda ctx, kind: ctx.step(Step("get", returns=kind), fail))
     value = json.dumps(trip.union.typed(trip.sent, with_tag=with_tag))
@@ -241,10 +234,6 @@ def _always(trip):
     return True
 
 
-def _if_object(trip):
-    return type(trip.sent) in trip.union.members and not isinstance(trip.sent, str)
-
-
 CHANNELS: Final = {
     "parameter by object": Channel(send=parameter_by_object, is_exact=_always, one_in=6),
     "parameter from a schedule": Channel(send=parameter_from_schedule, is_exact=_always, one_in=6),
@@ -252,16 +241,16 @@ CHANNELS: Final = {
     "result of a step": Channel(send=result_of_step, is_exact=_always, one_in=6),
     "result of a task": Channel(send=result_of_task, is_exact=_always, one_in=6),
     "result of a child": Channel(send=result_of_child, is_exact=_always, one_in=6),
-    "answer": Channel(send=answer, is_exact=_if_object),
-    "message": Channel(send=message, is_exact=_if_object),
+    "answer": Channel(send=answer, is_exact=_always),
+    "message": Channel(send=message, is_exact=_always),
     "tagged answer": Channel(send=partial(answer_from_command, with_tag=True), is_exact=_always, one_in=8),
     "typed answer": Channel(send=answer_from_command, one_in=8),
     "tagged set-result": Channel(send=partial(set_result, with_tag=True), is_exact=_always, one_in=8),
     "set-result": Channel(send=set_result, one_in=8),
     "parameter from the command": Channel(send=parameter_from_command, one_in=8, prepare=register_takers),
     "parameter by name": Channel(send=parameter_by_name, one_in=3),
-    "event": Channel(send=event, one_in=3),
-    "stream": Channel(send=stream, one_in=3),
+    "event": Channel(send=event, is_exact=_always),
+    "stream": Channel(send=stream, is_exact=_always),
 }
 
 
@@ -273,7 +262,7 @@ def sandbox(server):
 
 
 @pytest.fixture
-def faults_of(sandbox, capsys, caplog, count):
+def faults_of(sandbox, capsys, count):
     """A function that sends a value of each member of some unions through a channel, and lists the faults."""
     app = Dura("app.db")
 
@@ -283,20 +272,15 @@ def faults_of(sandbox, capsys, caplog, count):
             Trip(sandbox=sandbox, app=app, capsys=capsys, union_name=name, sent=sent)
             for name in unions
             for sent in UNIONS[name].values(Random(f"{seed} {name} {channel_name}"))
+            if not (type(sent) is str and channel_name in _TYPED)
         ]
         if channel.prepare:
             channel.prepare(trips)
         for trip in trips:
-            caplog.clear()
             refusal = _refusal(trip, channel)
-            warnings = [
-                each.getMessage()
-                for each in caplog.records
-                if each.levelno == logging.WARNING and _OUTAGE not in each.getMessage()
-            ]
             is_excepted = (trip.union_name, channel_name) in chain(*EXCEPTIONS.values())
             must_be_exact = (trip.union.is_distinct or channel.is_exact(trip)) and not is_excepted
-            if fault := _fault(trip, refusal, warnings, must_be_exact=must_be_exact):
+            if fault := _fault(trip, refusal, must_be_exact=must_be_exact):
                 faults.append(f"{trip.union_name}: {trip.sent!r} {fault}")
         count("values sent through channels", len(trips))
         return faults
@@ -308,7 +292,7 @@ def _refusal(trip, channel):
     """Send the value, let its reader run twice, and return the error if dura has refused the value."""
     try:
         channel.send(trip)
-    except (RefusedError, NotStorable) as error:
+    except (RefusedError, NotStorable, Unfit) as error:
         return error
     except TaskFailed:
         pass  # The lines below find out why.
@@ -322,25 +306,28 @@ def _refusal(trip, channel):
                     trip.app.tasks[name].handle(failed.task_id).result()
                 if "NotStorable" in str(raised.value):
                     return raised.value
+            for waiting in trip.app.find(name=name):
+                shown = run_command(
+                    trip.capsys, "task", trip.app.engine.database.address, waiting.task_id, "--json"
+                )
+                if "It fits both" in shown.out:
+                    trip.app.tasks[name].handle(waiting.task_id).cancel()
+                    return "it fits two members"
     return None
 
 
-def _fault(trip, refusal, warnings, *, must_be_exact):
+def _fault(trip, refusal, *, must_be_exact):
     if refusal is not None:
         return f"was refused: {refusal}" if must_be_exact else None
     # A `repr` shows the classes of fields and items too, which `==` may ignore.
     arrived = [repr(each) for each in trip.arrived]
-    if len(arrived) != 2 or arrived[0] != arrived[1]:
-        return f"was read as {arrived} by the first run and the replay, with the warnings {warnings}"
-    if must_be_exact and warnings:
-        return f"arrived as {arrived[0]}, with the warnings {warnings}"
-    is_exact = arrived[0] == repr(trip.sent) and all(each == trip.sent for each in trip.arrived)
-    return None if is_exact or warnings else f"arrived as {arrived[0]}, without a warning"
+    is_exact = arrived == [repr(trip.sent)] * 2 and all(each == trip.sent for each in trip.arrived)
+    return None if is_exact else f"was read as {arrived} by the first run and the replay"
 
 
 @pytest.mark.parametrize("seed", usual_or_new([1]))
 @pytest.mark.parametrize("channel", CHANNELS)
-def test_a_value_arrives_as_it_was_sent_unless_dura_refuses_it_or_warns(faults_of, channel, seed):
+def test_a_value_arrives_as_it_was_sent_unless_dura_refuses_it(faults_of, channel, seed):
     # Neighbouring channels begin at different unions, so that they do not all try the same ones.
     stride = 1 if SOAK else CHANNELS[channel].one_in
     sample = list(UNIONS)[list(CHANNELS).index(channel) % stride :: stride]

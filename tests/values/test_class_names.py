@@ -1,16 +1,34 @@
-"""A payload is read with the help of the class name that its sender has stored."""
+"""A payload is read with the help of the class names that its sender has stored."""
 
+import json
 from dataclasses import dataclass, make_dataclass
+from datetime import date, timedelta
+from decimal import Decimal
 from enum import Enum
-from typing import Generic, TypeVar
+from pathlib import Path
+from typing import Any, Generic, NamedTuple, TypedDict, TypeVar
+from uuid import UUID
 
 import pytest
+from pydantic import BaseModel
+from typing_extensions import TypeAliasType
 
 from dura import Unfit
-from dura.values import codec_of, guessing
-from dura.values.naming import load_named
+from dura.values import as_json, codec_of
+from dura.values.codecs import as_new
+from dura.values.naming import encode_payload, load_named
 
 T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class Add:
+    item: str
+
+
+@dataclass(frozen=True)
+class Remove:
+    item: str
 
 
 @dataclass
@@ -18,43 +36,133 @@ class Parcel(Generic[T]):
     content: T
 
 
-class Size(Enum):
-    SMALL = "small"
+@dataclass
+class Letter(Generic[T]):
+    content: T
 
 
-@pytest.fixture(autouse=True)
-def no_earlier_warnings(monkeypatch):
-    monkeypatch.setattr(guessing._warned, "is_first", lambda subject: True)
+@dataclass
+class Edit:
+    change: Add | Remove
+
+
+class Line(TypedDict):
+    change: Add | Remove
+
+
+class Point(NamedTuple):
+    item: str
+
+
+class Paid(BaseModel):
+    day: date
+
+
+Light, Heating = Enum("Light", {"ON": "on", "OFF": "off"}), Enum("Heating", {"ON": "on", "OFF": "off"})
+Change = TypeAliasType("Change", Add | Remove)
+Addition = TypeAliasType("Addition", Add)
+
+ADD, REMOVE, DAY = Add("tea"), Remove("tea"), date(2026, 1, 31)
+
+
+def read(kind, sent, *, is_new=True):
+    text, classes = encode_payload(sent, "it")
+    assert json.loads(text) == as_json(sent)
+    arguments = codec_of(kind), json.loads(text), classes and json.loads(classes)
+    return as_new(load_named, *arguments) if is_new else load_named(*arguments)
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+@pytest.mark.parametrize(
+    ("kind", "sent"),
+    [
+        (list[Add | Remove], [REMOVE, ADD, REMOVE]),
+        (list[Add | Remove] | None, [REMOVE, REMOVE]),
+        (list[Add | Remove | None], [None, REMOVE]),
+        (list[Add] | list[Remove], [REMOVE]),
+        (list[Add] | list[Remove], []),
+        (list[list[Add | Remove]], [[ADD], [], [ADD, REMOVE]]),
+        (tuple[int, Add | Remove], (1, REMOVE)),
+        (dict[int, list[Add | Remove]], {7: [REMOVE], 8: []}),
+        (Line, {"change": REMOVE}),
+        (tuple[Change, Change, Change | None], (REMOVE, REMOVE, REMOVE)),
+        (tuple[Addition, Remove | Addition], (ADD, ADD)),
+        (list[Parcel[str] | Letter[str]], [Letter("a"), Parcel("b")]),
+        (Add | Point, Point("tea")),
+        (Light | Heating, Heating.ON),
+        (list[date | str], [DAY, "2026-01-31"]),
+        (UUID | str, str(UUID(int=7))),
+        (timedelta | float, 5),
+        (str | Path, Path("a")),
+        (str | Decimal, Decimal(5)),
+    ],
+)
+def test_each_part_keeps_its_class(kind, sent, is_new):
+    assert repr(read(kind, sent, is_new=is_new)) == repr(sent)
+
+
+def test_the_items_of_a_set_keep_their_classes():
+    sent = {Heating.ON, Light.ON, Heating.OFF}
+    assert read(set[Light | Heating], sent) == sent
 
 
 @pytest.mark.parametrize(
-    ("kind", "stored", "name", "value", "warns"),
+    ("kind", "sent", "value"),
     [
-        (Parcel[str], {"content": "tea"}, "Packet", Parcel("tea"), True),
-        (Parcel[str], {"content": "tea"}, "Parcel", Parcel("tea"), False),
-        (Parcel[str], {"content": "tea"}, "Parcel[str]", Parcel("tea"), False),
-        (Parcel[str], {"content": "tea"}, None, Parcel("tea"), False),
-        (Size, "small", "Format", Size.SMALL, False),
+        (Any, [ADD], [{"item": "tea"}]),
+        (dict[str, str], ADD, {"item": "tea"}),
+        (str | int, Light.ON, "on"),
+        (Light | None, "on", Light.ON),
+        (date | int, "2026-01-31", DAY),
+        (Add | dict, {"item": "tea"}, ADD),
+        (Paid | Add, {"day": DAY}, Paid(day=DAY)),
+        (Edit | None, {"change": REMOVE}, Edit(REMOVE)),
     ],
 )
-def test_only_an_object_that_is_read_as_another_class_causes_a_warning(
-    caplog, kind, stored, name, value, warns
-):
-    assert load_named(codec_of(kind), stored, name) == value
-    assert ("is read as" in caplog.text) is warns
+def test_plain_json_may_be_on_either_side(kind, sent, value):
+    assert read(kind, sent) == read(kind, sent, is_new=False) == value
 
 
-def test_a_member_with_other_fields_reads_what_the_named_class_no_longer_can():
-    new = make_dataclass("Order", [("item", str), ("count", int)])
-    old = make_dataclass("Purchase", [("item", str)])
-    assert load_named(codec_of(new | old), {"item": "tea"}, "Order") == old("tea")
+@pytest.mark.parametrize(
+    ("kind", "sent", "used"),
+    [
+        (Add, REMOVE, ADD),
+        (Add | None, REMOVE, ADD),
+        (Add | dict, REMOVE, ADD),
+        (list[Add], [ADD, REMOVE], [ADD, ADD]),
+        (list[Add] | None, [REMOVE], [ADD]),
+        (Parcel[str], Letter("a"), Parcel("a")),
+        (Light, Heating.ON, Light.ON),
+    ],
+)
+def test_only_a_used_value_is_read_as_a_class_of_another_name(kind, sent, used):
+    with pytest.raises(Unfit, match="It was sent as"):
+        read(kind, sent)
+    assert read(kind, sent, is_new=False) == used
+
+
+@pytest.mark.parametrize(
+    ("kind", "sent"),
+    [
+        (Add | Remove, {"item": "tea"}),
+        (Add | Remove, {"item": "tea", "more": 1}),
+        (Add | Remove | dict, {"item": "tea"}),
+        (Edit | dict, {"change": {"item": "tea"}}),
+        (list[Add | Remove], [ADD, {"item": "tea"}]),
+        (Light | Heating, "on"),
+    ],
+)
+def test_only_a_used_value_without_a_name_may_fit_two_members(kind, sent):
+    with pytest.raises(Unfit, match="It fits both"):
+        read(kind, sent)
+    assert read(kind, sent, is_new=False)
 
 
 def test_the_error_for_a_named_member_is_that_of_its_class_alone():
     order = make_dataclass("Order", [("lines", list[int])])
     refund = make_dataclass("Refund", [("lines", list[str])])
     with pytest.raises(Unfit) as alone:
-        codec_of(order).load_payload({"lines": ["tea"]})
+        codec_of(order).load_input({"lines": ["tea"]})
     with pytest.raises(Unfit) as in_union:
         load_named(codec_of(order | refund), {"lines": ["tea"]}, "Order")
     assert str(in_union.value) == str(alone.value)

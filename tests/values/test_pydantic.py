@@ -33,6 +33,7 @@ from pydantic.dataclasses import dataclass as pydantic_dataclass
 from dura import NotStorable, Unfit
 from dura.stored_json.notes import without_notes
 from dura.values import as_json, as_payload, codec_of
+from dura.values.naming import load_named
 
 T = TypeVar("T")
 
@@ -268,9 +269,9 @@ def test_json_has_a_note_only_where_one_is_needed_and_is_pydantic_s_without_it()
 
 def test_payload_keeps_its_notes_only_for_a_reader_that_names_the_model() -> None:
     payload = as_payload([PARTIAL])
-    assert codec_of(list[Patch]).load_payload(payload)[0].model_fields_set == {"name"}
+    assert load_named(codec_of(list[Patch]), payload, None)[0].model_fields_set == {"name"}
     for kind in (Any, list[dict[str, str | None]]):
-        assert codec_of(kind).load_payload(payload) == [{"name": "Ada", "eMail": None}]
+        assert load_named(codec_of(kind), payload, None) == [{"name": "Ada", "eMail": None}]
 
 
 def test_note_about_a_field_that_is_gone_is_ignored() -> None:

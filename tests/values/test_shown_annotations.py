@@ -71,7 +71,7 @@ class TestTheShownAnnotationWorks:
     def test_for_a_field_in_an_event_or_a_message(self, value: Any) -> None:
         annotation = shown_for("Box.item", as_payload, [make_dataclass("Box", [("item", Any)])(value)])
         box = make_dataclass("Box", [("item", annotation)])
-        assert codec_of(list[box]).load_payload(through_json(as_payload([box(value)]))) == [box(value)]
+        assert codec_of(list[box]).load_input(through_json(as_payload([box(value)]))) == [box(value)]
 
 
 @pytest.mark.parametrize(

@@ -58,7 +58,7 @@ def registered_codec(cls: type, conversion: Conversion) -> Codec:
                 stored, f"{name} that its registered decoder accepts (the decoder raised {shown(error)})"
             ) from error
 
-    return Codec(name, JSON - {NoneType}, convert, restore)
+    return Codec(name, JSON - {NoneType}, convert, restore, class_name=name)
 
 
 def scalar_codec(cls: type) -> Codec:

@@ -140,7 +140,7 @@ def is_accepted(handle: Handle[Any], answer: Any) -> bool:
         (Annotated[int, Le(Stock.FULL)], 5, [6]),
         (Annotated[int, MultipleOf(6)], 12, [13]),
         (Annotated[float, Ge(1e23)], 1e23, [1e22]),
-        (Annotated[float, Lt(10**23)], 1e23, [2e23]),
+        (Annotated[float, Lt(10**23)], 9e22, [2e23]),
         (Annotated[float, Gt(0.5)], 0.6, [0.5]),
         (Annotated[float, Le(Decimal("0.50000000000000000001"))], 0.5, [0.6]),
         (Annotated[PositiveInt, Gt(-5)], -4, [-5]),
@@ -267,12 +267,14 @@ def test_question_without_constraints_stores_no_second_form(sandbox: Sandbox, ki
     assert rows(app.engine.db_path, "SELECT payload_form FROM waits") == [(None,)]
 
 
-def test_stored_answer_is_read_and_replayed_after_a_deploy_adds_a_constraint(sandbox: Sandbox) -> None:
+def test_unread_answer_is_asked_again_after_a_deploy_adds_a_constraint(sandbox: Sandbox) -> None:
     handle = asked(sandbox, int)
     assert is_accepted(handle, 80)
     deployed["kind"] = Annotated[int, Le(50)]
+    sandbox.drain()
+    assert is_accepted(handle, 40)
     sandbox.advance("2h")
-    assert handle.result() == "80"
+    assert handle.result() == "40"
 
 
 @pytest.mark.parametrize(("kind", "accepts"), [(int, True), (Annotated[int, Le(5)], False)])

@@ -102,7 +102,7 @@ PAYLOADS = [
 
 def is_read(kind: Any, payload: Any) -> bool:
     try:
-        read_payload(codec_of(kind), payload)
+        read_payload(codec_of(kind), payload, None)
     except Unfit:
         return False
     return True

@@ -2,6 +2,7 @@
 
 import json
 import re
+from contextlib import nullcontext
 from dataclasses import dataclass, make_dataclass
 from datetime import datetime, timedelta, timezone
 from enum import Enum
@@ -15,6 +16,7 @@ from dura import AsyncContext, Context, Dura, Unfit
 from dura.forms import describe, form_of
 from dura.testing import UnsafeDeploy, check_deploy
 from dura.values import codec_of
+from dura.values.codecs import as_new
 from support.kinds import both_kinds, task_of
 
 T = TypeVar("T")
@@ -126,51 +128,33 @@ def test_a_message_does_not_become_another_member_after_a_deploy(sandbox, done, 
     assert handle.status() in ("sleeping", "pending")
 
 
-def test_a_message_is_read_as_the_older_version_of_its_class(sandbox, done):
-    old = resize_with("job")
+@pytest.mark.parametrize("is_read", [False, True])
+@pytest.mark.parametrize("other", ["OrderV1", "CancelOrder"])
+def test_a_message_that_its_class_no_longer_fits_waits_for_that_class(sandbox, done, is_read, other):
+    old = resize_with("job", name="Order")
     handle = manager_of(old, done)[1].spawn()
     handle.send(old("billing"))
-    sandbox.add(manager_of(resize_with("job", "zone") | resize_with("job", name="ResizeV1"), done)[0])
-    sandbox.advance(3601)
-    assert done == ["ResizeV1"]
-
-
-@pytest.mark.parametrize("is_read", [False, True])
-@pytest.mark.parametrize(
-    ("name", "is_older"),
-    [
-        *[
-            (name, True)
-            for name in ("OrderV1", "Order_v12", "OrderOld", "OrderLegacy", "OldOrder", "LegacyOrder")
-        ],
-        *[(name, False) for name in ("CancelOrder", "OrderVoid", "OrderV1Refund", "RefundV1")],
-    ],
-)
-def test_only_its_name_marks_an_older_version_whose_items_have_changed(
-    sandbox, done, is_read, name, is_older
-):
-    old = make_dataclass("Order", [("lines", list[str])])
-    handle = manager_of(old, done)[1].spawn()
-    handle.send(old(["kettle"]))
     if is_read:
         sandbox.drain()
-    new, other = (
-        make_dataclass("Order", [("lines", list[Paid])]),
-        make_dataclass(name, [("lines", list[str])]),
-    )
-    sandbox.add(manager_of(new | other, done)[0])
-    sandbox.advance(3601)
-    assert done == ([name] if is_older else [])
-
-
-def test_an_older_version_must_keep_all_stored_fields(sandbox, done):
-    old = resize_with("job", "nodes")
-    manager_of(old, done)[1].spawn().send(old("billing", "5"))
     sandbox.add(
-        manager_of(resize_with("job", "nodes", "zone") | resize_with("job", name="ResizeV1"), done)[0]
+        manager_of(resize_with("job", "zone", name="Order") | resize_with("job", name=other), done)[0]
     )
     sandbox.advance(3601)
     assert done == []
+    sandbox.add(manager_of(resize_with("job", "zone", name="OrderV2") | old, done)[0])
+    sandbox.advance(days=1)
+    assert done == ["Order"]
+
+
+@pytest.mark.parametrize("is_read", [False, True])
+def test_only_a_message_that_was_used_is_read_as_a_renamed_class(sandbox, done, is_read):
+    old = resize_with("job")
+    manager_of(old, done)[1].spawn().send(old("billing"))
+    if is_read:
+        sandbox.drain()
+    sandbox.add(manager_of(resize_with("job", name="Scale"), done)[0])
+    sandbox.advance(3601)
+    assert done == (["Scale"] if is_read else [])
 
 
 @pytest.mark.parametrize(
@@ -198,18 +182,11 @@ def test_a_generic_message_or_answer_keeps_its_class(sandbox, app, done, union, 
     assert done == [repr([expected] * 2)]
 
 
-@pytest.mark.parametrize(
-    ("other", "read_as"),
-    [(Ok[list[str]], []), (make_dataclass("Failure", [("value", list[str])]), ["Failure"])],
-)
-def test_a_generic_message_that_no_longer_fits_needs_a_member_with_other_fields(
-    sandbox, done, other, read_as
-):
+def test_a_generic_message_that_no_longer_fits_does_not_become_another_member(sandbox, done):
     manager_of(Err[list[str]], done)[1].spawn().send(Err(["declined"]))
-    kept = Err[list[int]] if not read_as else Err[int]
-    sandbox.add(manager_of(Err[bool] | kept | other, done)[0])
+    sandbox.add(manager_of(Err[bool] | Err[int] | Ok[list[str]], done)[0])
     sandbox.advance(3601)
-    assert done == read_as
+    assert done == []
 
 
 @pytest.mark.parametrize(
@@ -261,7 +238,7 @@ def test_an_invalid_value_under_a_title_does_not_become_another_member():
 @both_kinds
 @pytest.mark.parametrize("by", ["program", "command"])
 @pytest.mark.parametrize("member", [Approve, Reject])
-def test_an_answer_keeps_its_class(sandbox, app, done, caplog, capsys, kind, by, member):
+def test_an_answer_keeps_its_class(sandbox, app, done, capsys, kind, by, member):
     @task_of(app, kind)
     async def expense(ctx: AsyncContext) -> None:
         done.append(await ctx.ask("review", "Pay?", Approve | Reject))
@@ -276,7 +253,28 @@ def test_an_answer_keeps_its_class(sandbox, app, done, caplog, capsys, kind, by,
         assert run_command(capsys, "answer", app.engine.database.path, handle.task_id, typed).code == 0
     sandbox.advance(61)
     assert done == [member("seen")] * 2
-    assert "fits both" not in caplog.text
+
+
+@pytest.mark.parametrize("has_begun", [False, True])
+def test_a_parameter_waits_if_a_deploy_adds_a_member_that_it_fits_too(sandbox, done, has_begun):
+    def release(kind):
+        app = Dura("expenses.db")
+
+        @app.task
+        def expense(ctx: Context, review: kind) -> None:
+            ctx.sleep("rest", 60)
+            ctx.step("act", done.append, review)
+
+        return app, expense
+
+    release(Approve)[1].spawn(Approve("seen"))
+    if has_begun:
+        sandbox.drain()
+    sandbox.add(new := release(Approve | Reject)[0])
+    with nullcontext() if has_begun else pytest.raises(UnsafeDeploy, match="It fits both"):
+        check_deploy(new)
+    sandbox.advance(61)
+    assert done == ([Approve("seen")] if has_begun else [])
 
 
 def test_a_form_names_the_tags_only_of_members_that_look_alike():
@@ -288,43 +286,7 @@ def test_a_form_names_the_tags_only_of_members_that_look_alike():
     assert "$" not in describe(form_of(Paid | Declined))
 
 
-@pytest.mark.parametrize(
-    ("union", "sent", "is_warned"),
-    [
-        (Approve | Reject, Approve("a"), True),
-        (Reject | Approve, Approve("a"), True),
-        (Paid | Declined, Declined("r"), False),
-        (Approve | Delete, Delete("j"), False),
-    ],
-)
-@pytest.mark.parametrize("channel", ["event", "stream"])
-def test_events_and_streams_warn_only_of_members_that_look_alike(
-    sandbox, app, done, caplog, request, channel, union, sent, is_warned
-):
-    @app.task
-    def publisher(ctx: Context) -> None:
-        ctx.step("publish", ctx.publish, sent)
-
-    @app.task(name=request.node.name)
-    def reader(ctx: Context, task_id: str) -> None:
-        if channel == "event":
-            done.append(ctx.wait_for_event("payment", union))
-        else:
-            done.extend(item.value for item in publisher.handle(task_id).stream(union))
-
-    app.emit("payment", sent)
-    published = publisher.spawn()
-    published.result()
-    for _ in range(2):
-        reader.spawn(published.task_id).result()
-    warnings = [text for text in caplog.messages if "fits both" in text]
-    if is_warned:
-        assert ["`Literal` field" in text for text in warnings] == [True]
-    else:
-        assert (done, warnings) == ([sent] * 2, [])
-
-
-def test_a_long_stream_tries_the_other_members_of_its_union_only_once(sandbox, app):
+def test_a_long_stream_does_not_try_the_other_members_of_its_union(sandbox, app):
     tried = []
 
     class Refund(BaseModel):
@@ -344,7 +306,7 @@ def test_a_long_stream_tries_the_other_members_of_its_union_only_once(sandbox, a
     handle.result()
 
     assert [item.value for item in handle.stream(Paid | Refund)] == [Paid(str(each)) for each in range(50)]
-    assert len(tried) == 1
+    assert tried == []
 
 
 def test_a_message_keeps_its_time_zone_in_a_member_of_a_union(sandbox, app, done):
@@ -363,7 +325,7 @@ def test_a_message_keeps_its_time_zone_in_a_member_of_a_union(sandbox, app, done
     assert (done[-1], done[-1].until.tzname()) == (Postpone(until), "CET")
 
 
-def test_a_value_with_other_keys_is_tried_on_the_other_members_again(caplog):
+def test_a_new_value_is_refused_only_if_it_fits_two_members():
     @dataclass
     class Remind:
         text: str
@@ -375,13 +337,13 @@ def test_a_value_with_other_keys_is_tried_on_the_other_members_again(caplog):
         urgent: bool
 
     codec = codec_of(Remind | Escalate)
-    assert codec.load({"text": "pay"}) == Remind("pay")
-    assert "fits both" not in caplog.text
+    assert as_new(codec.load, {"text": "pay"}) == Remind("pay")
+    with pytest.raises(Unfit, match="fits both Remind and Escalate"):
+        as_new(codec.load, {"text": "pay", "urgent": True})
     assert codec.load({"text": "pay", "urgent": True}) == Remind("pay", True)
-    assert "fits both" in caplog.text
 
 
-def test_a_member_that_would_drop_a_key_causes_no_warning(caplog):
+def test_a_member_that_would_drop_a_key_is_no_rival():
     class Move(BaseModel):
         job: str
         zone: str
@@ -389,5 +351,6 @@ def test_a_member_that_would_drop_a_key_causes_no_warning(caplog):
     class Pause(BaseModel):
         job: str
 
-    assert codec_of(Move | Pause).load({"job": "billing", "zone": "eu"}) == Move(job="billing", zone="eu")
-    assert "fits both" not in caplog.text
+    assert as_new(codec_of(Move | Pause).load, {"job": "billing", "zone": "eu"}) == Move(
+        job="billing", zone="eu"
+    )

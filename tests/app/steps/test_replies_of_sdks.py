@@ -14,6 +14,7 @@ from dura import AsyncContext, Context, NotStorable, Step, TaskFailed
 from dura.errors import Unfit
 from dura.values import codec_of, parameters
 from dura.values.codecs import leniently
+from dura.values.naming import load_named
 
 T = TypeVar("T")
 
@@ -111,7 +112,7 @@ def test_input_is_validated_even_with_the_note_of_a_result(sandbox, app):
     with pytest.raises(Unfit, match="service_tier"):
         parameters(take).load({"reply": noted})
     with pytest.raises(Unfit, match="service_tier"):
-        codec_of(ChatCompletion).load_payload(noted)
+        load_named(codec_of(ChatCompletion), noted, None)
     handle = listen.spawn()
     handle.send(noted)
     handle.send(chat("default"))

@@ -14,6 +14,7 @@ from typing import Final
 
 from dura.clock import add_seconds
 from dura.store.core.connection import Connection
+from dura.store.operations.waits.messages import NewMessage
 from dura.stored_json.codec import decode
 from dura.stored_json.notes import without_notes
 
@@ -46,7 +47,7 @@ def unstored_calls(connection: Connection, task_id: str, until: str) -> Iterator
             ):
                 yield f"the spawn of {name!r}"
         sends = connection.execute(
-            "SELECT key, task_id, topic, value FROM dura_messages "
+            "SELECT key, task_id, topic, value, classes FROM dura_messages "
             "WHERE rowid >= ? AND rowid < ? AND sent_by = ? AND sent_at <= ?",
             (
                 _bisect(connection, "dura_messages", _MESSAGE_IS_EARLIER, since, marks_earlier=True),
@@ -55,11 +56,14 @@ def unstored_calls(connection: Connection, task_id: str, until: str) -> Iterator
                 until,
             ),
         )
-        for key, receiver, topic, value in sends.fetchall():
+        for key, receiver, topic, value, classes in sends.fetchall():
+            message = NewMessage(receiver, topic, value, classes=classes)
+            texts = (message.identity(begun_before_3=each) for each in (False, True))
+            is_derived = any(
+                _is_key_of(key, task_id, restarts, "send", receiver, topic, each) for each in texts
+            )
             # A key that ends in " step" belongs to a send that has an outcome.
-            if _is_key_of(key, task_id, restarts, "send", receiver, topic, value) and not key.endswith(
-                " step"
-            ):
+            if is_derived and not key.endswith(" step"):
                 yield f"the message to task {receiver}"
 
 

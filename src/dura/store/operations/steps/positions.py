@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from dura.records.open_calls import OpenWait as OpenWait
 from dura.records.open_calls import Source
-from dura.records.outcomes import Ending, History
+from dura.records.outcomes import Ending, History, Stored
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
 from dura.store.operations.steps.history import read_history
@@ -64,8 +64,8 @@ class Position:
     """The original names of the steps that the latest worker recorded as in progress. Quick steps are missing."""
     timed: frozenset[str]
     """The names of the outcomes with a measured duration, which must be step results and not sleeps or events."""
-    unread: Sequence[tuple[str, str]]
-    """The topics and values (JSON) of the unread messages, in their order."""
+    unread: Sequence[tuple[str, Stored]]
+    """The topics and outcomes of the unread messages, in their order."""
     children: Sequence[ChildResult]
 
     def last_failure(self) -> dict[str, Any]:
@@ -132,10 +132,10 @@ def read_position(connection: Connection, task_id: str) -> Position | None:
     )
 
 
-def emitted_payload(connection: Connection, event: str) -> str | None:
-    """Return the payload (JSON) of an event, or None if it was not emitted."""
-    row = connection.execute("SELECT payload FROM events WHERE event_name = ?", (event,)).fetchone()
-    return None if row is None else row[0] or "null"
+def emitted_payload(connection: Connection, event: str) -> Stored | None:
+    """Return the payload of an event, or None if it was not emitted."""
+    row = connection.execute("SELECT payload, classes FROM events WHERE event_name = ?", (event,)).fetchone()
+    return None if row is None else Stored(row[0] or "null", classes=row[1])
 
 
 def follows(connection: Connection, task_name: str, one: str, other: str) -> bool:
@@ -176,12 +176,15 @@ def _timed(connection: Connection, task_id: str) -> frozenset[str]:
     return frozenset(step for (step,) in rows.fetchall())
 
 
-def _unread(connection: Connection, task_id: str) -> list[tuple[str, str]]:
+def _unread(connection: Connection, task_id: str) -> list[tuple[str, Stored]]:
     rows = connection.execute(
-        "SELECT topic, value FROM dura_messages WHERE task_id = ? AND read_at IS NULL ORDER BY number",
+        "SELECT topic, value, classes FROM dura_messages WHERE task_id = ? AND read_at IS NULL ORDER BY number",
         (task_id,),
     )
-    return list(map(tuple, rows.fetchall()))
+    return [
+        (topic, Stored(value, kind=OutcomeKind.MESSAGE, classes=classes))
+        for topic, value, classes in rows.fetchall()
+    ]
 
 
 def _children(connection: Connection, task_id: str) -> list[ChildResult]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from dura.checks import check_label
 from dura.errors import ActionRefused, NotStorable, TaskNotFound
@@ -16,7 +16,8 @@ from dura.store.lifecycle.outcomes import forget
 from dura.store.lifecycle.transitions import require_held
 from dura.store.lifecycle.waking import wake_waiting
 from dura.store.operations.waits.wait import Wait
-from dura.stored_json.codec import encode
+from dura.stored_json.codec import Payload, decode, encode
+from dura.stored_json.notes import split_note, with_note
 
 MAX_MESSAGE_CHARS: Final = 1_000_000
 """Maximum length of a message, in characters of JSON."""
@@ -31,18 +32,35 @@ class NewMessage(NamedTuple):
     """The message's payload as JSON."""
     key: str | None = None
     sent_by: str | None = None
+    classes: str | None = None
+    """The names of the sender's classes as JSON, if it has any."""
 
     @classmethod
-    def of(cls, task_id: str, payload: Any, topic: str, key: str | None, sent_by: str | None) -> NewMessage:
-        """Validate the arguments of a send, and return the message with its payload encoded."""
-        value = encode(payload, f"the message to task {task_id}")
+    def of(
+        cls, task_id: str, payload: Payload, topic: str, key: str | None, sent_by: str | None
+    ) -> NewMessage:
+        """Validate the arguments of a send, and return the message."""
+        value, classes = payload
         if len(value) > MAX_MESSAGE_CHARS:
             raise NotStorable(
                 f"the message to task {task_id} has {len(value):,} characters as JSON, but the limit "
                 f"is {MAX_MESSAGE_CHARS:,}. Store the data elsewhere, and send its URL or path."
             )
         key = None if key is None else check_label(key, "key")
-        return cls(task_id, check_label(topic, "topic"), value, key, sent_by)
+        return cls(task_id, check_label(topic, "topic"), value, key, sent_by, classes)
+
+    def identity(self, *, begun_before_3: bool) -> str:
+        """Return the text from which a send of this message derives its key.
+
+        A task keeps the keys of the release that began it, where only an object had its class, inside its JSON.
+        """
+        if self.classes is None or not begun_before_3:
+            return self.value + (self.classes or "")
+        stored, name = decode(self.value), decode(self.classes)
+        if type(stored) is not dict or type(name) is not str:
+            return self.value
+        rest, note = split_note(stored)
+        return encode(with_note(rest, note | {"class": name}), "the message")
 
 
 def send(tx: Transaction, new: NewMessage) -> bool:
@@ -86,17 +104,18 @@ def send(tx: Transaction, new: NewMessage) -> bool:
             present=state,
         )
     tx.execute(
-        "INSERT INTO dura_messages (task_id, topic, value, key, sent_by, number, sent_at) VALUES (?, ?, ?, ?, ?, ?, ?)",
+        "INSERT INTO dura_messages (task_id, topic, value, key, sent_by, classes, number, sent_at) "
+        "VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
         (*new, mailbox.last_number(tx.connection, task_id) + 1, tx.now),
     )
     wake_waiting(tx, message_event(task_id, new.topic), lambda: Stored(new.value), tx.now)
     return True
 
 
-def sent_by_same(connection: Connection, new: NewMessage) -> set[tuple[str, str]]:
-    """Return the topics and values of the stored messages that have the sender and the receiver of `new`."""
-    sql = "SELECT topic, value FROM dura_messages WHERE task_id = ? AND sent_by = ?"
-    return {(topic, value) for topic, value in connection.execute(sql, (new.task_id, new.sent_by)).fetchall()}
+def sent_by_same(connection: Connection, new: NewMessage) -> set[tuple[str, str, str | None]]:
+    """Return the topic, value and classes of each stored message that has the sender and the receiver of `new`."""
+    sql = "SELECT topic, value, classes FROM dura_messages WHERE task_id = ? AND sent_by = ?"
+    return set(map(tuple, connection.execute(sql, (new.task_id, new.sent_by)).fetchall()))
 
 
 def set_aside(tx: Transaction, receiving: Wait, why: str) -> None:
