@@ -147,7 +147,11 @@ def test_the_refusal_ends_with_the_session(tmp_path):
         ("postgresql://shop@db.invalid/shop", True),
         ("postgresql://shop@db.invalid/test_shop", False),
         ("postgresql:///shop?host=/tmp", True),
-        pytest.param("postgresql:///shop?host=/tmp/server", False, marks=pytest.mark.posix("a socket")),
+        pytest.param(
+            "postgresql:///shop?host=/tmp/server",
+            False,
+            marks=pytest.mark.posix(reason="names a Unix socket"),
+        ),
         ("/srv/test/shop.db", True),
         ("/tmp/project/shop.db", True),
         ("/tmp/other/shop.db", False),
