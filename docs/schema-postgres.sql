@@ -351,6 +351,8 @@ CREATE TABLE tasks (
     former_key text COLLATE "C",
     defaults text COLLATE "C",
     begun_before_3 bigint,
+    finishes_for text COLLATE "C",
+    undo_began_at text COLLATE "C",
     schedule text COLLATE "C",
     PRIMARY KEY (task_id),
     UNIQUE (rowid),

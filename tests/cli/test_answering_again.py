@@ -7,7 +7,7 @@ import shlex
 
 import pytest
 
-from dura import Context, GiveUp, TaskFailed
+from dura import Context, TaskFailed
 from dura.testing import check_deploy
 from support.asking_orders import Orders
 
@@ -83,16 +83,3 @@ def test_the_advice_ends_a_task_that_would_keep_asking(dura, orders, path, join,
         assert dura(command, path, *rest).code == 0
     orders.drain()
     assert (orders.engine.get_task(task_id).state, orders.ledger["give back"]) == (end, end == "failed")
-
-
-@pytest.mark.parametrize(("child", "command"), [("order", ["answer", "again"]), ("hasty", ["requeue"])])
-def test_resuming_the_child_of_an_undone_parent_warns(dura, orders, path, child, command):
-    children = []
-
-    def give_up(ctx, task):
-        children.append(task.spawn(1).task_id)
-        raise GiveUp("too late")
-
-    parent_of(orders, child, give_up)
-    done = dura(command[0], path, children[0], *command[1:])
-    assert (done.code, "its parent was undone" in done.err) == (0, True)

@@ -141,7 +141,6 @@ def test_a_family_and_its_model_agree(
 ) -> None:
     # A few children are very many.
     monkeypatch.setattr("dura.app.children.BATCH", 2)
-    monkeypatch.setattr("dura.store.operations.cancelling._BATCH", 2)
     chance, program = Random(seed), Program(engine)
     model = Model(program, clock, chance, gathers=seed % 2 == 1)
     usual = [

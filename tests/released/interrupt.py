@@ -31,8 +31,7 @@ def die(*_: object) -> None:
 def interrupt(engine: DurableEngine, world: World) -> None:
     app = application(engine, world, CASES)
     for case in ("half_cancelled_family", "async_half_cancelled_family"):
-        with suppress(Killed), patch("dura.store.operations.cancelling.continue_cancelling", die):
-            engine.cancel_task(world.ids[case])
+        engine.cancel_task(world.ids[case])  # Up to 2.13.0, this was interrupted between its batches.
 
     with (
         suppress(Killed),

@@ -74,7 +74,9 @@ def kept_rows(
     """Of the engine's own rows in `state`, these include only the audit. No release has to keep the report of a guess."""
     conditions = {
         "state": "WHERE namespace NOT LIKE 'dura.%' OR namespace = 'dura.audit'",
-        "dura_discrepancies": "WHERE kind NOT IN ('map', 'started_again')",
+        # The upgrade finishes the cancellation of these families.
+        "runs": "WHERE task_id NOT IN (SELECT task_id FROM tasks WHERE params LIKE '%half_cancelled_family%')",
+        "dura_discrepancies": "WHERE kind NOT IN ('map', 'started_again', 'child_not_undone')",
     }
     names = {"step_attempts": "dura_calls"} if upgraded else {}
     return {

@@ -24,10 +24,8 @@ from dura import (
     TaskFailed,
 )
 from dura.app.running.aio.async_work import Work
-from dura.app.running.no_return import PointOfNoReturn
+from dura.app.running.stopping import FamilyStop
 from dura.app.running.store import RunStore
-from dura.store.core.audit import Actor
-from dura.store.operations import cancelling
 from dura.testing import Sandbox
 from support.kinds import both_kinds, task_of
 from support.pools import hurry
@@ -400,7 +398,7 @@ def test_the_race_of_a_childs_mark_with_its_cancellation(
     marking, shipping, deciding = Gate(), Gate(), Gate()
     before(monkeypatch, RunStore, "mark_irreversible", marking.hold)
     # A failed parent has looked for marks by then, and has not cancelled its child yet.
-    before(monkeypatch, PointOfNoReturn, "settle_doubts", deciding.hold)
+    before(monkeypatch, FamilyStop, "wait", deciding.hold)
     child = calling(
         real, kind, "child", lambda ctx: ctx.step(SHIP, lambda: shipping.hold() or done.append("ship"))
     )
@@ -439,8 +437,7 @@ def test_all_descendants_are_cancelled_before_the_refund(app, sandbox, paid, shi
 
     handle = paid(app, "ordinary", watch, awaiting(task)).spawn()
     sandbox.drain()
-    # The process that cancels dies after its first transaction.
-    app.engine.database.write(lambda tx: cancelling.cancel(tx, handle.task_id, cancelling.Seen(), Actor()))
+    handle.cancel()
     sandbox.advance(hours=1)
     assert done == [0, "refund"]
 

@@ -1,8 +1,7 @@
-"""An order is never both refunded and shipped without a report."""
+"""An order is never both refunded and shipped."""
 
 import asyncio
 from contextlib import nullcontext, suppress
-from datetime import timedelta
 
 import pytest
 
@@ -127,7 +126,7 @@ def test_a_result_by_hand_names_and_reopens_a_wait_that_timed_out_beside_its_ste
 
 @pytest.fixture
 def shop(sandbox):
-    return Dura("shop.db", ask_before_undo=True, undo_cancels_children=True)
+    return Dura("shop.db")
 
 
 def place_order(shop, child, done, **options):
@@ -141,7 +140,7 @@ def place_order(shop, child, done, **options):
 
 @pytest.mark.parametrize("has_exit", [False, True])
 @pytest.mark.parametrize("end", ["timeout", "deadline", "own error", "cancellation"])
-def test_the_shipment_of_a_failed_warehouse_is_cancelled_or_reported(shop, sandbox, done, end, has_exit):
+def test_the_shipment_of_a_failed_warehouse_is_cancelled(shop, sandbox, done, end, has_exit):
     @shop.task
     def shipment(ctx: Context):
         ctx.step(Step("ship", irreversible=True), done.append, "ship")
@@ -161,61 +160,37 @@ def test_the_shipment_of_a_failed_warehouse_is_cancelled_or_reported(shop, sandb
         handle.cancel()
         shop.engine.resume_queue("orders")
     sandbox.advance("3h")
-    expected = (["refund"], []) if end == "timeout" else (["refund", "ship"], ["child_not_undone"])
-    assert (done, reports(shop, handle)) == expected
+    assert done == ["refund"]
 
 
-@pytest.mark.parametrize("follows_advice", [False, True])
-def test_the_answer_fail_beside_a_retrying_child_is_warned_of_and_reported(
-    shop, sandbox, done, follows_advice
-):
+def test_a_retrying_child_is_stopped_before_the_question_about_its_step(shop, sandbox, done):
     @shop.task
     def shipment(ctx: Context):
-        ctx.step(Step("ship", irreversible=True, attempts=50, retry=EVERY_10_MINUTES), unreachable)
+        ctx.step(Step("ship", irreversible=True, attempts=50, retry=EVERY_10_MINUTES), call_carrier)
+
+    def call_carrier():
+        done.append("call")
+        unreachable()
 
     handle = place_order(shop, shipment, done, deadline="15m")
-    sandbox.advance("16m")
+    sandbox.advance("1h")
     [asked] = shop.engine.open_questions()
-    child = asked.question.partition(" may still call the step")[0].split()[-1]
-    assert shop.info(child).state == "sleeping"
-    if follows_advice:
-        shop.engine.cancel_task(child)
-        sandbox.drain()
-    sandbox.now += timedelta(minutes=10)
-    shop.answer(handle.task_id, "fail")
-    sandbox.drain()
-    assert (done, reports(shop, handle)) == (["refund"], [] if follows_advice else ["child_not_undone"])
+    shop.answer(asked.task_id, "fail")
+    sandbox.advance("1h")
+    assert (done, handle.status()) == (["call", "call", "refund"], "failed")
 
 
-@pytest.mark.parametrize(("attempts", "expected"), [(3, ["child_not_undone"]), (2, [])])
-def test_a_childs_last_attempt_is_reported_only_if_it_follows_the_question(
-    shop, sandbox, done, attempts, expected
-):
+def test_one_answer_decides_for_a_cancelled_child_and_its_waiting_parent(shop, sandbox, done):
     @shop.task
     def shipment(ctx: Context):
-        ctx.step(Step("ship", irreversible=True, attempts=attempts, retry=EVERY_10_MINUTES), unreachable)
-
-    handle = place_order(shop, shipment, done, deadline="15m", priority=-1)
-    sandbox.advance("16m")
-    shop.answer(handle.task_id, "fail")
-    sandbox.now += timedelta(minutes=10)
-    sandbox.drain()
-    assert shop.engine.task_counts_by_state() == {"failed": 2}
-    assert (done, reports(shop, handle)) == (["refund"], expected)
-
-
-def test_a_child_that_asks_again_after_the_refund_says_so_and_is_reported(shop, sandbox, done):
-    @shop.task
-    def shipment(ctx: Context):
-        ctx.on_failure("restock", int)
+        ctx.on_failure("restock", done.append, "restock")
         ctx.step(Step("ship", irreversible=True), unreachable)
 
     handle = place_order(shop, shipment, done)
     sandbox.advance("30m")
     handle.cancel()
     sandbox.advance("1m")
-    shop.answer(handle.task_id, "fail")
-    sandbox.advance("1m")
     [asked] = shop.engine.open_questions()
-    assert "Its parent was undone" in asked.question
-    assert (done, reports(shop, handle)) == (["refund"], ["child_not_undone"])
+    shop.answer(asked.task_id, "fail")
+    sandbox.advance("1m")
+    assert (done, handle.status()) == (["restock", "refund"], "cancelled")

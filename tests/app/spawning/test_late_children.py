@@ -9,7 +9,6 @@ import pytest
 
 from dura import AsyncContext, Context, Debounce, Dura, Limit, Transaction
 from dura.address import is_server
-from dura.store.operations import cancelling
 from dura.testing import Sandbox
 from support.kinds import both_kinds, task_of
 
@@ -189,29 +188,6 @@ def test_what_an_undo_step_spawns_survives_a_second_cancellation(
     handle.cancel()
     sandbox.drain()
     assert (handle.status(), done) == ("cancelled", ["refund", "apology"])
-
-
-def test_what_an_undo_step_spawns_survives_the_rest_of_a_long_cancellation(
-    app: Dura, sandbox: Sandbox, done: list[object], mail: Any
-) -> None:
-    def refund(task_id: str) -> None:
-        mail.spawn("refund")
-        # The note of a cancellation that another process has not finished yet.
-        app.engine.database.write(lambda tx: cancelling._note(tx, task_id, undo=True))
-
-    @app.task
-    def order(ctx: Context) -> None:
-        ctx.on_failure("refund", refund, ctx.task_id)
-        mail.options(delay="1h").spawn("shipped")
-        ctx.sleep("rest", "1d")
-
-    handle = order.spawn()
-    sandbox.drain()
-    handle.cancel()
-    sandbox.drain()
-    app.engine.database.write(cancelling.continue_cancelling)
-    sandbox.advance(days=1)
-    assert done == ["refund"]
 
 
 def test_what_the_step_of_an_on_exit_spawns_after_the_cancellation_runs(

@@ -104,6 +104,15 @@ class Abandoned:
         """
         return self._store.guarded(self._unsupervised, known)
 
+    def of_other_task(self, task_id: str, known: History) -> tuple[str | None, dict[str, str]]:
+        """Return when to check the abandoned calls of another task again, and what `executing` returns for it.
+
+        The time is None if the calls have ended, or their time is up. `known` is that task's history.
+        """
+        executing = self.executing(known)
+        until = self._store.guarded(self._until, None, known, task_id)
+        return until or (self.next_check(executing) if executing else None), executing
+
     def next_check(self, executing: Mapping[str, str]) -> str | None:
         """Return the time at which to check the abandoned calls again, or None if their time is up.
 
@@ -143,15 +152,15 @@ class Abandoned:
             return found
         return {name: each for name, each in found.items() if name in step.names}
 
-    def _until(self, step: StepCall | None, known: History | None) -> str | None:
+    def _until(self, step: StepCall | None, known: History | None, task_id: str = "") -> str | None:
         calls = self._supervised(known or self._store.read_history(), step)
-        if any(self._may_execute(*each) for each in calls.items()):
+        if any(self._may_execute(task_id or self._store.task_id, *each) for each in calls.items()):
             return add_seconds(self._store.engine.database.now(), _ASK_AGAIN_SECONDS)
         return None
 
-    def _may_execute(self, step: str, counted: Attempts) -> bool:
+    def _may_execute(self, task_id: str, step: str, counted: Attempts) -> bool:
         """Whether an abandoned call in a supervised process may still be executing. Its subprocesses count too."""
-        database, task_id = self._store.engine.database, self._store.task_id
+        database = self._store.engine.database
         worker, until = counted.abandoned_by or "", counted.abandoned_until or ""
         lives, now = self._lives(counted), database.now()
         if lives is False and until > add_seconds(now, _PROGRAMS_SECONDS):

@@ -14,12 +14,11 @@ from dura.filters import to_line
 from dura.presentation.cells import plain
 from dura.presentation.group_errors import main_error
 from dura.presentation.problems.problem import Kind, Problem, Severity, bound, field_filter
-from dura.presentation.problems.undone_parents import with_undone_parents
 from dura.presentation.task.error import raised_at
 from dura.presentation.task.why import any_of, doubt_advice, where
 from dura.records import Condition, OpenFailures, Snapshot, StackFrame
 from dura.reserved import UNDO_QUESTION
-from dura.text.display import number, printable, short_id
+from dura.text.display import printable, short_id
 from dura.text.shell import quoted, quoted_path
 
 ASKING: Final = Condition(field="step", values=(UNDO_QUESTION,))
@@ -60,7 +59,7 @@ def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
         if group.in_doubt:
             yield _with_doubt(problem, group, snapshot.file.path)
         else:
-            yield with_undone_parents(problem, [group], snapshot.file.path)
+            yield problem
 
 
 def resuming_command(path: str, conditions: Sequence[Condition]) -> str:
@@ -76,9 +75,6 @@ def _with_doubt(problem: Problem, group: OpenFailures, path: str) -> Problem:
     """
     latest, is_one = next(iter(group.task_ids), "ID"), group.tasks == 1
     advice = ("" if is_one else "decide for each task: ") + doubt_advice(group.in_doubt)
-    if group.with_undone_parent:
-        whose = "its" if is_one else f"for {number(len(group.with_undone_parent))} of them, the"
-        advice += f"; {whose} parent was undone, so resuming may do work that is no longer wanted"
     advice += f"; `dura answer {quoted_path(path)} {short_id(latest)}` shows the {'' if is_one else 'latest '}question"
     if not is_one:
         advice += f", and `dura questions {quoted_path(path)}` lists the others"

@@ -17,7 +17,7 @@ from typing import Final
 from dura.reserved import StateNamespace
 from dura.store.core.transaction import Transaction
 
-NOTE: Final = '"slot"'
+_NOTE: Final = '"slot"'
 """The value of a row in `dura.cancels` that announces a reserved slot."""
 
 _LONG_AGO: Final = "2000-01-01T00:00:00.000000+00:00"
@@ -43,7 +43,7 @@ def reserve(tx: Transaction, key: str, run_id: str | None = None) -> None:
     """
     slot = json.dumps({"limit_key": key, "task_id": "", "worker": "", "token": 0}, ensure_ascii=False)
     tx.execute(_INSERT, (StateNamespace.SLOTS, run_id, key, slot, _LONG_AGO))
-    tx.execute(_INSERT, (StateNamespace.CANCELS, run_id, key, NOTE, tx.now))
+    tx.execute(_INSERT, (StateNamespace.CANCELS, run_id, key, _NOTE, tx.now))
     tx.workers_to_wake += 1
 
 
@@ -55,8 +55,9 @@ def take_back(tx: Transaction, key: str) -> None:
     )
 
 
-def key_of(tx: Transaction, note: str) -> str | None:
-    """Return the limit key of the reservation whose row has the key `note`, or None if it was released."""
+def take_note(tx: Transaction, note: str) -> str | None:
+    """Delete the note of a reservation, and return its limit key, or None if the reservation was released."""
+    tx.execute("DELETE FROM state WHERE namespace = ? AND key = ?", (StateNamespace.CANCELS, note))
     row = tx.execute(
         f"SELECT {_RESERVED_KEY} FROM state WHERE namespace = ? AND key = ?",  # noqa: S608 - a constant
         (StateNamespace.SLOTS, note),

@@ -7,6 +7,7 @@ that was cancelled separately is requeued only if its cancellation made the pare
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -16,6 +17,7 @@ from dura.states import OutcomeKind, State
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.failure_reasons import Origin, fatal_in
+from dura.store.lifecycle.family import descendants
 from dura.store.lifecycle.lookup import group_members
 from dura.store.operations.repairs.rewinding import CheckpointHead, Past
 
@@ -28,7 +30,7 @@ _CAUSED_BY_CHILDREN: Final = (Origin.OTHER_TASK, Origin.DEADLINE)
 _SPAWNS: Final = (OutcomeKind.SPAWN, OutcomeKind.GROUP)
 
 _MEMBERS: Final = """
-    SELECT task_id, last_attempt_run, task_name, state, undoes, parent_step, cancellation, independent,
+    SELECT task_id, last_attempt_run, task_name, state, undoes, parent_step, cancellation,
         restarts, ending, owed
     FROM tasks
 """
@@ -44,7 +46,6 @@ class Member(NamedTuple):
     undoes: int
     parent_step: str | None
     cancellation: str | None
-    independent: int | None
     restarts: int
     ending: Ending | None
     """The outcome that the task gets after its undo steps, or None if it has not begun to undo."""
@@ -63,6 +64,11 @@ class Member(NamedTuple):
     def is_undone(self) -> bool:
         """Whether all of the task's undo steps have run."""
         return self.ending is not None and self.ending.is_undone
+
+    @property
+    def family_cancellation(self) -> str:
+        """The `cancellation` of the descendants that were cancelled with this task, or before its undo steps."""
+        return self.cancellation or self.task_id
 
     @property
     def successor(self) -> str | None:
@@ -118,7 +124,7 @@ def needed_children(
         for task_id in _spawned(connection, parent.task_id, spawn):
             child = _latest(connection, task_id)
             if child is not None and child.state != State.COMPLETED:
-                was_dropped = child.cancellation not in (None, parent.cancellation)
+                was_dropped = child.cancellation not in (None, parent.family_cancellation)
                 if not was_dropped or spawn.step in fatal or spawn.kind == OutcomeKind.STEP_SPAWN:
                     found.append(child)
     return found
@@ -135,8 +141,6 @@ def taken_children(
 
     A child is left out if this requeue or an earlier one has deleted the record of its spawn.
     """
-    if parent.cancellation is None:
-        return []
     gone = set(dropped)
     # Children that a transaction or a group spawned are identified by their `parent_step`.
     steps = {_group(each) if each.kind == OutcomeKind.GROUP else each.step: each for each in past.outcomes}
@@ -151,7 +155,25 @@ def taken_children(
             return spawn is not None
         return spawn.spawned == child.task_id or _latest(connection, spawn.spawned or "") == child
 
-    return [each for each in candidates if each.cancellation == parent.cancellation and is_wanted(each)]
+    return [
+        each for each in candidates if each.cancellation == parent.family_cancellation and is_wanted(each)
+    ]
+
+
+def taken_below_ended(connection: Connection, root: Member) -> list[Member]:
+    """Return the descendants that `root` has cancelled before its undo steps, below parents that it has not."""
+    cancelled = [
+        each.task_id for each in descendants(connection, root.task_id) if each.state != State.COMPLETED
+    ]
+    rows = connection.execute(
+        f"""{_MEMBERS} WHERE task_id IN (
+            SELECT t.task_id FROM json_each(:tasks) pick CROSS JOIN tasks t ON t.task_id = pick.value
+            CROSS JOIN tasks p ON p.task_id = t.parent_id
+            WHERE t.cancellation = :id AND p.task_id != :root AND COALESCE(p.cancellation, '') != :id)
+        """,  # noqa: S608 - a constant
+        {"tasks": json.dumps(cancelled), "id": root.family_cancellation, "root": root.task_id},
+    )
+    return [Member.of(row) for row in sorted(rows.fetchall())]
 
 
 def follow_replacements(tx: Transaction, task_id: str, kept: Sequence[CheckpointHead]) -> None:

@@ -28,6 +28,7 @@ from dura.store.operations.waits import events
 from dura.store.operations.waits.stays import has_happened
 from dura.store.operations.waits.wait import Wait
 from dura.store.operations.waits.wait_ends import OpenWait, examine, resolve
+from dura.store.operations.winding_up import cancel_if_finishing
 
 _OTHERS_WITH_SLOT: Final = """
     SELECT count(*) FROM runs r INDEXED BY runs_running WHERE state = 'running' AND queue = ? AND run_id != ? AND (
@@ -58,6 +59,8 @@ def advance(tx: Transaction, wait: Wait, *, stores_timeout: bool = False) -> Pro
     events.lock_awaited(tx, [wait])
     run = require_held(tx, wait.run_id, wait.token)
     found = examine(tx, wait, run)
+    if isinstance(found, OpenWait) and run.linked and cancel_if_finishing(tx, run.task_id):
+        return Progress()  # The function learns of its cancellation at its next look.
     if isinstance(found, OpenWait):
         return Progress(None, _lend_slots(tx, run, wait), found.deadline or FOREVER)
     if not _close(tx, run, wait):
