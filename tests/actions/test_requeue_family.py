@@ -224,7 +224,7 @@ def test_an_undone_parent_begins_anew_once_and_its_old_children_stay(shop: Shop)
         ctx.map("parts", shop.leaf, [1])
 
     parent = whole.spawn()
-    successor = shop.requeue(parent.task_id).task.task_id
+    successor = shop.requeue(parent.task_id, allow=("parts",)).task.task_id
     assert (shop.app.engine.get_task(successor).state, shop.ran) == ("completed", [1])
     again = shop.requeue(parent.task_id)
     assert (again.done, shop.ran) == (False, [])

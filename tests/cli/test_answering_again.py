@@ -59,7 +59,7 @@ def forget_the_cause(ctx, child):
 def test_the_warnings_are_shown_before_and_with_the_answer(dura, orders, path, by_filter):
     task_id = parent_of(orders, "hasty", pay_back)
     shown, report = dura("answer", path, task_id), check_deploy(orders.app, store=path)
-    done = dura("answer", path, "--filter=step:dura.undo" if by_filter else task_id, "again")
+    done = dura("answer", path, "--filter=step:dura.undo" if by_filter else task_id, "again", "--allow=*")
     assert "it has called 'pay back' after a failure" in shown.out
     assert report.findings == ()
     for text in (shown.out, " ".join(report.again_warnings), done.err):
@@ -74,12 +74,12 @@ def test_the_answer_fail_has_no_warning(dura, orders, path):
     assert (done.code, done.err) == (0, "")
 
 
-@pytest.mark.parametrize(("join", "end"), [(count_failures, "completed"), (forget_the_cause, "failed")])
-def test_the_advice_ends_a_task_that_would_keep_asking(dura, orders, path, join, end):
+@pytest.mark.parametrize("join", [count_failures, forget_the_cause])
+def test_the_advice_retries_a_child_that_again_leaves_failed(dura, orders, path, join):
     task_id = parent_of(orders, "hasty", join)
     for line in re.findall(r"`dura ([^`]+)`", dura("answer", path, task_id, "again").err):
         orders.drain()
         command, _, *rest = shlex.split(line)
-        assert dura(command, path, *rest).code == 0
+        assert dura(command, path, *rest, "--allow=*").code == 0
     orders.drain()
-    assert (orders.engine.get_task(task_id).state, orders.ledger["give back"]) == (end, end == "failed")
+    assert (orders.ledger["ship"] > 0, orders.ledger["give back"]) == (True, 0)

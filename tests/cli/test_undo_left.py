@@ -69,7 +69,7 @@ def test_it_outlasts_a_rerun(app):
 @both_states
 def test_it_outlasts_a_requeue(app, caplog, state):
     task_id = order_with_undo_left(app, state)
-    app.engine.requeue_task(task_id)
+    app.engine.requeue_task(task_id, allow="*")
     drain(app)
     assert [each.task_id for each in lasting(app)] == [task_id]
     assert app.engine.acknowledge_task(task_id)

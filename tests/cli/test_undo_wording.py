@@ -58,7 +58,10 @@ def test_a_requeue_does_not_call_a_step_undone_that_has_no_undo_step(dura, sandb
     task = order.spawn()
     sandbox.drain()
     store = app.engine.db_path
-    assert "has run its undo steps, so it starts from scratch" in dura("requeue", store, task.task_id).out
+    assert (
+        "has run its undo steps, so it starts from scratch"
+        in dura("requeue", store, task.task_id, "--allow=*").out
+    )
     assert "since the undo steps have run" in dura("audit", store).out
 
 

@@ -88,10 +88,12 @@ class _AskingWorld(World):
             choice = "again" if before < _MOST_AGAIN else "fail"
         else:
             choice = self.random.choice(("again", "again", "again", "fail", "cancel", "again and cancel"))
+        if "again" in choice and not self.can_resume(asked.task_id):
+            choice = "fail"
         if choice != "cancel":
             answer = choice.split()[0]
             self.write("decision", answer, job=asked.task_id)
-            self.app.answer(asked.task_id, answer, question=asked, by="ann")
+            self.app.answer(asked.task_id, answer, question=asked, by="ann", allow="*")
         if choice == "again and cancel" and self.random.random() < 0.6:
             self.sandbox._run_one([self.app])
             self.look()
@@ -119,6 +121,8 @@ class _Task:
     skips_undoing: bool = False
     """Whether a cancellation has told it to undo nothing."""
     is_told_to_fail: bool = False
+    was_told_to_fail: bool = False
+    """Whether the last answer was `fail`, which also decides for its parent."""
     is_repaired: bool = False
     """Whether it has been resumed. Until then, no report excuses a missing undo step."""
     must_resume: bool = False
@@ -168,8 +172,8 @@ class _Court:
 
     def may_be_on_purpose(self, task: _Task) -> bool:
         """Whether a `GiveUp`, a timeout or a cancellation is among the causes of the task's last exception."""
-        if task.is_cancelled or task.error is None:
-            return task.is_cancelled
+        if task.is_cancelled or task.was_told_to_fail or task.error is None:
+            return task.is_cancelled or task.was_told_to_fail
         return task.error.name in _ON_PURPOSE or any(
             task.refusals.get(cause)
             or any(self.may_be_on_purpose(each) for each in self.children_of(task) if each.name == cause)
@@ -303,6 +307,7 @@ class _Court:
 
     def on_decision(self, task: _Task, entry: Entry) -> None:
         task.must_resume, task.is_told_to_fail = entry.name == "again", entry.name == "fail"
+        task.was_told_to_fail = task.is_told_to_fail
         task.is_repaired |= task.must_resume
 
     def on_end(self, task: _Task, entry: Entry) -> None:

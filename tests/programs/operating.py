@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import Context as Variables
+from dataclasses import replace
 from datetime import timedelta
 from inspect import iscoroutinefunction
 from itertools import takewhile
@@ -32,6 +33,7 @@ from dura import (
     TaskFailed,
     raise_if_cancelled,
 )
+from dura.actions.events import Answer
 from dura.actions.perform import perform
 from dura.actions.request import Target
 from dura.actions.tasks import Cancel, PlannedRequest, Requeue, SetResult
@@ -171,6 +173,14 @@ class World:
         self.write("answer", asked.step, answer, asked.task_id)
         self.app.engine.answer_question(task_id=asked.task_id, step=asked.step, answer=answer)
 
+    def can_resume(self, task_id: str) -> bool:
+        """Whether the answer `again` would be carried out. It is refused while a child has steps left to undo."""
+        try:
+            Answer(target=Target(task_id=task_id), value="again").plan(self.app.engine.database)
+        except ActionRefused:
+            return False
+        return True
+
     def error_of(self, step: str) -> Exception:
         """Return what a broken step raises."""
         return GiveUp(f"{step} is broken")
@@ -244,7 +254,7 @@ class World:
             plan = request.plan(engine.database)
         except ActionRefused:
             plan = None
-        outcome = perform(engine, request, "ann")
+        outcome = perform(engine, replace(request, seen_plan=plan), "ann")  # The operator has pressed `y`.
         action = Action(request, plan, is_advice)
         self.write("action" if outcome.done else "refused", outcome.text, action, request.task_id)
         self.look()

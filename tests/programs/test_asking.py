@@ -28,7 +28,7 @@ SEEDS: Final = 60
 SERVER_SEEDS: Final = 10
 LOST_UNDO_STEP: Final = range(3636, 3637)
 """After `again`, a task is cancelled during the retries of a step above its undo step."""
-SAMPLES: Final = range(36)
+SAMPLES: Final = range(60)
 """The seeds whose ledgers are falsified to test the judge."""
 
 

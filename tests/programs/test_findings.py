@@ -140,7 +140,7 @@ def test_a_lost_undo_step_is_reported_while_another_undo_step_keeps_failing(sand
     handle = order.spawn()
     sandbox.advance("1h")
     broken.remove("express")
-    app.answer(handle.task_id, "again")
+    app.answer(handle.task_id, "again", allow="*")
     sandbox.advance("1h")
     assert (done, reports(app, handle)) == (["post", "express"], [("undo_left", "recall")])
 
@@ -187,7 +187,7 @@ def order_with_an_apology(sandbox):
 
     handle = order.spawn()
     sandbox.advance("1h")
-    app.engine.requeue_task(handle.task_id)
+    app.engine.requeue_task(handle.task_id, allow="*")
     sandbox.advance("1h")
     return done, reports(app, handle)
 
@@ -258,8 +258,5 @@ def test_a_descendant_that_has_an_irreversible_effect_after_the_undoing_is_repor
     assert set(irreversible.judge(source, irreversible.operate(source, seed))) <= irreversible.HARMLESS
 
 
-@pytest.mark.xfail(
-    strict=True, raises=AssertionError, reason="After a step in its handler, the child is not tried again."
-)
 def test_the_advised_requeue_tries_the_child_again_that_the_task_has_failed_for():
     assert plan_judge.judge(operating.operate(986764263)) == []

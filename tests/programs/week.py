@@ -117,11 +117,10 @@ class _Operator:
         if "`fail` only if" in advice:
             for task in self._read("tasks", "--filter", f"step:dura.undo {problem['filter']}")["tasks"]:
                 self._answer(task)
-        elif "again" in command:
+        elif any("step:dura.undo" in word for word in command):
             tasks = self._read("tasks", "--filter", command[command.index("--filter") + 1])["tasks"]
-            # The command shows a plan first only for several tasks, and that plan is declined as a whole.
-            reads_first = len(tasks) == 1 and "warnings before you decide" in advice
-            if reads_first or any(map(self._is_hopeless, tasks)) or not self._run(*command):
+            # A plan for several tasks is declined as a whole.
+            if any(map(self._is_hopeless, tasks)) or not self._run(*command):
                 for task in tasks:
                     self._answer(task)
         elif command:
@@ -142,7 +141,7 @@ class _Operator:
 
     def _answer(self, task: dict[str, Any]) -> None:
         command = _command_in(advice := self._read("why", task["task_id"])["advice"] or "")
-        question = self._call("answer", task["task_id"])[1] if "warnings first" in advice else ""
+        question = ""
         if "`fail` only if" in advice:
             question, command = self._call(*command)[1], [*command, "again"]
             if "set-result" in question and self._set_result(task):
@@ -173,6 +172,8 @@ class _Operator:
             return
         self._tries[job := f"{task['name']} {task['params']}"] += 1
         wants_it = self._tries[job] == 1 and "Declined" not in task["error"] and self._random.random() < 0.5
+        # A typo above its first `on_failure` has failed an order that was paid, and has undone nothing.
+        wants_it = wants_it or ("NameError" in task["error"] and task["undo"] is None)
         wants_it = wants_it and "no longer wanted" not in (self._read("why", task["task_id"])["advice"] or "")
         if not (wants_it and self._run("requeue", task["task_id"])):
             self._run("acknowledge", task["task_id"])

@@ -43,6 +43,11 @@ HAS_2_12 = "from_step" in signature(getattr(DurableEngine, "rerun_task", Durable
 HAS_2_13 = hasattr(DurableEngine, "reschedule_task")
 """Whether it has the calls of dura 2.13."""
 
+CONSENT: dict[str, Any] = (
+    {"allow": "*"} if "allow" in signature(DurableEngine.requeue_task).parameters else {}
+)
+"""The option with which a requeue may repeat or ignore steps, since 3.0."""
+
 QUEUES = ("default", "killed", "crashing", "stopped", "given back", "paused")
 
 
@@ -309,11 +314,11 @@ def act(app: Dura, world: World, cases: dict[str, Case], event: str) -> None:
                 app.engine.requeue_children(world.ids[name])
                 app.engine.requeue_task(world.ids[name])
             case ["replace"]:
-                world.ids[name] = app.engine.requeue_task(world.ids[name]).task_id
+                world.ids[name] = app.engine.requeue_task(world.ids[name], **CONSENT).task_id
             case ["resume"]:
                 app.engine.requeue_task(world.ids[name], undo=False)
             case ["requeue", *step]:
-                app.engine.requeue_task(world.ids[name], from_step=step[0] if step else None)
+                app.engine.requeue_task(world.ids[name], from_step=step[0] if step else None, **CONSENT)
             case ["answer", question]:
                 app.answer(world.ids[name], f"{question} at {event}", question=question, by="ada")
             case ["reject"]:
@@ -323,7 +328,7 @@ def act(app: Dura, world: World, cases: dict[str, Case], event: str) -> None:
             case ["postpone"]:
                 app.engine.reschedule_task(world.ids[name], delay=HOUR, priority=3, actor="ada")
             case ["decide", answer]:
-                app.answer(world.ids[name], answer, by="ada")
+                app.answer(world.ids[name], answer, by="ada", **CONSENT)
             case ["decide", answer, "child"]:
                 [child] = [each for each in app.find(name="shipment") if each.parent_id == world.ids[name]]
                 app.answer(child.task_id, answer, by="ada")

@@ -83,6 +83,7 @@ def _stages(path: Path) -> Iterator[None]:
     known = World.load("store-2.13.0").ids
     defined = {name: case for name, case in CASES.items() if name in known and not case.is_async}
     cases = {name: case for name, case in defined.items() if case.spawned == "first" and "fork" not in name}
+    del cases["once_in_a_replaced_task"]  # Only release 2 asked about such a step after the requeue.
     with closing(DurableEngine(path, clock=world.now, synchronous="NORMAL")) as engine:
         app = application(engine, world, defined)
         app.add_schedule("digest", Every(24 * HOUR), app.tasks["digest"], "ada")

@@ -41,6 +41,14 @@ def quoted(word: str) -> str:
     return option + shlex.quote(value)
 
 
+def option_with_name(option: str, name: str) -> str:
+    """Return an option and its value for a sentence. The value is always in quotes if the user's shell removes them."""
+    if name.startswith("-"):
+        return quoted(f"{option}={name}")
+    is_bare = quoted(name) == name and not is_windows_shell()
+    return f"{option} '{name}'" if is_bare else f"{option} {quoted(name)}"
+
+
 def quoted_path(path: str) -> str:
     """Quote a store's path or URL, adding `./` if it would be mistaken for an option or a home directory."""
     return quoted(f"./{path}" if path.startswith(("-", "~")) else path)

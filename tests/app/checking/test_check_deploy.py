@@ -483,7 +483,7 @@ def test_unchanged_code_is_safe_also_if_its_task_is_about_to_fail_or_was_requeue
     failed = requeued.spawn()
     sandbox.drain()
     app.emit("verdict", False)
-    app.engine.requeue_task(failed.task_id)
+    app.engine.requeue_task(failed.task_id, allow="*")
     assert found(app) == [("safe", "raises", None, None)]
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextvars import Context as Variables
 from datetime import timedelta
 from typing import Any
 
@@ -356,7 +355,7 @@ def test_a_handler_that_has_run_before_the_question_is_neither_repeated_nor_take
     handle = paid(kind, ship).spawn()
     for service.is_down in (True, False):
         sandbox.advance(hours=1) if service.is_down else None
-        app.answer(handle, "again")
+        app.answer(handle, "again", allow="*")
         sandbox.advance(hours=1)
     assert (handle.status(), done) == ("completed", ["charge", "apologize", "ship"])
 
@@ -479,7 +478,7 @@ def test_the_deadline_holds_while_a_task_asks_and_after_an_answer(
     sandbox.now += timedelta(hours=1)  # No worker looks until the deadline.
     sandbox.drain()
     assert (handle.status(), questions(app), done.count("refund")) == ("failed", [], 1)
-    assert end_of(handle) == "DeadlineExceeded"
+    assert end_of(handle) == ("ConnectionError" if answer == "fail" else "DeadlineExceeded")
 
 
 @both_kinds
@@ -513,16 +512,6 @@ def test_the_cancellation_of_a_parent_undoes_a_child_that_asks(sandbox, app, shi
     handle.cancel()
     sandbox.drain()
     assert (questions(app), done) == ([], ["charge", "refund"])
-
-
-@both_kinds
-def test_an_answer_after_a_cancellation_changes_nothing(sandbox, app, shipping, done, kind):
-    handle = shipping(kind).spawn()
-    sandbox.advance(hours=1)
-    handle.cancel()
-    app.answer(handle, "again")
-    sandbox.drain()
-    assert (handle.status(), done) == ("cancelled", ["charge", "refund"])
 
 
 @both_kinds
@@ -686,13 +675,13 @@ def test_again_replaces_a_child_that_was_undone(sandbox, app, paid, done, servic
     handle = paid(kind, lambda ctx: JOINS[join](ctx, reserve, ["a"])).spawn()
     sandbox.advance(hours=1)
     service.is_down = False
-    app.answer(handle, "again")
+    app.answer(handle, "again", allow="*")
     sandbox.advance(hours=1)
     assert (handle.status(), done) == ("completed", ["charge", "hold", "release", "hold", "ship"])
 
 
 @both_kinds
-def test_a_task_asks_again_while_its_child_has_steps_left_to_undo(sandbox, app, paid, done, service, kind):
+def test_again_is_refused_while_its_child_has_steps_left_to_undo(sandbox, app, paid, done, service, kind):
     reserve, children = reserving(app, kind, done, service, service.call), []
 
     async def join(ctx: AsyncContext) -> None:
@@ -703,13 +692,14 @@ def test_a_task_asks_again_while_its_child_has_steps_left_to_undo(sandbox, app, 
     sandbox.advance(hours=1)
     child = reserve.handle(children[0].task_id)
     service.is_down = False
-    app.answer(handle, "again")
+    with pytest.raises(ActionRefused, match="Requeue that task first"):
+        app.answer(handle, "again")
     sandbox.advance(hours=1)
     assert (end_of(child), questions(app), done) == ("UndoFailed", ASKS, ["charge", "hold"])
 
     app.engine.requeue_task(child.task_id)
     sandbox.drain()
-    app.answer(handle, "again")
+    app.answer(handle, "again", allow="hold")
     sandbox.advance(hours=1)
     assert (handle.status(), done) == ("completed", ["charge", "hold", "release", "hold", "ship"])
 
@@ -747,9 +737,9 @@ def test_again_retries_a_failure_that_a_handler_has_passed_on(
     sandbox.advance(hours=1)
     for is_down in (True, False):
         service.is_down = is_down
-        plan = plans.plan_again(app.engine.database, handle.task_id)
+        plan = plans.plan_again(app.engine.database.read, app.engine.database.now(), handle.task_id)
         assert (plan.task.handlers, plan.task.kept_failures, plan.task.remedy) == (("alert",), (), None)
-        app.answer(handle, "again")
+        app.answer(handle, "again", allow="alert")
         sandbox.advance(hours=1)
     assert (handle.status(), done) == ("completed", ["charge", "alert", *["ship"] * parcels])
 
@@ -776,25 +766,3 @@ def test_after_another_error_in_a_handler_the_parcel_is_sent_once(
     app.answer(handle, "again")
     sandbox.advance(hours=1)
     assert (handle.status(), done) == ("completed", ["charge", "courier" if falls_back else "ship"])
-
-
-@both_kinds
-@pytest.mark.parametrize("undo", [True, False])
-def test_a_worker_brings_no_child_back_once_the_answer_no_longer_counts(
-    sandbox, app, paid, done, service, kind, undo, monkeypatch
-):
-    part = app.task(name="part")(lambda item: service.call())
-    handle = paid(kind, lambda ctx: gather(ctx, part, ["a"])).spawn()
-    sandbox.advance(hours=1)
-    service.is_down = False
-    app.answer(handle, "again")
-    plan_requeue = plans.plan_requeue
-
-    def plan_and_be_overtaken(*args: Any, **kwargs: Any) -> Any:
-        plan = plan_requeue(*args, **kwargs)
-        Variables().run(app.engine.cancel_task, handle.task_id, undo=undo)
-        return plan
-
-    monkeypatch.setattr(plans, "plan_requeue", plan_and_be_overtaken)
-    sandbox.advance(hours=1)
-    assert (handle.status(), "ship" in done) == ("cancelled", False)

@@ -152,7 +152,7 @@ def test_a_plan_that_cannot_be_read_does_not_stop_a_cancellation(family, cancel,
 
 
 @pytest.mark.parametrize("words", [[], ["--from-scratch"], ["--from-step", "reserve"]])
-def test_of_the_requeues_of_one_task_only_a_plain_one_asks(sandbox, app, terminal, capsys, words):
+def test_each_requeue_that_passes_a_refund_by_asks(sandbox, app, terminal, capsys, words):
     @app.task(attempts=1)
     def order(ctx: Context) -> None:
         ctx.step("reserve", int)
@@ -165,4 +165,4 @@ def test_of_the_requeues_of_one_task_only_a_plain_one_asks(sandbox, app, termina
     handle = order.spawn()
     sandbox.advance("1d")
     said = run_command(capsys, "requeue", app.engine.database.path, handle.task_id, *words)
-    assert (said.code, len(terminal)) == ((0, 0) if words else (1, 1))
+    assert (said.code, len(terminal)) == (1, 1)

@@ -359,7 +359,7 @@ def test_again_retries_a_child_whose_failure_was_passed_on(app, sandbox, paid, s
         handle.cancel()
     sandbox.advance(hours=1)
     send = ship
-    app.answer(handle, "again")
+    app.answer(handle, "again", allow="*")
     sandbox.advance(hours=1)
     assert (done, handle.status()) == (["ship"], "completed")
 

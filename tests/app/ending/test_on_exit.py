@@ -110,7 +110,7 @@ def test_a_requeue_never_resumes_inside_a_block_whose_step_has_run(sandbox, app,
     handle = job.spawn()
     with pytest.raises(TaskFailed, match="GiveUp: no"):
         handle.result()
-    job.handle(app.engine.requeue_task(handle.task_id).task_id).result()
+    job.handle(app.engine.requeue_task(handle.task_id, allow="*").task_id).result()
     assert done == ["boot", "stop", "boot", "use", "stop"]
 
 

@@ -239,7 +239,7 @@ def test_an_order_that_resumes_waits_for_the_task_that_has_replaced_its_child(sa
     sandbox.advance(hours=1)
 
     is_broken = False
-    app.engine.requeue_task(children[0].task_id)
+    app.engine.requeue_task(children[0].task_id, allow="*")
     app.answer(placed, "again")
     sandbox.advance(hours=1)
     assert (placed.status(), ledger) == ("completed", ["unpack", "ship"])

@@ -11,13 +11,12 @@ from dataclasses import replace
 import pytest
 
 from cli.shop import run_command
-from dura import AsyncContext, Context, GiveUp, Step, StepFailed, TaskFailed
+from dura import ActionRefused, AsyncContext, Context, GiveUp, Step, StepFailed, TaskFailed
 from dura.actions.perform import perform, perform_all
 from dura.actions.request import Status, Target
 from dura.actions.tasks import Cancel, Requeue, SetResult
 from dura.presentation.dry_run import report_lines
 from dura.records.plans import Fate
-from dura.store.operations.repairs.plans import plan_again
 from dura.testing import check_deploy
 from support.kinds import both_kinds, task_of
 
@@ -129,14 +128,14 @@ def test_each_further_requeue_names_the_refund_too(app, sandbox, world, kind):
     for _ in range(3):
         plan = plan_of(app, handle).task
         assert (plan.passed_failure, plan.handlers) == ("ship", ("refund",))
-        app.engine.requeue_task(handle.task_id)
+        app.engine.requeue_task(handle.task_id, allow="*")
         sandbox.drain()
 
 
 @pytest.mark.parametrize("option", ["--yes", "--from-scratch", "--from-step=charge"])
-def test_options_go_on_without_a_question_and_warn(app, sandbox, world, dura, terminal, option):
+def test_allow_goes_on_without_a_question_and_warns(app, sandbox, world, dura, terminal, option):
     handle = failed(sandbox, world, refunding(app, world), "ship")
-    done = dura("requeue", handle.task_id, option, "--json")
+    done = dura("requeue", handle.task_id, option, "--allow=refund", "--json")
     assert (done.code, terminal) == (0, [])
     assert "'refund'" in done.json["outcomes"][0]["warning"]
     assert done.json["outcomes"][0]["warning"] in done.err
@@ -171,7 +170,7 @@ def test_the_plan_of_a_parent_names_the_steps_that_its_undone_child_repeats(app,
 def test_a_plan_that_has_come_to_risk_more_than_was_shown_is_refused(app, sandbox, world):
     handle = failed(sandbox, world, refunding(app, world), "ship")
     shown = plan_of(app, handle)
-    harmless = replace(shown, task=replace(shown.task, handlers=()))
+    harmless = replace(shown, task=replace(shown.task, handlers=(), at_risk=()))
     assert act(app, handle, seen_plan=harmless).status is Status.SKIPPED
     assert handle.status() == "failed"
     assert act(app, handle, seen_plan=shown).done
@@ -189,40 +188,14 @@ def test_a_dry_run_of_failed_tasks_says_what_their_requeue_repeats(app, sandbox,
 # --- steps with once=True ---------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("answer", "transfers"), [("done", 1), ("again", 2)])
-def test_a_finished_once_step_is_in_doubt_in_the_new_task(app, sandbox, world, answer, transfers):
-    payout = paying_out(app, world)
-    old = failed(sandbox, world, payout, "upload")
-    new = payout.handle(app.engine.requeue_task(old.task_id).task_id)
-    sandbox.drain()
-    [question] = app.engine.open_questions(new.task_id)
-    assert old.task_id in question.question
-    assert (world.done.count("check"), world.done.count("transfer")) == (2, 1)
-    app.answer(new, answer)
-    new.result()
-    assert world.done.count("transfer") == transfers
-
-
-def test_the_doubt_outlives_the_old_task_and_a_requeue_of_the_new_one(app, sandbox, world):
-    payout = paying_out(app, world)
-    old = failed(sandbox, world, payout, "upload")
-    sandbox.advance(days=40)
-    world.down = {"check"}
-    new = payout.handle(app.engine.requeue_task(old.task_id).task_id)
-    sandbox.drain()
-    assert (new.status(), app.engine.cleanup()) == ("failed", 1)
-    world.down = set()
-    app.engine.requeue_task(new.task_id)
-    sandbox.drain()
-    assert (len(app.engine.open_questions()), world.done.count("transfer")) == (1, 1)
-
-
-@pytest.mark.parametrize(("refunds", "keeps"), [(True, True), (False, False)])
-def test_a_once_step_repeats_after_an_undo_step_or_from_scratch(app, sandbox, world, refunds, keeps):
+@pytest.mark.parametrize("refunds", [False, True])
+@pytest.mark.parametrize("consent", [{"allow": ["check", "transfer"]}, {"keep_checkpoints": False}], ids=str)
+def test_a_once_step_repeats_in_a_new_task_only_with_consent(app, sandbox, world, refunds, consent):
     payout = paying_out(app, world, refunds=refunds)
     old = failed(sandbox, world, payout, "upload")
-    assert not plan_of(app, old, keep_checkpoints=keeps).task.asks_about_once
-    payout.handle(app.engine.requeue_task(old.task_id, keep_checkpoints=keeps).task_id).result()
+    with pytest.raises(ActionRefused, match="step 'transfer'"):
+        app.engine.requeue_task(old.task_id, allow="check")
+    payout.handle(app.engine.requeue_task(old.task_id, **consent).task_id).result()
     assert world.done.count("transfer") == 2
 
 
@@ -287,7 +260,7 @@ def test_results_by_hand_call_no_other_failed_step_again(app, sandbox, world, wo
 
 @both_kinds
 @pytest.mark.parametrize("what", ["step", "child", "child and alert", "map"])
-def test_a_failure_that_stays_comes_with_a_command_that_works(app, sandbox, world, follow, kind, what):
+def test_a_wrapped_failure_is_retried_and_a_tolerated_one_is_not(app, sandbox, world, kind, what):
     @app.task
     def part(name: str) -> None:
         world.call(name)
@@ -310,10 +283,7 @@ def test_a_failure_that_stays_comes_with_a_command_that_works(app, sandbox, worl
             raise GiveUp("not exported") from failure
 
     handle = failed(sandbox, world, export, "optional", "upload")
-    warning = act(app, handle).warning
-    sandbox.drain()
-    assert handle.status() == "failed"
-    follow(warning)
+    assert act(app, handle, allow=("alert",)).done
     handle.result()
     assert [each for each in world.done if each != "alert"] == ["prepare", "upload"]
 
@@ -491,7 +461,7 @@ def test_a_requeue_says_that_it_removes_a_deadline(app, sandbox, world, dura, de
     assert handle.status() == "sleeping"
 
 
-def test_the_answer_again_does_not_claim_to_remove_a_deadline(app, sandbox):
+def test_the_requeue_of_a_waiting_task_does_not_claim_to_remove_a_deadline(app, sandbox):
     @app.task(deadline="1h", ask_before_undo=True)
     def order(ctx: Context) -> None:
         ctx.on_failure("refund", print)
@@ -499,7 +469,7 @@ def test_the_answer_again_does_not_claim_to_remove_a_deadline(app, sandbox):
 
     handle = order.spawn()
     sandbox.drain()
-    assert not plan_again(app.engine.database, handle.task_id).task.loses_deadline
+    assert not plan_of(app, handle).task.loses_deadline
 
 
 def test_a_requeue_that_needs_a_child_to_ship_again_is_refused_with_advice(app, sandbox, world, dura):

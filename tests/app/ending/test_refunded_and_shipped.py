@@ -64,7 +64,7 @@ def test_a_refund_by_hand_keeps_the_timeout_that_led_to_it(app, sandbox, done, e
         await ctx.step("apologise", done.append, "apologise")
 
     handle = failed_before_the_stock_came(app, sandbox, order)
-    assert reopening(app, handle, Requeue) == [("will wait again for 'stock', which had timed out", False)]
+    assert reopening(app, handle, Requeue) == []
     assert reopening(app, handle, SetResult, step="refund", value=None) == []
     app.engine.set_step_result(handle.task_id, "refund", None)
     handle.result()
@@ -79,9 +79,9 @@ def test_the_requeue_of_a_later_failure_keeps_that_timeout_too(app, sandbox, the
             ctx.wait_for_event("stock", timeout=30)
         except EventTimeout:
             ctx.step("refund", unreachable)
-            if then == "socket":
-                raise TimeoutError from None
-            ctx.step("mail", unreachable) if then == "step" else ctx.wait_for_event("thanks", timeout=30)
+        if then == "socket":
+            raise TimeoutError
+        ctx.step("mail", unreachable) if then == "step" else ctx.wait_for_event("thanks", timeout=30)
 
     handle = failed_before_the_stock_came(app, sandbox, order)
     app.engine.set_step_result(handle.task_id, "refund", None)
@@ -105,7 +105,7 @@ def test_a_task_that_fails_with_the_kept_timeout_finishes_after_a_requeue_that_w
     sandbox.advance("1h")
     warning = "will wait again for 'stock', which had timed out before step 'charge' finished"
     assert reopening(app, handle, Requeue) == [(warning, True)]
-    app.engine.requeue_task(handle.task_id)
+    app.engine.requeue_task(handle.task_id, allow="*")
     assert handle.result() is None
 
 

@@ -128,7 +128,7 @@ def refuse() -> None:
 
 def cancel_at_once(app, sandbox, handle, **options):
     """Requeue a task, and cancel it before it has run again. Returns how it ends."""
-    app.engine.requeue_task(handle.task_id, **options)
+    app.engine.requeue_task(handle.task_id, allow="*", **options)
     handle.cancel()
     sandbox.advance(hours=1)
     return handle.status()
@@ -174,7 +174,7 @@ def test_a_task_that_went_back_to_a_step_which_failed_twice_can_be_cancelled(app
 
     handle = order.spawn()
     sandbox.drain()
-    app.engine.requeue_task(handle.task_id)
+    app.engine.requeue_task(handle.task_id, allow="*")
     sandbox.drain()
     assert cancel_at_once(app, sandbox, handle, from_step="charge") == "cancelled"
     assert done == ["apologise"]
@@ -197,7 +197,7 @@ def test_a_requeued_task_undoes_what_it_registers_past_the_old_failure(app, sand
     handle = order.spawn()
     sandbox.drain()
     charges[0] = lambda: done.append("charge")
-    app.engine.requeue_task(handle.task_id)
+    app.engine.requeue_task(handle.task_id, allow="*")
     sandbox.drain()
     handle.cancel()
     sandbox.drain()

@@ -8,7 +8,7 @@ from dura import ActionRefused, AsyncContext, Step, StepFailed
 from dura.actions.perform import perform
 from dura.actions.request import Target
 from dura.actions.tasks import SetResult
-from dura.store.operations.repairs import undo_answer
+from dura.store.lifecycle import undo_question
 from dura.store.operations.steps.positions import read_position
 from support.kinds import both_kinds, task_of
 
@@ -18,7 +18,7 @@ def down() -> str:
 
 
 def asks(app, handle):
-    return app.engine.database.read(lambda tx: undo_answer.find(tx, handle.task_id)) is not None
+    return app.engine.database.read(lambda tx: undo_question.find(tx, handle.task_id)) is not None
 
 
 def answer(app, handle, value):
@@ -93,7 +93,7 @@ def test_the_question_is_no_step(app, order):
 @both_kinds
 def test_no_result_overrules_the_answer_fail(sandbox, app, done, order):
     answer(app, order, "fail")
-    with pytest.raises(ActionRefused, match=r'has the answer "fail".*`dura task`'):
+    with pytest.raises(ActionRefused, match=r"has started to run its undo steps.*`dura task`"):
         app.engine.set_step_result(order.task_id, "ship", "by hand")
     sandbox.drain()
     assert (order.status(), done) == ("failed", ["charge", "refund"])

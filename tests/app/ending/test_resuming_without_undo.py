@@ -44,7 +44,9 @@ class World:
 
 
 def without_undo(handle, **options):
-    return Requeue(target=Target(task_id=handle.task_id, state=handle.status()), undo=False, **options)
+    return Requeue(
+        target=Target(task_id=handle.task_id, state=handle.status()), undo=False, allow=("alert",), **options
+    )
 
 
 def undo_failed(sandbox, task, world):
@@ -94,7 +96,7 @@ def test_the_task_retries_the_step_that_has_failed_it_as_planned(sandbox, app, k
 def test_the_resumed_task_still_owes_its_undo_steps(sandbox, app, kind):
     world = World("ship")
     handle = undo_failed(sandbox, ordering(app, world, kind), world)
-    app.engine.requeue_task(handle.task_id, undo=False)
+    app.engine.requeue_task(handle.task_id, undo=False, allow="*")
     handle.cancel()
     sandbox.advance(hours=1)
     assert (handle.status(), world.done) == ("cancelled", ["charge", "alert", "refund"])

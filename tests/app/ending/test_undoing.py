@@ -120,7 +120,7 @@ def test_an_undone_task_that_is_requeued_begins_from_scratch_with_another_id(
     sandbox.drain()
     handle.cancel()
     sandbox.drain()
-    again = app.engine.requeue_task(handle.task_id)
+    again = app.engine.requeue_task(handle.task_id, allow="*")
     assert again.created
     sandbox.drain()
     handle = app.tasks["book"].handle(again.task_id)

@@ -155,7 +155,7 @@ def test_a_child_that_asks_is_undone_too(shop, kind):
 def test_a_requeue_ships_once(shop, sandbox, kind, how):
     order = shop.order(WAITS[how], kind)
     shop.recover_late()
-    shop.app.engine.requeue_task(order.task_id)
+    shop.app.engine.requeue_task(order.task_id, allow="*")
     sandbox.drain()
     assert shop.ledger == ["refund", "a"]
 
@@ -281,7 +281,9 @@ def gives_up_after(shop, child, kind="ordinary", **options):
 @both_kinds
 @pytest.mark.parametrize("behind", ["pause", "retry", "limit", "rate"])
 def test_a_receipt_that_is_due_goes_out_before_the_refund(shop, sandbox, kind, behind):
-    options = {"limit": {"limit": Limit("mail", 1)}, "rate": {"rate": Rate("mail", 1, per="10m")}}.get(behind, {})
+    options = {"limit": {"limit": Limit("mail", 1)}, "rate": {"rate": Rate("mail", 1, per="10m")}}.get(
+        behind, {}
+    )
 
     @shop.app.task(queue="mail", **options)
     def receipt(ctx: Context, is_first: bool = False) -> None:

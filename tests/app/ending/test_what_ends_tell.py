@@ -249,8 +249,8 @@ def test_an_accident_records_what_a_requeue_or_an_answer_has_to_retry(app, sandb
         sandbox.drain()
     reason = handle.info().failure_reason
     assert (reason["final"], reason["raised_from"], reason["handled"]["tell"]) == (True, ["pack"], "pack")
-    assert reason.get("passes_on") == (["pack"] if asks else None)
-    assert ("tell" in reason.get("handlers", ())) == asks
+    assert reason.get("passes_on") == ["pack"]
+    assert "tell" in reason["handlers"]
     assert (f"order: task {handle.task_id} failed permanently: ValueError: no box" in caplog.text) != asks
 
 

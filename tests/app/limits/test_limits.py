@@ -81,7 +81,7 @@ def test_a_task_that_replaces_an_undone_one_has_its_limit(
     sandbox.drain()
     first.cancel()
     sandbox.drain()
-    app.engine.requeue_task(first.task_id)
+    app.engine.requeue_task(first.task_id, allow="*")
     assert sandbox.drain() == 0
     sandbox.advance(seconds=60)
     assert done == ["first", "undo first", "second", "first"]

@@ -161,7 +161,7 @@ def test_a_task_counts_while_it_undoes_and_so_does_the_one_that_takes_its_place(
     (first,) = row(app).recent
     assert (first.state, row(app).skipped) == ("failed", 2)
     app.engine.pause_queue("default")
-    other = app.engine.requeue_task(first.task_id)
+    other = app.engine.requeue_task(first.task_id, allow="*")
     sandbox.advance(minutes=1)
     assert (row(app).skipped, row(app).skipped_for.task_id) == (3, other.task_id)
     assert other.task_id != first.task_id

@@ -161,7 +161,7 @@ def test_keys_outlive_restarts_and_requeues(sandbox, app, done, undoes, keep_che
     for _ in range(2):
         sandbox.drain()
         handle = account.handle(
-            app.engine.requeue_task(handle.task_id, keep_checkpoints=keep_checkpoints).task_id
+            app.engine.requeue_task(handle.task_id, keep_checkpoints=keep_checkpoints, allow="*").task_id
         )
         assert not any(handle.send(payment, key=key) for key, payment in payments.items())
     assert handle.send("fourth", key="4")

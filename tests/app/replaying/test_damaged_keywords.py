@@ -141,20 +141,6 @@ def test_an_unknown_answer_about_a_step_in_doubt_is_asked_for_again(app, sandbox
     assert (state_of(app, task_id), done) == ("completed", ["charge", "doubt", "ship"])
 
 
-def test_an_unknown_answer_whether_to_undo_neither_resumes_nor_undoes(app, sandbox, order, done):
-    task_id = spawn(app, "accident")
-    sandbox.drain()
-    app.engine.answer_question(task_id=task_id, answer="fail")
-    respell(app, "events.payload", "fail", "novel")
-    sandbox.advance(90)
-    assert_failed_for_damage(app, task_id, "the answer whether to undo")
-    assert done == ["charge"]
-
-    app.engine.requeue_task(task_id)
-    sandbox.drain()
-    assert (state_of(app, task_id), done) == ("completed", ["charge", "accident", "ship"])
-
-
 def test_an_unknown_retry_strategy_gives_a_step_a_fixed_pause(app, sandbox, order, done):
     task_id = spawn(app, "retry")
     respell(app, "tasks.retry_strategy", "fixed", "novel")

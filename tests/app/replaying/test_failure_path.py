@@ -92,7 +92,7 @@ def test_a_requeue_makes_them_even_if_the_handler_has_waited(sandbox, app, done,
     for _ in range(2):
         sandbox.advance(hours=1)
         assert (handle.status(), done) == ("failed", ["delayed"])
-        app.engine.requeue_task(handle.task_id)
+        app.engine.requeue_task(handle.task_id, allow="*")
     sandbox.advance(hours=1)
     assert (handle.status(), done) == ("completed", ["delayed", "shipped"])
 
@@ -281,7 +281,7 @@ def test_so_does_a_requeue_although_steps_have_followed(sandbox, app, bill, kind
     handle = subscribe.spawn()
     sandbox.drain()
     assert (handle.status(), schedules(app)) == ("failed", [])
-    app.engine.requeue_task(handle.task_id)
+    app.engine.requeue_task(handle.task_id, allow="*")
     sandbox.drain()
     assert (handle.status(), schedules(app)) == ("completed", ["bill"])
 

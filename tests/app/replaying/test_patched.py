@@ -452,7 +452,7 @@ def test_a_requeued_call_is_new_unless_work_outside_its_handler_follows(sandbox,
     deployed = True
     app.emit("booked")
     for (task_id,) in rows(app.engine.db_path, "SELECT task_id FROM tasks WHERE state = 'failed'"):
-        app.engine.requeue_task(task_id)
+        app.engine.requeue_task(task_id, allow="*")
     sandbox.drain()
     assert handle.result() == [follows == "handler", True]
 
@@ -473,7 +473,7 @@ def test_it_is_false_in_the_handler_of_a_requeued_step_that_fails_again(sandbox,
     handle = job.spawn()
     sandbox.drain()
     deployed = True
-    app.engine.requeue_task(handle.task_id)
+    app.engine.requeue_task(handle.task_id, allow="*")
     sandbox.drain()
     assert done == ["mail"]
 
@@ -506,6 +506,6 @@ def test_work_stays_the_place_inside_another_handler_and_after_two_requeues(sand
     sandbox.drain()
     for _ in range(2):
         version += 1
-        app.engine.requeue_task(handle.task_id)
+        app.engine.requeue_task(handle.task_id, allow="*")
         sandbox.drain()
     assert (handle.status(), done) == ("completed", ["bob", "ann"])

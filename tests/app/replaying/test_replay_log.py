@@ -152,7 +152,7 @@ def test_requeued_task_logs_its_new_way(
 
     handle = order.spawn()
     sandbox.drain()
-    app.engine.requeue_task(handle.task_id)
+    app.engine.requeue_task(handle.task_id, allow="*")
     sandbox.drain()
     assert lines == ["begin", "charged", "end"]
 

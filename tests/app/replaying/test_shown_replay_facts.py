@@ -36,6 +36,6 @@ def test_a_requeue_repeats_a_failed_step_but_not_the_write_that_followed_it(sand
     ]
     assert "[48151623]" in str(rows(app.engine.db_path, "SELECT state FROM checkpoints"))
     assert "[48151623]" not in repr(seen)
-    app.engine.requeue_task(handle.task_id)
+    app.engine.requeue_task(handle.task_id, allow="*")
     handle.result()
     assert done == [True, True]

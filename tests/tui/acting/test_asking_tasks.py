@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from dura import Context, DurableEngine
+from dura import Context, DurableEngine, StepFailed
 from support.asking_orders import Orders
 from support.clocks import ManualClock
 from support.stores import Address
@@ -67,8 +67,13 @@ async def test_questions_after_different_messages_are_counted_apart(
         await says(pilot, "4 to resume or undo", *counted)
 
 
-async def test_a_group_with_failed_tasks_has_a_key_for_each_kind(
-    orders: Orders, path: Address, clock: ManualClock
+@pytest.mark.parametrize(
+    ("keys", "count", "ledger"),
+    [(["R"], 5, {"charge": 8, "refund": 2, "ship": 5}), (["i", "down"], 3, {"charge": 6, "refund": 5})],
+    ids=["requeue", "answer"],
+)
+async def test_a_group_of_failed_and_waiting_tasks_is_requeued_as_a_whole(
+    orders: Orders, path: Address, clock: ManualClock, keys: list[str], count: int, ledger: dict[str, int]
 ) -> None:
     orders.run(2, TYPO, "hasty")
     orders.run(3, TYPO)
@@ -76,12 +81,49 @@ async def test_a_group_with_failed_tasks_has_a_key_for_each_kind(
     async with running(path, clock) as pilot:
         await go_to(pilot, "7", "NameError")
         await says(pilot, "2 failed tasks   4 to resume or undo", "NameError  3 ask")
-        await pilot.press("R")
-        await says(pilot, "Type 2 to continue", "3 waiting for a decision to", "│  resume or undo")
-        await pilot.press("escape", "i", "down")
-        await confirm(pilot, 3)
+        await pilot.press(*keys)
+        await until(pilot, lambda: keys != ["R"] or "new idempotency keys" in in_dialog(pilot))
+        await confirm(pilot, count)
     orders.drain()
-    assert orders.ledger == {"charge": 6, "refund": 5}
+    assert orders.ledger == ledger
+
+
+@pytest.mark.parametrize("block", ["except", "finally"])
+@pytest.mark.parametrize("waits", [False, True], ids=["failed", "waiting"])
+async def test_r_and_y_repair_a_task_that_has_reacted_to_its_failure(
+    orders: Orders, path: Address, clock: ManualClock, block: str, waits: bool
+) -> None:
+    def ship() -> None:
+        if orders.bug is not None:
+            raise ConnectionError("503")
+        orders.ledger.update(["ship"])
+
+    @orders.app.task(name="alerting")
+    def alerting(ctx: Context, number: int) -> None:
+        if waits:
+            ctx.on_failure("refund", orders.ledger.update, ["refund"])
+        try:
+            ctx.step("ship", ship)
+        except StepFailed:
+            if block == "except":
+                ctx.step("alert", orders.ledger.update, ["alert"])
+            raise
+        finally:
+            if block == "finally":
+                ctx.step("alert", orders.ledger.update, ["alert"])
+
+    orders.tasks["alerting"] = alerting
+    [task_id] = orders.run(1, TYPO, "alerting")
+    async with running(path, clock) as pilot:
+        await go_to(pilot, "4", task_id)
+        await says(pilot, "resume or undo?" if waits else "ConnectionError")
+        await pilot.press("R")
+        await until(pilot, lambda: "'alert' already ran" in in_dialog(pilot))
+        assert "--allow=alert" in monitor(pilot).screen.command()  # type: ignore[attr-defined]
+        await pilot.press("y")
+        await says(pilot, f"{'answered' if waits else 'requeued'} alerting")
+    orders.drain()
+    assert orders.ledger == {"alert": 1, "ship": 1}
 
 
 async def test_the_page_of_an_asking_task_explains_it_and_takes_the_requeue_key(
@@ -132,7 +174,7 @@ async def test_requeue_offers_to_undo_nothing_after_undo_failed(
     async with running(path, clock) as pilot:
         await go_to(pilot, "4", undone)
         await pilot.press("enter")
-        await until(pilot, lambda: "The task ran its undo steps after an unexpected error" in unbroken(pilot))
+        await says(pilot, "raise copy(self.bug)")
         await pilot.press("R")
         await says(pilot, "start from scratch as a new task")
         assert "without running undo steps" not in in_dialog(pilot)

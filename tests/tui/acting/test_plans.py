@@ -255,7 +255,7 @@ async def test_a_risk_that_arises_after_the_plan_was_shown_is_refused(
 ) -> None:
     task_id = orders.run("parent")
     [(child,)] = rows(orders.path, "SELECT task_id FROM tasks WHERE task_name = 'refunding'")
-    orders.engine.requeue_task(child, keep_checkpoints=False)
+    orders.engine.requeue_task(child, keep_checkpoints=False, allow="*")
     gate.set()
     async with running(orders.path, clock) as pilot:
         await go_to(pilot, "4", task_id)

@@ -1,7 +1,7 @@
 """Prepares the dry run of a failed task that waits for an operator to choose between resuming and undoing.
 
 Such a task (see `ask_before_undo`) is judged by what would happen after the answer `again`, which resumes it.
-A dry run cannot write that answer. So it changes its own snapshot of the task, as `undo_answer.resume` would
+A dry run cannot write that answer. So it changes its own snapshot of the task, as `operators.resume_waiting` would
 change the store.
 """
 
@@ -13,8 +13,8 @@ from dataclasses import dataclass, fields, replace
 from dura.reserved import UNDO_QUESTION
 from dura.states import OutcomeKind
 from dura.store.core.connection import Connection
+from dura.store.lifecycle import undo_question
 from dura.store.lifecycle.failure_reasons import handled_in
-from dura.store.operations.repairs import undo_answer
 from dura.store.operations.repairs.rewinding import Past, Rewind
 from dura.store.operations.steps.positions import Position, read_position
 
@@ -47,7 +47,7 @@ def position_to_judge(connection: Connection, task_id: str) -> Position | None:
     history = position.history
     del history.waits[UNDO_QUESTION]
     # After a cancellation, the task runs its undo steps whatever the answer is.
-    if position.ending or (asking := undo_answer.find(connection, task_id)) is None:
+    if position.ending or (asking := undo_question.find(connection, task_id)) is None:
         return position
     past = Past.read(connection, task_id, asking.failed_run, takes_context=True)
     dropped = past.dropped(Rewind())

@@ -11,9 +11,9 @@ from typing import Any, Final
 
 from dura.actions.events import Answer
 from dura.actions.perform import perform
-from dura.actions.request import Target
+from dura.actions.request import Request, Target
 from dura.cli import arguments, values
-from dura.cli.acting import Matching, act_on_tasks
+from dura.cli.acting import Matching, act_on_tasks, confirmed
 from dura.cli.command import command
 from dura.cli.exits import CommandFailed, Exit
 from dura.cli.find import Found, find_task
@@ -21,7 +21,7 @@ from dura.cli.json_output import JSON_WIDTH, for_terminal, say_json
 from dura.cli.opening import open_engine, open_monitor
 from dura.cli.output import note, say
 from dura.cli.showing import show_list
-from dura.errors import InvalidValue, StoreError
+from dura.errors import ActionRefused, InvalidValue, StoreError
 from dura.filters import to_line
 from dura.forms import read_answer
 from dura.presentation.cells import plain
@@ -76,6 +76,7 @@ def _answer_arguments(parser: ArgumentParser) -> None:
         "event_name in the output of --json"
     )
     arguments.add(parser, "--question", "EVENT", help_text)
+    arguments.allow(parser)
     arguments.yes(parser)
     arguments.reveal(parser)
     arguments.operator(parser)
@@ -91,9 +92,9 @@ def _answer_arguments(parser: ArgumentParser) -> None:
         "An answer that is not valid for the question exits with 2. Only the first answer counts, and a "
         "second answer exits with 1. --filter gives the same answer to many tasks.\n\n"
         "After a failure, some tasks wait for your decision to resume or undo. Answer `again` to resume "
-        "the task and keep its finished steps, or `fail` to run its undo steps. First run the command "
-        "without ANSWER and read any warnings, for example that the task has already made a refund in an "
-        "`except` block. Once you give an ANSWER, it takes effect despite the warnings.\n\n"
+        "the task and keep its finished steps, or `fail` to run its undo steps. `again` is a requeue, "
+        "and needs the same consent as `dura requeue`. `fail` also decides for a parent that waits for "
+        "the task.\n\n"
         "If the question says that an irreversible step may have happened, check whether it did before "
         "you answer. `again` resumes the task even if it was cancelled, and might repeat the "
         "irreversible step. Answer `fail` only if the step did not happen.\n\n"
@@ -108,7 +109,7 @@ def _answer_arguments(parser: ArgumentParser) -> None:
         "dura answer orders.db 7f3a9c12",
         "dura answer orders.db 7f3a9c12 yes --reason 'phoned'",
         """dura answer orders.db 7f3a9c12 '{"hotel": "Ritz", "nights": 2}' --step book""",
-        "dura answer orders.db --filter 'step:dura.undo error:NameError' again",
+        "dura answer orders.db --filter 'step:dura.undo error:NameError' fail",
     ),
 )
 def answer(args: Namespace) -> Exit:
@@ -144,7 +145,10 @@ def answer(args: Namespace) -> Exit:
                 f"the answer contains {MARK}, the placeholder for a secret value: nothing was done",
                 Exit.USAGE,
             )
-        request = Answer(target=Target(task_id=task_id), value=value, step=step, seen_event=seen)
+        request: Request = Answer(
+            target=Target(task_id=task_id), value=value, step=step, seen_event=seen, allow=tuple(args.allow)
+        )
+        [request] = confirmed(args, engine, [request], [found])
         outcome = perform(engine, request, args.actor, args.reason)
     if not outcome.done:
         raise CommandFailed(outcome.text)  # The outcome's text also explains a missing question.
@@ -183,7 +187,7 @@ def _answer_matching(args: Namespace) -> Exit:
         f"that match {to_line(args.filter)}",
         options=lambda task: _answer_to(asked[task.task_id], text, args.step, doubts.get(task.task_id, ())),
     )
-    return act_on_tasks(args, Answer, matching=matching)
+    return act_on_tasks(args, Answer, matching=matching, allow=tuple(args.allow))
 
 
 def _answer_to(asked: list[Question], text: str, step: str | None, doubts: tuple[str, ...]) -> dict[str, Any]:
@@ -258,8 +262,8 @@ def _say_plan(args: Namespace, task_id: str, now: datetime) -> None:
 
     try:
         with closing(ReadOnlyDatabase(args.address, lambda: now)) as database:
-            plan = plan_again(database, task_id)
-    except StoreError as error:
+            plan = plan_again(database.read, database.now(), task_id)
+    except (ActionRefused, StoreError) as error:
         note(f"warning: cannot work out what the answer `again` would do: {error}")
         return
     if plan is not None:

@@ -51,8 +51,7 @@ def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
             tasks=group.tasks,
             advice=f"fix the cause, then resume {them} "
             f"with `{resuming_command(snapshot.file.path, [error])}`; "
-            "to run the undo steps instead, answer `fail`; "
-            "to see any warnings before you decide, run `dura answer PATH ID`",
+            "to run the undo steps instead, use `dura answer` with the same filter and the answer `fail`",
             actions=("requeue",),
             subject=group.error_type,
         )
@@ -63,9 +62,9 @@ def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
 
 
 def resuming_command(path: str, conditions: Sequence[Condition]) -> str:
-    """Return the `dura answer` command that resumes the matching tasks which ask whether to resume or undo."""
+    """Return the command that resumes the matching tasks which ask whether to resume or undo."""
     line = to_line(dict.fromkeys((ASKING, *conditions)))
-    return printable(f"dura answer {quoted_path(path)} --filter {quoted(line)} again")
+    return printable(f"dura requeue {quoted_path(path)} --filter {quoted(line)}")
 
 
 def _with_doubt(problem: Problem, group: OpenFailures, path: str) -> Problem:
