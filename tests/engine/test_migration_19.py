@@ -19,6 +19,7 @@ from dura.records import ON_TASKS, FailedCall, TaskDetail, Want
 from dura.store.lifecycle.failure_reasons import Origin, origin_in
 from dura.store.operations.registry import schedules
 from dura.store.operations.waits.messages import NewMessage
+from dura.store.operations.waits.payloads import UnfitPayload
 from dura.store.upkeep.retention_rules import Option, stored_rules
 from released.dumps import restore
 from released.stored_schemas import schema_after_opening
@@ -358,6 +359,15 @@ def test_the_class_of_a_message_moves_to_its_column_and_the_message_keeps_its_ke
     assert rows(path, of_step, "next") == [(text, names)]
     assert rows(path, of_step, "ask")[0][1] == '"Reject"'
     assert NewMessage("chat", "t", text, classes=names).identity(begun_before_3=True) == before
+
+
+def test_only_a_payload_that_its_task_refuses_is_unchecked(path: Address, written_by: Restore) -> None:
+    written_by("2.13.0")
+    upgrade(path)
+    records = rows(path, "SELECT task_id, unfit_payload FROM runs WHERE unfit_payload IS NOT NULL")
+    refused = {(task_id, UnfitPayload(**json.loads(text)).step) for task_id, text in records}
+    assert refused
+    assert set(rows(path, "SELECT task_id, checkpoint_name FROM checkpoints WHERE unchecked = 1")) == refused
 
 
 def test_damaged_json_stays_as_it_is(path: Address, written_by: Restore) -> None:

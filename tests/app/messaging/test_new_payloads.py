@@ -84,7 +84,7 @@ def test_each_of_several_events_that_arrived_together_is_checked(sandbox, app, d
     for name, percent in zip("abc", (90, 80, 10), strict=True):
         app.emit(name, percent)
     for name in "ab":
-        sandbox.advance(days=1)
+        sandbox.advance(minutes=5)
         assert done == []
         command(capsys, app, "set-result", handle.task_id, name, "--value", "20")
     sandbox.advance(days=1)
