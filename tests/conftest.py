@@ -22,6 +22,7 @@ import pytest
 from hypothesis.internal.conjecture import providers
 
 from dura import DurableEngine
+from dura.app.declaring.steps import retry_delay
 from dura.store.queries.read_transaction import ReadTransaction
 from support.clocks import ManualClock
 from support.counts import Count, Counts, counter
@@ -91,6 +92,8 @@ def pytest_configure(config: pytest.Config) -> None:
     use_default_limits()
     # However busy the machine is, no look at a store is cut short; tests about that have watches of their own.
     ReadTransaction.__init__.__defaults__ = (60.0,)
+    # The default pauses have no jitter, except in the programs that tests start.
+    retry_delay.__kwdefaults__ = {"spread": max}
     # Nor does a lock that a test holds become a problem.
     pytest.MonkeyPatch().setattr("dura.records.write_faults.LONG_LOCK_SECONDS", 86_400.0)
     # Nor has an example to be found or tried in time, and but for a soak they are the same each time.
