@@ -360,3 +360,23 @@ def test_a_plan_counts_a_task_that_waits_for_a_fit_worker_as_due(engine, path, c
     assert tasks[0].due_at > clock()
     assert "0 tasks earlier, and 0 later" in Reschedule(target=Target(), delay=0).moves(tasks, clock())
     assert Reschedule(target=Target(), priority=1).moves(tasks, clock()) == ""
+
+
+@pytest.mark.parametrize("in_step", [False, True])
+@pytest.mark.parametrize("seconds", [0, 30, 1800])
+def test_a_retry_moves_and_keeps_its_slot(sandbox, app, done, in_step, seconds):
+    def send(who: str) -> None:
+        done.append((who, (sandbox.now - began).total_seconds()))
+        if len(done) == 1:
+            raise ConnectionError("421")
+
+    @app.task(limit=Limit("mail", 1), retry=RetryStrategy(kind="fixed", base_seconds=60, jitter_factor=0))
+    def mail(ctx: Context, who: str) -> None:
+        ctx.step("send", send, who) if in_step else send(who)
+
+    began, first, _ = sandbox.now, mail.spawn("ada"), mail.spawn("bob")
+    sandbox.drain()
+    app.engine.reschedule_task(first.task_id, delay=seconds)
+    sandbox.advance(hours=1)
+    assert done == [("ada", 0), ("ada", seconds), ("bob", seconds)]
+    assert app.engine.check() == ()
