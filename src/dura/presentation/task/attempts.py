@@ -236,7 +236,7 @@ def _run(
     yield Fact(attempt.run_id, shown, title, failure=reason, run_id=attempt.run_id)
     if (loss := attempt.loss) is not None:
         lost = (
-            cell("    lost by", "yellow"),
+            cell("    stopped on" if loss.stopped else "    lost by", "yellow"),
             cell(who_lost(loss)),
             EMPTY,
             EMPTY,
