@@ -8,7 +8,7 @@ from functools import partial, wraps
 
 import pytest
 
-from dura import AsyncContext, Context, InvalidValue, Limit, TaskFailed
+from dura import AsyncContext, Context, InvalidValue, Limit, Rate, TaskFailed
 
 
 @dataclass
@@ -77,3 +77,36 @@ def test_async_task_may_have_an_async_undo_function(app, caplog):
 
     order.spawn().result()
     assert "is async" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    "option", [{"limit": Limit("crm", 1)}, {"rate": Rate("crm", 1, per=1)}], ids=["limit", "rate"]
+)
+def test_task_with_a_limit_or_a_rate_is_refused_as_the_function_of_a_step(app, sandbox, done, option):
+    @app.task(**option)
+    def push() -> None:
+        done.append("pushed")
+
+    @app.task
+    def sync(ctx: Context, follows_advice: bool) -> None:
+        push.spawn().result() if follows_advice else ctx.step("push", push)
+
+    with pytest.raises(TaskFailed, match="Spawn the task and wait"):
+        sync.spawn(follows_advice=False).result()
+    sync.spawn(follows_advice=True).result()
+    assert done == ["pushed"]
+
+
+def test_step_that_has_finished_is_replayed_after_its_function_has_got_a_limit(app, sandbox):
+    push = app.task(name="push")(lambda: None)
+
+    @app.task
+    def sync(ctx: Context) -> None:
+        ctx.step("push", push)
+        ctx.sleep("rest", 60)
+
+    handle = sync.spawn()
+    sandbox.drain()
+    push = app.task(name="limited push", limit=Limit("crm", 1))(lambda: None)
+    sandbox.advance(60)
+    assert handle.status() == "completed"
