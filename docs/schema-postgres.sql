@@ -354,6 +354,7 @@ CREATE TABLE tasks (
     finishes_for text COLLATE "C",
     undo_began_at text COLLATE "C",
     schedule text COLLATE "C",
+    dropped_items text COLLATE "C",
     PRIMARY KEY (task_id),
     UNIQUE (rowid),
     CHECK (is_valid(tasks.*))

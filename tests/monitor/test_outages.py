@@ -4,7 +4,7 @@ import pytest
 
 from dura import Dura, Monitor
 from dura.presentation.problems.problem import Severity
-from dura.presentation.problems.verdict import problems
+from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import Want
 from dura.testing import Sandbox
 
@@ -29,7 +29,7 @@ def test_an_outage_is_a_warning_whose_advice_saves_the_tasks(tasks, seconds, ano
         if another_completes:
             mail.spawn(is_lucky=True).result()
         with Monitor(app.engine.db_path, clock=app.engine.now) as monitor:
-            found = problems(monitor.snapshot(Want(problems=True)), sandbox.now)
+            found = problems(monitor.snapshot(with_verdict(Want())), sandbox.now)
         advice = [
             each.advice for each in found if (each.kind, each.severity) == ("retrying", Severity.WARNING)
         ]

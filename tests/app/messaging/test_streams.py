@@ -14,6 +14,7 @@ from dura import (
     EventTimeout,
     GiveUp,
     InvalidValue,
+    ItemsDropped,
     Step,
     TaskFailed,
     Unfit,
@@ -153,7 +154,10 @@ def test_only_the_latest_items_are_kept_and_cleanup_removes_them(sandbox, app, m
     handle = job.spawn()
     sandbox.drain()
     handle.send(None)
-    assert shown(handle.stream()) == ["begin", *range(20, 30)]
+    with pytest.raises(ItemsDropped, match="pass after=21") as caught:
+        list(handle.stream())
+    assert shown(handle.stream(after=caught.value.after)) == list(range(20, 30))
+    assert shown(handle.stream(stream="other")) == []
     sandbox.advance(days=2)
     app.engine.cleanup(timedelta(days=1))
     left = "SELECT (SELECT count(*) FROM dura_items), (SELECT count(*) FROM dura_messages)"
