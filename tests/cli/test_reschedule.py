@@ -1,5 +1,6 @@
 """`dura reschedule`."""
 
+from argparse import ArgumentTypeError
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 
@@ -142,3 +143,9 @@ def test_a_task_that_starts_meanwhile_has_missed_a_delay_but_not_a_priority(
     monkeypatch.setattr(acting, "ask", lambda _: claim(engine) and "y")
     done = dura("reschedule", path, "--filter", "name:*", option)
     assert (done.code, "already running" in done.out) == (code, code == 0)
+
+
+def test_a_delay_that_may_mean_months_is_refused() -> None:
+    with pytest.raises(ArgumentTypeError, match="month"):
+        values.delay("1M")
+    assert (values.delay("1m"), values.delay("90")) == (60, 90)

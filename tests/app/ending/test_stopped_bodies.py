@@ -274,8 +274,8 @@ def test_deadline_stops_a_loop_between_steps_and_the_refund_runs(real, clock, ki
         wait_until(lambda: done)
         clock.advance(31)
         assert end_of(handle) == "failed"
-        wait_until(lambda: "Stop" in done)
-    assert sorted(done) == ["Stop", "began", "refund"]
+        wait_until(lambda: "WorkTimedOut" in done)
+    assert sorted(done) == ["WorkTimedOut", "began", "refund"]
 
 
 @both_kinds
@@ -294,7 +294,7 @@ def test_takeover_stops_the_earlier_execution_of_a_body(real, kind, has_step, do
         real.engine.release_task(handle.task_id)
         wait_until(lambda: len(done) == 2)
         assert end_of(handle) == "completed"
-    assert done == ["began", "Stop"]
+    assert done == ["began", "WorkStopped"]
 
 
 def test_job_that_is_cancelled_after_a_takeover_runs_to_its_end_once(real, done):
