@@ -45,7 +45,7 @@ def load_zone(name: str) -> tzinfo:
 
     zone = ZoneInfo(name)
     with suppress(ImportError, OSError, ValueError):
-        import tzdata
+        import tzdata  # type: ignore[import-untyped]
 
         if _system_version(name) < tzdata.IANA_VERSION:
             with files("tzdata.zoneinfo").joinpath(name).open("rb") as file:
