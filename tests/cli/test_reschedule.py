@@ -69,9 +69,9 @@ def test_wrong_arguments_exit_with_2_and_change_nothing(dura, shop, words, error
 
 
 def test_a_refusal_exits_with_1_and_spares_the_other_tasks(dura, shop):
-    done = dura("reschedule", shop.path, shop.backing_off, shop.pending, "--delay", "1h", "--json")
+    done = dura("reschedule", shop.path, shop.waiting, shop.pending, "--delay", "1h", "--json")
     assert (done.code, [each["done"] for each in done.json["outcomes"]]) == (1, [False, True])
-    assert "dura wake" in done.err
+    assert "only its priority" in done.err
 
 
 def test_a_filter_takes_the_tasks_that_can_move_and_says_in_which_direction(dura, shop):
@@ -82,9 +82,9 @@ def test_a_filter_takes_the_tasks_that_can_move_and_says_in_which_direction(dura
 
     assert moved("--priority", "5") == ({shop.waiting, shop.backing_off, shop.delayed, shop.pending}, "")
     dura("reschedule", shop.path, shop.delayed, "--delay", "9d")
-    for delay, plan in ("1d", "1 task earlier, and 1 later"), ("2d", "0 tasks earlier, and 2 later"):
+    for delay, plan in ("1d", "1 task earlier, and 2 later"), ("2d", "0 tasks earlier, and 3 later"):
         found, told = moved("--delay", delay)
-        assert (found, plan in told) == ({shop.delayed, shop.pending}, True)
+        assert (found, plan in told) == ({shop.backing_off, shop.delayed, shop.pending}, True)
 
 
 def test_on_a_terminal_only_a_filter_asks_first(dura, shop, monkeypatch):

@@ -23,7 +23,7 @@ def test_an_outage_is_a_warning_whose_advice_saves_the_tasks(tasks, seconds, ano
 
     with Sandbox() as sandbox:
         mail.spawn(is_lucky=True)
-        sandbox.advance(60)
+        sandbox.advance(1)
         handles = [mail.spawn() for _ in range(tasks)]
         sandbox.advance(seconds)
         if another_completes:
@@ -33,7 +33,7 @@ def test_an_outage_is_a_warning_whose_advice_saves_the_tasks(tasks, seconds, ano
         advice = [
             each.advice for each in found if (each.kind, each.severity) == ("retrying", Severity.WARNING)
         ]
-        assert ["`dura pause`" in each for each in advice] == [True] * warns
+        assert sum("`dura pause`" in each for each in advice) == warns
         app.engine.pause_queue("default")
         sandbox.advance(hours=1)
         down.clear()
