@@ -51,6 +51,9 @@ CREATE TABLE dura_calls (
     undo_kind text COLLATE "C",
     undo_position bigint,
     effect text COLLATE "C",
+    effect_of text COLLATE "C",
+    doubt text COLLATE "C",
+    tried bigint NOT NULL DEFAULT 1,
     PRIMARY KEY (task_id, step_name),
     UNIQUE (rowid)
 );
@@ -350,6 +353,7 @@ CREATE TABLE tasks (
     first_claim bigint,
     former_key text COLLATE "C",
     defaults text COLLATE "C",
+    copied_from text COLLATE "C",
     begun_before_3 bigint,
     finishes_for text COLLATE "C",
     undo_began_at text COLLATE "C",

@@ -15,15 +15,12 @@ from dura.presentation.cells import plain, progress
 from dura.presentation.naming import task_name
 from dura.presentation.task.detail import step_facts, summary
 from dura.records import CheckpointRow, TaskDetail, Want
-from dura.reserved import IRREVERSIBLE_MARK, KEPT_WORK
 from dura.states import OutcomeKind
 from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import Address
 
 SOURCE = "The_Long_Winter_season_one_episode_four_with_subtitles_in_Norwegian"
-ORIGINAL = "7c9e6679-7425-40de-944b-e07fc1f90ae7"
-MARK = f"{IRREVERSIBLE_MARK}{KEPT_WORK}{ORIGINAL}"
 
 
 @pytest.fixture
@@ -94,8 +91,6 @@ def test_steps_that_vary_get_no_estimate(detail: TaskDetail) -> None:
 @pytest.mark.parametrize(
     ("name", "kind", "label", "result", "has_value"),
     [
-        (MARK, OutcomeKind.WRITE, f"copy of {ORIGINAL[-8:]}", "", False),
-        (MARK, None, MARK, "returned", True),
         ("emit shipped", OutcomeKind.WRITE, "emit shipped", "done", True),
         ("pause", OutcomeKind.TIMER, "pause", "timer", False),
         ("charge", OutcomeKind.CANCELLED, "charge", "cancelled", False),

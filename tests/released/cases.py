@@ -1017,7 +1017,9 @@ async def shipment_declined(c: Calls) -> None:
     await _ship_until_refused(c, RetryAfter(60))
 
 
-@case_of_2_7("charge ship ship", "ship refund", state="failed", result="GiveUp")
+@case_of_2_7(
+    "charge ship ship", "ship refund", state="failed", result="GiveUp", actions={"go": "decide fail if asked"}
+)
 async def shipment_repeated(c: Calls) -> None:
     await _ship_until_refused(c, OSError("no reply"), RetryAfter(60))
 

@@ -329,6 +329,9 @@ def act(app: Dura, world: World, cases: dict[str, Case], event: str) -> None:
                 app.engine.reschedule_task(world.ids[name], delay=HOUR, priority=3, actor="ada")
             case ["decide", answer]:
                 app.answer(world.ids[name], answer, by="ada", **CONSENT)
+            case ["decide", answer, "if", "asked"]:
+                for asked in app.engine.open_questions(world.ids[name]):
+                    app.answer(asked.task_id, answer, by="ada")
             case ["decide", answer, "child"]:
                 [child] = [each for each in app.find(name="shipment") if each.parent_id == world.ids[name]]
                 app.answer(child.task_id, answer, by="ada")

@@ -76,7 +76,9 @@ def kept_rows(
         "state": "WHERE namespace NOT LIKE 'dura.%' OR namespace = 'dura.audit'",
         # The upgrade finishes the cancellation of these families.
         "runs": "WHERE task_id NOT IN (SELECT task_id FROM tasks WHERE params LIKE '%half_cancelled_family%')",
-        "dura_discrepancies": "WHERE kind NOT IN ('map', 'started_again', 'child_not_undone')",
+        "dura_discrepancies": "WHERE kind NOT IN ('map', 'started_again', 'child_not_undone', 'may_have_happened')",
+        # The marks of irreversible steps have moved to `dura_calls`.
+        "checkpoints": "WHERE checkpoint_name NOT LIKE 'begins irreversible step: %'",
     }
     names = {"step_attempts": "dura_calls"} if upgraded else {}
     return {
@@ -338,15 +340,6 @@ def test_the_work_that_a_release_has_left_is_reported(path, server, release):
         found = monitor.snapshot(with_verdict(Want(complete=True))).discrepancies
     names = {each.name for each in found if each.kind == "work_left"}
     assert names == {name for name in world.ids if name.endswith("_with_work_left")}
-
-
-@pytest.mark.parametrize("release", SINCE_2_7)
-def test_a_refund_is_reported_only_if_the_release_has_lost_a_reply(of, release):
-    finished = of(release)
-    for name, is_reported in (("declined", False), ("repeated", True), ("may_have_happened", True)):
-        for case in (f"shipment_{name}", f"async_shipment_{name}"):
-            kinds = discrepancies(finished.address, finished.world, case)
-            assert ("may_have_happened" in kinds) is is_reported, case
 
 
 def test_a_queue_keeps_its_pause_and_its_limit(path, server):

@@ -6,11 +6,13 @@ from dura import InvalidValue
 from dura.app.declaring.steps import Undo
 from dura.app.replay.order import Order
 from dura.app.replay.state import ENDED, RUN, SKIP, Replay, Stop
-from dura.records.outcomes import CANCELLED, Ending, History, Owed, Stored, of_write
+from dura.records.outcomes import CANCELLED, Ending, History, Owed, Stored, UndoKind, UndoRow, of_write
 
 pytestmark = pytest.mark.core
 
 CANCELLING = Ending(is_cancelled=True, reason={})
+
+REFUND = {"refund": UndoRow(UndoKind.ON_FAILURE, 1)}
 
 
 def history(*steps, **more):
@@ -55,7 +57,7 @@ def test_the_owed_undo_steps_follow_the_latest_recorded_step():
     replay.record("charge", Stored("1"))
     replay.record("emit('paid')", of_write(True))
     replay.register(undo("refund"))
-    assert replay.owed() == Owed(steps=["refund"], after="charge", open=["ship"])
+    assert replay.owed() == Owed(after="charge", open=["ship"])
 
 
 def test_a_run_that_collects_undo_steps_only_makes_calls_that_an_operator_has_allowed():
@@ -64,7 +66,7 @@ def test_a_run_that_collects_undo_steps_only_makes_calls_that_an_operator_has_al
 
 
 def test_an_inserted_step_is_skipped_only_on_the_way_to_an_owed_undo_step():
-    replay = Replay("t", history("charge", owed=Owed(["refund"], "charge")), CANCELLING)
+    replay = Replay("t", history("charge", undo_steps=REFUND, owed=Owed("charge")), CANCELLING)
     assert replay.skip("inserted")
     replay.begin("charge"), replay.note_delivery("charge"), replay.register(undo("refund"))
     assert not replay.skip("ship")
@@ -73,13 +75,13 @@ def test_an_inserted_step_is_skipped_only_on_the_way_to_an_owed_undo_step():
 
 
 def test_the_undo_step_of_a_skipped_call_does_not_count():
-    replay = Replay("t", history("charge", owed=Owed(["refund"], "charge")), CANCELLING)
+    replay = Replay("t", history("charge", undo_steps=REFUND, owed=Owed("charge")), CANCELLING)
     replay.skip("reserve"), replay.register(undo("release"))
     assert not replay.has_undos()
 
 
 def test_a_function_that_hung_stops_when_it_has_registered_what_it_owes():
-    replay = Replay("t", history(owed=Owed(["refund"], None, hung=True)), CANCELLING)
+    replay = Replay("t", history(undo_steps=REFUND, owed=Owed(None, hung=True)), CANCELLING)
     with pytest.raises(Stop):
         replay.register(undo("refund"))
 

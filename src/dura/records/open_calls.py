@@ -49,7 +49,7 @@ class Source(Enum):
     WAITS = auto()
     """The table `waits` lists the calls that are waiting. A task's rows are deleted when the task ends."""
     ATTEMPTS = auto()
-    """`dura_calls` lists the steps that failed, raised `RetryAfter`, were abandoned or began with `once`."""
+    """`dura_calls` lists the steps that failed, paused or were abandoned, and `once` and irreversible steps."""
     FAILED_CALLS = auto()
     """The table `dura_failed_calls` lists the steps that have failed.
 

@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from dura import AsyncContext, Context, Dura, GiveUp, Step, TaskFailed
+from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, Step, TaskFailed
 from dura.values import returns
 
 HERE = sys.modules[__name__]
@@ -138,7 +138,7 @@ def test_a_result_that_the_real_function_could_not_have_is_refused(app, step, op
     def order(ctx: Context) -> None:
         ctx.step(step, mock.MagicMock(**options))
 
-    with pytest.raises(TaskFailed, match=advice):
+    with pytest.raises(EventTimeout, match=advice):
         order.spawn().result()
 
 

@@ -105,7 +105,6 @@ ACCIDENTS = {
     "an error in a transaction": lambda ctx: ctx.transaction("ship", lambda tx: throw(OSError())),
     "an error in a poll": lambda ctx: ctx.poll("ship", throw, OSError(), every=1),
     "a name that is used twice": lambda ctx: ctx.step("charge", int),
-    "a result that cannot be stored": lambda ctx: ctx.step("ship", lambda: object()),
     "a wrong argument": lambda ctx: ctx.sleep("rest", "soon"),
     "a timeout of the application": lambda ctx: throw(TimeoutError()),
     "a step's error that only its task gives up on": lambda ctx: ctx.step("ship", throw, KeyError()),

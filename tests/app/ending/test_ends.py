@@ -125,9 +125,9 @@ def test_an_async_task_records_its_undo_steps_when_its_pool_stops(real, path, do
     handle = order.spawn()
     with real.workers(1, grace=0):
         wait_until(lambda: done)
-        assert "refund" not in str(rows(path, "SELECT owed FROM tasks"))
+        assert "refund" not in str(rows(path, "SELECT step_name FROM dura_calls"))
     wait_until(lambda: handle.status() == "pending")
-    assert "refund" in str(rows(path, "SELECT owed FROM tasks"))
+    assert "refund" in str(rows(path, "SELECT step_name FROM dura_calls"))
 
 
 @both_kinds

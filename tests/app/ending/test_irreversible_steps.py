@@ -21,7 +21,6 @@ from dura import (
     InvalidValue,
     RetryStrategy,
     Step,
-    TaskFailed,
 )
 from dura.app.running.aio.async_work import Work
 from dura.app.running.stopping import FamilyStop
@@ -341,25 +340,15 @@ def test_a_doubt_in_a_child_takes_one_answer(app, sandbox, paid, done, kind, chi
 
 
 @both_kinds
-@pytest.mark.parametrize("cancels", [False, True])
-def test_again_retries_a_child_whose_failure_was_passed_on(app, sandbox, paid, ship, done, kind, cancels):
+def test_a_child_without_undo_steps_asks_before_it_fails(app, sandbox, paid, ship, done, kind):
     send = lose_reply
     child = calling(app, kind, "child", lambda ctx: send(ctx))
-
-    async def alert_on_failure(ctx):
-        try:
-            await awaiting(child)(ctx)
-        except TaskFailed:
-            await ctx.step("alert", int)
-            raise
-
-    handle = paid(app, kind, alert_on_failure, ask_before_undo=cancels).spawn()
+    handle = paid(app, kind, awaiting(child)).spawn()
     sandbox.advance(hours=1)
-    if cancels:
-        handle.cancel()
-    sandbox.advance(hours=1)
+    [asked] = app.engine.open_questions()
+    assert (done, asked.task_id != handle.task_id) == ([], True)
     send = ship
-    app.answer(handle, "again", allow="*")
+    app.answer(asked.task_id, "again")
     sandbox.advance(hours=1)
     assert (done, handle.status()) == (["ship"], "completed")
 

@@ -106,7 +106,7 @@ def catch_up(sandbox):
 
 @both_kinds
 @pytest.mark.parametrize(
-    ("replies", "how", "is_reported"),
+    ("replies", "how", "asks"),
     [
         ("lost refused", "step", True),
         ("stop refused", "step", True),
@@ -119,24 +119,30 @@ def catch_up(sandbox):
         ("lost refused", "transaction", False),
     ],
 )
-def test_a_refund_after_a_lost_reply_is_reported(app, sandbox, order, done, kind, replies, how, is_reported):
+def test_a_refusal_after_a_lost_reply_asks_first(app, sandbox, order, done, kind, replies, how, asks):
     handle = order(kind, carrier(replies, how)).spawn()
     sandbox.advance(hours=1)
+    if asks:
+        assert (done, handle.status()) == ([], "sleeping")
+        app.answer(handle, "fail")
+        sandbox.advance(hours=1)
     assert (done, handle.status(), handle.info().failed_too_late) == (["refund"], "failed", False)
-    assert [each.task_id for each in problems(app, "may_have_happened")] == [handle.task_id] * is_reported
 
 
 @pytest.mark.parametrize("depth", [1, 2])
-def test_the_report_names_the_descendant_that_lost_the_reply(app, sandbox, order, below, done, caplog, depth):
+def test_the_descendant_that_lost_the_reply_asks_and_one_answer_decides(
+    app, sandbox, order, below, done, depth
+):
     handle = order("ordinary", below("ordinary", carrier("lost refused"), depth)).spawn()
     sandbox.advance(hours=1)
-    [found] = snapshot(app, task_id=handle.task_id).task.discrepancies
-    assert (done, found.kind) == (["refund"], "may_have_happened")
-    assert app.engine.get_task(found.child_id).failure_reason["step"] == "ship"
-    assert caplog.text.count(f"See step 'ship' of task {found.child_id}") == 1
+    [asked] = app.engine.open_questions()
+    assert (done, asked.task_id) == ([], app.find(name="level1")[0].task_id)
+    app.answer(asked.task_id, "fail")
+    sandbox.advance(hours=1)
+    assert (done, handle.status()) == (["refund"], "failed")
 
 
-def test_a_refusal_that_a_requeue_repeats_is_not_reported(app, sandbox, order, done):
+def test_a_refusal_that_a_requeue_repeats_asks_nothing(app, sandbox, order, done):
     child = order("ordinary", carrier("refused refused"), name="parcel", refunds=False).options(key="p1")
     handle = order("ordinary", lambda ctx: ctx.spawn(child), wait).spawn()
     sandbox.drain()
@@ -144,7 +150,7 @@ def test_a_refusal_that_a_requeue_repeats_is_not_reported(app, sandbox, order, d
     sandbox.drain()
     handle.cancel()
     sandbox.drain()
-    assert (done, problems(app, "may_have_happened")) == (["refund"], [])
+    assert done == ["refund"]
 
 
 @both_kinds
@@ -153,20 +159,19 @@ def test_a_refusal_that_a_requeue_repeats_is_not_reported(app, sandbox, order, d
 def test_a_refusal_after_again_asks_once_more(app, sandbox, order, below, done, kind, depth, has_shipped):
     handle = order(kind, below(kind, carrier("lost lost refused"), depth)).spawn()
     sandbox.advance(hours=1)
-    app.answer(handle, "again")
+    owner = app.engine.open_questions()[0].task_id
+    app.answer(owner, "again")
     sandbox.advance(hours=1)
     [asked] = app.engine.open_questions()
     assert (done, "`dura set-result`" in asked.question) == ([], True)
     if has_shipped:
-        owner = re.match(r"Has 'ship'(?: of task (\S+))? happened", asked.question)[1] or handle.task_id
         assert main(["set-result", str(app.engine.database.address), owner, "ship", "--value", "null"]) == 0
-        if 'and then answer "again"' in asked.question:
-            app.answer(handle, "again")
     else:
-        app.answer(handle, "fail")
+        app.answer(owner, "fail")
+        for each in (sandbox.advance(hours=1), *app.engine.open_questions())[1:]:
+            app.answer(each.task_id, "fail")
     catch_up(sandbox)
     assert (done, handle.status()) == ((["capture"], "completed") if has_shipped else (["refund"], "failed"))
-    assert problems(app, "may_have_happened") == []
 
 
 @both_kinds
@@ -180,9 +185,9 @@ def test_a_renamed_step_asks_once_more_too(app, sandbox, order, done, kind):
 
 
 def test_no_result_is_advised_for_a_cancelled_child(app, sandbox, order, below):
-    handle = order("ordinary", below("ordinary", carrier("lost"), 1)).spawn()
+    order("ordinary", below("ordinary", carrier("lost"), 1)).spawn()
     sandbox.drain()
-    handle.cancel()
+    app.engine.cancel_task(app.find(name="level1")[0].task_id, undo=False)
     sandbox.advance(hours=1)
     [asked], [child] = app.engine.open_questions(), app.find(name="level1")
     assert (child.state, "set-result" in asked.question) == ("cancelled", False)

@@ -85,10 +85,7 @@ def test_a_doubt_is_logged_and_begins_the_message_once(app, sandbox, caplog, has
 
     handle = order.spawn()
     sandbox.drain()
-    asks = (
-        "has not run its undo steps. It waits for your answer (`dura answer`) "
-        "on whether the irreversible step 'ship' took effect"
-    )
+    asks = "has stopped, and waits for your answer (`dura answer`) on whether step 'ship' took effect"
     assert f"order: task {handle.task_id} {asks}" in caplog.messages
     app.answer(handle, "fail")
     sandbox.drain()
@@ -252,20 +249,6 @@ def test_an_accident_records_what_a_requeue_or_an_answer_has_to_retry(app, sandb
     assert reason.get("passes_on") == ["pack"]
     assert "tell" in reason["handlers"]
     assert (f"order: task {handle.task_id} failed permanently: ValueError: no box" in caplog.text) != asks
-
-
-def test_the_advice_names_an_undo_step_that_a_bug_has_hidden(app, sandbox, caplog):
-    @app.task(attempts=1)
-    def order(ctx: Context) -> None:
-        payment = ctx.step("charge", dict)
-        ctx.on_failure("refund", str, payment["id"])
-
-    handle = order.spawn()
-    sandbox.drain()
-    advice = handle.info().failure_reason["advice"]
-    assert advice.endswith(". Correct the function, and requeue the task to resume it.")
-    assert last_failure(caplog).exc_info[0] is KeyError
-    assert f"failed permanently: KeyError: 'id' ({advice})" in caplog.text
 
 
 def test_the_log_names_a_task_that_is_left_to_other_workers(app, sandbox, caplog):

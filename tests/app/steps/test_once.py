@@ -283,7 +283,7 @@ def test_a_requeued_task_asks_again(sandbox, app, doubted, done, end, from_scrat
     if end != "cancel":
         app.answer(doubted, end.partition(",")[0])
     if end != "fail":
-        doubted.cancel()
+        app.engine.cancel_task(doubted.task_id, undo=False)
     sandbox.drain()
     app.engine.requeue_task(doubted.task_id, keep_checkpoints=not from_scratch)
     sandbox.drain()
@@ -294,6 +294,8 @@ def test_a_task_that_was_late_asks_again_after_a_requeue(sandbox, app, deploy, r
     replies.append(OSError())
     handle = deploy(deadline=60).spawn()
     sandbox.advance(minutes=2)
+    app.answer(handle, "fail")
+    sandbox.drain()
     assert handle.status() == "failed"
     app.engine.requeue_task(handle.task_id)
     sandbox.drain()
@@ -301,7 +303,7 @@ def test_a_task_that_was_late_asks_again_after_a_requeue(sandbox, app, deploy, r
 
 
 @both_kinds
-def test_a_task_in_doubt_undoes_its_other_steps_and_its_successor_asks(
+def test_a_task_in_doubt_asks_before_its_undo_steps_and_its_successor_asks_too(
     sandbox, app, kind, charge, replies, done
 ):
     @task_of(app, kind)
@@ -314,7 +316,10 @@ def test_a_task_in_doubt_undoes_its_other_steps_and_its_successor_asks(
     sandbox.drain()
     handle.cancel()
     sandbox.drain()
-    assert (handle.status(), done, app.engine.open_questions()) == ("cancelled", ["charge", "release"], [])
+    assert (question_of(app).step, done) == ("dura.undo", ["charge"])
+    app.answer(handle, "fail")
+    sandbox.drain()
+    assert (done, app.engine.open_questions()) == (["charge", "release"], [])
     successor = app.engine.requeue_task(handle.task_id)
     sandbox.drain()
     assert (question_of(app).task_id, done) == (successor.task_id, ["charge", "release"])
@@ -396,8 +401,7 @@ def test_a_doubt_is_known_under_both_names_of_a_renamed_step(sandbox, app, deplo
     replies.append(OSError())
     handle = deploy(Step("pay", was="charge", once=True)).spawn()
     sandbox.drain()
-    handle.cancel()
-    sandbox.drain()
+    app.engine.cancel_task(handle.task_id, undo=False)
     deploy(Step(name, once=True))
     app.engine.requeue_task(handle.task_id)
     sandbox.drain()

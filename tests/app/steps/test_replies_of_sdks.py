@@ -10,7 +10,7 @@ from openai.types.chat import ChatCompletion, ParsedChatCompletion
 from openai.types.responses import ParsedResponse
 from pydantic import BaseModel
 
-from dura import AsyncContext, Context, NotStorable, Step, TaskFailed
+from dura import AsyncContext, Context, EventTimeout, NotStorable, Step
 from dura.errors import Unfit
 from dura.values import codec_of, parameters
 from dura.values.codecs import leniently
@@ -151,7 +151,7 @@ def test_a_result_that_would_change_stays_refused(app, kind, make, words):
     def job(ctx: Context) -> None:
         ctx.step(Step("model", returns=kind), make)
 
-    with pytest.raises(TaskFailed, match=words):
+    with pytest.raises(EventTimeout, match=words):
         job.spawn().result()
 
 

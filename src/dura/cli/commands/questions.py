@@ -208,7 +208,7 @@ def _answer_to(asked: list[Question], text: str, step: str | None, doubts: tuple
         )
     elif doubts and step is None:
         objection = (
-            f"an irreversible step is in doubt: {doubt_advice(doubts)}; check whether the step happened, "
+            f"a step is in doubt: {doubt_advice(doubts)}; check whether the step happened, "
             f"then answer this task by its id or pass --step {quoted(question.step_name)}"
         )
     else:

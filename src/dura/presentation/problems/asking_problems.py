@@ -102,5 +102,5 @@ def _sentence(group: OpenFailures) -> str:
     many = f"{bound(group.tasks, capped=group.capped)} {'task' if group.tasks == 1 else 'tasks'}"
     what = "to resume or undo"
     if group.in_doubt:
-        what = f"the irreversible {any_of(group.in_doubt)} took effect"
+        what = f"step {any_of(group.in_doubt)} took effect"
     return f"{'asks' if len(group.names) == 1 else 'ask'} whether {what}, in {many}: {error}"

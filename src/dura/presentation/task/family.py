@@ -18,6 +18,8 @@ def whose(detail: TaskDetail, *, is_piped: bool) -> Cell:
     """Show `child of X` or `notice of X` for a task, with X's final state if X has ended. Otherwise return EMPTY."""
     if detail.task.parent_id is not None:
         return _other_task("child of", detail.task.parent_id, detail.parent, is_piped)
+    if detail.copied_from is not None:
+        return cell(f"   copy of {printable(short_id(detail.copied_from))}", FAINT)
     if detail.notice_of is None:
         return EMPTY
     return _other_task("notice of", detail.notice_of, detail.reported, is_piped)

@@ -141,6 +141,7 @@ def result_forms(tx: ReadTransaction, task_id: str) -> tuple[ResultForm, ...]:
         return ()
     forms = (
         "SELECT step_name, result_form FROM dura_calls WHERE task_id = ? AND result_form IS NOT NULL "
+        "AND tried = 1 "
         "ORDER BY step_name"
     )
     if not (rows := tx.rows(forms, (task_id,))):
@@ -175,7 +176,10 @@ def unfit_payload(tx: ReadTransaction, task: TaskRow) -> ResultForm | None:
 
 
 def _unfinished(tx: ReadTransaction, task_ids: list[str]) -> defaultdict[str, list[Row]]:
-    """Return the `dura_calls` rows of steps that wait to be called again, by task id, in order of due time."""
+    """Return the `dura_calls` rows of steps that wait to be called again, by task id, in order of due time.
+
+    A task that is being undone calls only its undo steps.
+    """
     found: defaultdict[str, list[Row]] = defaultdict(list)
     if not task_ids or not tx.records_steps:
         return found
@@ -185,6 +189,7 @@ def _unfinished(tx: ReadTransaction, task_ids: list[str]) -> defaultdict[str, li
         SELECT a.task_id, a.step_name, a.failures, a.pauses, a.due_at, a.reason, a.allowed AS attempts
         FROM json_each(?) pick CROSS JOIN dura_calls a ON a.task_id = pick.value
         WHERE a.reason IS NOT NULL
+        AND (a.undo_kind IS NOT NULL OR (SELECT t.ending FROM tasks t WHERE t.task_id = a.task_id) IS NULL)
         AND (SELECT 1 FROM checkpoints c WHERE c.task_id = a.task_id AND c.checkpoint_name = a.step_name) IS NULL
         """,
         chosen,
@@ -197,26 +202,8 @@ def _unfinished(tx: ReadTransaction, task_ids: list[str]) -> defaultdict[str, li
         "WHERE c.was IS NOT NULL"
     )
     finished = {tuple(row) for row in tx.rows(former, chosen)}
-    owed = _undo_steps(tx, chosen)
     for row in sorted(rows, key=lambda row: (str(row["due_at"] or ""), str(row["step_name"]))):
         task_id, step = row["task_id"], row["step_name"]
-        if (task_id, step) not in finished and (task_id not in owed or step in owed[task_id]):
+        if (task_id, step) not in finished:
             found[task_id].append(row)
-    return found
-
-
-def _undo_steps(tx: ReadTransaction, chosen: tuple[str]) -> dict[str, set[str]]:
-    """Return the names of the undo steps, by task id, for the chosen tasks that are being undone.
-
-    Such tasks call no other steps. `chosen` holds one JSON array of task ids.
-    """
-    undoing = (
-        "SELECT t.task_id, t.owed FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value WHERE "
-        "t.ending IS NOT NULL"
-    )
-    found = {}
-    for row in tx.rows(undoing, chosen):
-        owed = json_of(row["owed"])
-        if isinstance(owed, dict) and isinstance(steps := owed.get("steps"), list):
-            found[row["task_id"]] = set(map(str, steps))
     return found

@@ -16,9 +16,9 @@ from dura.reserved import ENDED, awaited_spawn
 from dura.states import OutcomeKind, State
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.failure_reasons import Origin, fatal_in, steps_under
+from dura.store.lifecycle.failure_reasons import Origin, fatal_in
 from dura.store.lifecycle.family import descendants
-from dura.store.lifecycle.lookup import group_members, readable
+from dura.store.lifecycle.lookup import group_members
 from dura.store.operations.repairs.rewinding import CheckpointHead, Past
 
 FAILED_ENDS: Final = (OutcomeKind.FAILED_RESULT, OutcomeKind.FAILED_GROUP)
@@ -31,7 +31,7 @@ _SPAWNS: Final = (OutcomeKind.SPAWN, OutcomeKind.GROUP)
 
 _MEMBERS: Final = """
     SELECT task_id, last_attempt_run, task_name, state, undoes, parent_step, cancellation,
-        restarts, ending, owed
+        restarts, ending
     FROM tasks
 """
 
@@ -49,7 +49,6 @@ class Member(NamedTuple):
     restarts: int
     ending: Ending | None
     """The outcome that the task gets after its undo steps, or None if it has not begun to undo."""
-    owed: str | None
 
     @classmethod
     def of(cls, row: Sequence[Any]) -> Member:
@@ -58,7 +57,7 @@ class Member(NamedTuple):
         if member.ending is None:
             return member
         # A task whose `ending` is damaged counts as one that has steps left to undo.
-        return member._replace(ending=Ending.if_readable(row[-2]) or Ending(is_cancelled=False, reason={}))
+        return member._replace(ending=Ending.if_readable(row[-1]) or Ending(is_cancelled=False, reason={}))
 
     @property
     def is_undone(self) -> bool:
@@ -85,11 +84,6 @@ def member(connection: Connection, task_id: str) -> Member | None:
     """Return the task with this id, or None if it does not exist."""
     row = connection.execute(f"{_MEMBERS} WHERE task_id = ?", (task_id,)).fetchone()
     return None if row is None else Member.of(row)
-
-
-def undo_steps_of(ending: Ending, task: Member | None) -> Sequence[str]:
-    """Return the undo steps that an undone task has run. Formats before 16 only have those that it owed."""
-    return ending.undo_steps or steps_under(readable(task and task.owed), "steps")
 
 
 def children(connection: Connection, parent_id: str, condition: str) -> list[Member]:

@@ -3,10 +3,13 @@
 A call is "abandoned" if dura has stopped waiting for it after a timeout, although its thread still runs.
 
 A failure is stored when it happens, so it counts however the run ends. A step that succeeds at its first
-attempt has no row in `dura_calls`, unless it has `once` (see `doubts.py`).
+attempt has no row in `dura_calls`, unless it has `once` or `irreversible`, or is an undo step. A row
+with `tried = 0` says nothing about attempts.
 """
 
 from __future__ import annotations
+
+from typing import Final
 
 from dura.clock import add_seconds
 from dura.records.outcomes import Attempts
@@ -14,6 +17,11 @@ from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.transitions import require_held
 from dura.store.operations.steps import failed_calls
 from dura.store.operations.steps.checkpoints import Holder
+
+_UNTRIED: Final = """
+    tried = 0, failures = 0, pauses = 0, due_at = NULL, reason = NULL, allowed = NULL, begun_at = NULL,
+    abandoned = 0, abandoned_at = NULL, abandoned_by = NULL, abandoned_until = NULL
+"""
 
 
 def postpone(
@@ -51,7 +59,7 @@ def postpone(
         VALUES (?, ?, ?, ?, ?, ?, ?, ?)
         ON CONFLICT (task_id, step_name) DO UPDATE SET
             failures = excluded.failures, pauses = excluded.pauses, due_at = excluded.due_at, reason = excluded.reason,
-            allowed = excluded.allowed, result_form = excluded.result_form
+            allowed = excluded.allowed, result_form = excluded.result_form, tried = 1
         """,
         (run.task_id, step, counted.failures, counted.pauses, due_at, reason, allowed, result_form),
     )
@@ -68,13 +76,7 @@ def note_last_call(
     The step's result type is stored too, because an operator may still set its result.
     """
     failed_calls.record(tx, task_id, run_id, call)
-    tx.execute(
-        """
-        INSERT INTO dura_calls (task_id, step_name, result_form) VALUES (?, ?, ?)
-        ON CONFLICT (task_id, step_name) DO UPDATE SET result_form = excluded.result_form
-        """,
-        (task_id, call.step, result_form),
-    )
+    _note_form(tx, task_id, call.step, result_form)
 
 
 def abandon(tx: Transaction, holder: Holder, step: str, seconds_to_end: float | None = None) -> None:
@@ -91,7 +93,7 @@ def abandon(tx: Transaction, holder: Holder, step: str, seconds_to_end: float | 
         ON CONFLICT (task_id, step_name) DO UPDATE SET
             abandoned = dura_calls.abandoned + CASE WHEN dura_calls.abandoned_until IS NULL THEN 1 ELSE 0 END,
             abandoned_at = excluded.abandoned_at, abandoned_by = excluded.abandoned_by,
-                abandoned_until = excluded.abandoned_until
+            abandoned_until = excluded.abandoned_until, tried = 1
         """,
         (
             step,
@@ -139,10 +141,7 @@ def reset(tx: Transaction, task_id: str) -> None:
 
     A step that is in doubt stays in doubt, and an abandoned call in a supervised process is still waited for.
     """
-    tx.execute(
-        "DELETE FROM dura_calls WHERE task_id = ? AND begun_at IS NULL AND abandoned_until IS NULL",
-        (task_id,),
-    )
+    _forget(tx, "task_id = ? AND begun_at IS NULL AND abandoned_until IS NULL", (task_id,))
     tx.execute(
         """
         UPDATE dura_calls SET failures = 0, pauses = 0, abandoned = CASE
@@ -155,6 +154,24 @@ def reset(tx: Transaction, task_id: str) -> None:
     )
 
 
-def forget(tx: Transaction, task_id: str) -> None:
-    """Delete all that is known of the attempts of a task's steps."""
-    tx.execute("DELETE FROM dura_calls WHERE task_id = ?", (task_id,))
+def forget_step(tx: Transaction, task_id: str, step: str, result_form: str | None) -> None:
+    """Forget the attempts of a step that an operator has given a result, and keep `result_form` for a correction."""
+    _forget(tx, "task_id = ? AND step_name = ?", (task_id, step))
+    if result_form is not None:
+        _note_form(tx, task_id, step, result_form)
+
+
+def _forget(tx: Transaction, condition: str, values: tuple[str, ...]) -> None:
+    """Delete the attempts in some rows, and keep what those rows say about effects and undo steps."""
+    tx.execute(f"DELETE FROM dura_calls WHERE {condition} AND undo_kind IS NULL AND effect IS NULL", values)  # noqa: S608 - constants
+    tx.execute(f"UPDATE dura_calls SET {_UNTRIED} WHERE {condition}", values)  # noqa: S608 - constants
+
+
+def _note_form(tx: Transaction, task_id: str, step: str, result_form: str | None) -> None:
+    tx.execute(
+        """
+        INSERT INTO dura_calls (task_id, step_name, result_form) VALUES (?, ?, ?)
+        ON CONFLICT (task_id, step_name) DO UPDATE SET result_form = excluded.result_form, tried = 1
+        """,
+        (task_id, step, result_form),
+    )
