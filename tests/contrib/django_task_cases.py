@@ -377,12 +377,12 @@ def test_the_settings_let_a_task_ask_before_it_undoes(
 @pytest.mark.parametrize(
     ("options", "cancels"),
     [
-        ({}, False),
-        ({"undo_cancels_children": True}, True),
-        ({"defaults": {"undo_cancels_children": True}}, True),
+        ({}, True),
+        ({"undo_cancels_children": False}, False),
+        ({"defaults": {"undo_cancels_children": False}}, False),
         (
-            {"undo_cancels_children": True, "tasks": {"site_tests.order": {"undo_cancels_children": False}}},
-            False,
+            {"undo_cancels_children": False, "tasks": {"site_tests.order": {"undo_cancels_children": True}}},
+            True,
         ),
     ],
 )

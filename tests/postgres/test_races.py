@@ -13,12 +13,14 @@ from typing import Final, TypeVar
 
 import pytest
 
-from dura import ClaimedTask, DurableEngine, StoreBusy
+from dura import ActionRefused, ClaimedTask, Context, Dura, DurableEngine, GiveUp, StoreBusy, process_task
 from dura.store.core.settlement import Settlement
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.transitions import NO_LONGER_HELD
 from dura.store.operations.claims.claim import ClaimRequest
 from dura.store.operations.registry import schedules
+from dura.store.operations.repairs import family_stop
+from dura.store.operations.steps.checkpoints import Holder
 from dura.store.postgres.transaction import ServerTransaction
 from model.families import PARTS, Program
 from model.limits import spawn_limited
@@ -77,6 +79,49 @@ def test_only_the_lock_of_an_event_keeps_a_wake_up_from_being_lost(
     overlap(one, partial(one.emit_event, event_name="go"), partial(wait, other, task, "go"))
     assert one.get_task(task.task_id).state == ("running" if locks else "sleeping")
     one.cancel_task(task.task_id)
+
+
+@pytest.mark.parametrize("first", ["requeue", "undo"])
+def test_a_requeue_of_a_child_and_the_undoing_of_its_parent_see_each_other(
+    engines: Engines, first: str
+) -> None:
+    one, other, *_ = engines
+    app = Dura(one.db_path)
+    app.use(one)
+
+    @app.task
+    def shipment() -> None:
+        raise GiveUp("no such address")
+
+    @app.task
+    def order(ctx: Context) -> None:
+        ctx.on_failure("refund", int)
+        shipment.spawn().result()
+
+    order.spawn()
+    for _ in range(3):
+        process_task(one, handlers=app.handlers(), task=claim(one))
+    [child], undoing = app.find(name="shipment"), claim(one)
+    holder, outcomes = Holder(undoing.run_id, undoing.claim_token, undoing=True), set()
+
+    def begin(tx: Transaction) -> None:
+        if family_stop.stop_or_sleep(tx, holder):
+            family_stop.note_undo_begins(tx, undoing.task_id)
+            outcomes.add("undo")
+
+    def undo(engine: DurableEngine) -> None:
+        engine.database.write(begin)
+
+    def requeue(engine: DurableEngine) -> None:
+        with suppress(ActionRefused):
+            engine.requeue_task(child.task_id)
+            outcomes.add("requeue")
+
+    calls = (requeue, undo) if first == "requeue" else (undo, requeue)
+    overlap(one, partial(calls[0], one), partial(calls[1], other))
+    # The parent has waited for this child, so it cancels the child again if the requeue comes first.
+    expected = ({"requeue", "undo"}, "cancelled") if first == "requeue" else ({"undo"}, "failed")
+    assert (outcomes, app.info(child.task_id).state) == expected
 
 
 def test_no_run_sleeps_on_an_event_that_was_emitted_meanwhile(engines: Engines) -> None:

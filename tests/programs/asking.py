@@ -1,6 +1,6 @@
 """Runs a generated family whose tasks have `ask_before_undo`, and judges its ledger without reading the store.
 
-With every third seed, they also have `undo_cancels_children`, and some give up waiting for their children.
+With every third seed, they lack `undo_cancels_children`. With another third, some give up waiting for their children.
 
 Most broken steps raise by accident. The operator answers, cancels and requeues at random. In the end no step fails any
 more, and the operator answers `again` wherever that can help. The ledger has the entries of `plan_judge.py`, and these:
@@ -41,7 +41,7 @@ _MOST_AGAIN: Final = 6
 
 
 def source_of(seed: int) -> str:
-    return generate(seed, undoing=0.85, has_timeouts=_cancels_children(seed), early=0.4)
+    return generate(seed, undoing=0.85, has_timeouts=seed % 3 == 0, early=0.4)
 
 
 def operate(seed: int, server: LocalServer | None = None) -> list[Entry]:
@@ -64,7 +64,7 @@ def operate(seed: int, server: LocalServer | None = None) -> list[Entry]:
 
 
 def _cancels_children(seed: int) -> bool:
-    return seed % 3 == 0
+    return seed % 3 != 1
 
 
 class _AskingWorld(World):
@@ -139,16 +139,10 @@ class _Task:
     """Those whose results the present run has not seen, and may not have stored."""
     owed: set[str] = field(default_factory=set)
     has_undone: bool = False
-    awaited: set[_Task] = field(default_factory=set)
-    """The children that it has waited for."""
-    waits_for: set[str] = field(default_factory=set)
-    """The calls of its present run that have not returned."""
-    is_forgotten: bool = False
-    """Whether a plan has said that its parent spawns it again. The parent then waits only for the new child."""
-    is_successor: bool = False
-    """Whether it replaces an undone task. A parent that waits with `result()` still gets the old one's failure."""
+    is_independent: bool = False
+    keeps_children: bool = False
     must_stop: bool = False
-    """Whether its parent has waited for it, and has then begun to undo its own steps."""
+    """Whether an ancestor has begun to undo its steps."""
 
 
 class _Court:
@@ -180,42 +174,24 @@ class _Court:
             for cause in task.error.value
         )
 
-    def stop_children(self, task: _Task, reported: set[str], *, is_certain: bool) -> None:
-        """Note what an undo step means for a task's children. After a cancellation, its plan decides instead.
+    def descendants_of(self, task: _Task) -> list[_Task]:
+        children = (each for each in self.children_of(task) if not each.is_independent)
+        return [each for child in children for each in (child, *self.descendants_of(child))]
 
-        A successor or a forgotten child may go on only if it is among the `reported` tasks.
-        """
-        for child in task.awaited:
-            if child.state == "live":
-                if self.cancels_children and not child.is_forgotten:
-                    self.cancel(child)
-                is_excused = (child.is_successor or child.is_forgotten) and child.id in reported
-                if self.cancels_children or child.is_successor:
-                    child.must_stop = is_certain and not is_excused
-            elif child.state == "failed" and not (child.has_undone or child.is_forgotten):
-                self.stop_children(
-                    child, reported, is_certain=is_certain and child.error.name == "EventTimeout"
-                )
+    def decide_to_undo(self, task: _Task) -> None:
+        if self.cancels_children and any(each.startswith("undo") for each in task.owed):
+            for child in self.children_of(task):
+                self.cancel(child)
 
     def on_option(self, _: None, entry: Entry) -> None:
         self.cancels_children = entry.value
 
-    def on_asks(self, task: _Task, entry: Entry) -> None:
-        task.waits_for.add(entry.name)
-        task.awaited.update(each for each in self.children_of(task) if each.name == entry.name)
-
     def on_born(self, _: None, entry: Entry) -> None:
         parent = self.tasks.get(entry.value.parent)
         self.tasks[entry.job] = task = _Task(entry.job, entry.name, parent)
+        task.is_independent = entry.value.step.startswith(("undo", "exit"))
         if parent is not None:
             task.is_cancelled, task.skips_undoing = parent.is_cancelled, parent.skips_undoing
-            if task.name in parent.waits_for:
-                parent.awaited.add(task)
-
-    def on_replaced(self, task: _Task, entry: Entry) -> None:
-        self.tasks[entry.name].is_successor = True
-        if task.parent is not None and task in task.parent.awaited:
-            task.parent.awaited.add(self.tasks[entry.name])
 
     def on_drops(self, _: _Task, entry: Entry) -> None:
         if (child := self.tasks.get(entry.name)) is not None:
@@ -228,10 +204,8 @@ class _Court:
         for each in (plan.task, *plan.family):
             task = self.tasks[each.task_id]
             task.finished.difference_update(each.repeated)
-            for child in self.children_of(task):
-                child.is_forgotten |= any(child.name in step.split() for step in each.repeated)
             if isinstance(request, Cancel) and each.fate not in (Fate.GOES_ON, Fate.STAYS_ENDED):
-                task.is_cancelled = True
+                task.is_cancelled, task.keeps_children = True, not request.children
                 if each.fate is Fate.CANCELLED:
                     task.skips_undoing = True
                     task.finished -= task.unseen
@@ -254,22 +228,26 @@ class _Court:
                 owed -= named_in(self.ledger, task.id, "undo_left", "UndoFailed")
             self.check(owed <= task.effects, "missing", task, f"has ended without {owed - task.effects}")
         task.owed.clear()
-        task.is_told_to_fail = task.must_stop = False
+        task.is_told_to_fail = False
 
     def on_run(self, task: _Task, entry: Entry) -> None:
         task.must_resume = False
         task.unseen.clear()
-        task.waits_for.clear()
+        if task.is_cancelled:
+            self.decide_to_undo(task)
 
     def on_sees(self, task: _Task, entry: Entry) -> None:
         task.unseen.discard(entry.name)
-        task.waits_for.discard(entry.name)
 
     def on_fails(self, task: _Task, entry: Entry) -> None:
         task.error = entry
+        if self.may_be_on_purpose(task):
+            self.decide_to_undo(task)
 
     def on_owes(self, task: _Task, entry: Entry) -> None:
         task.owed.add(entry.name)
+        if task.is_cancelled:
+            self.decide_to_undo(task)
 
     def on_call(self, task: _Task, entry: Entry) -> None:
         step = entry.name
@@ -278,8 +256,8 @@ class _Court:
             may_undo = task.has_undone or task.is_told_to_fail or self.may_be_on_purpose(task)
             self.check(may_undo, "unasked", task, f"calls {step} after an accident")
             task.has_undone = True
-            reported = named_in(self.ledger, task.id, "child_not_undone")
-            self.stop_children(task, reported, is_certain=not task.is_cancelled)
+            for each in self.descendants_of(task):
+                each.must_stop |= self.cancels_children and not task.keeps_children
         elif step.startswith("step"):
             self.check(not task.must_stop, "child", task, f"calls {step} after its parent's undo step")
             self.check(not task.has_undone, "undone", task, f"calls {step} after an undo step")
@@ -309,6 +287,8 @@ class _Court:
         task.must_resume, task.is_told_to_fail = entry.name == "again", entry.name == "fail"
         task.was_told_to_fail = task.is_told_to_fail
         task.is_repaired |= task.must_resume
+        if task.is_told_to_fail:
+            self.decide_to_undo(task)
 
     def on_end(self, task: _Task, entry: Entry) -> None:
         for each in self.tasks.values():

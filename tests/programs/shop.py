@@ -66,7 +66,6 @@ class Shop:
             attempts=2,
             retry=RetryStrategy(kind="fixed", base_seconds=5, jitter_factor=0),
             ask_before_undo=True,
-            undo_cancels_children=True,
         )
         self.orders: list[Order] = []
         self.trouble: str | None = None
@@ -139,6 +138,8 @@ class Shop:
             await self._ship(ctx, number, ctx.task_id)
             return
         key = {"own_key": f"ship {ctx.task_id}", "shared_key": f"ship {ctx.task_id[-12:]}"}.get(style)
+        # A child that has completed runs no undo steps of its own.
+        ctx.on_failure("recall parcel", self._recall_if_shipped, number, ctx.task_id)
         child = await ctx.spawn(self._parcel.options(key=key), number, ctx.task_id)
         timeout = "5h" if style == "impatient" else None
         if self._kind == "async":
@@ -151,6 +152,10 @@ class Shop:
             ctx.on_failure("unpack", self._book, "unpack", number, payment)
         await ctx.step("ship", self._hand_over, number, payment)
         ctx.on_failure("recall", self._book, "recall", number, payment)
+
+    def _recall_if_shipped(self, number: int, payment: str) -> None:
+        if self.has_shipped(number, payment) and "recall" not in self.orders[number].payments[payment]:
+            self._book("recall", number, payment)
 
     def _reach(self, place: str) -> None:
         """Meet the typo at this place, or sometimes crash: the run then writes nothing more, and stays `running`."""
@@ -192,8 +197,8 @@ class ShopWithoutRecalls(Shop):
     """Its parcels cannot be called back, and much can go wrong after they have left."""
 
     ship = Step("ship", irreversible=True)
-    # The option governs neither a refund in an `except` block, nor a shared child that begins to ship after the refund.
-    styles = tuple(each for each in STYLES if each not in ("paying_back", "shared_key"))
+    # The mark does not govern a refund in an `except` block.
+    styles = tuple(each for each in STYLES if each != "paying_back")
     troubles = (*TROUBLES, "lost replies", "no mail", "typo after shipping")
     fates: ClassVar = Shop.fates | {"usual": 6, "cancelled while shipping": 3, "cancelled late": 3}
 
@@ -209,6 +214,9 @@ class ShopWithoutRecalls(Shop):
         if ctx.task_id != payment and number % 2:
             ctx.on_failure("unpack", self._book, "unpack", number, payment)
         await ctx.step(self.ship, hand_over if self._kind == "async" else self._hand_over, number, payment)
+
+    def _recall_if_shipped(self, number: int, payment: str) -> None:
+        pass
 
     async def _follow_up(self, ctx: AsyncContext) -> None:
         await ctx.sleep("travel", "3h")

@@ -76,7 +76,6 @@ def test_the_judge_finds_wrong_questions_and_wrong_effects() -> None:
         "a task goes on after the answer fail": ("fail", changing("decision", name="fail")),
         "a task does not resume": ("again", lambda entry: None if entry.kind == "run" else entry),
         "a child is cancelled without the option": ("spared", changing("option", value=False)),
-        "a child is cancelled that was not awaited": ("spared", changing("asks", name="")),
         "an undo step is left out": ("missing", changing("effect", name="step")),
     }
     assert [what for what, (rule, falsify) in cases.items() if rule not in rules_broken_by(falsify)] == []

@@ -26,17 +26,15 @@ def reports(app, handle):
     return [(each.kind, each.child_id or each.step_name) for each in found]
 
 
-@pytest.mark.parametrize("cancels", [False, True])
-@pytest.mark.parametrize("packing", ["1m", "2d"], ids=["has completed", "goes on"])
-def test_an_undone_order_reports_the_successor_of_its_shipment(sandbox, cancels, packing):
-    app, done, shipments = Dura("shop.db", undo_cancels_children=cancels), [], []
+def test_an_undone_order_stops_the_successor_of_its_shipment(sandbox):
+    app, done, shipments = Dura("shop.db"), [], []
 
     @app.task
     def shipment(ctx: Context):
         shipments.append(ctx.task_id)
         ctx.on_failure("unpack", done.append, "unpack")
         ctx.step("pack", list if done else refuse)
-        ctx.sleep("packing", packing)
+        ctx.sleep("packing", "2d")
         ctx.step("ship", done.append, "ship")
 
     @app.task
@@ -52,12 +50,11 @@ def test_an_undone_order_reports_the_successor_of_its_shipment(sandbox, cancels,
         ctx.sleep("support", "1d")
         refuse()
 
-    handle = order.spawn()
+    order.spawn()
     sandbox.advance("1h")
     app.engine.requeue_task(shipments[0])
     sandbox.advance("3d")
-    assert sorted(done) == ["refund", "ship", "unpack"]
-    assert reports(app, handle) == [("child_not_undone", app.info(shipments[0]).replaced_by)]
+    assert done == ["unpack", "unpack", "refund"]
 
 
 def test_an_order_that_was_held_during_its_charge_does_not_lose_its_refund_in_silence(sandbox):
@@ -82,12 +79,8 @@ def test_an_order_that_was_held_during_its_charge_does_not_lose_its_refund_in_si
     assert "refund" in done or reports(app, handle) == [("undo_left", "refund")]
 
 
-@pytest.mark.parametrize("is_requeued", [False, True])
-@pytest.mark.parametrize("cancels", [False, True])
-def test_an_undone_order_reports_a_parcel_that_was_requeued_without_its_shipment(
-    sandbox, cancels, is_requeued
-):
-    app, done = Dura("shop.db", undo_cancels_children=cancels), []
+def test_an_undone_order_stops_a_parcel_that_was_requeued_without_its_shipment(sandbox):
+    app, done = Dura("shop.db"), []
 
     @app.task(name="parcel")
     def parcel(ctx: Context):
@@ -110,12 +103,9 @@ def test_an_undone_order_reports_a_parcel_that_was_requeued_without_its_shipment
     sandbox.advance("1h")
     app.engine.cancel_task(app.find(name="shipment")[0].task_id, children=True)
     sandbox.advance("1h")
-    parcel_id = app.find(name="parcel")[0].task_id
-    if is_requeued:
-        app.engine.requeue_task(parcel_id)
+    app.engine.requeue_task(app.find(name="parcel")[0].task_id)
     sandbox.advance("3d")
-    expected = (["refund", "ship"], [("child_not_undone", parcel_id)]) if is_requeued else (["refund"], [])
-    assert (done, reports(app, handle)) == expected
+    assert (done, handle.status()) == (["refund"], "failed")
 
 
 def test_a_lost_undo_step_is_reported_while_another_undo_step_keeps_failing(sandbox):
@@ -148,26 +138,6 @@ def test_a_lost_undo_step_is_reported_while_another_undo_step_keeps_failing(sand
     app.engine.requeue_task(handle.task_id)
     sandbox.advance("1h")
     assert (done, reports(app, handle)) == (["post", "express", "refund"], [("undo_left", "recall")])
-
-
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="The report names only the first child.")
-def test_an_undone_order_names_each_child_that_goes_on(sandbox):
-    app = Dura("shop.db", undo_cancels_children=True)
-
-    @app.task
-    def shipment(ctx: Context, parcel: int):
-        ctx.sleep("packing", "1d")
-
-    @app.task
-    def order(ctx: Context):
-        ctx.on_failure("refund", list)
-        shipment.spawn(1)
-        shipment.spawn(2)
-        refuse()
-
-    handle = order.spawn()
-    sandbox.advance("1h")
-    assert len(reports(app, handle)) == 2
 
 
 @pytest.fixture
@@ -244,16 +214,15 @@ def test_a_family_can_be_repaired_after_a_task_was_cancelled_above_its_handler(s
     [7100492, 306241621, 7100707, 9100018],
     ids=["child", "successor", "grandchild", "item of a cancelled map"],
 )
-def test_a_task_that_is_requeued_before_its_cancelled_ancestor_is_undone_is_reported(seed):
+def test_a_task_that_is_requeued_before_its_cancelled_ancestor_is_undone_is_stopped(seed):
     source = irreversible.source_of(seed)
     assert set(irreversible.judge(source, irreversible.operate(source, seed))) <= {"undone", "kept"}
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="No report names this descendant.")
 @pytest.mark.parametrize(
     "seed", [908205079, 323659547], ids=["successor of a grandchild", "child of an undo step"]
 )
-def test_a_descendant_that_has_an_irreversible_effect_after_the_undoing_is_reported(seed):
+def test_no_descendant_has_an_irreversible_effect_after_the_undoing(seed):
     source = irreversible.source_of(seed)
     assert set(irreversible.judge(source, irreversible.operate(source, seed))) <= irreversible.HARMLESS
 

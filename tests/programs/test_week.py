@@ -35,15 +35,14 @@ def seeds(server, usual=SEEDS):
 
 
 @both_kinds
-def test_each_paid_order_ends_shipped_or_refunded_once(kind, server, count, caplog):
+def test_each_paid_order_ends_shipped_or_refunded_once(kind, server, count):
     seen = Counter()
     for seed in seeds(server):
-        caplog.clear()
         with sandbox_on(server) as sandbox:
             sandbox.run_schedules = False
             shop = Shop(sandbox, kind, Random(f"crashes {kind} {seed}"))
             faults = live_through(shop, Random(f"week {kind} {seed}"))
-            faults += judge(shop.orders, caplog.messages)
+            faults += judge(shop.orders)
             assert shop.app.engine.check() == ()
         if faults:
             again = (
@@ -66,13 +65,13 @@ def test_each_paid_order_ends_shipped_or_refunded_once(kind, server, count, capl
 
 
 def week_without_recalls(kind, seed, server):
-    """Return the shop and its faults, of which no warning excuses any."""
+    """Return the shop and its faults."""
     with sandbox_on(server) as sandbox:
         sandbox.run_schedules = False
         shop = ShopWithoutRecalls(sandbox, kind, Random(f"crashes {kind} {seed}"))
         unsolved = live_through(shop, Random(f"week {kind} {seed}"))
         assert shop.app.engine.check() == ()
-    return shop, [*unsolved, *judge(shop.orders, warnings=())]
+    return shop, [*unsolved, *judge(shop.orders)]
 
 
 @both_kinds
@@ -106,7 +105,7 @@ def harsh_week(kind, seed, server):
             unsolved = live_through(shop, Random(f"harsh week {seed}"))
         assert shop.app.engine.check() == ()
         reported = [each for each in shop.refused.keys() - shop.doubted if is_reported(shop, each)]
-    return shop, [*unsolved, *judge(shop.orders, warnings=(), excused=reported)]
+    return shop, [*unsolved, *judge(shop.orders, excused=reported)]
 
 
 @both_kinds
@@ -136,21 +135,17 @@ def test_without_the_option_shipped_orders_are_refunded(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("style", "effects", "warned_of", "is_right"),
+    "effects",
     [
-        ("plain", "charge", "a", False),
-        ("plain", "decline decline", "", False),
-        ("plain", "charge charge ship", "", False),
-        ("plain", "charge refund refund", "", False),
-        ("child", "charge ship ship", "a", False),
-        ("child", "charge ship recall", "", False),
-        ("child", "charge refund ship", "a", False),
-        ("child", "charge ship refund", "", False),
-        ("shared_key", "charge refund ship", "b", False),
-        ("shared_key", "charge refund ship", "a", True),
+        "charge",
+        "decline decline",
+        "charge charge ship",
+        "charge refund refund",
+        "charge ship ship",
+        "charge ship recall",
+        "charge refund ship",
+        "charge ship refund",
     ],
 )
-def test_the_judge_excuses_only_what_dura_could_not_stop_and_has_named(style, effects, warned_of, is_right):
-    order = Order(style, "usual", payments={"a": effects.split()})
-    faults = list(judge([order], [f"task {warned_of} is running its undo steps, but its child continues"]))
-    assert (not faults) == is_right
+def test_the_judge_finds_each_wrong_end(effects):
+    assert list(judge([Order("child", "usual", payments={"a": effects.split()})]))

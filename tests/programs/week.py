@@ -58,10 +58,10 @@ def live_through(shop: Shop, random: Random) -> list[str]:
     return operator.unsolved
 
 
-def judge(orders: Sequence[Order], warnings: Sequence[str], excused: Sequence[str] = ()) -> Iterator[str]:
+def judge(orders: Sequence[Order], excused: Sequence[str] = ()) -> Iterator[str]:
     """Yield the payments that have ended wrong.
 
-    `warnings` are the lines of the log. The payments in `excused` may be refunded after their shipment.
+    The payments in `excused` may be refunded after their shipment.
     """
     for order in orders:
         if not order.payments:
@@ -70,12 +70,7 @@ def judge(orders: Sequence[Order], warnings: Sequence[str], excused: Sequence[st
             found = " ".join(sorted(each for each in effects if each not in ("alert", "release", "unpack")))
             if payment in excused and found == "charge refund ship":
                 continue
-            said = [each for each in warnings if f"task {payment} is running its undo steps, but" in each]
-            # dura cannot stop a child that has finished, and must not stop one that other tasks may share.
-            is_beyond_reach = found == "charge refund ship" and (
-                order.style == "shared_key" or effects.index("ship") < effects.index("refund")
-            )
-            if found not in _RIGHT and not (is_beyond_reach and said):
+            if found not in _RIGHT:
                 yield f"{order.style} {payment}, {order.fate}: {', '.join(effects)}"
 
 
@@ -147,7 +142,7 @@ class _Operator:
             if "set-result" in question and self._set_result(task):
                 return
             # After `again`, a refusal asks once more, and repeating that answer cannot help.
-            if "no longer wanted" in advice or "sold out" in question:
+            if "dura rerun" in advice or "sold out" in question:
                 self._give_up(task)
                 return
         if command and (self._is_hopeless(task) or _confirm(question) == "no" or not self._run(*command)):
@@ -174,7 +169,7 @@ class _Operator:
         wants_it = self._tries[job] == 1 and "Declined" not in task["error"] and self._random.random() < 0.5
         # A typo above its first `on_failure` has failed an order that was paid, and has undone nothing.
         wants_it = wants_it or ("NameError" in task["error"] and task["undo"] is None)
-        wants_it = wants_it and "no longer wanted" not in (self._read("why", task["task_id"])["advice"] or "")
+        wants_it = wants_it and "dura rerun" not in (self._read("why", task["task_id"])["advice"] or "")
         if not (wants_it and self._run("requeue", task["task_id"])):
             self._run("acknowledge", task["task_id"])
 

@@ -391,9 +391,7 @@ def test_the_race_of_a_childs_mark_with_its_cancellation(
     child = calling(
         real, kind, "child", lambda ctx: ctx.step(SHIP, lambda: shipping.hold() or done.append("ship"))
     )
-    order = paid(
-        real, kind, awaiting(child), undo_cancels_children=True, deadline=5 if cause == "failure" else None
-    )
+    order = paid(real, kind, awaiting(child), deadline=5 if cause == "failure" else None)
     with real.workers(3):
         handle = order.spawn()
         wait_until(lambda: marking.reached.is_set() and handle.status() == "sleeping")

@@ -161,14 +161,18 @@ def taken_children(
 
 def taken_below_ended(connection: Connection, root: Member) -> list[Member]:
     """Return the descendants that `root` has cancelled before its undo steps, below parents that it has not."""
+    sql = "SELECT 1 FROM tasks WHERE task_id = ? AND (terminal_at IS NULL OR ending IS NOT NULL)"
+    if not connection.execute(sql, (root.task_id,)).fetchall():
+        return []  # The task has ended without undo steps.
     cancelled = [
-        each.task_id for each in descendants(connection, root.task_id) if each.state != State.COMPLETED
+        each.task_id for each in descendants(connection, root.task_id) if each.state == State.CANCELLED
     ]
     rows = connection.execute(
         f"""{_MEMBERS} WHERE task_id IN (
             SELECT t.task_id FROM json_each(:tasks) pick CROSS JOIN tasks t ON t.task_id = pick.value
             CROSS JOIN tasks p ON p.task_id = t.parent_id
-            WHERE t.cancellation = :id AND p.task_id != :root AND COALESCE(p.cancellation, '') != :id)
+            WHERE t.cancellation = :id AND p.task_id != :root AND p.ending IS NULL
+              AND COALESCE(p.cancellation, '') != :id)
         """,  # noqa: S608 - a constant
         {"tasks": json.dumps(cancelled), "id": root.family_cancellation, "root": root.task_id},
     )
