@@ -27,6 +27,9 @@ CREATE TABLE checkpoints (
     number bigint,
     handling text COLLATE "C",
     made_in text COLLATE "C",
+    code text COLLATE "C",
+    role text COLLATE "C",
+    place text COLLATE "C",
     PRIMARY KEY (task_id, checkpoint_name),
     UNIQUE (rowid)
 );

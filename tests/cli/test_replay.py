@@ -110,8 +110,8 @@ def test_a_renamed_step_is_reported_with_its_line_and_a_command_that_works(
     assert not Path("missing.db").exists()
 
 
-def test_an_allowed_step_is_reported_and_safe(dura: Command, deploy: Deploy) -> None:
-    deploy.write(before="ctx.step('check stock', effect)")
+def test_an_allowed_call_is_reported_and_safe(dura: Command, deploy: Deploy) -> None:
+    deploy.write(before="ctx.sleep('check stock', 1)")
     assert dura("replay", "orders", "--allow", "other").code == 1
     done = dura("replay", "orders", "--allow", "other", "--allow", "check *", "--json")
     assert (done.code, done.json["is_safe"], done.json["replayed"]) == (0, True, 3)

@@ -104,10 +104,10 @@ class Editor:
         return self._replace(block, tuple(nodes))
 
     def _insert(self) -> Program:
-        return self._insert_into(self._blocks(), lambda new: new)
+        return self._insert_into(self._blocks(), _partly_declared)
 
     def _insert_into_a_loop(self) -> Program:
-        return self._insert_into(self._loops(), lambda new: new)
+        return self._insert_into(self._loops(), _partly_declared)
 
     def _insert_under_patched(self) -> Program:
         blocks = self._loops() if self._random.random() < 0.3 else self._blocks()
@@ -159,6 +159,11 @@ class Editor:
             return tuple(replace(node, blocks=tuple(map(within, node.blocks))) for node in block)
 
         return replace(self.program, body=within(self.program.body))
+
+
+def _partly_declared(block: Block) -> Block:
+    """The developer gives `new=True` to every other inserted step."""
+    return tuple(replace(node, is_new=node.kind in STEPS and node.id % 2 == 0) for node in block)
 
 
 def _all_blocks(block: Block) -> Iterator[Block]:

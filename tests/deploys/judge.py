@@ -24,9 +24,15 @@ from dura.testing import UnsafeDeploy, check_deploy
 from support.stores import Address, dump
 
 HARMS: Final = (
-    "repeated effect", "repeated question", "lost undo step", "step for a past round", "step before recorded outcomes", "stuck task",
+    "repeated question", "lost undo step", "step before recorded waits", "wait for corrected code", "stuck task",
     "broken task",
 )  # fmt: skip
+"""What a risky edit may do to a task, if the dry run has said so."""
+
+_FORBIDDEN: Final = ("repeated effect", "step before a finished one")
+"""What no edit may do."""
+
+_NEVER_HELD: Final = {"nothing", "append", "reorder", "retype", "rename with was", "insert under patched"}
 
 _PATIENCE: Final = 600.0
 """Seconds; no function hangs, however slow the machine is."""
@@ -81,6 +87,8 @@ class _Trial:
         self._reports: dict[str, DeployReport] = {}
         """Of the latest deploy, for each task with its children."""
         self._pasts: dict[str, _Past] = {}
+        self._look_renamed: set[str] = set()
+        """The tasks whose last call a deploy has removed. No history tells that from a rename, so they may wait."""
         self._deploy, self._old = case.deploys[0], case.program
         """The latest deploy, and the program that it has replaced."""
 
@@ -144,6 +152,7 @@ class _Trial:
                 # Such a history is also that of a task whose latest step was renamed.
                 if self._ends_with_removed(life.finished | life.waited):
                     undecidable = True
+                    self._look_renamed.add(life.who)
                 else:
                     verdict.faults.append(
                         f"a safe edit is not reported safe for {life.who}: {_words(report)}"
@@ -203,17 +212,43 @@ class _Trial:
         cancelled = ", is cancelled" if life.is_cancelled else ""
         verdict.story.append(f"{life.who} then calls {_listed(life.called)}{cancelled}: {words or 'no harm'}")
         verdict.seen.update(f"harm: {harm}" for harm in harms)
+        verdict.faults += (f"{life.who} has a {each} {harms[each]}" for each in _FORBIDDEN if each in harms)
+        verdict.faults += (f"{life.who} {each}" for each in self._wrong_holding(life))
+        if life.who in self._look_renamed:
+            harms.pop("wait for corrected code", None)
         if harms and self._world.has_only_safe_edits:
             verdict.faults.append(f"a safe edit harms {life.who}: {words}")
         elif harms and report.is_safe:
             verdict.faults.append(f"a safe report, but {life.who} is harmed: {words}")
-        if life.who in self._case.cancelled or harms.keys() & {"stuck task", "broken task"}:
+        if (
+            life.who in self._case.cancelled
+            or self._is_held(life)
+            or harms.keys() & {"stuck task", "broken task"}
+        ):
             return
         for finding in report.findings:
             if finding.kind in _WOULD_RUN and _STEP_NAME.search(finding.step or ""):
                 verdict.seen["steps that would run"] += 1
                 if finding.step not in life.called and not self._fails_before(life, finding.step):
                     verdict.faults.append(f"{life.who} never runs {finding.step}: {finding.message}")
+
+    def _is_held(self, life: Life) -> bool:
+        return bool(self._production.rows(life)[0].is_held)
+
+    def _wrong_holding(self, life: Life) -> Iterator[str]:
+        """A task waits for corrected code only after certain edits, and exactly if the dry run has said so."""
+        report, edits = (
+            self._reports[life.who],
+            {each for deploy in self._case.deploys for each in deploy.edits},
+        )
+        is_predicted = any("would wait for corrected code" in each.message for each in report.findings)
+        is_cut_short = any(each.kind is FindingKind.LOST_UNDO for each in report.findings)
+        if self._is_held(life) and edits <= _NEVER_HELD and not is_cut_short:
+            yield f"waits for corrected code after {_listed(edits)}"
+        if self._is_held(life) and report.is_safe:
+            yield "waits for corrected code after a safe report"
+        if is_predicted and self._production.rows(life)[0].state == "completed":
+            yield "completes, although it was to wait for corrected code"
 
     def _wrong_undoing(self, life: Life) -> Iterator[str]:
         """Breaches of `ask_before_undo` and `undo_cancels_children`, which no edit excuses."""
@@ -250,8 +285,17 @@ class _Trial:
         for place in sorted(life.finished):
             is_step = place.node in program.nodes and program.nodes[place.node].kind in STEPS
             has_run = is_step and place.node not in self._old.nodes and str(place) in life.effects
-            if has_run and any(program.precedes(place, later) for later in kept):
-                yield "step for a past round" if place.rounds else "step before recorded outcomes", str(place)
+            is_declared = has_run and program.nodes[place.node].is_new
+            self._verdict.seen["declared steps"] += is_declared
+            later = {
+                program.nodes[each.node].kind for each in kept if has_run and program.precedes(place, each)
+            }
+            if later and not is_declared:
+                is_before_step = not later.isdisjoint((*STEPS, "spawn", "map"))
+                yield (
+                    "step before a finished one" if is_before_step else "step before recorded waits",
+                    str(place),
+                )
 
     def _other_harms(self, life: Life) -> Iterator[tuple[str, str]]:
         production = self._production
@@ -262,7 +306,9 @@ class _Trial:
         if life.decisions:
             yield "broken task", "(it asks before undo)"
         rows = production.rows(life)
-        if live := [row for row in rows if row.state not in TERMINAL]:
+        if self._is_held(life):
+            yield "wait for corrected code", ""
+        elif live := [row for row in rows if row.state not in TERMINAL]:
             yield (
                 "stuck task",
                 _listed(f"{production.app.info(row.task_id).name} ({row.sleep_cause})" for row in live),

@@ -22,6 +22,7 @@ class Node:
     kind: str
     name: str
     was: str | None = None
+    is_new: bool = False
     type: str | None = None
     """Of its value; of a spawn or a map, that of the children's results."""
     needs: int | None = None

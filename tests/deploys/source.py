@@ -140,6 +140,7 @@ class _Writer:
         if node.kind in STEPS:
             self._define(node, kind.made.format(f"call.act(failures={2 if node.kind == 'flaky' else 0})"))
             step = name if node.was is None else f"Step({name}, was={scope.name(node.was)})"
+            step = f"Step({name}, new=True)" if node.is_new and node.was is None else step
             passed = f", v{node.passes}" if node.passes in scope.defined else ""
             method = "transaction" if node.kind == "transaction" else "step"
             return f"{ctx}.{method}({step}, do{node.id}, call{passed})"

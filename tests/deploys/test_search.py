@@ -34,6 +34,7 @@ pytestmark = pytest.mark.search
 QUICK_SEEDS: Final = (
     *range(90),
     148,
+    232,
     300,
     369,
     1198,
@@ -124,7 +125,14 @@ def test_the_quick_seeds_meet_every_harm_and_every_situation(verdict_of: Callabl
     expected = [
         *(f"harm: {harm}" for harm in HARMS),
         *(f"left: {situation}" for situation in SITUATIONS),
-        *("patched: True", "patched: False", "steps that would run", "answer: again", "answer: fail"),
+        *(
+            "patched: True",
+            "patched: False",
+            "steps that would run",
+            "declared steps",
+            "answer: again",
+            "answer: fail",
+        ),
     ]
     assert [each for each in expected if not seen[each]] == []
 

@@ -133,7 +133,7 @@ def test_a_finding_has_the_count_an_example_the_line_and_advice_that_works(sandb
         ctx.wait_for_event("packed")
 
     with pytest.raises(
-        UnsafeDeploy, match="3 tasks of `order` would run `pay`, and never reach their finished `charge`"
+        UnsafeDeploy, match=r"3 tasks of `order` would wait .* `pay` .* finished `charge`"
     ) as raised:
         check_deploy(new)
     [finding] = raised.value.report.findings
@@ -247,17 +247,21 @@ def test_the_work_for_a_changed_loop_grows_linearly_with_its_rounds(sandbox, app
     assert many - more < 1.05 * (more - few)
 
 
-def test_another_task_shows_that_the_next_step_is_not_a_removed_one_under_a_new_name(sandbox, app, new):
+def test_another_task_shows_that_the_next_call_is_not_a_removed_step_under_a_new_name(sandbox, app, new):
+    def shipment() -> None: ...
+
+    ship, new_ship = (version.task(name="ship")(shipment) for version in (app, new))
+
     @app.task
     def order(ctx: Context, stops: bool) -> None:
         ctx.step("log", int)
         if stops:
             raise OSError
-        ctx.step("ship", int)
+        ship.spawn()
 
     @new.task(name="order")
     def shorter(ctx: Context, stops: bool) -> None:
-        ctx.step("ship", int)
+        new_ship.spawn()
 
     order.spawn(True)
     sandbox.drain()
@@ -272,9 +276,9 @@ def test_a_step_in_a_loop_would_run_for_past_rounds(sandbox, app, new, kind):
     for version in (app, new):
 
         @task_of(version, kind, name="plan")
-        async def plan(ctx: AsyncContext, has_fee: bool = version is new) -> None:
+        async def plan(ctx: AsyncContext, version=version) -> None:
             for month in range(12):
-                if has_fee:
+                if version is new:
                     await ctx.step(f"fee {month}", int)
                 await ctx.sleep(f"month {month}", "30d")
 
@@ -350,11 +354,11 @@ def test_an_allowed_step_whose_result_is_needed_leaves_it_undecided(sandbox, app
 def test_a_new_step_is_told_from_a_renamed_one_although_its_result_is_needed(
     sandbox, app, new, kind, steps, findings
 ):
-    for version, names in ((app, ["charge"]), (new, steps)):
+    for version in (app, new):
 
         @task_of(version, kind)
-        async def order(ctx: AsyncContext, names: list[str] = names) -> None:
-            for name in names:
+        async def order(ctx: AsyncContext, version=version) -> None:
+            for name in steps if version is new else ["charge"]:
                 assert await ctx.step(name, int, "7") > 5
             await ctx.wait_for_event("packed")
 
@@ -386,10 +390,11 @@ def test_an_undo_step_that_is_renamed_while_its_task_is_undone(sandbox, app, new
 
 
 def test_a_renamed_branch_of_an_async_function_is_found_at_the_line_that_gathers(sandbox, app, new):
-    for version, name in ((app, "charge"), (new, "pay")):
+    for version in (app, new):
 
         @version.task
-        async def order(ctx: AsyncContext, name: str = name) -> None:
+        async def order(ctx: AsyncContext, version=version) -> None:
+            name = "pay" if version is new else "charge"
             await asyncio.gather(ctx.step(name, int), ctx.step("mail", int))
             async with asyncio.timeout(3600):
                 await ctx.wait_for_event("packed")
@@ -439,7 +444,8 @@ def test_a_task_that_hangs_raises_or_writes_does_not_stop_the_others(sandbox, ap
     for version in (app, new):
 
         @task_of(version, kind)
-        async def order(ctx: AsyncContext, does: str, is_new: bool = version is new) -> None:
+        async def order(ctx: AsyncContext, does: str, version=version) -> None:
+            is_new = version is new
             if is_new and does == "hangs":
                 hanging.set() or over.wait(60)
             if is_new and does == "raises":
@@ -488,10 +494,11 @@ def test_unchanged_code_is_safe_also_if_its_task_is_about_to_fail_or_was_requeue
 
 
 def test_tasks_whose_step_names_differ_are_one_group(sandbox, app, new):
-    for version, name in ((app, "charge"), (new, "pay")):
+    for version in (app, new):
 
         @version.task
-        def order(ctx: Context, number: int, name: str = name) -> None:
+        def order(ctx: Context, number: int, version=version) -> None:
+            name = "pay" if version is new else "charge"
             ctx.step(f"{name} o{number}", int)
             ctx.sleep("cool off", "1d")
 

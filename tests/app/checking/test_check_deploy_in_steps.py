@@ -95,7 +95,7 @@ CHANGES = {
     "reserve sum:charge ship": [],
     "reserve sum:pay<charge ship": [],
     "reserve write: pay ship": [("undecided", "writes", None, None)],
-    "hold charge ship": [("undecided", "renamed", "hold", "reserve")],
+    "hold charge ship": [("unsafe", "renamed", "hold", "reserve")],
 }
 
 

@@ -53,7 +53,7 @@ def reordered(ctx: Context) -> list[str]:
 
 def with_a_new_step(ctx: Context) -> list[str]:
     first = ctx.step("a", effect, "a")
-    new = ctx.step("new", effect, "new")
+    new = ctx.step(Step("new", new=True), effect, "new")
     second = ctx.step("b", effect, "b")
     ctx.sleep("night", 60)
     return [first, new, second]

@@ -37,7 +37,14 @@ NEEDED = sorted(
     {f"{name}.{column}" for name, table in OF_TASKS.items() for column in table.json}
     - {"tasks.completed_payload", "runs.result"}
 )
-FATAL = ["checkpoints.state", "checkpoints.classes", "tasks.ending", "tasks.owed", "tasks.params"]
+FATAL = [
+    "checkpoints.state",
+    "checkpoints.classes",
+    "tasks.defaults",
+    "tasks.ending",
+    "tasks.owed",
+    "tasks.params",
+]
 
 
 class Shop:

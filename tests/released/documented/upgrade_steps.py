@@ -30,6 +30,23 @@ EDITS: list[Edit] = [
         old="@app.task\ndef greet(",
         new="@app.task(repeat_spawns=False)\ndef greet(",
     ),
+    Edit(
+        step="Say what each new step is.",
+        file="docs/tutorial.md",
+        old="""\
+UNSAFE  1 task of `order` would run `pay`, and never reach its finished
+  `charge`.
+  → If you renamed it, write `Step("pay", was="charge")`. If `pay` is new and
+    not a rename, pass `--allow pay`.
+""",
+        new="""\
+UNSAFE  1 task of `order` would wait for corrected code, because the new call
+  `pay` would come ahead of its finished `charge`.
+  → If you renamed it, write `Step("pay", was="charge")`. If you removed
+    `charge` and this task must run `pay`, pass `Step(..., new=True)`. If it can
+    wait, pass `--allow order`.
+""",
+    ),
 ]
 
 

@@ -33,7 +33,7 @@ def code_checksum(function: Callable[..., Any]) -> dict[str, str]:
         value = left.pop()
         reached = _parts(value)
         if type(value) is FunctionType and _is_own(value, package):
-            checksum, names = _compiled(value.__code__)
+            checksum, names = compiled(value.__code__)
             checksums.add(checksum)
             reached += through_modules(eager_values(value.__globals__, names), names)
         for each in reached:
@@ -75,7 +75,7 @@ def _parts(value: Any) -> list[Any]:
 
 
 @lru_cache(maxsize=4096)
-def _compiled(code: CodeType) -> tuple[int, frozenset[str]]:
+def compiled(code: CodeType) -> tuple[int, frozenset[str]]:
     """Return a checksum of the code's instructions and constants, and the names that the code uses.
 
     The file name and the line numbers do not affect the checksum.

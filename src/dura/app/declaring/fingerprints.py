@@ -43,17 +43,25 @@ def checksum_of(function: Callable[..., Any]) -> int:
     return crc32(ascii(sorted(set(_used(inspect.unwrap(function), set())))).encode())
 
 
-def fingerprint_of(function: Callable[..., Any], known: dict[int, Any]) -> str:
-    """Return a checksum of the application code that a function reaches through its globals and closures.
+def fingerprint_of(reached: Iterable[Any], known: dict[int, Any]) -> str:
+    """Return a checksum of the code that `reached_by` has found with the cache `known`.
 
     The values of variables do not count. Unlike `checksum_of`, whose formula existing stores rely on, this
-    follows classes and other packages, and detects reordered calls. `known` is a cache that consecutive calls
-    may share.
+    follows classes and other packages, and detects reordered calls.
+    """
+    checksums = {known[id(value)][1] for value in reached}
+    return f"{crc32(ascii(sorted(checksums - {0})).encode()):08x}"
+
+
+def reached_by(function: Callable[..., Any], known: dict[int, Any]) -> list[Any]:
+    """Return what a function reaches through its globals and closures, apart from the functions of libraries.
+
+    `known` is a cache that consecutive calls may share.
     """
     from dura.app.declaring.own_code import is_library  # Imported here because it is slow to load.
 
     package = str(getattr(function, "__module__", "")).partition(".")[0]
-    checksums, seen, left = set(), {id(function)}, [function]
+    found, seen, left = [], {id(function)}, [function]
     while left:
         value = left.pop()
         # Skip library functions, except in the task's own package, which may itself be installed.
@@ -66,11 +74,11 @@ def fingerprint_of(function: Callable[..., Any], known: dict[int, Any]) -> str:
         else:
             if id(value) not in known:
                 known[id(value)] = (value, _checksum(value), _reached_from(value))
-            _, checksum, reached = known[id(value)]
-            checksums.add(checksum)
+            reached = known[id(value)][2]
+            found.append(value)
         left += [each for each in reached if id(each) not in seen]
         seen.update(map(id, reached))
-    return f"{crc32(ascii(sorted(checksums - {0})).encode()):08x}"
+    return list({id(each): each for each in found}.values())
 
 
 def with_nested(code: CodeType) -> Iterator[CodeType]:
@@ -88,7 +96,7 @@ def names_in(code: CodeType) -> frozenset[str]:
 
 def enclosed(function: FunctionType) -> list[Any]:
     """Return what a function wraps, and the values of its closure."""
-    return [vars(function).get("__wrapped__"), *_closure(function)]
+    return [vars(function).get("__wrapped__"), *closure_of(function)]
 
 
 def through_modules(values: Iterable[Any], names: Collection[str]) -> list[Any]:
@@ -144,7 +152,7 @@ def _used(function: Any, seen: set[Any]) -> Iterator[str]:
     codes, names = with_nested(function.__code__), names_in(function.__code__)
     yield from names
     yield from (repr(each) for code in codes for each in code.co_consts if type(each) in (str, int, tuple))
-    values = [*map(function.__globals__.get, names), *_closure(function)]
+    values = [*map(function.__globals__.get, names), *closure_of(function)]
     values += [vars(each).get(name) for each in values if type(each) is ModuleType for name in names]
     for value in values:
         if type(value) is FunctionType and _package(value) == _package(function):
@@ -154,7 +162,7 @@ def _used(function: Any, seen: set[Any]) -> Iterator[str]:
                 yield repr(sorted(members_of(value)))
 
 
-def _closure(function: FunctionType) -> Iterator[Any]:
+def closure_of(function: FunctionType) -> Iterator[Any]:
     for cell in function.__closure__ or ():
         with suppress(ValueError):  # The cell is empty.
             yield cell.cell_contents

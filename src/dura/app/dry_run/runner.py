@@ -90,6 +90,14 @@ class DryPolicy(Policy):
             self.trace.note_end(FindingKind.NEEDS_RESULT, name)
             self.trace.stop()
 
+    def note_held(self, name: str, finished: str) -> None:
+        """Record that a worker would not make the new call `name`, but wait for corrected code."""
+        self.trace.held[name] = finished
+
+    def note_declared(self, name: str) -> None:
+        """Record that a map has `new=True`."""
+        self.trace.declared.add(name)
+
     def note_unfit(self, error: Exception) -> None:
         """Record that the run ends because a stored value does not match the type that the code declares."""
         self.trace.note_end(FindingKind.UNFIT, error=error)

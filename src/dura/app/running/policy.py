@@ -53,6 +53,12 @@ class Policy:
     def note_missing(self, error: Exception) -> None:
         """Observe that the task's function has used a detail of a replayed exception that dura had not stored."""
 
+    def note_held(self, name: str, finished: str) -> None:
+        """Observe, in a dry run, that a worker would not make the new call `name` ahead of the step `finished`."""
+
+    def note_declared(self, name: str) -> None:
+        """Observe that the function calls a map with `new=True`."""
+
     def note_unfit(self, error: Exception) -> None:
         """Observe that the run ends because the current code cannot read a stored value as its declared type."""
 
