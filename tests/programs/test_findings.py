@@ -162,16 +162,6 @@ def order_with_an_apology(sandbox):
     return done, reports(app, handle)
 
 
-def test_an_undo_step_is_not_left_out_in_silence_for_an_irreversible_step_of_an_earlier_run(
-    order_with_an_apology,
-):
-    done, reported = order_with_an_apology
-    assert "release" in done or reported == [("irreversible", "apologise")]
-
-
-@pytest.mark.xfail(
-    strict=True, raises=AssertionError, reason="A step that is not reached counts as the last."
-)
 def test_an_undo_step_runs_that_was_registered_after_an_irreversible_step_of_an_earlier_run(
     order_with_an_apology,
 ):
@@ -179,9 +169,6 @@ def test_an_undo_step_runs_that_was_registered_after_an_irreversible_step_of_an_
     assert done == ["apologise", "release"]
 
 
-@pytest.mark.xfail(
-    strict=True, raises=AssertionError, reason="The child's failure is forgotten, so it ends with UndoFailed."
-)
 def test_a_task_is_cancelled_right_after_a_step_in_the_handler_of_a_child_got_its_result(sandbox):
     app = Dura("shop.db")
 

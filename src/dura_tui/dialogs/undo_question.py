@@ -34,7 +34,7 @@ class UndoQuestionDialog(PlanDialog):
     field_keys = "↓ ↑ choose"
 
     _question = ""
-    """The text of the question, if it concerns an irreversible step."""
+    """The text of the question, if it concerns a step in doubt, or an undo step that is out of reach."""
 
     _doubting: frozenset[str] = frozenset()
     """Ids of the tasks whose irreversible step may or may not have run. Each must be answered separately."""
@@ -71,7 +71,8 @@ class UndoQuestionDialog(PlanDialog):
         return self._answer == "again"
 
     def take_task(self, detail: TaskDetail) -> None:
-        if (asked := detail.undo_question) is not None and asked.details not in (None, "null"):
+        asked = detail.undo_question
+        if asked is not None and (asked.details not in (None, "null") or detail.task.ending is not None):
             self._question = asked.text
 
     def facts(self) -> list[Cell]:

@@ -203,7 +203,7 @@ def test_an_interrupted_undo_step_stays_owed_although_no_earlier_run_has_recorde
     work()
     protect = parts.pop("protect")
     work()
-    assert (handle.status(), interrupts, done) == ("failed", [], [])
+    assert (handle.status(), interrupts, done) == ("sleeping", [], [])
     parts["protect"] = protect
     engine.requeue_task(handle.task_id)
     work()

@@ -204,7 +204,7 @@ def test_an_order_that_is_refused_before_its_on_failure_can_be_reached_is_refund
     sandbox.advance(hours=1)
     shop.answer_all("fail")
     sandbox.advance(hours=1)
-    assert (ends([order]), shop.refunds()) == ({"UndoFailed": 1}, 0)
+    assert (ends([order]), shop.refunds()) == ({"sleeping": 1}, 0)
 
     shop.deploy()
     shop.app.engine.requeue_task(order.task_id)

@@ -52,7 +52,8 @@ def without_undo(handle, **options):
 def undo_failed(sandbox, task, world):
     handle = task.spawn()
     sandbox.advance(hours=1)
-    assert handle.info().failure_reason["type"] == "UndoFailed"
+    asked = task.definition.app.engine.open_questions(handle.task_id)
+    assert "UndoFailed" in (asked[0].question if asked else handle.info().failure_reason["type"])
     world.mend()
     return handle
 
@@ -215,7 +216,7 @@ def test_an_undo_step_that_was_interrupted_counts_as_called(engine, clock, how):
             work()
         raise KeyboardInterrupt
 
-    @app.task(attempts=1)
+    @app.task(attempts=1, ask_before_undo=False)
     def order(ctx: Context) -> None:
         world.check()
         ctx.step("charge", str)

@@ -8,7 +8,7 @@ from datetime import timedelta
 
 import pytest
 
-from dura import AsyncContext, Context, Dura, GiveUp, RetryAfter, Step, StepFailed, TaskFailed
+from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, RetryAfter, Step, StepFailed, TaskFailed
 from dura.testing import Sandbox
 
 pytestmark = pytest.mark.core
@@ -328,13 +328,14 @@ def test_undoing_waits_for_a_function_that_gets_to_where_it_was(
     broken.append(True)
     handle.cancel()
     sandbox.advance(hours=1)
-    with pytest.raises(TaskFailed, match=r"UndoFailed.*before it reached 'hotel'"):
+    with pytest.raises(EventTimeout, match=r"UndoFailed.*before it reached 'hotel'"):
         handle.result()
+    assert done == ["flight", "hotel"]
     broken.clear()
     app.engine.requeue_task(handle.task_id)
     sandbox.drain()
     assert handle.status() == "cancelled"
-    assert done == ["flight", "hotel", "no flight", "no hotel"]
+    assert done == ["flight", "hotel", "no hotel", "no flight"]
 
 
 def test_a_requeue_that_goes_on_undoing_finds_what_followed_a_failed_step(

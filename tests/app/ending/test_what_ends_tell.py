@@ -142,7 +142,7 @@ def test_failed_undo_steps_do_not_hide_why_the_task_was_undone(app, sandbox, cap
 def test_a_replay_that_ends_before_an_undo_step_says_what_it_has_raised(app, sandbox, error):
     is_deployed = False
 
-    @app.task
+    @app.task(ask_before_undo=False)
     def order(ctx: Context) -> None:
         if is_deployed:
             return error and throw(error("new"))

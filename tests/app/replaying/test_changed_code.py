@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dura import Context, Dura, Step, TaskFailed
+from dura import Context, Dura, EventTimeout, Step
 from dura.current import current
 from dura.testing import Sandbox
 from support.stores import rows
@@ -116,13 +116,13 @@ def test_a_task_that_has_crashed_after_a_removed_step_is_undone_once_the_step_is
     deploy(app, job=after)
     handle.cancel()
     sandbox.advance(hours=1)
-    with pytest.raises(TaskFailed, match=r"UndoFailed.*before it reached 'charge'"):
+    with pytest.raises(EventTimeout, match=r"UndoFailed.*before it reached 'charge'"):
         handle.result()
-    assert done == ["charge", "release"]
+    assert done == ["charge"]
     deploy(app, job=before)
     app.engine.requeue_task(handle.task_id)
     sandbox.drain()
-    assert (handle.status(), done) == ("cancelled", ["charge", "release", "refund"])
+    assert (handle.status(), done) == ("cancelled", ["charge", "refund", "release"])
 
 
 def test_a_renamed_task_says_what_it_was_called(app: Dura, sandbox: Sandbox) -> None:

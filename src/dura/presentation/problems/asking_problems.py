@@ -18,6 +18,8 @@ from dura.presentation.task.error import raised_at
 from dura.presentation.task.why import any_of, doubt_advice, where
 from dura.records import Condition, OpenFailures, Snapshot, StackFrame
 from dura.reserved import UNDO_QUESTION
+from dura.store.lifecycle.failure_reasons import Origin, origin_in
+from dura.store.lifecycle.lookup import readable
 from dura.text.display import printable, short_id
 from dura.text.shell import quoted, quoted_path
 
@@ -55,7 +57,14 @@ def asking_problems(snapshot: Snapshot) -> Iterator[Problem]:
             actions=("requeue",),
             subject=group.error_type,
         )
-        if group.in_doubt:
+        if origin_in(readable(group.latest_reason)) is Origin.UNDOING:
+            command = resuming_command(snapshot.file.path, [error])
+            advice = (
+                f"correct the function, then run all undo steps with `{command}`; "
+                "the answer `fail` runs only the undo steps that it reaches"
+            )
+            yield replace(problem, advice=advice)
+        elif group.in_doubt:
             yield _with_doubt(problem, group, snapshot.file.path)
         else:
             yield problem
