@@ -14,6 +14,7 @@ from dura import (
     AsyncContext,
     Context,
     Dura,
+    DurableEngine,
     EventTimeout,
     GiveUp,
     InvalidValue,
@@ -28,6 +29,7 @@ from dura.cli import main
 from dura.store.core.audit import Actor
 from dura.store.operations import cancelling
 from dura.text.display import short_id
+from support.clocks import ManualClock
 from support.kinds import both_kinds, task_of
 from support.stores import rows
 from support.waiting import wait_until
@@ -376,6 +378,37 @@ def test_a_cancellation_frees_the_refund_from_a_paused_receipt(shop, sandbox, ca
     assert shop.ledger == ["refund"]
 
 
+def test_a_waiting_parent_can_be_told_to_keep_its_children(shop, sandbox):
+    @shop.app.task(queue="mail")
+    def receipt(ctx: Context) -> None:
+        ctx.sleep("later", "1h")
+        ctx.step("mail", shop.ledger.append, "mail")
+
+    shop.app.engine.pause_queue("mail")
+    order = gives_up_after(shop, receipt)
+    sandbox.advance("1m")
+    order.cancel(children=False)
+    sandbox.drain()
+    shop.app.engine.resume_queue("mail")
+    sandbox.advance("2h")
+    assert shop.ledger == ["refund", "mail"]
+
+
+def test_a_result_by_hand_lets_the_waiting_parent_decide(shop, sandbox):
+    @shop.app.task
+    def parcel(ctx: Context) -> None:
+        ctx.step(Step("label", once=True), shop._call_carrier)
+        ctx.sleep("pickup", "1d")
+        ctx.step("ship", shop.ledger.append, "ship")
+
+    shop.order(lambda _, ctx: result(ctx, parcel)).cancel()
+    sandbox.advance("1m")
+    assert not shop.ledger
+    shop.app.engine.set_step_result(shop.app.find(name="parcel")[0].task_id, "label", None)
+    sandbox.advance("2d")
+    assert shop.ledger == ["refund"]
+
+
 @pytest.mark.parametrize("holder", ["parent", "grandparent"])
 def test_a_refund_does_not_wait_for_a_child_that_needs_a_lock_of_its_ancestors(shop, sandbox, holder):
     lock = Limit("order", 1)
@@ -564,6 +597,27 @@ def test_the_refund_waits_for_a_child_in_the_middle_of_its_charge(path, done, ha
         wait_until(lambda: rows(path, "SELECT 1 FROM waits WHERE step_name = 'dura.family'"))
         may_end.set()
         wait_until(lambda: handle.status() == "cancelled")
+    assert done == ["charge", "refund"]
+
+
+def test_the_refund_waits_for_a_function_that_has_outlived_its_deadline(path, done):
+    app, may_end = Dura(path), threading.Event()
+    child = app.task(name="child")(lambda: may_end.wait(60) and done.append("charge"))
+
+    @app.task
+    def order(ctx: Context) -> None:
+        ctx.on_failure("refund", done.append, "refund")
+        child.options(deadline=5).spawn().result()
+
+    with closing(DurableEngine(path, clock=(clock := ManualClock()))) as engine:
+        app.use(engine)
+        handle = order.spawn()
+        with app.workers(2):
+            wait_until(lambda: app.find(name="child", state="running") and handle.status() == "sleeping")
+            clock.advance(6)
+            wait_until(lambda: rows(path, "SELECT 1 FROM waits WHERE step_name = 'dura.family'"))
+            may_end.set()
+            wait_until(lambda: handle.status() == "failed")
     assert done == ["charge", "refund"]
 
 

@@ -5,16 +5,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from dura.app.declaring.steps import Undo
 from dura.app.replay.failures import is_for_good
+from dura.app.replay.state import Stop
+from dura.app.running.no_return import PointOfNoReturn
 from dura.app.running.run import TaskRun
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import family
 from dura.store.lifecycle.lookup import follows_unknown_outcome
-from dura.store.operations.repairs import family_stop
+from dura.store.operations.repairs import family_stop, intact
 from dura.store.operations.steps.history import read_history
 
 
@@ -55,19 +57,28 @@ class FamilyStop:
         was_requeued = store.read(partial(follows_unknown_outcome, task_id=run.task_id))
         return {} if was_requeued else overdue
 
-    def confirm(self) -> None:
-        """Record that the `on_failure` steps begin, or raise `Stop` if a member has been requeued since `wait`."""
+    def begin_undoing(self, point: PointOfNoReturn, *, is_first: bool) -> None:
+        """Record that the undo steps begin, or raise `Stop` if the family has changed since `point` was read.
+
+        `is_first` says that no earlier run has recorded this. One transaction makes the checks and the records,
+        so that no requeue of a member can come between them.
+        """
         run, holder = self._run, self._run.store.holder
 
-        def operation(tx: Transaction) -> bool:
+        def operation(tx: Transaction) -> Callable[[], Stop] | None:
             task_id = run.store.held(tx)
             if self._cancels and not family_stop.stop_or_sleep(tx, holder):
-                return False
-            family_stop.note_undo_begins(tx, task_id)
-            return True
+                return run.end.park
+            if is_first and not point.is_current(tx.connection):
+                return run.end.pause
+            if self._applies:
+                family_stop.note_undo_begins(tx, task_id)
+            if is_first:
+                intact.note_undo_begins(tx, task_id, point.calls)
+            return None
 
-        if self._applies and not run.store.write(operation):
-            raise run.end.park()
+        if (self._applies or is_first) and not _is_dry(run) and (end_run := run.store.write(operation)):
+            raise end_run()
 
 
 def times_out_beside_children(run: TaskRun, raised: BaseException) -> bool:
