@@ -1,12 +1,13 @@
 """Tasks that are spawned by name get their limit from several workers at once, and still keep their order."""
 
 from contextlib import closing
+from datetime import timedelta
 
 import pytest
 
 from dura import Dura, Limit
 from dura.current import CurrentClaim
-from dura.workers.executor import run_handler
+from dura.workers.executor import give_back_runs, run_handler
 from support.waiting import wait_until
 
 ACCOUNT = Limit("account:{account}", 1)
@@ -48,5 +49,19 @@ def test_a_task_goes_back_if_an_earlier_one_was_returned_to_the_queue(sandbox, a
     first, second = (app.engine.claim_task(worker_id=each) for each in "ab")
     app.engine.release_task(first.task_id)
     run_handler(CurrentClaim(app.engine, second), app.handlers()["book"])
+    sandbox.drain()
+    assert done == [0, 1]
+
+
+def test_a_task_keeps_its_place_if_a_stopping_worker_returns_it_before_it_has_begun(sandbox, app, done):
+    @app.task(limit=ACCOUNT)
+    def book(account: str, number: int) -> None:
+        done.append(number)
+
+    sandbox.add(app)
+    for number in range(2):
+        app.engine.spawn_task(name="book", params={"account": "ada", "number": number})
+    sandbox.now += timedelta(seconds=1)
+    give_back_runs(app.engine, [app.engine.claim_task(worker_id="a")], 5, have_begun=False)
     sandbox.drain()
     assert done == [0, 1]
