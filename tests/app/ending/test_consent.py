@@ -343,3 +343,41 @@ def test_a_cancellation_ends_the_question(app, sandbox, world, order, stopped, a
         app.answer(handle, answer)
     sandbox.drain()
     assert (handle.status(), world.effects) == ("cancelled", ["release"])
+
+
+def test_a_child_whose_failure_has_led_to_a_fallback_stays_failed(app, sandbox, dura, world, stopped):
+    card = app.task(name="card")(lambda: world.call("card"))
+
+    @app.task
+    def order(ctx: Context) -> None:
+        try:
+            card.spawn().result()
+        except TaskFailed:
+            world.step(ctx, "ship")
+
+    world.refused.add("card")
+    handle = stopped(order)
+    world.refused.clear()
+    assert (dura("requeue", handle.task_id).code, handle.status(), world.effects) == (
+        0,
+        "completed",
+        ["ship"],
+    )
+
+
+@pytest.mark.parametrize("end", ["deadline", "cancellation"])
+def test_a_task_that_has_ended_while_it_waited_retries_its_failure(app, sandbox, dura, world, end):
+    @app.task(deadline="1d")
+    def order(ctx: Context) -> None:
+        ctx.on_failure("refund", world.call, "refund")
+        ctx.step(Step("ship", irreversible=True), world.call, "ship")
+        world.step(ctx, "mail")
+
+    world.down.add("mail")
+    handle = order.spawn()
+    sandbox.drain()
+    if end == "cancellation":
+        handle.cancel()
+    sandbox.advance("2d")
+    world.down.clear()
+    assert (dura("requeue", handle.task_id).code, world.effects) == (0, ["ship", "mail"])
