@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from dura import AsyncContext, Context, Every, Limit, Notice, Step
@@ -70,7 +72,7 @@ def test_a_waiting_task_keeps_its_lock_until_it_has_undone_its_steps(app, sandbo
 
 
 @both_kinds
-@pytest.mark.parametrize("decision", ["cancel", "deadline"])
+@pytest.mark.parametrize("decision", ["cancel", "deadline", "fail"])
 def test_a_waiting_task_frees_a_larger_limit_and_needs_no_slot_to_undo(
     app, sandbox, booking, done, kind, decision
 ):
@@ -78,8 +80,12 @@ def test_a_waiting_task_frees_a_larger_limit_and_needs_no_slot_to_undo(
     first = task.options(deadline="2d").spawn("outage")
     task.spawn("rest"), task.spawn("rest")
     sandbox.advance("1d")
-    assert done == ["outage", "rest", "rest"]
-    first.cancel() if decision == "cancel" else sandbox.advance("1d")
+    assert (done, app.engine.check()) == (["outage", "rest", "rest"], ())
+    {
+        "cancel": first.cancel,
+        "deadline": partial(sandbox.advance, "1d"),
+        "fail": partial(app.answer, first, "fail"),
+    }[decision]()
     sandbox.drain()
     assert done[3:] == ["release"]
 

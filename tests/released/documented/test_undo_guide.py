@@ -84,9 +84,9 @@ def run(command: str, app: Dura, task_id: str = "") -> None:
     assert main([real.get(word, word) for word in shlex.split(command)[1:]]) == 0
 
 
-def test_one_answer_resumes_all_trips(manual) -> None:
+def test_one_command_resumes_all_trips(manual) -> None:
     ledger: list[str] = []
-    command = manual.block_with(GUIDE, "dura answer trips.db")
+    command = manual.block_with(GUIDE, "trips.db --filter")
     with Sandbox() as sandbox:
         app, trip = trips(ledger, "below", attempts=3, ask_before_undo=True)
         handles = [trip.spawn() for _ in range(3)]
@@ -122,7 +122,7 @@ def test_a_requeue_undoes_or_resumes_a_trip_whose_undoing_has_failed(manual, row
         app, trip = trips(ledger)
         handle = trip.spawn()
         sandbox.drain()
-        sandbox.add(trips(ledger, "above")[0])
+        sandbox.add(trips(ledger, "above", ask_before_undo=False)[0])
         sandbox.advance(days=1)
         with pytest.raises(TaskFailed, match="UndoFailed"):
             handle.result()

@@ -158,7 +158,7 @@ def test_old_id_leads_to_the_task_that_requeues_have_put_in_its_place(dura_sandb
     ids = [undone.options(meta={"user": "ada"}).spawn("may").task_id]
     for _ in range(2):
         dura_sandbox.drain()
-        other.engine.requeue_task(ids[-1])
+        other.engine.requeue_task(ids[-1], allow="book")
         ids.append(undone.handle(ids[-1]).info().replaced_by)
     dura_sandbox.drain()
     log_in("ada")

@@ -31,6 +31,12 @@ EDITS: list[Edit] = [
         new="@app.task(repeat_spawns=False)\ndef greet(",
     ),
     Edit(
+        step="Give a `deadline` to a task with undo steps that nobody watches.",
+        file="docs/reference/rules.md",
+        old="@app.task\ndef buy(",
+        new="@app.task(ask_before_undo=False)\ndef buy(",
+    ),
+    Edit(
         step="Say what each new step is.",
         file="docs/tutorial.md",
         old="""\
