@@ -24,7 +24,7 @@ from dura.log import logger_of
 from dura.records.outcomes import Attempts, Entry, History
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle.holders import pool_number
-from dura.store.operations.repairs import operators
+from dura.store.operations.repairs import requeuing
 from dura.store.operations.steps import attempts
 
 logger = logger_of("dura.app")
@@ -67,7 +67,7 @@ class Abandoned:
         """
         store, supervision = self._store, self._supervision
         note = partial(
-            operators.note_late_return,
+            requeuing.note_late_return,
             task_id=store.task_id,
             row=step,
             late=late,

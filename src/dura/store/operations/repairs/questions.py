@@ -1,6 +1,7 @@
 """Lists and answers the questions that tasks ask people.
 
-A question is stored in its step's row of `waits`. The answer is an event that only `answer` can emit.
+A question is stored in its step's row of `waits`. The answer is an event that only `answer` can emit,
+unless the question is whether to resume or undo (see `undo_answer`).
 """
 
 from __future__ import annotations
@@ -141,7 +142,9 @@ def answer(
         "content": checksum_of_content(row[3]),
     }
     if asked.step == UNDO_QUESTION:
-        from dura.store.operations.repairs import undo_answer  # Imported late, because it is slow to load.
+        from dura.store.operations.repairs import (
+            undo_answer,
+        )  # Imported late, since most answers do not need it.
 
         undo_answer.follow(tx, task_id, value, by, allow)
     else:
