@@ -44,7 +44,7 @@ class Shop:
 
     def _refusal(self, line):
         if line.startswith("refused:"):
-            assert "stop all programs" in line
+            assert "stop all programs" in line or "Mount the folder instead" in line
             return line
         self.confirmed.append(line.strip())
         return ""
@@ -98,7 +98,7 @@ ACCIDENTS = {
     "deleted both": Accident(deleting("-wal", "-shm"), GONE, GONE),
     "deleted beside workers": Accident(deleting("-wal", "-shm", beside_workers=True), GONE, GONE, GONE),
     "hard link": Accident(hard_link, "hard-linked"),
-    "mounted file": Accident(mount, "mounted without its folder", warning="Mount the folder instead"),
+    "mounted file": Accident(mount, "mounted without its folder"),
     "daemon": Accident(forking("daemonize")),
     "parent closes": Accident(forking("outlive_parent")),
 }

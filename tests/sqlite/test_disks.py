@@ -1,9 +1,10 @@
-"""A cleanup works on a full disk, and opening a store on a shared file system logs a warning."""
+"""A cleanup works on a full disk, and a store that is mounted in an unsafe way is refused or warned of."""
 
 from __future__ import annotations
 
 import io
 import os
+import subprocess
 import sys
 from pathlib import Path
 from types import SimpleNamespace
@@ -12,7 +13,7 @@ import pytest
 
 from dura import DurableEngine
 from dura.store.sqlite import reserve, schema
-from dura.system.files import shared_file_system, shared_mount
+from dura.system.mounts import is_alone_in, shared_file_system, shared_mount
 from support.waiting import with_own_disks
 
 
@@ -58,7 +59,7 @@ def test_the_type_of_a_mount_decides_whatever_its_device_number(
 ) -> None:
     mounts = io.StringIO(f"31 30 {major}:42 / /data rw - {kind} source rw\n")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dura.system.files.open", lambda *_, **__: mounts, raising=False)
+        patch.setattr("dura.system.mounts.open", lambda *_, **__: mounts, raising=False)
         patch.setattr(os, "stat", lambda _: SimpleNamespace(st_dev=os.makedev(major, 42)))
         found = shared_file_system("/data")
     assert found == (kind if is_shared else None)
@@ -75,3 +76,61 @@ def test_a_store_in_a_shared_folder_works_and_is_warned_of_once(
     [warning] = caplog.messages
     assert "(virtiofs)" in warning
     assert "can be damaged" in warning
+
+
+@pytest.mark.parametrize(
+    ("mounts", "is_alone"),
+    [
+        pytest.param([], False, id="no mount"),
+        pytest.param(["2 1 8:1 /volumes/shop/_data /my\\040data"], False, id="a volume"),
+        pytest.param(["2 1 8:1 /home/ann/shop.db FILE"], True, id="the file alone"),
+        pytest.param(["2 1 0:9 /my\\040data/shop.db FILE"], False, id="onto itself"),
+        pytest.param(["2 1 8:1 /v /my\\040data", "3 2 8:1 /v/shop.db FILE"], False, id="and its folder"),
+        pytest.param(["2 1 8:1 /v /my\\040data", "3 2 8:1 /w/shop.db FILE"], True, id="and another folder"),
+        pytest.param(["2 1 8:1 /w/shop.db FILE", "3 1 8:1 /v /my\\040data"], False, id="hidden by a folder"),
+        pytest.param(
+            ["2 1 8:1 /a FILE", "3 1 8:1 /b FILE-wal", "4 1 8:1 /c FILE-shm"], False, id="with its log"
+        ),
+    ],
+)
+def test_only_a_file_that_is_parted_from_its_folder_counts_as_mounted_alone(
+    mounts: list[str], is_alone: bool
+) -> None:
+    lines = "".join(f"{each} rw - ext4 /dev/sda rw\n" for each in ["1 0 0:9 / /", *mounts])
+    assert is_alone_in(lines.replace("FILE", "/my\\040data/shop.db"), "/my data/shop.db") == is_alone
+
+
+ON_A_MACHINE = """
+import sys
+from dura import DurableEngine, StoreError
+from dura.store.sqlite import in_use
+_, path, kind, machine = sys.argv
+in_use.shared_file_system, in_use.kernel_id = lambda _: kind, machine.encode
+try:
+    engine = DurableEngine(path)
+    print(engine.spawn_task(name="job", params=None).created, flush=True)
+except StoreError as error:
+    print(error, flush=True)
+sys.stdin.read()
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's locks")
+@pytest.mark.parametrize(
+    ("kind", "second", "is_refused"),
+    [("nfs4", "two", True), ("nfs4", "one", False), ("nfs4", "", False), ("", "two", False)],
+    ids=["two machines", "two containers", "unknown machine", "local disk"],
+)
+def test_a_second_machine_is_refused_while_the_first_has_the_store_open(
+    path: Path, kind: str, second: str, is_refused: bool
+) -> None:
+    program = [sys.executable, "-c", ON_A_MACHINE, str(path), kind]
+    with subprocess.Popen(
+        [*program, "one"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as first:
+        assert first.stdout is not None
+        assert first.stdout.readline() == "True\n"
+        said = subprocess.check_output([*program, second], input="", text=True)
+        assert ("another machine" if is_refused else "True") in said
+        first.kill()
+    assert subprocess.check_output([*program, second], input="", text=True) == "True\n"
