@@ -70,6 +70,23 @@ def check(folder: Path, clean_up: Callable[[DurableEngine], None]) -> None:
     engine.close()
 
 
+def large_writes(folder: Path) -> None:
+    """A write that fits only into the log is refused, and takes no room from those that fit twice."""
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=100m", "tmpfs", str(folder)], check=True)
+    engine = DurableEngine(folder / "store.db")
+    for megabytes, fits in (70, False), (40, True), (40, False), (15, True), (0, True):
+        try:
+            engine.spawn_many([{"name": "job", "params": "x" * 100_000}] * (10 * megabytes + 1))
+        except StoreError as error:
+            assert not fits and "twice its size" in str(error), (megabytes, error)  # noqa: PT017, PT018
+        else:
+            assert fits, megabytes
+    assert engine.task_counts_by_state() == {"pending": 553}
+    engine.close()
+    assert not (folder / "store.db-wal").exists()
+
+
 if __name__ == "__main__":
+    large_writes(Path(sys.argv[1]))
     for each in (by_pool, by_command_on_a_closed_store, by_filter, after_a_cleanup_in_vain):
         check(Path(sys.argv[1]), each)

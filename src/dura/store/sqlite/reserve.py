@@ -8,7 +8,7 @@ from typing import Final
 from dura.errors import raised_by_dura
 from dura.system.files import room, set_mode
 
-_SCARCE_BYTES: Final = 64 * 1024 * 1024
+SCARCE_BYTES: Final = 64 * 1024 * 1024
 """With less free space than this, a disk is almost full."""
 
 _MAX_RESERVE_BYTES: Final = 16 * 1024 * 1024
@@ -43,7 +43,7 @@ class Reserve:
         using that space. Returns `is_needed()`.
         """
         free, size = self._room()
-        if not size or free >= _SCARCE_BYTES:
+        if not size or free >= SCARCE_BYTES:
             return False
         usual = min(_MAX_RESERVE_BYTES, size // _PARTS_OF_DISK)
         if (0 if at_any_cost else 2 * usual) <= free < 4 * usual:
@@ -66,7 +66,7 @@ class Reserve:
     def is_needed(self) -> bool:
         """Whether the disk is almost full."""
         free, size = self._room()
-        return size > 0 and free < _SCARCE_BYTES
+        return size > 0 and free < SCARCE_BYTES
 
     def make_room_to_open(self) -> None:
         """Shrink the reserve if the disk is too full to open a closed store.
