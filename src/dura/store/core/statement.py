@@ -54,6 +54,8 @@ _FRAGMENTS: Final = {
             "IS NOT NULL"
         ),
     ),
+    # The size of the params of the task `t`, in characters or bytes, whichever is cheaper.
+    "params_size": Statement(sqlite="length(t.params)", postgres="octet_length(t.params)"),
     # These two read text as bytes, because text in a SQLite file may not be valid UTF-8.
     "strategy_bytes": Statement(
         sqlite="CAST(retry_strategy AS BLOB)", postgres="convert_to(retry_strategy, 'UTF8')"
