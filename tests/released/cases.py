@@ -155,7 +155,7 @@ async def restarted(c: Calls) -> Any:
 async def changed_code(c: Calls) -> Any:
     first = await (c.do("old") if c.world.recording else c.do("new", was="old"))
     for name in ("removed", "a", "b") if c.world.recording else ("b", "inserted", "a"):
-        await c.do(name)
+        await (c.do(name, new=True) if name == "inserted" else c.do(name))
     await c.upgrade()
     return first
 

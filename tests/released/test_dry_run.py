@@ -33,7 +33,6 @@ FORMATS = [*(pytest.param(each, marks=pytest.mark.sqlite) for each in ("1.3.0", 
 
 NOT_SAFE = {
     "writes_between_steps": "writes",
-    "changed_code": "inserted",
     "unfit_payload": "unfit",
     "spawn_on_the_failure_path": "renamed",
 }

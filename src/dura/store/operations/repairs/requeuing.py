@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from dura.errors import ActionRefused, TaskNotFound
 from dura.records import TaskRef
-from dura.records.outcomes import Ending, Entry, Origin
+from dura.records.outcomes import Ending, Entry, Provenance
 from dura.states import OutcomeKind, SleepCause, State
 from dura.store.core.audit import Actor, record
 from dura.store.core.counts import count_failure, uncount_failure
@@ -275,7 +275,7 @@ def note_late_return(
     if not attempts.note_return(tx, task_id, row, is_supervised=is_supervised):
         return
     if late.outcome is not None:
-        write(tx, task_id, late.step, late.outcome, task.run.run_id, late.was, origin=Origin(""))
+        write(tx, task_id, late.step, late.outcome, task.run.run_id, late.was, provenance=Provenance(""))
     others = tx.execute("SELECT 1 FROM dura_calls WHERE task_id = ? AND abandoned > 0", (task_id,)).fetchall()
     if not others and "unknown" in _reason(tx, task):
         requeue(tx, task_id, Seen(), Actor(), Rewind())
