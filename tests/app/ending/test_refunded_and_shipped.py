@@ -175,7 +175,8 @@ def test_a_retrying_child_is_stopped_before_the_question_about_its_step(shop, sa
     handle = place_order(shop, shipment, done, deadline="15m")
     sandbox.advance("1h")
     [asked] = shop.engine.open_questions()
-    shop.answer(asked.task_id, "fail")
+    assert asked.task_id == handle.task_id
+    shop.answer(handle, "fail")
     sandbox.advance("1h")
     assert (done, handle.status()) == (["call", "call", "refund"], "failed")
 

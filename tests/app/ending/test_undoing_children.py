@@ -556,6 +556,16 @@ def test_a_shared_child_goes_on_until_its_last_order_is_cancelled(shop, sandbox,
     assert shop.ledger == ["refund", "a" if len(cancelled) == 1 else "refund"]
 
 
+def test_a_later_order_gets_a_new_child_for_the_key_of_one_that_was_stopped(shop, sandbox):
+    rates = shop.app.task(name="rates")(shop._call_carrier).options(key="rates of today")
+    first = shop.order(lambda _, ctx: result(ctx, rates), deadline="5m")
+    sandbox.advance("6m")
+    shop.is_down = False
+    second = shop.app.tasks["order"].spawn()
+    sandbox.drain()
+    assert (first.status(), second.status(), shop.ledger) == ("failed", "completed", ["refund", "a"])
+
+
 @pytest.mark.parametrize("other", ["program", "completed task"])
 def test_a_child_that_somebody_else_has_asked_for_goes_on(shop, sandbox, other):
     truck = shop.ship.options(key="truck")

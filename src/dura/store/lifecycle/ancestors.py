@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
 from dura.errors import ActionRefused
+from dura.records.outcomes import UndoKind
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 
@@ -83,6 +84,21 @@ def held_limit_keys(connection: Connection, task_id: str) -> set[str]:
         WHERE t.has_place = 1 AND t.limit_only_running IS NULL AND (t.limit_count = 1 OR l.task_id != l.origin)
     """  # noqa: S608 - a constant
     return {key for (key,) in connection.execute(sql, (json.dumps([task_id]),)).fetchall()}
+
+
+def is_stopped_for_undoing(connection: Connection, task_id: str) -> bool:
+    """Whether a task was cancelled with an ancestor that has yet to decide about its `on_failure` steps.
+
+    That ancestor asks about the task's irreversible steps if their outcome is unknown. One that has restarted
+    does not count, since it ignores the descendants of its earlier rounds.
+    """
+    sql = f"""{_LINE}
+        SELECT 1 FROM line l CROSS JOIN tasks t ON t.task_id = l.origin CROSS JOIN tasks a ON a.task_id = l.task_id
+        WHERE l.task_id != l.origin AND t.cancellation = COALESCE(a.cancellation, a.task_id) AND a.restarts = 0
+          AND a.terminal_at IS NULL AND a.undo_began_at IS NULL AND COALESCE(a.ending, a.cancellation) IS NOT NULL
+          AND (SELECT 1 FROM dura_calls c WHERE c.task_id = a.task_id AND c.undo_kind = ? LIMIT 1) IS NOT NULL
+    """  # noqa: S608 - a constant
+    return bool(connection.execute(sql, (json.dumps([task_id]), UndoKind.ON_FAILURE)).fetchall())
 
 
 def _undone(rows: Rows, task_ids: Iterable[str]) -> dict[str, str]:

@@ -16,7 +16,6 @@ from dura.states import OutcomeKind, SleepCause
 from dura.store.core.connection import Connection
 from dura.store.core.transaction import Transaction
 from dura.store.lifecycle import family
-from dura.store.lifecycle.first_claim import HAS_BEGUN
 from dura.store.lifecycle.waking import IS_STEP_WAIT
 from dura.store.operations.cancelling import cancel_members, lock_family
 
@@ -88,14 +87,14 @@ def _cancel(tx: Transaction, members: Sequence[str], ancestor: str) -> None:
         return
     sql = "SELECT COALESCE(cancellation, task_id) FROM tasks WHERE task_id = ?"
     cancel_members(tx, members, tx.execute(sql, (ancestor,)).fetchone()[0], undo=True)
-    # A later spawn with the key of a task that has done nothing must not get that cancelled task.
+    # A later spawn with the key of a task that has finished nothing must not get that cancelled task.
     tx.execute(
         f"""
         UPDATE tasks SET former_key = idempotency_key, idempotency_key = NULL WHERE task_id IN (
-            SELECT t.task_id FROM {_PICKED} WHERE t.idempotency_key IS NOT NULL AND (NOT {HAS_BEGUN} OR (
-                t.undoes = 1 AND t.state != 'running'
-                AND (SELECT 1 FROM checkpoints c WHERE c.task_id = t.task_id LIMIT 1) IS NULL
-                AND (SELECT 1 FROM dura_calls c WHERE c.task_id = t.task_id LIMIT 1) IS NULL)))
+            SELECT t.task_id FROM {_PICKED} WHERE t.idempotency_key IS NOT NULL
+            AND (SELECT 1 FROM checkpoints c WHERE c.task_id = t.task_id LIMIT 1) IS NULL
+            AND (SELECT 1 FROM dura_calls c WHERE c.task_id = t.task_id
+                 AND COALESCE(c.effect, c.begun_at) IS NOT NULL LIMIT 1) IS NULL)
         """,  # noqa: S608 - constants
         {"tasks": json.dumps(members)},
     )
