@@ -26,6 +26,12 @@ GIVEN_UP = {
     "Give a `deadline` to a task with undo steps that nobody watches.": [
         "dura:Dura no longer: ask_before_undo=False"
     ],
+    "Spawn a delayed mail in an undo step, and not just before `raise GiveUp`.": [
+        "dura:Dura no longer: undo_cancels_children=False"
+    ],
+    "Use `dura rerun` for a task whose ancestor has begun to undo.": [
+        r"dura task STORE @undone_without_its_child --json no longer: \.discrepancies\[\].*"
+    ],
     "Expect the exit code 1 from a spawn whose key exists with other parameters.": [
         "dura spawn STORE child item=a:c --key new --json no longer: exit 0"
     ],

@@ -557,7 +557,7 @@ def test_a_shared_child_goes_on_until_its_last_order_is_cancelled(shop, sandbox,
 
 
 def test_a_later_order_gets_a_new_child_for_the_key_of_one_that_was_stopped(shop, sandbox):
-    rates = shop.app.task(name="rates")(shop._call_carrier).options(key="rates of today")
+    rates = shop.app.task(name="rates")(lambda: shop._call_carrier()).options(key="rates of today")
     first = shop.order(lambda _, ctx: result(ctx, rates), deadline="5m")
     sandbox.advance("6m")
     shop.is_down = False
