@@ -5,6 +5,7 @@ If dura cannot know which member of a union was meant, it has to refuse the valu
 
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from functools import cached_property, partial
@@ -15,7 +16,7 @@ from typing import Any, Final
 import pytest
 
 from cli.shop import run_command
-from dura import Context, Dura, GiveUp, NotStorable, Step, TaskFailed, Unfit
+from dura import ActionRefused, Context, Dura, GiveUp, NotStorable, Step, TaskFailed, Unfit
 from dura.testing import Sandbox
 from support.sandboxes import sandbox_on
 from support.searching import SOAK, usual_or_new
@@ -301,18 +302,15 @@ def _refusal(trip, channel):
     trip.sandbox.drain()
     if not trip.arrived:
         for name in trip.task_names:
-            for failed in trip.app.find(name=name, state="failed"):
-                with pytest.raises(TaskFailed) as raised:
-                    trip.app.tasks[name].handle(failed.task_id).result()
-                if "NotStorable" in str(raised.value):
-                    return raised.value
-            for waiting in trip.app.find(name=name):
+            for task in trip.app.find(name=name):
                 shown = run_command(
-                    trip.capsys, "task", trip.app.engine.database.address, waiting.task_id, "--json"
+                    trip.capsys, "task", trip.app.engine.database.address, task.task_id, "--json"
                 )
-                if "It fits both" in shown.out:
-                    trip.app.tasks[name].handle(waiting.task_id).cancel()
-                    return "it fits two members"
+                for refusal in ("NotStorable", "It fits both"):
+                    if refusal in shown.out:
+                        with suppress(ActionRefused):  # It may have failed.
+                            trip.app.tasks[name].handle(task.task_id).cancel()
+                        return refusal
     return None
 
 
