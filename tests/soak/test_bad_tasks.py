@@ -169,6 +169,7 @@ class Site:
         paces = {
             self._spawn_healthy: 0.05,
             self._spawn_hang: 4,
+            self.give_up_hangs: 0.5,
             self._spawn_kill: 20,
             self._spawn_import: 10,
             self.platform.turn: 0.5,
@@ -191,6 +192,12 @@ class Site:
             due[action] = max(due[action] + pace, time.monotonic())
         self._hook_fails.unlink(missing_ok=True)
         self.platform.end()
+
+    def give_up_hangs(self) -> None:
+        """Let the tasks that have hung run their undo steps. Any other task that asks stays, and counts as a fault."""
+        for asked in self.app.engine.open_questions():
+            if asked.task_name in ("hanging", "hanging_async"):
+                self.app.answer(asked.task_id, "fail", question=asked)
 
     def has_leaked(self) -> bool:
         return self.spawned.count("leaking") * LEAK > 2 * MAX_MEMORY
@@ -355,7 +362,7 @@ def test_bad_tasks_harm_no_others_and_leave_nothing_behind(
     site.work()
     # What does not come true in time is among the faults below, beside those that may explain it.
     with suppress(AssertionError):
-        wait_until(lambda: not site.app.engine.task_counts_by_state(), within=180)
+        wait_until(lambda: site.give_up_hangs() or not site.app.engine.task_counts_by_state(), within=180)
     site.stop()
     with suppress(AssertionError):
         wait_until(lambda: not descendants(ledger), within=_LINGER_SECONDS)
