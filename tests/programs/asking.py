@@ -9,7 +9,8 @@ more, and the operator answers `again` wherever that can help. The ledger has th
 | --- | --- | --- | --- |
 | option | | true or false | Whether the tasks have `undo_cancels_children`. |
 | raise | step | error | A step fails, which it does on purpose if the error is `GiveUp`. |
-| question | | | The operator sees that the task asks whether to undo its steps. |
+| question | | whether a step is in doubt | The operator sees that the task asks whether to undo its steps. |
+| unreached | | | The task says that it cannot reach an undo step, and the operator lets it end without that step. |
 | decision | `again` or `fail` | | The operator answers that question. |
 """
 
@@ -82,7 +83,11 @@ class _AskingWorld(World):
         if asked.step != UNDO_QUESTION:
             super().answer(asked)
             return
-        self.write("question", job=asked.task_id)
+        if "UndoFailed" in asked.question.partition("\n")[0]:
+            self.write("unreached", job=asked.task_id)
+            super().answer(asked)
+            return
+        self.write("question", value=asked.question.startswith("Has "), job=asked.task_id)
         if self.is_repaired:
             before = sum(each.kind == "decision" and each.job == asked.task_id for each in self.ledger)
             choice = "again" if before < _MOST_AGAIN else "fail"
@@ -138,6 +143,8 @@ class _Task:
     unseen: set[str] = field(default_factory=set)
     """Those whose results the present run has not seen, and may not have stored."""
     owed: set[str] = field(default_factory=set)
+    may_doubt: bool = False
+    """Whether a step has failed by accident, or a cancellation may have dropped its result."""
     has_undone: bool = False
     is_independent: bool = False
     keeps_children: bool = False
@@ -207,7 +214,7 @@ class _Court:
             if isinstance(request, Cancel) and each.fate not in (Fate.GOES_ON, Fate.STAYS_ENDED):
                 task.is_cancelled, task.keeps_children = True, not request.children
                 if each.fate is Fate.CANCELLED:
-                    task.skips_undoing = True
+                    task.skips_undoing = task.may_doubt = True
                     task.finished -= task.unseen
 
     def on_state(self, task: _Task, entry: Entry) -> None:
@@ -269,6 +276,7 @@ class _Court:
 
     def on_raise(self, task: _Task, entry: Entry) -> None:
         task.refusals[entry.name] = entry.value == "GiveUp"
+        task.may_doubt |= entry.value != "GiveUp"
 
     def on_effect(self, task: _Task, entry: Entry) -> None:
         task.effects.add(entry.name)
@@ -277,11 +285,19 @@ class _Court:
             task.finished.add(entry.name)
 
     def on_question(self, task: _Task, entry: Entry) -> None:
+        if entry.value:
+            self.check(task.may_doubt, "question", task, "asks about a step without a reason")
+            return
         error = task.error
         self.check(error is not None, "question", task, "asks, although it has not failed")
         if error is not None:
             is_refused = error.name in _ON_PURPOSE or any(map(task.refusals.get, error.value))
             self.check(not is_refused, "question", task, "asks after failing on purpose")
+
+    def on_unreached(self, task: _Task, entry: Entry) -> None:
+        self.check(
+            task.is_repaired, "question", task, "cannot reach an undo step, although nothing has changed"
+        )
 
     def on_decision(self, task: _Task, entry: Entry) -> None:
         task.must_resume, task.is_told_to_fail = entry.name == "again", entry.name == "fail"

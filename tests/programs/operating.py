@@ -40,6 +40,7 @@ from dura.actions.tasks import Cancel, PlannedRequest, Requeue, SetResult
 from dura.errors import ActionRefused
 from dura.records import OpenQuestion
 from dura.records.plans import Plan, TaskPlan
+from dura.reserved import UNDO_QUESTION
 from dura.states import TERMINAL
 from dura.testing import Sandbox
 from programs.families import generate
@@ -169,6 +170,11 @@ class World:
         return True
 
     def answer(self, asked: OpenQuestion) -> None:
+        if (
+            asked.step == UNDO_QUESTION
+        ):  # A task that is ending has a step in doubt, or cannot reach an undo step.
+            self.app.answer(asked.task_id, "fail", question=asked)
+            return
         answer = self.random.choice(("again", "done"))
         self.write("answer", asked.step, answer, asked.task_id)
         self.app.engine.answer_question(task_id=asked.task_id, step=asked.step, answer=answer)

@@ -132,6 +132,8 @@ def test_a_lost_undo_step_is_reported_while_another_undo_step_keeps_failing(sand
     broken.remove("express")
     app.answer(handle.task_id, "again", allow="*")
     sandbox.advance("1h")
+    app.answer(handle.task_id, "fail")
+    sandbox.advance("1h")
     assert (done, reports(app, handle)) == (["post", "express"], [("undo_left", "recall")])
 
     broken.remove("refund")
@@ -159,13 +161,17 @@ def order_with_an_apology(sandbox):
     sandbox.advance("1h")
     app.engine.requeue_task(handle.task_id, allow="*")
     sandbox.advance("1h")
-    return done, reports(app, handle)
+    return app, handle, done
 
 
-def test_an_undo_step_runs_that_was_registered_after_an_irreversible_step_of_an_earlier_run(
-    order_with_an_apology,
+def test_a_person_decides_on_an_undo_step_that_was_registered_after_an_irreversible_step_of_an_earlier_run(
+    order_with_an_apology, sandbox
 ):
-    done, _ = order_with_an_apology
+    app, handle, done = order_with_an_apology
+    [asked] = app.engine.open_questions()
+    assert (done, "The irreversible 'apologise' has finished" in asked.question) == (["apologise"], True)
+    app.answer(handle, "fail")
+    sandbox.drain()
     assert done == ["apologise", "release"]
 
 

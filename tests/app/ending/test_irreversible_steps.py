@@ -181,7 +181,7 @@ def test_the_answers_after_a_cancellation_in_doubt(app, sandbox, paid, done, kin
     sandbox.advance(hours=1)
     assert calls == [handle.task_id] * (2 if answer == "again" else 1)
     assert done == ["refund"] * (answer == "fail")
-    assert end_of(handle) == ("failed" if answer == "fail" else "completed", False)
+    assert end_of(handle) == ("cancelled" if answer == "fail" else "completed", False)
 
 
 @both_kinds

@@ -298,7 +298,8 @@ def test_a_task_asks_about_an_unknown_outcome_before_it_ends(app, sandbox, done,
     done.clear()
     app.answer(handle, "fail")
     sandbox.advance("1h")
-    assert (handle.status(), questions(app), done) == ("failed", [], ["release"] * has_undo)
+    status = "cancelled" if end == "cancellation" else "failed"
+    assert (handle.status(), questions(app), done) == (status, [], ["release"] * has_undo)
 
 
 @both_kinds

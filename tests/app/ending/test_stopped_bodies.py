@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import suppress
 from contextvars import Context as Variables
+from functools import wraps
 from threading import Event
 
 import pytest
@@ -190,22 +191,45 @@ def protect(ctx, done):
     ctx.on_failure("refund", done.append, "refund")
 
 
+def protect_in_handler(ctx, done):
+    try:
+        int("no number")
+    except ValueError:
+        protect(ctx, done)
+
+
 @both_kinds
-def test_refund_that_is_registered_above_the_loop_runs(app, kind, done, warnings):
+@pytest.mark.parametrize("helper", [protect, protect_in_handler])
+def test_refund_that_a_helper_registers_below_the_loop_runs(app, kind, helper, done, warnings):
     @task_of(app, kind)
     async def job(ctx: AsyncContext) -> None:
-        protect(ctx, done)
         await off_loop(kind, mail, app, done)
+        helper(ctx, done)
 
     assert (end_of(job.spawn()), done.count("refund"), len(warnings())) == ("cancelled", 1, 1)
 
 
+def test_refund_that_a_decorator_registers_below_the_loop_runs(app, done):
+    def job(ctx: Context) -> None:
+        mail(app, done)
+
+    @app.task
+    @wraps(job)
+    def protected(ctx):
+        job(ctx)
+        ctx.on_failure("refund", done.append, "refund")
+
+    assert (end_of(protected.spawn()), done.count("refund")) == ("cancelled", 1)
+
+
 @both_kinds
 def test_undo_step_that_is_registered_after_a_stop_and_a_requeue_runs(app, kind, done):
+    hidden = [protect]
+
     @task_of(app, kind)
     async def job(ctx: AsyncContext) -> None:
         await off_loop(kind, mail, app, done)
-        protect(ctx, done)
+        hidden[0](ctx, done)
         await ctx.step("charge", lambda: Variables().run(app.engine.cancel_task, ctx.task_id))
 
     handle = job.spawn()

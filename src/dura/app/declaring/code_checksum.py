@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from types import CodeType, FunctionType
 from typing import Any, Final
@@ -27,21 +27,32 @@ def code_checksum(function: Callable[..., Any]) -> dict[str, str]:
     The result maps the compiler's name to the checksum, since checksums of different compilers cannot be
     compared.
     """
+    checksums = {checksum for checksum, _ in _own_code(function)}
+    compiler = f"{_PYTHON}-lazy" if are_all_lazy() else _PYTHON
+    return {compiler: f"{crc32(ascii(sorted(checksums)).encode()):08x}"}
+
+
+def may_name(function: Callable[..., Any], *names: str) -> bool:
+    """Whether a function, or a function of the application that it names, uses one of these names. True if in doubt."""
+    found = [used for _, used in _own_code(function)]
+    return not found or any(not used.isdisjoint(names) for used in found)
+
+
+def _own_code(function: Callable[..., Any]) -> Iterator[tuple[int, frozenset[str]]]:
+    """Yield the result of `compiled` for a function, and for each of the application's functions that it names."""
     package = _package(inspect.unwrap(function))
-    checksums, seen, left = set(), {id(function)}, [function]
+    seen, left = {id(function)}, [function]
     while left:
         value = left.pop()
         reached = _parts(value)
         if type(value) is FunctionType and _is_own(value, package):
             checksum, names = compiled(value.__code__)
-            checksums.add(checksum)
+            yield checksum, names
             reached += through_modules(eager_values(value.__globals__, names), names)
         for each in reached:
             if id(each) not in seen:
                 seen.add(id(each))
                 left.append(each)
-    compiler = f"{_PYTHON}-lazy" if are_all_lazy() else _PYTHON
-    return {compiler: f"{crc32(ascii(sorted(checksums)).encode()):08x}"}
 
 
 def _package(function: Callable[..., Any]) -> str:
