@@ -3,16 +3,28 @@
 import asyncio
 import re
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from enum import StrEnum
 from textwrap import dedent, indent
 from threading import Event
 
 import pytest
 
-from dura import AsyncContext, Context, GiveUp, InvalidValue, Step, StepFailed
+from dura import (
+    AsyncContext,
+    Context,
+    Dura,
+    DurableEngine,
+    GiveUp,
+    InvalidValue,
+    Step,
+    StepFailed,
+    process_task,
+)
 from dura.app.running import new_steps
 from dura.app.running.aio import async_calls
 from dura.testing import UnsafeDeploy, check_deploy
+from sqlite.earlier_formats import take_back
 from support.stores import rows
 from support.waiting import wait_until
 
@@ -331,6 +343,23 @@ def test_a_renamed_step_is_found_in_a_branch_beside_the_tasks_wait(app, sandbox,
     assert (shop.is_held(), shop.done) == (True, ["charge"])
 
 
+def test_a_renamed_step_that_a_failed_run_has_not_begun_is_still_new(app, sandbox, monkeypatch):
+    monkeypatch.setattr(async_calls, "_PATIENCE", 0.01)
+    shop = Shop(app, sandbox, "async")
+    shop.start(lines(undo("refund"), CHARGE, SLEEP))
+    body = f"""
+        {undo("refund")}
+        paying = asyncio.ensure_future(ctx.step("pay", do, "charge"))
+        await asyncio.sleep(0)
+        assert ctx.attempt > 1
+        await paying
+        {SLEEP}
+        """
+    shop.deploy(body)
+    sandbox.advance("2m")
+    assert (shop.is_held(), shop.done) == (True, ["charge"])
+
+
 def test_a_step_in_one_branch_is_not_ahead_of_the_finished_steps_of_another(app, sandbox):
     shop = Shop(app, sandbox, "async")
     body = f"async def first():\n    {{}}\nasync def second():\n{indent(OLD, '    ')}\n"
@@ -400,4 +429,31 @@ def test_a_step_without_a_checksum_counts_as_one_of_other_code(shop):
     assert shop.ends() == ["log", "charge", "ship"]
 
 
+@pytest.mark.sqlite
+def test_an_upgraded_task_passes_by_the_alert_of_its_failed_attempt(path, clock):
+    done = []
+
+    def report(ctx: Context) -> None:
+        try:
+            assert ctx.attempt > 1
+        except AssertionError:
+            ctx.step("alert", done.append, "alert")
+            raise
+        ctx.step("save", done.append, "save")
+
+    for is_upgraded in (False, True):
+        app = Dura(path)
+        with closing(DurableEngine(path, clock=clock)) as engine:
+            app.use(engine)
+            task = app.task(report)
+            if not is_upgraded:
+                task.spawn()
+            process_task(engine, handlers=app.handlers(), task=engine.claim_task(worker_id="w"))
+        if not is_upgraded:
+            take_back(path, 18)
+            clock.advance(600)
+    assert done == ["alert", "save"]
+
+
+# The deployed sources use these names.
 USED_BY_THE_SOURCES = asyncio, AsyncContext, Context, InvalidValue, Step, StepFailed, StrEnum
