@@ -189,7 +189,7 @@ class Story:
             self.moves.append("cancelled")
             self._app.engine.cancel_task(self._handle.task_id, undo=False)
         if self._handle.status() in ("failed", "cancelled"):
-            self._app.engine.requeue_task(self._handle.task_id)
+            self._app.engine.requeue_task(self._handle.task_id, allow=["*"])
 
     def _deploy(self) -> None:
         self.moves.append("deployed")

@@ -12,7 +12,7 @@ import pytest
 
 from deploys.rolling import Pool
 from dura import AsyncContext, Dura, DurableEngine
-from dura.app.declaring.fingerprints import fingerprint_of
+from dura.app.declaring.fingerprints import fingerprint_of, reached_by
 from dura.clock import seconds_between
 from dura.store.operations.registry.pools import SILENT_SECONDS
 from dura.workers.maintenance.registration import Registration
@@ -81,14 +81,19 @@ class Shop:
         for signal in self.engine.database.work_signals:
             signal.notify_all()
 
+    def is_held(self) -> bool:
+        """Whether it waits for corrected code."""
+        run = "SELECT 1 FROM runs WHERE task_id = ? AND unfit LIKE 'the code has changed%'"
+        return bool(rows(self.path, run, self.order.task_id))
+
     def end(self) -> tuple[str, list[str]]:
         def has_ended() -> bool:
             if self.is_put_back():
                 self.pass_time()
-            return self.order.status() in ("completed", "failed", "cancelled")
+            return self.is_held() or self.order.status() in ("completed", "failed", "cancelled")
 
         wait_until(has_ended)
-        return self.order.status(), self.done
+        return "held" if self.is_held() else self.order.status(), self.done
 
 
 @pytest.fixture
@@ -144,7 +149,7 @@ def test_the_pauses_grow_with_the_wait_up_to_a_bound(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize("how", ["draining", "stopped"])
-def test_the_old_pool_takes_the_task_after_a_rollback(shop: Shop, how: str) -> None:
+def test_the_old_pool_takes_the_task_after_a_rollback_and_charges_nothing(shop: Shop, how: str) -> None:
     with shop.pool(1) as old, ExitStack() as running:
         new = running.enter_context(shop.pool(2))
         shop.pay_with(new)
@@ -156,7 +161,7 @@ def test_the_old_pool_takes_the_task_after_a_rollback(shop: Shop, how: str) -> N
         else:
             new.drain()
             wait_until(lambda: new.has_row("draining_at IS NOT NULL"))
-        assert shop.end() == ("completed", ["new bank", "old bank"])
+        assert shop.end() == ("held", ["new bank"])
 
 
 @pytest.mark.parametrize(
@@ -182,7 +187,7 @@ def test_which_pools_wait(shop: Shop, others: list[tuple[int, str]], waits: bool
         if waits:
             shop.wait_until_put_back()
         else:
-            assert shop.end()[0] == "completed"
+            assert shop.end() == ("held" if others[0][0] == 1 else "completed", ["new bank"])
 
 
 def test_of_two_newer_pools_that_with_the_latest_patch_gets_the_task(shop: Shop) -> None:
@@ -219,7 +224,7 @@ def test_the_old_pool_takes_the_task_when_the_new_one_has_died(shop: Shop, has_l
         shop.wait_until_put_back()
         lock.release()
         shop.pass_time(0 if has_lock else SILENT_SECONDS)
-        assert shop.end()[0] == "completed"
+        assert shop.end() == ("held", ["new bank"])
 
 
 @pytest.mark.parametrize(
@@ -240,7 +245,7 @@ def test_a_fingerprint_notices_a_patch_in_code_that_the_function_calls(call: str
             f"flow, wrapped, bound = Flow(), contextmanager(helper), partial(helper, None)\ndef order(ctx): {call}"
         )
         exec(compile(source, str(tmp_path / "shop.py"), "exec"), names)
-        return fingerprint_of(names["order"], {})
+        return fingerprint_of(reached_by(names["order"], known := {}), known)
 
     before = "ctx.patched('a') and ctx.step('b')"
     assert fingerprint(before) == fingerprint(before, "\n\n") != fingerprint(f"ctx.patched('b') and {before}")

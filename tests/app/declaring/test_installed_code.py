@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from dura.app.declaring.code_checksum import code_checksum
-from dura.app.declaring.fingerprints import fingerprint_of
+from dura.app.declaring.fingerprints import fingerprint_of, reached_by
 from dura.app.declaring.own_code import OwnCode
 from dura.testing import ReplayDiverged
 
@@ -51,7 +51,7 @@ def test_only_the_application_s_frames_are_its_own(shop):
     assert not own.has(shop.installed_shop_log.stamp())
 
 
-@pytest.mark.parametrize("checksum", [code_checksum, lambda function: fingerprint_of(function, {})])
+@pytest.mark.parametrize("checksum", [code_checksum, lambda function: fingerprint_of(reached_by(function, known := {}), known)])
 def test_only_the_application_s_code_changes_a_checksum(shop, checksum):
     before = checksum(shop.logs), checksum(shop.reads_the_clock)
     for function in (shop.installed_shop_log.stamp, shop.helper.stamp):
