@@ -47,7 +47,7 @@ def test_the_command_that_a_refused_result_recommends_only_shows_the_task(dura, 
     if asks:
         assert dura("answer", store, task_id, "fail").code == 0
     refusal = " ".join(dura("set-result", store, task_id, "ship", "--value", "null").err.split())
-    assert ("is about to run" if asks else "has started to run") in refusal
+    assert "has started to run" in refusal
     sandbox.drain()
     [command] = re.findall(r"`dura ([a-z-]+)` shows", refusal)
     shown = dura(command, store, task_id).out

@@ -344,7 +344,7 @@ def test_steps_take_the_backends_attempts_and_pauses_while_they_are_set(
     hourly = dura.RetryStrategy(kind="fixed", base_seconds=3600)
     for options, soon, in_all in (({"attempts": 7, "retry": hourly}, 1, 7), ({}, 5, 5)):
         ledger.clear()
-        configure(defaults={"attempts": 1}, **options)
+        configure(defaults={"attempts": 1}, ask_before_undo=False, **options)
         order.enqueue()
         dura_sandbox.advance(minutes=10)
         assert ledger.count("ship") == soon
@@ -355,9 +355,9 @@ def test_steps_take_the_backends_attempts_and_pauses_while_they_are_set(
 @pytest.mark.parametrize(
     ("options", "asks"),
     [
-        ({}, False),
-        ({"ask_before_undo": True}, True),
-        ({"defaults": {"ask_before_undo": True}}, True),
+        ({}, True),
+        ({"ask_before_undo": False}, False),
+        ({"defaults": {"ask_before_undo": False}}, False),
         ({"ask_before_undo": True, "tasks": {"site_tests.order": {"ask_before_undo": False}}}, False),
     ],
 )
@@ -428,10 +428,10 @@ def test_a_task_fails_at_its_timeout(sandbox: Sandbox, configure: Callable[..., 
 
 
 def test_tasks_of_the_application_itself_take_the_backends_options(configure: Callable[..., None]) -> None:
-    configure(attempts=9, ask_before_undo=True)
-    assert (get_app().attempts, get_app().ask_before_undo) == (9, True)
+    configure(attempts=9, ask_before_undo=False)
+    assert (get_app().attempts, get_app().ask_before_undo) == (9, False)
     configure()
-    assert (get_app().attempts, get_app().ask_before_undo) == (5, False)
+    assert (get_app().attempts, get_app().ask_before_undo) == (5, True)
 
 
 @pytest.mark.parametrize("options", [{"attempts": 0}, {"retry": 60}, {"ask_before_undo": "false"}])

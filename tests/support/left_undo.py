@@ -36,5 +36,7 @@ def order_with_undo_left(app: Dura, state: str = "cancelled") -> str:
     else:
         app.emit("sold out")
     drain(app)
+    app.answer(handle, "fail")  # The function no longer reaches those steps, so the order has asked.
+    drain(app)
     assert handle.status() == state
     return handle.task_id

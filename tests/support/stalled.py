@@ -113,7 +113,7 @@ def abandoned(engine: DurableEngine, advance: Callable[[float], object]) -> str:
 
 
 def needy(engine: DurableEngine) -> str:
-    """It was cancelled, and has failed because its undo step needs the step `weigh`, which a deploy has inserted."""
+    """It was cancelled, and waits because its undo step needs the step `weigh`, which a deploy has inserted."""
     deployed = False
 
     def pack_order(ctx: Context) -> None:
@@ -126,7 +126,7 @@ def needy(engine: DurableEngine) -> str:
     deployed = True
     engine.cancel_task(task_id)
     work(engine, app)
-    while engine.get_task(task_id).state == "sleeping":
+    while not engine.open_questions(task_id):
         engine.wake_task(task_id)
         work(engine, app)
     return task_id
