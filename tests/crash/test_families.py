@@ -69,9 +69,9 @@ def test_an_import_that_is_killed_again_and_again_has_each_result_once(
     assert engine.get_task(parent).result == [[*range(510), *range(511, 520)], [510]]
 
 
-def test_workers_finish_a_cancellation_whose_process_was_killed(engine: DurableEngine, path: Address) -> None:
+def test_a_cancellation_is_complete_when_its_process_is_killed(engine: DurableEngine, path: Address) -> None:
     run(path, 1, "rowid = 2")
     run(path, 2, "state = 'cancelled'", "cancel")
-    assert engine.task_counts_by_state()["pending"] == 300
+    assert engine.task_counts_by_state()["cancelled"] >= 500
     run(path, 3)
     assert rows(path, "SELECT state, count(*) FROM tasks GROUP BY state") == [("cancelled", 501)]

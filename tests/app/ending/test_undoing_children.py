@@ -470,6 +470,18 @@ async def in_a_step_in_except(shop, ctx):
         raise GiveUp("sorry") from error
 
 
+async def in_except_in_a_step(shop, ctx):
+    def reserve():
+        shop.ship.spawn("b")
+        try:
+            refuse()
+        except GiveUp:
+            shop.ship.spawn("a")
+            raise
+
+    await ctx.step("reserve", reserve)
+
+
 async def in_finally(shop, ctx):
     try:
         raise GiveUp("declined")
@@ -502,7 +514,15 @@ async def awaited_in_except(shop, ctx):
 @both_kinds
 @pytest.mark.parametrize(
     "rest",
-    [in_except, in_a_step_in_except, in_finally, in_an_undo_step, after_a_handled_failure, awaited_in_except],
+    [
+        in_except,
+        in_a_step_in_except,
+        in_except_in_a_step,
+        in_finally,
+        in_an_undo_step,
+        after_a_handled_failure,
+        awaited_in_except,
+    ],
 )
 def test_only_an_unawaited_reaction_to_the_final_failure_goes_on(shop, kind, rest):
     shop.order(rest, kind)

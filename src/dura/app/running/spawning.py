@@ -88,7 +88,9 @@ def request(run: TaskRun, spawn: Spawn, prepare: Prepare) -> Spawn:
 
 def spawn_effect(run: TaskRun, spawn: Spawn, prepare: Prepare, write: Write | None) -> None:
     """Make a spawn from code that is not replayed. `write` is the application's transaction, if any."""
-    if spawn.in_handler and run.executing() is None:
+    if spawn.in_handler and (executing := run.executing()) is not None:
+        run.failure_path.note_call_in_step(executing.step.name, spawn, handled_error())
+    elif spawn.in_handler:
         run.failure_path.note_call(spawn, handled_error())
     if not run.effects.match(spawn, write):
         spawn.new = prepare(spawn.new)
