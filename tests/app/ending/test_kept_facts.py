@@ -363,10 +363,20 @@ def test_a_step_whose_result_cannot_be_stored_waits_for_that_result(app, sandbox
 
 @both_kinds
 @pytest.mark.parametrize(
-    ("step", "status"), [("ship", "sleeping"), (SHIP, "cancelled")], ids=["plain", "irreversible"]
+    ("step", "status", "effects"),
+    [
+        ("ship", "cancelled", ["ship", "refund"]),
+        (Step("ship", once=True), "sleeping", ["ship"]),
+        (SHIP, "cancelled", ["ship"]),
+    ],
+    ids=["plain", "once", "irreversible"],
 )
-def test_a_cancellation_does_not_refund_a_step_that_has_returned(app, sandbox, done, kind, step, status):
+def test_a_cancellation_treats_a_step_that_has_returned_as_done(
+    app, sandbox, done, kind, step, status, effects
+):
     handle = unstorable_order(app, kind, done, step).spawn()
     sandbox.advance("1h")
     cancel(sandbox, handle)
-    assert (handle.status(), done) == (status, ["ship"])
+    assert (handle.status(), done) == (status, effects)
+    if step == "ship":
+        assert stored(app, "SELECT kind FROM dura_discrepancies") == [("undo_unknown",)]
