@@ -370,6 +370,42 @@ def test_only_a_payload_that_its_task_refuses_is_unchecked(path: Address, writte
     assert set(rows(path, "SELECT task_id, checkpoint_name FROM checkpoints WHERE unchecked = 1")) == refused
 
 
+def test_undo_steps_and_marks_move_to_rows_of_calls(path: Address, written_by: Restore) -> None:
+    written_by("2.13.0")
+    owed = '{"steps": ["refund", "release"], "after": "ship", "open": [], "hung": false}'
+    ending = '{"state":"failed","reason":{"type": "OSError", "in_doubt": ["order post"]},"intact":true}'
+    add_task(path, "order", "{}", owed=owed, ending=ending)
+    marks = {
+        "ship": "null",
+        "mail": '"repeated"',
+        "post": '"doubted"',
+        "the work that this copy keeps from task 7": "1",
+    }
+    for step, value in marks.items():
+        name, state = f"begins irreversible step: {step}", f'{{"returned": {value}}}'
+        insert(
+            path,
+            "checkpoints",
+            task_id="order",
+            checkpoint_name=name,
+            state=state,
+            updated_at=EARLIER,
+            kind="write",
+        )
+    upgrade(path)
+    calls = "SELECT step_name, undo_position, effect, doubt FROM dura_calls WHERE task_id = 'order' ORDER BY step_name"
+    assert rows(path, calls) == [
+        ("mail", None, "begun", "open"),
+        ("post", None, "begun", "dismissed"),
+        ("refund", 1, None, None),
+        ("release", 2, None, None),
+        ("ship", None, "begun", None),
+    ]
+    [(original, left)] = rows(path, "SELECT copied_from, owed FROM tasks WHERE task_id = 'order'")
+    assert (original, json.loads(left)) == ("7", {"after": "ship", "open": [], "hung": False})
+    assert rows(path, "SELECT 1 FROM checkpoints WHERE checkpoint_name LIKE 'begins irreversible%'") == []
+
+
 def test_damaged_json_stays_as_it_is(path: Address, written_by: Restore) -> None:
     written_by("2.13.0")
     upgradable = (
@@ -378,7 +414,7 @@ def test_damaged_json_stays_as_it_is(path: Address, written_by: Restore) -> None
     )
     damages = [upgradable, f"{upgradable}, }}", f"[{upgradable}}}]", "", "7", "null", "{}", "[" * 100_000]
     for number, text in enumerate(damages):
-        add_task(path, f"damaged-{number}", text, kept_times=text, ending=text)
+        add_task(path, f"damaged-{number}", text, kept_times=text, ending=text, owed=text)
         for namespace in ("dura.retentions", "dura.schedules", "dura.audit"):
             add_state(path, namespace, f"damaged-{number}", text)
 
@@ -387,6 +423,7 @@ def test_damaged_json_stays_as_it_is(path: Address, written_by: Restore) -> None
         return {
             table: [[cell for cell in row if cell is not None] for row in found if "damaged-" in str(row)]
             for table, found in dump(path).items()
+            if "damaged-" in str(found)
         }
 
     before = damaged_rows()

@@ -82,14 +82,13 @@ def test_a_result_that_always_times_out_leaves_a_step_with_once_in_doubt(app, pa
 
 
 @pytest.mark.parametrize("kind", ["ordinary", "concurrent"])
-def test_a_result_that_always_times_out_fails_its_step_after_one_call(app, path, kind):
+def test_a_result_that_always_times_out_is_asked_for_after_one_call(app, path, kind):
     calls = []
-    handle = tasks_with_a_large_step(app, calls)[kind].spawn()
+    tasks_with_a_large_step(app, calls)[kind].spawn()
     fail_large(path, "checkpoints", "state")
-    with app.workers(1), pytest.raises(TaskFailed) as failed:
-        handle.result(60)
-    assert (calls, failed.value.kind) == ([1], "NotStorable")
-    assert "statement_timeout" in failed.value.message
+    with app.workers(1):
+        wait_until(app.engine.open_questions)
+    assert (calls, "statement_timeout" in app.engine.open_questions()[0].question) == ([1], True)
     assert rows(path, "SELECT step_name, error::json->>'type' FROM dura_failed_calls") == [
         ("export", "NotStorable")
     ]
@@ -109,12 +108,12 @@ def test_timeouts_that_pass_cost_nothing(app, path, kind):
 def test_a_task_whose_result_the_server_never_takes_fails_and_is_undone(app, path, is_async):
     calls, undone = [], []
 
-    @app.task
+    @app.task(ask_before_undo=False)
     def ordinary(ctx: Context) -> str:
         ctx.on_failure("undo", undone.append, 1)
         return large(calls)
 
-    @app.task
+    @app.task(ask_before_undo=False)
     async def concurrent(ctx: AsyncContext) -> str:
         ctx.on_failure("undo", undone.append, 1)
         return large(calls)

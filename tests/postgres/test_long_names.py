@@ -36,13 +36,13 @@ def test_a_step_is_refused_before_it_runs_and_earlier_ones_are_undone(
     app, done = Dura(engine.db_path, attempts=1), list[str]()
     app.use(engine)
 
-    @app.task(attempts=1)
+    @app.task(attempts=1, ask_before_undo=False)
     def order(ctx: Context) -> None:
         ctx.on_failure("refund", done.append, "refund")
         ctx.on_failure(name, done.append, "undo")
         ctx.step(f"{name}!", done.append, "step")
 
-    with app.workers(1), pytest.raises(TaskFailed, match=r"before it reached the on_failure.*PostgreSQL"):
+    with app.workers(1), pytest.raises(TaskFailed, match="PostgreSQL"):
         order.spawn().result(60)
     with pytest.raises(NotStorable):
         engine.checkpoint(

@@ -51,7 +51,9 @@ def test_only_the_application_s_frames_are_its_own(shop):
     assert not own.has(shop.installed_shop_log.stamp())
 
 
-@pytest.mark.parametrize("checksum", [code_checksum, lambda function: fingerprint_of(reached_by(function, known := {}), known)])
+@pytest.mark.parametrize(
+    "checksum", [code_checksum, lambda function: fingerprint_of(reached_by(function, known := {}), known)]
+)
 def test_only_the_application_s_code_changes_a_checksum(shop, checksum):
     before = checksum(shop.logs), checksum(shop.reads_the_clock)
     for function in (shop.installed_shop_log.stamp, shop.helper.stamp):
