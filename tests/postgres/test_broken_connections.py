@@ -275,3 +275,28 @@ def test_the_timeout_of_a_result_does_not_wait_for_the_server(proxy, monkeypatch
             app.task(name="report")(lambda: None).spawn().result(timeout=timeout)
         proxy.is_down = False
         wait_until(lambda: not app.endings._watcher)
+
+
+def test_a_spawn_in_a_step_waits_until_the_server_is_back(
+    proxy: Proxy, caplog: pytest.LogCaptureFixture
+) -> None:
+    app, charges = Dura(proxy.address), []
+    app.use(DurableEngine(proxy.address, busy_timeout_ms=100))
+    mail = app.task(name="mail")(lambda: None)
+
+    def charge() -> None:
+        charges.append(1)
+        if len(charges) == 1:
+            proxy.cut("before", "INSERT INTO tasks", stays_down=True)
+        mail.spawn()
+
+    @app.task
+    def order(ctx: Context) -> None:
+        ctx.step("charge", charge)
+
+    handle = order.spawn()
+    with closing(app.engine), app.workers(1):
+        wait_until(lambda: "waits for the store" in caplog.text)
+        proxy.is_down = False
+        handle.result(60)
+        assert (charges, len(app.find(name="mail"))) == ([1], 1)
