@@ -65,7 +65,7 @@ def checkpoints():
         ((3, 51, 3), "default", 1000),
     ]:
         with (
-            mock.patch.object(connection.Database, "sqlite_version_info", version),
+            mock.patch.object(sqlite3, "sqlite_version_info", version),
             closing(connections[alias]) as own,
         ):
             assert own.cursor().execute("PRAGMA wal_autocheckpoint").fetchall() == [(expected,)]
