@@ -243,12 +243,22 @@ class _Trial:
         )
         is_predicted = any("would wait for corrected code" in each.message for each in report.findings)
         is_cut_short = any(each.kind is FindingKind.LOST_UNDO for each in report.findings)
-        if self._is_held(life) and edits <= _NEVER_HELD and not is_cut_short:
+        if self._is_held(life) and edits <= _NEVER_HELD and not (is_cut_short or self._has_moved_up(life)):
             yield f"waits for corrected code after {_listed(edits)}"
         if self._is_held(life) and report.is_safe:
             yield "waits for corrected code after a safe report"
         if is_predicted and self._production.rows(life)[0].state == "completed":
             yield "completes, although it was to wait for corrected code"
+
+    def _has_moved_up(self, life: Life) -> bool:
+        """Whether a step that the task had not finished now precedes a finished call, which looks like a rename."""
+        finished, program = self._pasts[life.who].finished, self._world.program
+        return "reorder" in self._deploy.edits and any(
+            program.precedes(place, later)
+            for place in life.open_calls()
+            for later in finished
+            if place.node in program.nodes and later.node in program.nodes
+        )
 
     def _wrong_undoing(self, life: Life) -> Iterator[str]:
         """Breaches of `ask_before_undo` and `undo_cancels_children`, which no edit excuses."""
@@ -303,7 +313,8 @@ class _Trial:
             yield "repeated effect", _listed(twice)
         if twice := [question for question, times in life.answers.items() if times > 1]:
             yield "repeated question", _listed(twice)
-        if life.decisions:
+        # A task that cannot know whether it has reached all its undo steps asks before it runs them.
+        if life.decisions and not (self._pasts[life.who].may_owe_more and life.is_cancelled):
             yield "broken task", "(it asks before undo)"
         rows = production.rows(life)
         if self._is_held(life):

@@ -177,6 +177,15 @@ def test_a_step_after_the_removed_last_step_looks_renamed(shop):
     assert shop.ends() == ["log", "ship"]
 
 
+@pytest.mark.xfail(
+    strict=True, reason="the history does not tell a step that was moved up from an inserted one"
+)
+def test_a_step_that_the_task_has_not_begun_may_be_moved_above_a_finished_one(shop):
+    shop.start(OLD)
+    shop.deploy(lines(LOG, SHIP, CHARGE, SLEEP))
+    assert shop.ends() == ["log", "charge", "ship"]
+
+
 def test_a_step_that_is_being_retried_is_not_new(shop):
     shop.down.add("ship")
     shop.start(lines(LOG, CHARGE, SHIP))
