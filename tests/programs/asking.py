@@ -206,8 +206,8 @@ class _Court:
 
     def on_action(self, target: _Task, entry: Entry) -> None:
         request, plan = entry.value.request, entry.value.plan
-        if plan is None and isinstance(request, Cancel) and target.state == "cancelled":
-            return  # A second cancellation does nothing.
+        if plan is None and isinstance(request, Cancel) and target.state != "live":
+            return  # The cancellation of an ended task does nothing.
         for each in (plan.task, *plan.family):
             task = self.tasks[each.task_id]
             task.finished.difference_update(each.repeated)

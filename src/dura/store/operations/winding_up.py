@@ -35,16 +35,20 @@ A retry's pause, a limit and a rate do not count.
 """
 
 _WORKING: Final = f"""
-    SELECT t.task_id, t.parent_id, t.parent_step, t.finishes_for IS NULL AND {family.IS_AWAITED}, {_IS_HELD_UP}
-    FROM {_PICKED} CROSS JOIN runs r ON r.run_id = t.last_attempt_run
-    WHERE t.terminal_at IS NULL AND t.ending IS NULL AND t.cancellation IS NULL ORDER BY pick.key
+    SELECT t.task_id, t.parent_id, t.parent_step, t.finishes_for IS NULL AND {family.IS_AWAITED}, {_IS_HELD_UP},
+           COALESCE(t.terminal_at, t.ending, t.cancellation) IS NULL
+    FROM {_PICKED} CROSS JOIN runs r ON r.run_id = t.last_attempt_run ORDER BY pick.key
 """  # noqa: S608 - constants
-"""Selects the `:tasks` that are still at work. One that was cancelled, and asks about an unknown outcome, is not."""
+"""Selects the `:tasks`. The last column says whether one is still at work, and has not been cancelled.
+
+As a condition, it could make PostgreSQL read all tasks.
+"""
 
 
 def wind_up(tx: Transaction, members: Sequence[str], ancestor: str) -> None:
     """Cancel the locked members that are awaited or held up, and let the others finish for `ancestor`."""
-    rows = tx.execute(_WORKING, {"tasks": json.dumps(members), "now": tx.now}).fetchall()
+    found = tx.execute(_WORKING, {"tasks": json.dumps(members), "now": tx.now}).fetchall()
+    rows = [row for *row, is_working in found if is_working]
     groups = _groups(tx.connection, {parent for _, parent, *_ in rows})
     unwanted, finishing = [], []
     for task_id, parent, step, is_awaited, is_held_up in rows:
@@ -64,7 +68,7 @@ def cancel_if_finishing(tx: Transaction, task_id: str) -> bool:
     if (ancestor := family.finishes_for(tx.connection, task_id)) is None:
         return False
     _cancel(tx, [task_id], ancestor)
-    wind_up(tx, [each.task_id for each in lock_family(tx, task_id) if each.is_own], ancestor)
+    wind_up(tx, [each.task_id for each in lock_family(tx, task_id) if each.is_own and each.is_live], ancestor)
     return True
 
 

@@ -31,10 +31,10 @@ _MAX_FUNCTION_WAIT_SECONDS: Final = 60.0
 
 _PICKED: Final = "json_each(:tasks) pick CROSS JOIN tasks t ON t.task_id = pick.value"
 
-_UNFINISHED: Final = f"""
+_STANDINGS: Final = f"""
     SELECT t.task_id, t.last_attempt_run, t.ending IS NOT NULL AND t.state != 'running',
-           CASE WHEN t.has_place IS NULL THEN t.limit_key END
-    FROM {_PICKED} WHERE t.terminal_at IS NULL ORDER BY pick.key DESC
+           CASE WHEN t.has_place IS NULL THEN t.limit_key END, t.terminal_at IS NULL
+    FROM {_PICKED} ORDER BY pick.key DESC
 """  # noqa: S608 - a constant
 
 
@@ -54,8 +54,10 @@ def stop_or_sleep(tx: Transaction, holder: Holder) -> bool:
     tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (task_id, FAMILY_STEP))
     if not (members := _own_members(tx, task_id)):
         return True
-    wind_up(tx, members, task_id)
-    if (awaited := _unfinished(tx, task_id, members) or _executing(tx, members)) is None:
+    live = [each.task_id for each in members if each.is_live]
+    wind_up(tx, live, task_id)
+    awaited = _unfinished(tx, task_id, live) or _executing(tx, [each.task_id for each in members])
+    if awaited is None:
         return True
     sleep_for(tx, holder, awaited)
     return False
@@ -98,15 +100,16 @@ def _waits_for_family(connection: Connection, task_id: str) -> bool:
     return bool(connection.execute(sql, (task_id,)).fetchall())
 
 
-def _own_members(tx: Transaction, task_id: str) -> list[str]:
+def _own_members(tx: Transaction, task_id: str) -> list[family.Descendant]:
     if not _waits_for_family(tx.connection, task_id):
         return []
-    return [each.task_id for each in lock_family(tx, task_id) if each.is_own]
+    return [each for each in lock_family(tx, task_id) if each.is_own]
 
 
 def _unfinished(tx: Transaction, task_id: str, members: Sequence[str]) -> Awaited | None:
     """Return a member that can still have an effect, and mark it as awaited. The youngest probably ends last."""
-    rows = tx.execute(_UNFINISHED, {"tasks": json.dumps(members)}).fetchall()
+    found = tx.execute(_STANDINGS, {"tasks": json.dumps(members)}).fetchall()
+    rows = [row for *row, is_live in found if is_live]
     locks = ancestors.held_limit_keys(tx.connection, task_id) if rows else ()
     for member, run_id, only_undoes, needed_key in rows:
         if needed_key not in locks and (not only_undoes or may_have_undo_steps(tx, member)):
