@@ -95,9 +95,9 @@ def test_steps_that_vary_get_no_estimate(detail: TaskDetail) -> None:
         ("pause", OutcomeKind.TIMER, "pause", "timer", False),
         ("charge", OutcomeKind.CANCELLED, "charge", "cancelled", False),
     ],
-    ids=["mark", "step named like the mark", "other write", "timer", "cancelled"],
+    ids=["write", "timer", "cancelled"],
 )
-def test_only_the_mark_of_a_copy_is_shown_as_its_original(
+def test_an_outcome_without_a_function_says_what_it_is(
     detail: TaskDetail, name: str, kind: str | None, label: str, result: str, has_value: bool
 ) -> None:
     now = detail.task.enqueued_at

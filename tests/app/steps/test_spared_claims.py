@@ -1,5 +1,6 @@
 """A write after which other runs begin their steps without a read leaves the claims of those runs alone."""
 
+import inspect
 from contextlib import suppress
 from contextvars import Context as Variables
 from types import SimpleNamespace
@@ -43,7 +44,8 @@ def writes(real, monkeypatch):
     def watched(operation, **options):
         def noting(tx):
             result = operation(tx)
-            name = getattr(operation, "func", operation).__qualname__.split(".<")[0].split(".")[-1]
+            own = inspect.unwrap(operation)
+            name = getattr(own, "func", own).__qualname__.split(".<")[0].split(".")[-1]
             found.append((name, tx.invalidates_claims))
             return result
 

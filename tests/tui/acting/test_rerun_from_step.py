@@ -37,7 +37,7 @@ async def test_the_selected_step_is_the_first_that_runs_again(path, engine, cloc
     assert done == ["charge", "invoice", "mail", "invoice", "mail"]
 
 
-async def test_a_copy_names_its_original_and_not_its_mark(path, engine, clock, capsys):
+async def test_a_copy_names_its_original(path, engine, clock, capsys):
     def order(engine, task):
         for step in "charge", "invoice":
             engine.checkpoint(task_id=task.task_id, step_name=step, fn=lambda: None)
@@ -52,7 +52,6 @@ async def test_a_copy_names_its_original_and_not_its_mark(path, engine, clock, c
     pages = [capsys.readouterr().out]
     async with running(path, clock, size=(120, 40)) as pilot:
         await open_task(pilot, copy.task_id)
-        table(pilot).move_to(next(key for key in table(pilot).keys if original in key))
         await caught_up(pilot)
         await says(pilot, "O run again")
         pages.append(text(pilot))
