@@ -102,7 +102,7 @@ class _AskingWorld(World):
         if choice == "again and cancel" and self.random.random() < 0.6:
             self.sandbox._run_one([self.app])
             self.look()
-        if "cancel" in choice:
+        if "cancel" in choice and self.states[asked.task_id] == "live":
             self.cancel([asked.task_id])
 
 
