@@ -15,7 +15,6 @@ from typing import Any, Final
 from zlib import crc32
 
 from dura.app.declaring.code_checksum import compiled
-from dura.app.declaring.definition import Definition
 from dura.app.declaring.fingerprints import closure_of, through_modules
 from dura.app.declaring.lazy_imports import eager_values
 from dura.app.declaring.steps import Step
@@ -82,8 +81,8 @@ def _texts_of_code(value: Any, names: set[str]) -> Iterator[str]:
         attributes = vars(value).copy()
         for name in names.intersection(attributes):
             yield from _texts_in(attributes[name], is_constant=name.isupper())
-    elif callable(value) and type(task := getattr_static(value, "definition", None)) is Definition:
-        yield task.name
+    elif callable(value) and (definition := getattr_static(value, "definition", None)) is not None:
+        yield from _texts_in(getattr_static(definition, "name", None), is_constant=False)
 
 
 def _texts_in(value: Any, *, is_constant: bool, depth: int = 0) -> Iterator[str]:
