@@ -330,6 +330,10 @@ def test_a_renamed_exit_step_does_not_run_again(shop, is_cancelled):
     shop.deploy(block.format("halt"))
     if is_cancelled:
         shop.handle.cancel()
+        shop.sandbox.drain()
+        shop.app.answer(
+            shop.handle, "fail"
+        )  # The replay has not reached the last step, so the task asks first.
     assert (shop.is_held(), shop.done) == (True, ["charge", "stop"])
 
 
