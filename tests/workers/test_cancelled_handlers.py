@@ -51,7 +51,7 @@ def test_a_cancellation_ends_a_handler_that_catches_exceptions(engine, caplog):
         wait_until(lambda: seen)
         engine.cancel_task(task_id)
         wait_until(lambda: len(seen) == 2)
-    assert seen == ["began", "Stop"]
+    assert seen == ["began", "WorkCancelled"]
     assert engine.get_task(task_id).state == "cancelled"
     assert "failed" not in caplog.text
 

@@ -83,7 +83,7 @@ def test_a_step_that_never_awaits_hears_of_its_cancellation_from_the_pool(real, 
         wait_until(lambda: done)
         handle.cancel()
         wait_until(lambda: len(done) == 2)
-    assert done == [0, "Stop"]
+    assert done == [0, "WorkCancelled"]
 
 
 def test_a_cancellation_through_anyio_takes_few_turns_of_the_loop(app):
