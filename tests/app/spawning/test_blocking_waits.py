@@ -290,8 +290,9 @@ def test_an_async_function_that_cancels_its_wait_goes_on_with_its_slots(real):
 
 
 def test_a_task_that_fails_in_line_for_its_slot_keeps_its_backoff(real, clock, done):
-    limit, double, go = Limit("api", 1, only_running=True), double_of(real), threading.Event()
-    other = real.task(name="other", limit=limit)(lambda: go.wait(60))
+    limit, has_slot, go = Limit("api", 1, only_running=True), threading.Event(), threading.Event()
+    double = double_of(real, lambda: has_slot.wait(60))
+    other = real.task(name="other", limit=limit)(lambda: has_slot.set() or go.wait(60))
     in_line = (
         "SELECT 1 FROM waits JOIN runs USING (run_id) WHERE step_name = 'dura.limit' AND state = 'running'"
     )
