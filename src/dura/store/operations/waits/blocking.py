@@ -109,8 +109,13 @@ def forget_interrupted(tx: Transaction, run_id: str, token: int) -> set[str]:
     """Delete the blocking waits of a task's earlier claims. Return the ids of the tasks for which it was parked."""
     task_id = require_held(tx, run_id, token).task_id
     tx.execute("DELETE FROM waits WHERE task_id = ? AND blocking_claim IS NOT NULL", (task_id,))
+    return _parked_for(tx, task_id)
+
+
+def _parked_for(tx: Transaction, task_id: str) -> set[str]:
     parked = tx.execute(
-        "SELECT event_name FROM waits WHERE task_id = ? AND event_name LIKE ? AND unreached IS NULL",
+        "SELECT event_name FROM waits WHERE task_id = ? AND event_name LIKE ? AND unreached IS NULL "
+        "AND blocking_claim IS NULL",
         (task_id, f"{ENDED}%"),
     )
     return {wait_target(event).subject for (event,) in parked.fetchall()}
@@ -138,7 +143,9 @@ def _close(tx: Transaction, run: Run, wait: Wait) -> bool:
     if not _take_slots_back(tx, run, wait):
         return False
     tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name = ?", (run.task_id, wait.step))
-    _mark_spawn(tx, run.task_id, wait_target(wait.event).subject, None)
+    # If the run is parked at another wait, the function's next call needs this child too.
+    if not _parked_for(tx, run.task_id):
+        _mark_spawn(tx, run.task_id, wait_target(wait.event).subject, None)
     return True
 
 
