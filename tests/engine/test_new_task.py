@@ -32,6 +32,7 @@ def spawn_unusual(engine: DurableEngine, *, by_name: int) -> NewTask:
         retry_strategy=json.dumps(RetryStrategy().to_dict()), max_attempts=2, queue="bank", steps='["pay"]',
         max_reclaims=3, undoes=1, parent_id=parent_id, parent_step="charge 7", limit_key="bank 1", limit_count=4,
         by_name=by_name, limit_only_running=1, priority=5, kept_for=parent_id, meta='{"tenant": "a"}',
+        defaults='{"fee": 5}',
     )  # fmt: skip
     engine.database.write_together(spawn, [new])
     return new

@@ -26,4 +26,4 @@ def test_a_timing_keeps_its_module_its_source_and_its_hints(timing: Cron | Every
     assert kind.__module__ == "dura.timing"
     assert pickle.loads(pickle.dumps(timing)) == timing
     assert f"class {kind.__name__}:" in inspect.getsource(kind)
-    assert get_type_hints(kind)["missed"] == get_type_hints(kind.__init__)["missed"] == Missed
+    assert get_type_hints(kind)["missed"] == get_type_hints(kind.__init__)["missed"] == Missed | None

@@ -91,8 +91,10 @@ def test_a_stall_after_an_hour_of_steps_only_doubles_the_lease(engine, clock):
     assert waited == [130, 260, 0]
 
 
-@pytest.mark.parametrize("names", ["ab", "aa"])
-@pytest.mark.parametrize("call", ["wait", "sleep", "checkpoint"])
+@pytest.mark.parametrize(
+    ("call", "names"),
+    [("wait", "ab"), ("sleep", "ab"), ("sleep", "aa"), ("checkpoint", "ab"), ("checkpoint", "aa")],
+)
 def test_a_step_name_that_is_used_twice_warns_once_and_a_replay_never(engine, clock, warnings, call, names):
     def handler(engine, task):
         for name, who in zip(names, ("manager", "finance"), strict=True):

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from app.maintenance.test_skipping_schedules import problems, row
+from app.maintenance.schedule_rows import problems, row
 from dura import AsyncContext, Context, Dura, Every, Limit, Rate, RetryAfter, Step
 from dura.app.maintenance.scheduler import Scheduler
 from dura.presentation.lists.schedules import facts

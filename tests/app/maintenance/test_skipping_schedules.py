@@ -6,28 +6,13 @@ from datetime import timedelta
 
 import pytest
 
+from app.maintenance.schedule_rows import problems, row
 from dura import Context, Cron, Dura, DurableEngine, Every, GiveUp, InvalidValue, Monitor, RetryAfter
 from dura.app.maintenance.scheduler import Scheduler
-from dura.presentation.cells import plain
 from dura.presentation.lists.schedules import facts
-from dura.presentation.problems.schedule_problems import schedule_problems
 from dura.records import Want
 
 MINUTELY = Every("1m", overlap="skip")
-
-
-def look(app):
-    with Monitor(app.engine.db_path, clock=app.engine.now) as monitor:
-        return monitor.snapshot(Want(schedules=True, added_schedules=10))
-
-
-def row(app):
-    (found,) = look(app).schedules
-    return found
-
-
-def problems(app):
-    return [(each.kind, plain(each.text)) for each in schedule_problems(look(app), app.engine.now())]
 
 
 @pytest.fixture

@@ -245,7 +245,9 @@ def test_dura_worker_says_what_is_wrong_with_the_module(name: str, says: str, tm
     assert says in " ".join(result.stderr.split())
 
 
-def test_a_result_that_is_too_large_fails_its_task(app: Dura, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_result_that_is_too_large_fails_its_task_or_makes_its_step_ask(
+    app: Dura, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("dura.stored_json.bounds.MAX_JSON_CHARS", 10_000)
 
     @app.task
@@ -253,9 +255,12 @@ def test_a_result_that_is_too_large_fails_its_task(app: Dura, monkeypatch: pytes
         return ctx.step("large", str.ljust, "x", 20_000) if in_step else "x" * 20_000
 
     with app.workers(1):
-        for in_step in (False, True):
-            with pytest.raises(TaskFailed, match="too large"):
-                job.spawn(in_step=in_step).result(timeout=60)
+        with pytest.raises(TaskFailed, match="too large"):
+            job.spawn(in_step=False).result(timeout=60)
+        job.spawn(in_step=True)
+        wait_until(app.engine.open_questions)
+    [asked] = app.engine.open_questions()
+    assert "too large" in str(asked)
 
 
 def test_workers_of_the_engine_leave_async_tasks_to_those_of_the_application(app: Dura) -> None:
