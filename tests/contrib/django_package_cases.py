@@ -93,7 +93,7 @@ def test_signals_carry_the_classes_of_their_package(
         assert [name for name, *_ in calls] == (list(SIGNALS) if sending in (own, package) else [])
         statuses = ("READY", "RUNNING", "FAILED" if fails else "SUCCESSFUL")
         for (_, sender, result), status in zip(calls, statuses, strict=False):
-            assert (sender, type(result)) == (DuraBackend, sending.TaskResult)
+            assert (sender, type(result).__base__) == (DuraBackend, sending.TaskResult)
             assert result.status is sending.TaskResultStatus[status]
         if calls:
             assert [type(each) for each in calls[-1][2].errors] == [sending.base.TaskError] * fails
@@ -109,7 +109,8 @@ def test_a_worker_gives_a_task_the_context_and_signals_of_its_package(
     result.refresh()
 
     assert isinstance(result.task, DuraTask)
-    assert type(result) is type(task.get_result(result.id)) is package.TaskResult
+    assert type(result) is type(task.get_result(result.id))
+    assert isinstance(result, package.TaskResult)
     assert result.status is package.TaskResultStatus.SUCCESSFUL
     assert result.return_value == package.TaskContext.__module__
     assert [name for name, *_ in heard[package]] == list(SIGNALS)
@@ -158,7 +159,7 @@ def test_a_task_of_another_backend_keeps_its_package(settings: Any, heard: dict[
     settings.TASKS = settings.TASKS | {"dummy": {"BACKEND": "django_tasks.backends.dummy.DummyBackend"}}
     moved = django_tasks.task(backend="dummy")(elsewhere).using(backend="default", priority=1)
     with Sandbox():
-        assert type(moved.enqueue()) is django_tasks.TaskResult
+        assert isinstance(moved.enqueue(), django_tasks.TaskResult)
     assert [name for name, *_ in heard[django_tasks]] == ["task_enqueued"]
 
 

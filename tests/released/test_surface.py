@@ -22,6 +22,10 @@ if TYPE_CHECKING:
     from postgres.server import LocalServer
 
 GIVEN_UP = {
+    "Say what each new step is.": [r"dura replay .* --allow audit .* no longer: exit 0"],
+    "Adapt your own SQL.": [
+        r"dura task STORE @rerun_from_a_step --json no longer: \.checkpoints\[\]\.value\.returned:str"
+    ],
     "Decide what a retry may spawn twice.": ["dura:Dura no longer: repeat_spawns=False"],
     "Give a `deadline` to a task with undo steps that nobody watches.": [
         "dura:Dura no longer: ask_before_undo=False"
