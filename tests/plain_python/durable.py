@@ -74,6 +74,11 @@ class _Scene:
         task = self._app.task(self._function(), attempts=_ATTEMPTS, give_up_on=(Hopeless,))
         handle = self._sandbox.check_replay(task) if self._mode is Mode.CHECKED else task.spawn()
         self._sandbox.advance(days=1)
+        if self._app.engine.open_questions(
+            handle.task_id
+        ):  # In plain Python, every failure runs the undo steps.
+            self._app.answer(handle.task_id, "fail")
+            self._sandbox.advance(days=1)
         if handle.status() == "sleeping":  # It waits for its cancellation.
             handle.cancel()
             self._sandbox.advance(days=1)
