@@ -20,6 +20,7 @@ from dura.store.lifecycle.failure_reasons import Origin, origin_in
 from dura.store.operations.registry import schedules
 from dura.store.operations.waits.messages import NewMessage
 from dura.store.operations.waits.payloads import UnfitPayload
+from dura.store.read_only import ReadOnlyDatabase
 from dura.store.upkeep.retention_rules import Option, stored_rules
 from released.dumps import restore
 from released.stored_schemas import schema_after_opening
@@ -453,3 +454,15 @@ def test_a_scheduled_task_gets_the_name_of_its_schedule(
         added = engine.database.read(lambda each: schedules.added_page(each, "", "", 10))
     assert rows(path, f"SELECT schedule FROM tasks WHERE task_id = '{task_id}'") == [(name,)]
     assert (None, "wait") in [(each.timing.missed, each.timing.overlap) for _, each in added if each]
+
+
+def test_the_copy_of_a_dry_run_has_the_calls_that_an_upgrade_gives(
+    path: Address, written_by: Restore
+) -> None:
+    written_by("2.13.0")
+    calls = "SELECT task_id, step_name, failures, begun_at FROM dura_calls"
+    with closing(ReadOnlyDatabase(str(path), clock=lambda: NOW)) as store:
+        copied = store.read(lambda connection: connection.execute(calls).fetchall())
+    upgrade(path)
+    assert any(failures for _, _, failures, _ in copied)
+    assert set(copied) == set(rows(path, calls))
