@@ -249,6 +249,6 @@ def test_cleanup_passes_locked_tasks_and_removes_them_later(app, connection, clo
         app.using(connection).cancel(handle)
     app.using(connection).spawn(job)
     clock.advance(86_400)
-    cleaner = Cleaner(app.engine, timedelta(hours=2))
+    cleaner = Cleaner(app.engine, timedelta(hours=2), task_names=app.tasks)
     assert beside(connection, cleaner.clean) == 3
     assert cleaner.clean() == 2

@@ -231,7 +231,7 @@ def test_the_history_of_steps_arrives_and_their_keys_stay(
         source.database.write(partial(series.replace_periods, name="bill", before=[], after=[minute]))
     before = content(pair[0])
     copied = dura("copy", *pair, "--json").json["rows"]
-    assert (copied["dura_calls"], copied["dura_failed_calls"], copied["dura_series"]) == (4, 2, 1)
+    assert (copied["dura_calls"], copied["dura_failed_calls"], copied["dura_series"]) == (5, 2, 1)
     assert content(pair[1]) == before
     with closing(DurableEngine(pair[1], clock=clock)) as target:
         app.use(target)

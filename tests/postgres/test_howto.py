@@ -72,7 +72,15 @@ def checkout(manual, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(autouse=True)
 def _no_store(administrator: psycopg.Connection) -> None:
+    """Remove what a test has left, since it runs once for each manual."""
     administrator.execute("DROP SCHEMA IF EXISTS dura CASCADE")
+    tables = "SELECT format('DROP TABLE %I CASCADE', tablename) FROM pg_tables WHERE schemaname = 'public'"
+    roles = (
+        "SELECT format('DROP OWNED BY %1$I CASCADE; DROP ROLE %1$I', rolname) FROM pg_roles "
+        "WHERE rolname IN ('viewer', 'worker')"
+    )
+    for (statement,) in administrator.execute(f"{tables} UNION ALL {roles}").fetchall():
+        administrator.execute(statement)
 
 
 def test_store_is_moved_backed_up_and_restored(

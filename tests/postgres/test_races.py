@@ -204,7 +204,9 @@ def test_a_due_time_of_a_schedule_makes_one_task(engines: Engines, clock: Manual
     for day in range(1, min(ROUNDS, 60)):
         clock.advance(24 * HOUR)
         on_each(engines, lambda each: each.database.write(partial(schedules.spawn_due, name="nightly")))
-        assert engines[0].task_counts_by_state() == {"pending": day}
+        assert engines[0].task_counts_by_state()["pending"] == 1
+        engines[0].complete_run(run_id=claim(engines[0]).run_id, result=None)
+        assert engines[0].task_counts_by_state() == {"completed": day}
 
 
 def test_no_update_of_a_new_key_is_lost(engines: Engines) -> None:
