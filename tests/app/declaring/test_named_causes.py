@@ -2,7 +2,7 @@
 
 import pytest
 
-from dura import Context, EventTimeout, TaskFailed
+from dura import Context, EventTimeout
 from dura.stored_json import codec
 
 
@@ -30,5 +30,5 @@ def test_lack_of_memory_is_not_called_a_wrong_type(app, monkeypatch):
         ctx.step("read", lambda: ["large"])
 
     monkeypatch.setattr(codec, "_write", write_with_little_memory)
-    with pytest.raises(TaskFailed, match="ran out of memory"):
+    with pytest.raises(EventTimeout, match="ran out of memory"):
         load.spawn().result()

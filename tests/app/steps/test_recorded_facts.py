@@ -4,7 +4,7 @@ from contextlib import suppress
 
 import pytest
 
-from dura import AsyncContext, Context, Dura, GiveUp, RetryAfter, Step, TaskFailed
+from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, RetryAfter, Step, TaskFailed
 from dura.current import current
 from support.kinds import both_kinds, task_of
 from support.waiting import wait_until
@@ -257,7 +257,7 @@ def test_a_requeue_runs_the_inserted_step_that_undoing_needs(deploy, app, sandbo
     deploy(version(done, "if free", "pay", "unpay", "ask", "ship"))
     handle.cancel()
     sandbox.advance(hours=1)
-    with pytest.raises(TaskFailed, match="Requeue it to run 'if free'"):
+    with pytest.raises(EventTimeout, match="runs the new step 'if free'"):
         handle.result()
     assert done == ["pay"]
     app.engine.requeue_task(handle.task_id)
@@ -271,7 +271,7 @@ def test_an_owed_undo_step_that_was_removed_with_its_step_is_named(deploy, app, 
     deploy(version(done, "pack", "ask"))
     handle.cancel()
     sandbox.advance(hours=1)
-    with pytest.raises(TaskFailed, match=r"undo step 'unpay'.*Correct the function"):
+    with pytest.raises(EventTimeout, match=r"undo step 'unpay'.\s+Correct the function"):
         handle.result()
     deploy(first)
     app.engine.requeue_task(handle.task_id)
@@ -290,5 +290,5 @@ def test_a_branch_on_a_skipped_step_does_not_drop_a_refund(deploy, app, sandbox,
     deploy(checked)
     handle.cancel()
     sandbox.advance(hours=1)
-    with pytest.raises(TaskFailed, match="undo step 'unpay'"):
+    with pytest.raises(EventTimeout, match="undo step 'unpay'"):
         handle.result()
