@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 
 from dura import AsyncContext, Context, Dura, process_task
+from dura.cli import main
 from dura.monitor import Monitor
 from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import Want
@@ -208,3 +209,14 @@ def test_an_interrupted_undo_step_stays_owed_although_no_earlier_run_has_recorde
     engine.requeue_task(handle.task_id)
     work()
     assert (handle.status(), done) == ("cancelled", ["refund"])
+
+
+@both_kinds
+def test_a_cancellation_during_the_bug_is_a_warning_until_it_is_acknowledged(sandbox, done, kind):
+    shop = Shop(kind, done, OWING["in an argument"])
+    sandbox.drain()
+    shop.order.cancel()
+    sandbox.advance(hours=1)
+    assert [each.severity for each in reports(shop)] == ["warning"]
+    assert main(["acknowledge", str(shop.app.engine.database.address), shop.order.task_id]) == 0
+    assert reports(shop) == []
