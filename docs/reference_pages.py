@@ -24,7 +24,7 @@ from dura.cli.commands import COMMANDS, overall_help
 from dura_tui.command.arguments import make_parser
 
 SOURCE = Path(__file__).parents[1] / "src"
-DESCRIPTIONS = SOURCE / "dura" / "store" / "sqlite" / "migrations" / "descriptions.toml"
+DESCRIPTIONS = SOURCE / "dura" / "db" / "sqlite" / "migrations" / "descriptions.toml"
 
 PAGES = (*public_api.PAGES, "cli.md", "schema.md")
 

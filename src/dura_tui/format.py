@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dura.base.display import number, plural, printable, printable_lines, short_id, size
+from dura.base.shown_time import date_and_time
 from dura.presentation.clipping import clip, clip_among, clip_middle, told_apart
 from dura.presentation.text import (
     ago,
@@ -15,8 +17,6 @@ from dura.presentation.text import (
     rate,
     whole_duration,
 )
-from dura.text.display import number, plural, printable, printable_lines, short_id, size
-from dura.text.shown_time import date_and_time
 
 __all__ = [
     "ago",

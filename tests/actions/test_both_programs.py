@@ -15,13 +15,13 @@ from dura.actions.perform import perform, perform_all
 from dura.actions.permission import write_objection
 from dura.actions.request import By, Outcome, Status
 from dura.actions.tasks import Cancel, Extend, Requeue, TaskRequest, Wake
-from dura.address import is_server
+from dura.base.address import is_server
 from dura.cli import main
+from dura.db import audit
+from dura.db.marks import Mark, set_mark
 from dura.monitor import Monitor
 from dura.records import AuditQuery, AuditRow, BulkAction, StoreServer, Want
 from dura.redaction import Redaction
-from dura.store.core import audit
-from dura.store.core.marks import Mark, set_mark
 from dura_tui.actions.bulk import BulkOrder, carry_out_all
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.registry import ACTIONS, OFFERED

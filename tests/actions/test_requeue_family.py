@@ -15,7 +15,7 @@ from dura.engine import operators as calls
 from dura.monitor import Monitor
 from dura.presentation.task.error import error_lines
 from dura.records import AuditQuery, Want
-from dura.store.operations.repairs import requeuing
+from dura.store import requeuing
 from dura.testing import Sandbox
 from support.sandboxes import sandbox_on
 from support.stores import rows

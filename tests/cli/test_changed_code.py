@@ -10,7 +10,7 @@ import pytest
 
 from cli.shop import Command
 from dura import Context, Dura
-from dura.clock import system_clock
+from dura.base.clock import system_clock
 from dura.testing import Sandbox
 from support import asking
 from support.sandboxes import sandbox_on

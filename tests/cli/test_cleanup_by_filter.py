@@ -14,8 +14,8 @@ import pytest
 
 from cli.shop import Command, Shop
 from dura import Context, Dura, DurableEngine, GiveUp, Notice, process_task
+from dura.base.clock import system_clock
 from dura.cli import removing
-from dura.clock import system_clock
 from dura.testing import Sandbox
 from support import forked
 from support.clocks import ManualClock
@@ -244,7 +244,7 @@ KILLED = """
 import os, sys
 from dura.cli import main
 from dura.engine import cleaning
-from dura.store.upkeep import retention
+from dura.store import retention
 
 retention.BATCH, pauses = 1, iter(range(int(sys.argv[2]), -1, -1))
 cleaning.sleep = lambda _: next(pauses) or os._exit(9)

@@ -12,7 +12,7 @@ import sys
 import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, InvalidValue, Step, TaskFailed
-from dura.clock import system_clock
+from dura.base.clock import system_clock
 from support import forked
 from support.sandboxes import sandbox_on
 

@@ -13,10 +13,10 @@ import pytest
 
 from cli.shop import Command
 from dura import DurableEngine
+from dura.base.clock import system_clock
 from dura.cli import main
 from dura.cli.commands import status
 from dura.cli.health_check import health_of, report
-from dura.clock import system_clock
 from dura.presentation.cells import cell
 from dura.presentation.problems.problem import Kind, Problem, Severity
 from support.claims import claim

@@ -15,9 +15,9 @@ import pytest
 import dura.cli
 import dura_tui.cli
 from dura import DurableEngine, WorkflowSuspended
+from dura.base.display import printable
 from dura.redaction import MARK
 from dura.stored_json.bounds import MAX_DEPTH
-from dura.text.display import printable
 from support.claims import started
 from support.odd_values import odd_text, odd_value
 from support.stores import Address

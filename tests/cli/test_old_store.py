@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cli.shop import Command
-from dura.text.shell import quoted
+from dura.base.shell import quoted
 
 FIXTURE = Path(__file__).parent.parent / "fixtures" / "store-1.3.0.db"
 

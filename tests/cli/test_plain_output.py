@@ -14,7 +14,7 @@ import pytest
 
 from cli.shop import Command
 from dura import Context, Dura, DurableEngine, Step
-from dura.clock import system_clock
+from dura.base.clock import system_clock
 from dura.testing import Sandbox
 from support.dead_pools import kill_pool_during_load
 from support.sandboxes import sandbox_on

@@ -11,7 +11,7 @@ import pytest
 
 from cli.shop import Command, Shop
 from dura import DurableEngine
-from dura.clock import system_clock
+from dura.base.clock import system_clock
 from support.claims import claim
 from support.stores import dump, rows
 

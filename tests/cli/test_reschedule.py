@@ -7,9 +7,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from dura import Dura, DurableEngine, Limit
+from dura.base.clock import system_clock, to_text
 from dura.cli import acting, values
-from dura.clock import system_clock, to_text
-from dura.store.lifecycle.transitions import defer
+from dura.store.transitions import defer
 from support.claims import claim
 from support.stores import dump
 

@@ -9,7 +9,7 @@ import pytest
 
 from cli.shop import Command
 from dura import Context, DurableEngine, GiveUp, Monitor, RetryAfter, Step
-from dura.clock import system_clock
+from dura.base.clock import system_clock
 from dura.presentation.cells import plain
 from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import TaskDetail, Want

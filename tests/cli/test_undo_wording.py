@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dura import Context, Dura, GiveUp
-from dura.clock import system_clock
+from dura.base.clock import system_clock
 from support.sandboxes import sandbox_on
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from cli.shop import Command, Shop
-from dura.address import is_server
+from dura.base.address import is_server
 from support.shells import split
 from support.stores import dump, plain, rows
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from dura import DurableEngine
-from dura.ids import new_ids
+from dura.base.ids import new_ids
 from released.dumps import restore
 from support.stores import dump, own_connection, plain, rows
 from support.waiting import wait_until

@@ -13,7 +13,7 @@ from opentelemetry.sdk.trace.export import ConsoleSpanExporter, SimpleSpanProces
 
 from dura import AsyncContext, Context, Dura
 from dura.contrib.opentelemetry import Tracing
-from dura.store.lifecycle import holders
+from dura.store import holders
 
 holders._MAX_DOUBLINGS = 0  # The run is resumed at once after each kill.
 

@@ -25,8 +25,8 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 import dura.app.async_handler  # noqa: F401 - loaded once for all workers
 from dura import AsyncContext, Dura, DurableEngine, current_context
-from dura.clock import FOREVER
-from dura.store.lifecycle import holders
+from dura.base.clock import FOREVER
+from dura.store import holders
 from support.kinds import task_of
 from support.stores import plain
 from support.waiting import wait_until

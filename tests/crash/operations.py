@@ -15,12 +15,12 @@ from typing import Any, Final
 import pytest
 
 from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended
-from dura.reserved import POLL_EVENT
-from dura.store.core.settlement import Settlement
-from dura.store.operations.claims.claim import ClaimRequest
-from dura.store.operations.registry import schedules
-from dura.store.operations.steps.restart import restart
-from dura.store.operations.waits.events import Wait, wait_for_any
+from dura.base.reserved import POLL_EVENT
+from dura.db.settlement import Settlement
+from dura.store import schedules
+from dura.store.claim import ClaimRequest
+from dura.store.events import Wait, wait_for_any
+from dura.store.restart import restart
 from model.families import PARTS, Program
 from model.limits import spawn_limited
 from support.claims import claim
@@ -305,5 +305,5 @@ def seeded(operation: Operation, engine: DurableEngine, facts: Facts) -> object:
     random.seed(0)
     with pytest.MonkeyPatch.context() as patch:
         # A constant, not a seed: an operation may run twice before it is committed.
-        patch.setattr("dura.store.operations.claims.claim.token_step", lambda: 1)
+        patch.setattr("dura.store.claim.token_step", lambda: 1)
         return operation.act(engine, facts)

@@ -142,8 +142,8 @@ def test_every_confirmed_task_finishes_after_a_restart(tmp_path, accident, is_ki
 def test_processes_that_were_forked_without_hooks_draw_different_ids_and_tokens():
     program = """
 import ctypes, os
-from dura.ids import new_id
-from dura.store.operations.claims.claim import token_step
+from dura.base.ids import new_id
+from dura.store.claim import token_step
 for _ in range(3):
     if not ctypes.PyDLL(None).fork():
         print(new_id()[-15:], "-".join(str(token_step()) for _ in range(3)), flush=True)

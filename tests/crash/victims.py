@@ -29,8 +29,8 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from crash.operations import OPERATIONS, seeded
 from dura import DurableEngine, EngineError
-from dura.address import is_server
-from dura.store.core.write_queue import WriteRequest
+from dura.base.address import is_server
+from dura.db.write_queue import WriteRequest
 from support.stores import plain
 
 _plain_connect: Final = sqlite3.connect
@@ -54,7 +54,7 @@ class Trap:
             self._watch_exchanges(order.get("cut_at"))
 
     def _watch_exchanges(self, cut_at: int | None) -> None:
-        from dura.store.postgres.connection import ServerConnection
+        from dura.db.postgres.connection import ServerConnection
 
         results, receive, unanswered = ServerConnection._results, ServerConnection._receive, set()
 
@@ -205,7 +205,7 @@ def suffer(order: dict[str, Any], say: Say) -> None:
 def forked(order: dict[str, Any]) -> dict[str, Any]:
     """Let a child carry out the order, and return what it said and how it ended."""
     if is_server(order["path"]):
-        import_module("dura.store.postgres.database")  # Once for all children.
+        import_module("dura.db.postgres.database")  # Once for all children.
     reading, writing = os.pipe()
     victim = os.fork()
     if victim == 0:

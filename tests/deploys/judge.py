@@ -18,8 +18,8 @@ from deploys.program import STEPS, Place, Program
 from deploys.source import source_of
 from deploys.world import Life, ends_with_removed
 from dura.app.dry_run.survey import replay_tasks
+from dura.base.states import TERMINAL
 from dura.records.dry_run import DeployReport, FindingKind
-from dura.states import TERMINAL
 from dura.testing import UnsafeDeploy, check_deploy
 from support.stores import Address, dump
 

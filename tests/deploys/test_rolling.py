@@ -13,8 +13,8 @@ import pytest
 from deploys.rolling import Pool
 from dura import AsyncContext, Dura, DurableEngine
 from dura.app.declaring.fingerprints import fingerprint_of, reached_by
-from dura.clock import seconds_between
-from dura.store.operations.registry.pools import SILENT_SECONDS
+from dura.base.clock import seconds_between
+from dura.store.pools import SILENT_SECONDS
 from dura.workers.maintenance.registration import Registration
 from dura.workers.worker import WorkerOptions
 from support.clocks import ManualClock

@@ -14,7 +14,7 @@ import pytest
 import dura
 import dura.errors
 from docs.pages import PUBLIC_API, ROOT
-from dura.store.sqlite.versions import newest_schema
+from dura.db.sqlite.versions import newest_schema
 
 SOURCE = ROOT / "src" / "dura"
 NAMES: list[str] = PUBLIC_API["public_names"]()
@@ -87,7 +87,7 @@ def test_async_context_has_the_calls_of_the_context() -> None:
 
 
 def test_every_table_and_column_has_a_description() -> None:
-    described = tomllib.loads((SOURCE / "store/sqlite/migrations/descriptions.toml").read_text("utf-8"))
+    described = tomllib.loads((SOURCE / "db/sqlite/migrations/descriptions.toml").read_text("utf-8"))
     with closing(newest_schema()) as connection:
         columns = {
             table: [row[1] for row in connection.execute(f"PRAGMA table_info({table})")]

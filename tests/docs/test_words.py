@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from docs.pages import DOCS, PAGES, ROOT
-from dura.states import SleepCause, State
+from dura.base.states import SleepCause, State
 
 pytestmark = pytest.mark.core
 
@@ -42,7 +42,7 @@ def test_the_map_has_the_folders_that_exist() -> None:
         top = ROOT / "src" / package
         folders = {
             file.parent.name
-            for pattern in ("*/", "*/*/", "store/operations/*/")
+            for pattern in ("*/", "*/*/")
             for file in top.glob(f"{pattern}__init__.py")
         }
         assert set(re.findall(r" (\w+)/", part)) == folders
@@ -59,7 +59,7 @@ def test_files_that_are_named_exist(page: str) -> None:
     named = set(re.findall(r"`(\w+/[\w/]+\.(?:py|sql|sh))`", (ROOT / page).read_text("utf-8")))
     places = (ROOT / "src" / "dura", ROOT / "src", ROOT)
     missing = [path for path in named if not any((place / path).exists() for place in places)]
-    assert missing in ([], ["store/sqlite/migrations/NNNN.sql"])
+    assert missing in ([], ["db/sqlite/migrations/NNNN.sql"])
 
 
 @pytest.mark.parametrize("folder", ["src", "examples", "benchmarks"])

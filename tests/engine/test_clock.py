@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from dura.clock import add_seconds, present, system_clock, to_text
+from dura.base.clock import add_seconds, present, system_clock, to_text
 
 pytestmark = pytest.mark.core
 

@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 
 from dura import Dura, DurableEngine, Limit
-from dura.store.core.transaction import DueCheckTimer
+from dura.db.transaction import DueCheckTimer
 from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import Address, rows, trace
@@ -41,7 +41,7 @@ def test_pausing_and_resuming_take_no_statement_for_keys_of_other_queues(
 def test_workers_claim_between_two_slow_checks_for_sleepers(
     engine: DurableEngine, path: Address, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dura.store.operations.claims.due._BATCH", 5)
+    monkeypatch.setattr("dura.store.due._BATCH", 5)
     # By this stopwatch, each check takes a second.
     engine.database.due_timer = DueCheckTimer(count().__next__)
     for _ in range(15):

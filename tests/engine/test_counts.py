@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine, EngineError, RetryStrategy, process_task
-from dura.address import is_server
-from dura.store.core import counts, transaction
+from dura.base.address import is_server
+from dura.db import counts, transaction
 from engine.counted_stores import seen
 from support.claims import claim, started
 from support.clocks import ManualClock

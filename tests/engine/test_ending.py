@@ -2,8 +2,8 @@
 
 import pytest
 
+from dura.base.states import State
 from dura.records.outcomes import Ending
-from dura.states import State
 
 REASON = '{"z": 1e400, "a": 1.10, "a": 123456789012345678901234567890, "text": "}é\\u0000"}'
 

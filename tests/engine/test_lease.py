@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine, InvalidValue, LeaseLost
-from dura.clock import to_text
+from dura.base.clock import to_text
 from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows

@@ -1,4 +1,4 @@
-"""The locks of `dura.locks` are free after `with`, wherever Ctrl-C has interrupted it."""
+"""The locks of `dura.base.locks` are free after `with`, wherever Ctrl-C has interrupted it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import dura
-from dura.locks import Lock, RLock
+from dura.base.locks import Lock, RLock
 from support.interrupting import Interrupted
 
 

@@ -10,8 +10,8 @@ from uuid import uuid4
 
 import pytest
 
-from dura.clock import system_clock
-from dura.ids import made_at, new_id, new_ids
+from dura.base.clock import system_clock
+from dura.base.ids import made_at, new_id, new_ids
 
 pytestmark = pytest.mark.core
 

@@ -8,9 +8,9 @@ from typing import Any, Final
 import pytest
 
 from dura import DurableEngine, RetryStrategy
-from dura.ids import new_id
-from dura.store.lifecycle.new_task import USES, NewTask, Rules
-from dura.store.lifecycle.spawn import spawn
+from dura.base.ids import new_id
+from dura.store.new_task import USES, NewTask, Rules
+from dura.store.spawn import spawn
 from support.stores import Address, rows
 
 pytestmark = pytest.mark.core
@@ -43,7 +43,7 @@ def shared(one: dict[str, Any], other: dict[str, Any]) -> set[str]:
 
 
 def test_each_field_says_whether_a_replacement_and_a_rerun_inherit_it() -> None:
-    assert set(USES) == set(NewTask._fields), "decide this in USES, in store/lifecycle/new_task.py"
+    assert set(USES) == set(NewTask._fields), "decide this in USES, in store/new_task.py"
 
 
 def test_each_rule_of_a_definition_is_a_field() -> None:

@@ -12,7 +12,7 @@ import pytest
 from dura import ActionRefused, DurableEngine, InvalidValue
 from dura.monitor import Monitor
 from dura.records import Removable, StepCount, Want
-from dura.store.upkeep import retention
+from dura.store import retention
 from support.claims import started
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows

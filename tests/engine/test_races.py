@@ -12,7 +12,7 @@ from functools import partial
 import pytest
 
 from dura import ClaimedTask, DurableEngine, EngineError
-from dura.store.core import write_queue
+from dura.db import write_queue
 from engine.claimers import drain, spawn_once
 from support.stores import Address, rounds, rows
 from support.threads import together

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dura import InvalidValue, RetryStrategy
-from dura.clock import FOREVER, add_seconds
+from dura.base.clock import FOREVER, add_seconds
 from dura.retry import deferral_seconds, delay_seconds, next_delay
 
 pytestmark = pytest.mark.core

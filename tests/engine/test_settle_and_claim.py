@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from dura import ClaimedTask, DurableEngine, LeaseLost, StoreBusy, TaskCancelledError, TaskNotFound
-from dura.store.core.settlement import Settlement
-from dura.store.operations.claims.claim import ClaimRequest
+from dura.db.settlement import Settlement
+from dura.store.claim import ClaimRequest
 from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address, dump, plain, refusing, rows

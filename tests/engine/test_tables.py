@@ -1,4 +1,4 @@
-"""`store/core/tables.py` agrees with the migrations of both databases, and with the descriptions of the columns."""
+"""`db/tables.py` agrees with the migrations of both databases, and with the descriptions of the columns."""
 
 import re
 import sqlite3
@@ -7,9 +7,9 @@ from contextlib import closing
 
 import pytest
 
-from dura.store.core import tables
-from dura.store.core.schema_version import VERSION
-from dura.store.sqlite import versions
+from dura.db import tables
+from dura.db.schema_version import VERSION
+from dura.db.sqlite import versions
 
 pytestmark = pytest.mark.core
 
@@ -29,7 +29,7 @@ def columns_in_a_file():
 def columns_on_a_server(url):
     import psycopg
 
-    from dura.store.postgres.schema import script_folder
+    from dura.db.postgres.schema import script_folder
 
     columns = """
         SELECT relname::text, attname::text FROM pg_class c JOIN pg_attribute ON attrelid = c.oid

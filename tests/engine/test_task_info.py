@@ -12,7 +12,7 @@ import pytest
 
 from dura import DurableEngine, TaskNotFound
 from dura.records import FullTaskInfo
-from dura.store.operations.task_info import MAX_RUNS, full_info
+from dura.store.task_info import MAX_RUNS, full_info
 from dura.workers.executor import process_task
 
 pytestmark = pytest.mark.core

@@ -11,8 +11,8 @@ import pytest
 
 from cli.shop import run_command
 from dura import DurableEngine, Monitor, StoreNeedsUpgrade, StoreTooNew
-from dura.store.core import upgrade
-from dura.store.sqlite import upgrading
+from dura.db import upgrade
+from dura.db.sqlite import upgrading
 from support import forked
 from support.next_release import ADD_COLOUR, NEXT, NextRelease, watching_stages
 from support.stores import dump, files_beside, rows

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from dura import ClaimedTask, DurableEngine
-from dura.address import is_server
-from dura.store.core.work_signal import WorkSignal
-from dura.store.operations.waits import events
+from dura.base.address import is_server
+from dura.db.work_signal import WorkSignal
+from dura.store import events
 from support.claims import at_once, claim, started
 from support.clocks import ManualClock
 from support.stores import Address, plain, rows

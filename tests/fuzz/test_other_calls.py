@@ -29,8 +29,8 @@ from dura import (
     Step,
     StoreError,
 )
-from dura.address import is_server
 from dura.app.declaring.steps import demand_of
+from dura.base.address import is_server
 from dura.errors import NotStorable
 from dura.monitor import Monitor
 from dura.retry import delay_seconds

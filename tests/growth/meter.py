@@ -4,7 +4,7 @@ from collections import Counter
 from contextlib import contextmanager
 
 from dura.cli import main
-from dura.store.sqlite import forks
+from dura.db.sqlite import forks
 
 TICK = 20
 """Instructions of SQLite's virtual machine between two counts."""

@@ -4,7 +4,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 
-from dura.store.operations.registry.pools import PoolFacts, register
+from dura.store.pools import PoolFacts, register
 from dura.workers.maintenance.registration import Registration
 from dura.workers.worker import WorkerOptions
 from health.workloads import BATCH

@@ -15,8 +15,8 @@ from queue import Queue
 from typing import Any, Final
 
 from dura import DurableEngine, EngineError, StoreError
+from dura.base.clock import system_clock
 from dura.cli import main as dura_main
-from dura.clock import system_clock
 from dura.monitor import Monitor
 from dura.records import AuditQuery, FailureKey, TaskQuery, Want
 from dura_tui.cli import main as tui_main

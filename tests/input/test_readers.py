@@ -11,12 +11,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import TypeAdapter
 
-from dura.clock import to_text
+from dura.base.clock import to_text
+from dura.base.display import number
+from dura.base.durations import duration, parse_duration
+from dura.base.moments import parse_date, parse_moment, parse_pause, parse_time_of_day
+from dura.base.numbers import AmbiguousError, parse_integer, parse_number
 from dura.presentation.text import ago, at
-from dura.text.display import number
-from dura.text.durations import duration, parse_duration
-from dura.text.moments import parse_date, parse_moment, parse_pause, parse_time_of_day
-from dura.text.numbers import AmbiguousError, parse_integer, parse_number
 
 DAY = 86_400
 NOW = datetime(2026, 12, 25, 11, 36, 6, tzinfo=UTC)

@@ -21,13 +21,13 @@ from dura.actions.events import Send
 from dura.actions.request import Request
 from dura.actions.spawning import SpawnOptions
 from dura.actions.state import DeleteState
+from dura.base.display import printable
+from dura.base.shell import command
 from dura.cli import main
 from dura.cli.commands import COMMANDS
 from dura.cli.input import read_value
+from dura.db.marks import Mark
 from dura.records import Question
-from dura.store.core.marks import Mark
-from dura.text.display import printable
-from dura.text.shell import command
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import Target
 from dura_tui.actions.shell_commands import commands

@@ -14,9 +14,9 @@ import pytest
 
 from dura.actions.events import Emit
 from dura.actions.tasks import Wake
+from dura.base import shell
+from dura.base.windows_shell import MAX_LINE_CHARS
 from dura.cli.commands import COMMANDS
-from dura.text import shell
-from dura.text.windows_shell import MAX_LINE_CHARS
 from dura_tui.actions.requests import Target
 from dura_tui.actions.shell_commands import commands
 from support.odd_values import odd_text, odd_value
@@ -46,7 +46,7 @@ ECHO = "import json, sys; print(json.dumps(sys.argv[1:]))"
 
 @pytest.fixture(autouse=True)
 def windows_shell(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("dura.text.shell", "support.shells"):
+    for module in ("dura.base.shell", "support.shells"):
         monkeypatch.setattr(f"{module}.is_windows_shell", lambda: True)
 
 

@@ -8,8 +8,8 @@ from datetime import timedelta
 from typing import Any
 
 from dura import ClaimedTask, DurableEngine, EngineError, NotStorable
-from dura.store.core.settlement import Settlement
-from dura.store.operations.claims.claim import ClaimRequest
+from dura.db.settlement import Settlement
+from dura.store.claim import ClaimRequest
 from interleavings.call import LEASE, Call, Moment, OtherwiseError, Reference, claims_by, either_way, one
 from interleavings.stage import Stage
 from model import outside, tasks

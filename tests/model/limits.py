@@ -7,9 +7,9 @@ from datetime import timedelta
 from typing import Final
 
 from dura import DurableEngine
+from dura.base.ids import new_ids
 from dura.engine.tasks import new_task
-from dura.ids import new_ids
-from dura.store.lifecycle.spawn import spawn
+from dura.store.spawn import spawn
 
 COUNTS: Final = {"one": 1, "two": 2}
 """By key."""

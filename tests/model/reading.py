@@ -7,7 +7,7 @@ import sqlite3
 from collections import Counter
 from datetime import datetime
 
-from dura.store.core.counts import STORED
+from dura.db.counts import STORED
 from model.rows import NEVER, TIMED_OUT, Checkpoint, Event, Run, Store, Task, Value, Wait
 
 _NEVER = "9999-12-31T23:59:59.999999+00:00"

@@ -10,9 +10,9 @@ from typing import Any, Final
 from hypothesis import strategies as st
 
 from dura import ClaimedTask, EngineError, InvalidValue, NotStorable
+from dura.base.ids import new_ids
 from dura.engine.tasks import new_task
-from dura.ids import new_ids
-from dura.store.lifecycle.spawn import spawn
+from dura.store.spawn import spawn
 from model import tasks
 from model.choices import SPAWNS, VALUES, WANTED, Who, callers
 from model.rows import Run, Task

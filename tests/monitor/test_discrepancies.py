@@ -16,8 +16,8 @@ from dura.presentation.task.detail import facts, summary
 from dura.records import Want
 from dura.records.discrepancy_kinds import DiscrepancyKind
 from dura.redaction import MARK, Redaction
-from dura.store.lifecycle import discrepancies
-from dura.store.lifecycle.discrepancies import NewDiscrepancy
+from dura.store import discrepancies
+from dura.store.discrepancies import NewDiscrepancy
 from support.stalled import with_changed_question
 from support.stores import dump
 

@@ -120,7 +120,7 @@ def test_a_wait_for_a_message_names_the_topic_to_send_on_and_what_is_unread(site
 
 
 def test_nobody_is_advised_to_send_to_a_full_mailbox(site, account, monkeypatch):
-    monkeypatch.setattr("dura.store.operations.waits.messages.MAX_UNREAD_MESSAGES", 2)
+    monkeypatch.setattr("dura.store.messages.MAX_UNREAD_MESSAGES", 2)
     monkeypatch.setattr("dura.presentation.task.why.MAX_UNREAD_MESSAGES", 2)
     for topic in ("a", "b"):
         account.send(1, topic=topic)

@@ -11,8 +11,9 @@ from typing import Any
 import pytest
 
 from dura import Debounce, Dura, DurableEngine, Every, Expect, InvalidValue, Limit, Rate
+from dura.base.clock import system_clock
 from dura.cli import main as dura
-from dura.clock import system_clock
+from dura.db import state
 from dura.filters import parse
 from dura.metrics import StoreCollector
 from dura.monitor import Monitor
@@ -20,7 +21,6 @@ from dura.presentation.cells import plain
 from dura.presentation.problems.problem import Kind, Problem, Severity
 from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import Cause, Holdup, Reason, Snapshot, Symptom, TaskQuery, Want
-from dura.store.core import state
 from dura.store.recording import record
 from metrics.scrapes import scrape
 from support.claims import claim

@@ -11,7 +11,7 @@ import pytest
 
 from cli.shop import run_command
 from dura import ClaimedTask, Dura, DurableEngine, keep_alive
-from dura.clock import system_clock, to_text
+from dura.base.clock import system_clock, to_text
 from dura.metrics.gauges import WANT, measure
 from dura.monitor import Monitor
 from dura.presentation.cells import plain

@@ -13,7 +13,7 @@ from dura.presentation.cells import plain
 from dura.presentation.problems.problem import Kind
 from dura.presentation.problems.verdict import problems
 from dura.records import Want
-from dura.store.operations.registry import pools
+from dura.store import pools
 from dura.store.queries import process_faults
 from support.claims import at_once, claim
 from support.clocks import ManualClock

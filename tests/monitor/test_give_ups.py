@@ -10,10 +10,10 @@ from dura import Context, Dura, DurableEngine, Every, GiveUp, Limit
 from dura.presentation.cells import plain
 from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import Want
-from dura.store.lifecycle.failure_reasons import of_class
-from dura.store.operations.registry import schedules
+from dura.store import schedules
+from dura.store.failure_reasons import of_class
 from dura.store.queries import open_failures
-from dura.store.upkeep.series import HOURS_KEPT, Period, replace_periods, text_at
+from dura.store.series import HOURS_KEPT, Period, replace_periods, text_at
 from support.clocks import ManualClock
 from support.pools import hurry, seen
 from support.stores import Address, rows

@@ -3,7 +3,7 @@
 from dura import Dura
 from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import Want
-from dura.store.operations.claims.due import make_due
+from dura.store.due import make_due
 from support.claims import claim
 from support.pools import seen
 from support.waiting import wait_until

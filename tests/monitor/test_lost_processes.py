@@ -14,7 +14,7 @@ from dura.presentation.lists.workers import without_ended
 from dura.presentation.problems.verdict import alarms, problems, with_verdict
 from dura.records import Want
 from dura.records.pools import lost_lately
-from dura.store.operations.registry import pools
+from dura.store import pools
 from dura.workers.maintenance.registration import Registration
 from dura.workers.worker import WorkerOptions
 from support.clocks import ManualClock

@@ -16,12 +16,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dura import DurableEngine, RetryStrategy, WorkflowSuspended
+from dura.base.states import State
 from dura.errors import InvalidValue
 from dura.filters import parse
 from dura.filters.fields import FIELDS, TASK_FIELDS
 from dura.monitor import Monitor
 from dura.records import Condition, FailureKey, Snapshot, TaskQuery, TaskRow, Want
-from dura.states import State
 from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address

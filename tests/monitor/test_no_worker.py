@@ -11,7 +11,7 @@ from dura.presentation.cells import plain
 from dura.presentation.documents import status_document
 from dura.presentation.problems.verdict import problems, verdict, with_verdict
 from dura.records import Snapshot, Want
-from dura.store.operations.registry.pools import SILENT_SECONDS
+from dura.store.pools import SILENT_SECONDS
 from dura.workers.maintenance.registration import Registration
 from dura.workers.worker import WorkerOptions
 from support.claims import claim

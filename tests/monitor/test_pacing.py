@@ -10,8 +10,8 @@ import pytest
 from dura import (
     DurableEngine,
 )
+from dura.base.clock import system_clock
 from dura.cli import main as dura
-from dura.clock import system_clock
 from dura.presentation.cells import plain
 from dura.presentation.task.why import advice
 from dura.records import Want

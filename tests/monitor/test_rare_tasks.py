@@ -8,7 +8,7 @@ from dura import Context, Dura
 from dura.presentation.cells import plain
 from dura.presentation.problems.verdict import alarms, problems, with_verdict
 from dura.records import Want
-from dura.store.upkeep.series import DAY, HOUR
+from dura.store.series import DAY, HOUR
 from dura.workers.maintenance.recorder import Recorder
 from support.pools import seen
 from support.sandboxes import sandbox_on

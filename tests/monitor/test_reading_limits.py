@@ -7,7 +7,7 @@ import pytest
 from dura import Context, GiveUp, Limit, process_task
 from dura.presentation.problems.verdict import alarms, with_verdict
 from dura.records import Want
-from dura.store.upkeep.series import Durations, Period, replace_periods
+from dura.store.series import Durations, Period, replace_periods
 from monitor import sites
 from support.waiting import wait_until
 

@@ -14,7 +14,7 @@ from dura.presentation.cells import plain
 from dura.presentation.problems.headline import headline
 from dura.presentation.problems.verdict import alarms, problems, verdict, with_verdict
 from dura.records import Want
-from dura.store.upkeep import series
+from dura.store import series
 from dura.workers.maintenance.recorder import Recorder
 from dura.workers.maintenance.registration import Registration
 from dura.workers.worker import WorkerOptions

@@ -8,8 +8,8 @@ from dura import Dura, Every
 from dura.presentation.cells import plain
 from dura.presentation.problems.verdict import alarms, problems, with_verdict
 from dura.records import Want
-from dura.store.operations.claims.due import make_due
-from dura.store.operations.registry import schedules
+from dura.store import schedules
+from dura.store.due import make_due
 from support.claims import claim
 from support.pools import seen
 

@@ -8,12 +8,12 @@ from functools import partial
 import pytest
 
 from dura import ActionRefused, Monitor
+from dura.base.states import OutcomeKind
 from dura.presentation.cells import plain
 from dura.presentation.task.detail import facts
 from dura.records import Want
 from dura.records.outcomes import Stored
-from dura.states import OutcomeKind
-from dura.store.lifecycle.outcomes import write
+from dura.store.outcomes import write
 from support.claims import started
 from support.stores import rows
 

@@ -7,9 +7,9 @@ from contextlib import closing
 from typing import Final
 
 from dura import DurableEngine
-from dura.store.core import counts
-from dura.store.postgres.connection import LONG_ANSWER_SECONDS
-from dura.store.postgres.server import Server
+from dura.db import counts
+from dura.db.postgres.connection import LONG_ANSWER_SECONDS
+from dura.db.postgres.server import Server
 
 _FAR: Final = "'2099' || substr(at, 5)"
 _BEGUN: Final = {"claimed_by": "'bulk'", "claim_token": "1", "started_at": "at"}

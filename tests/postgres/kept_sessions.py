@@ -18,7 +18,7 @@ import pytest
 from psycopg import pq
 from psycopg.pq.abc import PGconn
 
-from dura.store.postgres.connection import ServerConnection
+from dura.db.postgres.connection import ServerConnection
 from postgres.server import has_empty_store
 
 _RESET: Final = b"UNLISTEN *; RESET ALL; DEALLOCATE ALL; SELECT pg_advisory_unlock_all()"
@@ -51,7 +51,7 @@ class KeptSessions:
         """Inside the block, dura takes its sessions from here, and leaves them here."""
         with pytest.MonkeyPatch.context() as patch:
             driver = SimpleNamespace(connect=self._connect, Error=psycopg.Error)
-            patch.setattr("dura.store.postgres.server.psycopg", driver)
+            patch.setattr("dura.db.postgres.server.psycopg", driver)
             patch.setattr(ServerConnection, "close", lambda connection: self._keep(connection))
             yield
         self.close()

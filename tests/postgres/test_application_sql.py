@@ -14,7 +14,7 @@ import psycopg
 import pytest
 
 from dura import CommitUnknown, Dura, StoreBusy, TransactionError
-from dura.store.postgres import silence
+from dura.db.postgres import silence
 from postgres.hosted import POOLED, pgbouncer
 from postgres.proxy import Proxy
 from postgres.server import LocalServer

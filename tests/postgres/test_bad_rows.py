@@ -15,11 +15,8 @@ import pytest
 from dura import Context, Dura, DurableEngine, EngineError, Every, Limit, Notice, process_task
 from dura.app.maintenance.cleaner import Cleaner
 from dura.app.maintenance.scheduler import Scheduler
-from dura.reserved import LIMIT_EVENT
-from dura.store.operations.claims import deadlines
-from dura.store.operations.registry import schedules
-from dura.store.operations.waits import offers
-from dura.store.upkeep import retention
+from dura.base.reserved import LIMIT_EVENT
+from dura.store import deadlines, offers, retention, schedules
 from dura.workers.maintenance import deadline_watch
 from dura.workers.maintenance.offering import Offering
 from postgres.server import LocalServer

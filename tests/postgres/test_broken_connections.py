@@ -22,8 +22,8 @@ from dura import (
     StoreError,
     Transaction,
 )
-from dura.store.postgres.connection import ServerConnection
-from dura.store.postgres.server import Server
+from dura.db.postgres.connection import ServerConnection
+from dura.db.postgres.server import Server
 from postgres.pools import HOUR, pool, reaches, spawn
 from postgres.proxy import Proxy, When
 from postgres.server import LocalServer
@@ -36,7 +36,7 @@ from support.waiting import wait_until
 @pytest.fixture(autouse=True)
 def unprepared(monkeypatch: pytest.MonkeyPatch) -> None:
     """The proxy recognises statements by their text, which is not sent for a prepared one."""
-    monkeypatch.setattr("dura.store.postgres.prepared._MAX_PREPARED_STATEMENTS", 0)
+    monkeypatch.setattr("dura.db.postgres.prepared._MAX_PREPARED_STATEMENTS", 0)
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from dura import DurableEngine
-from dura.clock import seconds_between
+from dura.base.clock import seconds_between
 from postgres.proxy import Proxy
 
 

@@ -10,8 +10,8 @@ import psycopg
 import pytest
 
 from dura import AsyncContext, Dura, DurableEngine, InvalidValue, StoreBusy, StoreError, TransactionError
-from dura.store.postgres.permits import give_back
-from dura.store.postgres.server import Server
+from dura.db.postgres.permits import give_back
+from dura.db.postgres.server import Server
 from dura.workers.pool import prepare_pool
 from postgres.pools import pool, reaches, spawn
 from support.stores import own_connection, rows

@@ -32,15 +32,15 @@ from dura import (
     RetryAfter,
     StoreMoved,
 )
-from dura.address import is_server
 from dura.app.maintenance.scheduler import Scheduler
+from dura.base.address import is_server
 from dura.current import CurrentClaim
+from dura.db.audit import Actor
+from dura.db.backend import Backend
+from dura.db.damage import columns_of
+from dura.db.sqlite.versions import newest_schema
+from dura.store import series
 from dura.store.copying import Copy
-from dura.store.core.audit import Actor
-from dura.store.core.backend import Backend
-from dura.store.core.damage import columns_of
-from dura.store.sqlite.versions import newest_schema
-from dura.store.upkeep import series
 from dura.workers.executor import process_task, run_handler
 from dura_tui.app import DuraApp
 from postgres import moving_app
@@ -57,7 +57,7 @@ Pair = tuple[Any, Any]
 KILLED_AFTER_ONE_BATCH = """
 import os, sys
 from dura.cli import main
-import dura.engine, dura.store.postgres.database
+import dura.engine, dura.db.postgres.database
 sys.setprofile(lambda frame, *_: frame.f_code.co_qualname == "_Table.stored" and os.kill(os.getpid(), 9))
 main(sys.argv[1:])
 """

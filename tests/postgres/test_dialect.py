@@ -7,10 +7,10 @@ from contextlib import closing
 from typing import Final
 
 from dura import DurableEngine
-from dura.store.core.damage import TABLES, columns_of
-from dura.store.postgres.dialect import SPELLINGS, translate
-from dura.store.sqlite.versions import newest_schema
-from dura.text.letters import search
+from dura.base.letters import search
+from dura.db.damage import TABLES, columns_of
+from dura.db.postgres.dialect import SPELLINGS, translate
+from dura.db.sqlite.versions import newest_schema
 from support.stores import rows
 
 QUERIES: Final = [

@@ -8,11 +8,11 @@ from contextlib import closing
 import pytest
 
 from dura import Dura, DurableEngine
+from dura.db.postgres.connection_pool import ConnectionPool
+from dura.db.postgres.faults import Unreachable, unreachable
+from dura.db.postgres.server import Server
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
-from dura.store.postgres.connection_pool import ConnectionPool
-from dura.store.postgres.faults import Unreachable, unreachable
-from dura.store.postgres.server import Server
 from postgres.pools import HOUR, pool, spawn
 from postgres.proxy import Proxy
 from postgres.server import LocalServer
@@ -23,7 +23,7 @@ from support.waiting import wait_until
 def test_a_pool_stops_while_the_server_hangs(
     server: LocalServer, path: str, engine: DurableEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dura.store.postgres.database.ANSWER_SECONDS", HOUR)
+    monkeypatch.setattr("dura.db.postgres.database.ANSWER_SECONDS", HOUR)
     hangs, over = threading.Event(), threading.Event()
 
     def hang(message: bytes) -> None:

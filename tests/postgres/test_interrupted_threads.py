@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine
-from dura.store.core.write_queue import WriteQueue
-from dura.store.postgres import shield
-from dura.store.postgres.connection import ServerConnection
-from dura.store.postgres.connection_pool import ConnectionPool
+from dura.db.postgres import shield
+from dura.db.postgres.connection import ServerConnection
+from dura.db.postgres.connection_pool import ConnectionPool
+from dura.db.write_queue import WriteQueue
 from support.waiting import wait_until
 
 

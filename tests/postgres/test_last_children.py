@@ -5,8 +5,8 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 
 from dura import DurableEngine
-from dura.store.core.settlement import Settlement
-from dura.store.operations.claims.claim import ClaimRequest, Turn, take_turns
+from dura.db.settlement import Settlement
+from dura.store.claim import ClaimRequest, Turn, take_turns
 from model.families import PARTS, Program
 from support.claims import claim
 from support.stores import rows

@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 
 from dura import AsyncContext, Context, Dura, Step, StepFailed, StoreError, TaskFailed
-from dura.store.operations.claims import insisting
+from dura.store import insisting
 from postgres.pools import pool, reaches, spawn
 from support.kinds import both_kinds, task_of
 from support.stores import plain, rows

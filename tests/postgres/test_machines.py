@@ -11,10 +11,10 @@ import psycopg
 import pytest
 
 from dura import ClaimedTask, DurableEngine
+from dura.db.postgres.server import Server
+from dura.db.postgres.sessions import NOTIFY_SECONDS
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
-from dura.store.postgres.server import Server
-from dura.store.postgres.sessions import NOTIFY_SECONDS
 from postgres.hosted import POOLED, pgbouncer
 from postgres.pools import HOUR, machine, pool, reaches, spawn
 from postgres.server import LocalServer

@@ -19,15 +19,15 @@ from urllib.parse import quote
 import pytest
 
 from dura import DurableEngine, Monitor
+from dura.db.postgres import prepared
+from dura.db.settlement import Settlement
 from dura.filters import parse
 from dura.records import Want
 from dura.records.outcomes import Stored
-from dura.store.core.settlement import Settlement
-from dura.store.lifecycle.waking import wake_waiting
-from dura.store.operations.claims.claim import ClaimRequest, Turn, take_turns
-from dura.store.postgres import prepared
+from dura.store.claim import ClaimRequest, Turn, take_turns
 from dura.store.queries import task_list  # noqa: F401 - `small_samples` only finds modules that are loaded.
 from dura.store.queries.tasks import StepTotals
+from dura.store.waking import wake_waiting
 from model.families import QUESTIONS, Program
 from postgres import bulk_rows
 from postgres.server import LocalServer

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from dura import DurableEngine, StoreError
-from dura.store.postgres import prepared
+from dura.db.postgres import prepared
 from support.stores import plain
 
 FREQUENT = "SELECT count(*) + ? FROM tasks"

@@ -9,9 +9,9 @@ from selectors import EVENT_READ, EVENT_WRITE
 import pytest
 from psycopg.waiting import Wait
 
-from dura.store.postgres import silence
-from dura.store.postgres.connection import ServerConnection
-from dura.store.postgres.server import Server
+from dura.db.postgres import silence
+from dura.db.postgres.connection import ServerConnection
+from dura.db.postgres.server import Server
 
 
 @pytest.fixture

@@ -14,14 +14,13 @@ from typing import Final, TypeVar
 import pytest
 
 from dura import ActionRefused, ClaimedTask, Context, Dura, DurableEngine, GiveUp, StoreBusy, process_task
-from dura.store.core.settlement import Settlement
-from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.transitions import NO_LONGER_HELD
-from dura.store.operations.claims.claim import ClaimRequest
-from dura.store.operations.registry import schedules
-from dura.store.operations.repairs import family_stop
-from dura.store.operations.steps.checkpoints import Holder
-from dura.store.postgres.transaction import ServerTransaction
+from dura.db.postgres.transaction import ServerTransaction
+from dura.db.settlement import Settlement
+from dura.db.transaction import Transaction
+from dura.store import family_stop, schedules
+from dura.store.checkpoints import Holder
+from dura.store.claim import ClaimRequest
+from dura.store.transitions import NO_LONGER_HELD
 from model.families import PARTS, Program
 from model.limits import spawn_limited
 from postgres.pools import HOUR, spawn

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from dura import Dura, DurableEngine, Limit
-from dura.store.postgres.connection import Rows
+from dura.db.postgres.connection import Rows
 from postgres.proxy import Proxy
 
 
@@ -17,7 +17,7 @@ def proxy(server, path, engine):
 
 @pytest.fixture
 def app(proxy, clock, monkeypatch):
-    monkeypatch.setattr("dura.store.postgres.sessions.NOTIFY_SECONDS", 3600.0)
+    monkeypatch.setattr("dura.db.postgres.sessions.NOTIFY_SECONDS", 3600.0)
     with closing(DurableEngine(proxy.address, clock=clock)) as remote:
         app = Dura(proxy.address)
         app.use(remote)

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from dura import Dura, Limit
-from dura.store.core.work_signal import WorkSignal
+from dura.db.work_signal import WorkSignal
 from dura.workers.maintenance.slot_keeper import SlotKeeper
 from support.stores import own_connection
 

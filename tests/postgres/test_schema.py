@@ -25,9 +25,9 @@ from dura import (
     StoreNotFound,
     StoreTooNew,
 )
-from dura.store.core import tables
-from dura.store.core.damage import columns_of
-from dura.store.postgres.server import Server
+from dura.db import tables
+from dura.db.damage import columns_of
+from dura.db.postgres.server import Server
 from released.dumps import restore
 from support import conversations, forked, stalled
 from support.clocks import ManualClock

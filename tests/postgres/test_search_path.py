@@ -10,8 +10,8 @@ import psycopg
 import pytest
 
 from dura import DurableEngine, Monitor, StoreError
-from dura.store.postgres import schema
-from dura.store.postgres.server import Server
+from dura.db.postgres import schema
+from dura.db.postgres.server import Server
 from postgres.hosted import POOLED, pgbouncer
 from postgres.server import LocalServer
 from released.dumps import restore

@@ -8,9 +8,9 @@ import psycopg
 import pytest
 
 from dura import DurableEngine, StoreError
-from dura.store.core.pace import Pace
-from dura.store.postgres import connection, connection_pool, database, sessions
-from dura.store.postgres.server import Server
+from dura.db.pace import Pace
+from dura.db.postgres import connection, connection_pool, database, sessions
+from dura.db.postgres.server import Server
 from postgres.pools import HOUR, pool, reaches, spawn
 from postgres.proxy import Proxy
 from postgres.server import LocalServer, Standby

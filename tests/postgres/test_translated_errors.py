@@ -10,8 +10,8 @@ import pytest
 from psycopg.errors import InvalidParameterValue
 
 from dura import Context, Dura, Step, StoreError, TaskFailed
-from dura.store.operations.claims.insisting import is_outage
-from dura.store.postgres.faults import commit_unknown, unreachable
+from dura.db.postgres.faults import commit_unknown, unreachable
+from dura.store.insisting import is_outage
 from postgres.hosted import POOLED, pgbouncer
 from postgres.server import LocalServer
 from support.waiting import wait_until

@@ -12,7 +12,7 @@ import pytest
 from cli.shop import run_command, stock
 from dura import DurableEngine
 from dura.actions.events import Emit
-from dura.clock import system_clock
+from dura.base.clock import system_clock
 from dura.errors import StoreBusy, StoreNotFound, StoreTooNew
 from dura.filters import parse
 from dura.monitor import Monitor
@@ -101,7 +101,7 @@ async def test_the_screen_goes_by_the_clock_of_the_server(
     def ahead() -> datetime:
         return system_clock() + timedelta(days=1)
 
-    for module in ("dura.checks", "dura.store.postgres.reading", "dura_tui.app"):
+    for module in ("dura.base.checks", "dura.db.postgres.reading", "dura_tui.app"):
         monkeypatch.setattr(f"{module}.system_clock", ahead)
     app = DuraApp(path)
     async with app.run_test() as pilot:

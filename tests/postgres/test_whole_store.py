@@ -8,12 +8,12 @@ from typing import Any, Final
 import pytest
 
 from dura import Dura, DurableEngine
+from dura.db import counts
+from dura.db.audit import Actor
+from dura.db.postgres.connection import Rows, ServerConnection
+from dura.db.statement import for_postgres
+from dura.store import invariants
 from dura.store.copying import Copy
-from dura.store.core import counts
-from dura.store.core.audit import Actor
-from dura.store.core.statement import for_postgres
-from dura.store.postgres.connection import Rows, ServerConnection
-from dura.store.upkeep import invariants
 from postgres.server import LocalServer
 from support.stores import plain
 

@@ -15,7 +15,9 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine
-from dura.clock import to_text
+from dura.base.clock import to_text
+from dura.base.states import State
+from dura.db import counts
 from dura.monitor import Monitor
 from dura.presentation.lists.failures import FAILURE_GROUPS
 from dura.presentation.lists.queues import QUEUES
@@ -24,8 +26,6 @@ from dura.presentation.table import CellContext, Table
 from dura.presentation.text import compact
 from dura.records import Condition, Want
 from dura.records.requests import Period
-from dura.states import State
-from dura.store.core import counts
 
 NOW = datetime(2026, 1, 1, 12, 30, tzinfo=UTC)
 

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine
+from dura.base.reserved import schedule_key
 from dura.monitor import Monitor
 from dura.presentation.cells import NOTHING, plain, progress
 from dura.presentation.lists.runs import LEASES
@@ -17,7 +18,6 @@ from dura.presentation.lists.workers import WORKERS
 from dura.presentation.table import CellContext, Table, want_all
 from dura.presentation.task.detail import summary
 from dura.records import Snapshot, Want
-from dura.reserved import schedule_key
 from support.clocks import ManualClock
 from support.stores import Address
 

@@ -10,12 +10,12 @@ import pytest
 from rich.cells import cell_len
 
 from dura import DurableEngine
+from dura.base.states import OutcomeKind
 from dura.monitor import Monitor
 from dura.presentation.cells import plain, progress
 from dura.presentation.naming import task_name
 from dura.presentation.task.detail import step_facts, summary
 from dura.records import CheckpointRow, TaskDetail, Want
-from dura.states import OutcomeKind
 from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import Address

@@ -11,15 +11,15 @@ from random import Random
 import pytest
 from rich.cells import cell_len
 
+from dura.base.display import printable, printable_lines, size
+from dura.base.durations import duration, parse_duration
+from dura.base.states import SleepCause, State
 from dura.presentation import cells
 from dura.presentation import text as fmt
 from dura.presentation.lists import runs
 from dura.presentation.lists.tasks import next_cell
 from dura.presentation.table import CellContext
 from dura.records import Lease, Sleeper, Snapshot, StoreFile, TaskRow
-from dura.states import SleepCause, State
-from dura.text.display import printable, printable_lines, size
-from dura.text.durations import duration, parse_duration
 from dura_tui.format import clip, clip_middle
 
 pytestmark = pytest.mark.core

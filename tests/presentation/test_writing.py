@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dura.text.display import folded, printable, prose_lines
+from dura.base.display import folded, printable, prose_lines
 
 SCOTLAND = "🏴" + "".join(chr(0xE0000 + ord(letter)) for letter in "gbsct\x7f")
 WRITING = [

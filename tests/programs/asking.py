@@ -23,9 +23,9 @@ from typing import TYPE_CHECKING, Final
 
 from dura import GiveUp
 from dura.actions.tasks import Cancel
+from dura.base.reserved import UNDO_QUESTION
 from dura.records import OpenQuestion
 from dura.records.plans import Fate
-from dura.reserved import UNDO_QUESTION
 from programs.families import generate
 from programs.ledger import Entry
 from programs.operating import World

@@ -37,11 +37,11 @@ from dura.actions.events import Answer
 from dura.actions.perform import perform
 from dura.actions.request import Target
 from dura.actions.tasks import Cancel, PlannedRequest, Requeue, SetResult
+from dura.base.reserved import UNDO_QUESTION
+from dura.base.states import TERMINAL
 from dura.errors import ActionRefused
 from dura.records import OpenQuestion
 from dura.records.plans import Plan, TaskPlan
-from dura.reserved import UNDO_QUESTION
-from dura.states import TERMINAL
 from dura.testing import Sandbox
 from programs.families import generate
 from programs.ledger import Entry

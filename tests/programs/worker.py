@@ -18,7 +18,7 @@ from typing import Final
 if __name__ == "__main__":
     sys.path[0] = str(Path(__file__).parents[1])
 
-from dura.store.operations.waits import rates
+from dura.store import rates
 from programs.interpreter import Interpreter
 from programs.ledger import Entry
 

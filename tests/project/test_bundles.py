@@ -74,7 +74,7 @@ asyncio.run(show())
 
 ORPHAN = """
 import os, subprocess, sys
-from dura.system.programs import Programs, mark_programs
+from dura.base.system.programs import Programs, mark_programs
 
 guard = Programs(os.getpid())
 mark_programs()
@@ -115,7 +115,7 @@ def test_the_monitor_finds_its_styles_in_a_zipapp(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has guards")
 def test_the_guard_of_a_zipapp_ends_the_programs_of_a_dead_process(tmp_path: Path) -> None:
-    from dura.system.marked_programs import _is_running
+    from dura.base.system.marked_programs import _is_running
 
     program = int(run_as_zipapp(tmp_path, ORPHAN))
     wait_until(lambda: not _is_running(program))

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from dura.text.durations import parse_duration
+from dura.base.durations import parse_duration
 
 pytestmark = pytest.mark.posix(reason="the program reads limits, timers and the mask of signals")
 

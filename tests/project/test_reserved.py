@@ -7,14 +7,15 @@ from pathlib import Path
 
 import pytest
 
-from dura import InvalidValue, reserved
-from dura.checks import check_wait_name
-from dura.reserved import RESERVED_STEPS, StateNamespace, wait_target
-from dura.states import OutcomeKind
+from dura import InvalidValue
+from dura.base import reserved
+from dura.base.checks import check_wait_name
+from dura.base.reserved import RESERVED_STEPS, StateNamespace, wait_target
+from dura.base.states import OutcomeKind
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "reference" / "schema.md").read_text("utf-8")
-DESCRIPTIONS = (ROOT / "src/dura/store/sqlite/migrations/descriptions.toml").read_text("utf-8")
+DESCRIPTIONS = (ROOT / "src/dura/db/sqlite/migrations/descriptions.toml").read_text("utf-8")
 NAME = r"dura\.[a-z.]*[a-z]"
 NAMES = {
     found[0]

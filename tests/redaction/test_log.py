@@ -11,8 +11,8 @@ import pytest
 
 import dura
 from dura import ClaimedTask, DurableEngine, process_task
-from dura.log import Stack, _make_safe, logger_of
-from dura.text.display import printable
+from dura.base.display import printable
+from dura.base.log import Stack, _make_safe, logger_of
 from support.claims import started
 from support.odd_values import odd_text
 

@@ -14,7 +14,7 @@ import pytest
 
 import dura.records
 from dura import DurableEngine, InvalidValue
-from dura.address import is_server
+from dura.base.address import is_server
 from dura.monitor import Monitor
 from dura.records import AuditQuery, Snapshot, TaskQuery, Want
 from dura.records.redacted import _VALUES, redacted

@@ -7,7 +7,7 @@ import json
 from pathlib import Path
 
 import dura.store
-from dura.store.core.schema_version import VERSION
+from dura.db.schema_version import VERSION
 from released.world import FIXTURES
 
 _STORE = Path(dura.store.__file__).parent

@@ -272,7 +272,7 @@ def _outputs(script: list[str], store: Path, world: World) -> dict[str, list[str
 
     stopped = SimpleNamespace(time_ns=lambda: int(world.now().timestamp()) * 10**9)
     with (
-        patch.multiple("dura.clock", datetime=Stopped, time=stopped),
+        patch.multiple("dura.base.clock", datetime=Stopped, time=stopped),
         patch.dict(os.environ, XDG_CONFIG_HOME=str(folder)),
         patch.object(sys, "path", list(sys.path)),  # `dura replay` adds the working folder.
     ):

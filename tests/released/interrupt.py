@@ -12,9 +12,9 @@ from contextlib import closing, suppress
 from unittest.mock import patch
 
 from dura import DurableEngine
+from dura.db.audit import Actor
 from dura.engine.cleaning import erase
-from dura.store.core.audit import Actor
-from dura.store.upkeep import erasure
+from dura.store import erasure
 from released.cases import CASES
 from released.program import application
 from released.world import World
@@ -35,12 +35,12 @@ def interrupt(engine: DurableEngine, world: World) -> None:
 
     with (
         suppress(Killed),
-        patch.multiple("dura.store.operations.waits.events", _WAKE_BATCH=1, finish_wake=die),
+        patch.multiple("dura.store.events", _WAKE_BATCH=1, finish_wake=die),
     ):
         app.emit("crowd", "at last")
 
     [parent] = [task.parent_id for task in app.find(name="erased") if task.parent_id]
-    with suppress(Killed), patch.multiple("dura.store.upkeep.retention", BATCH=1, _MAX_DEPENDENT_ROWS=1):
+    with suppress(Killed), patch.multiple("dura.store.retention", BATCH=1, _MAX_DEPENDENT_ROWS=1):
         erase(engine.database, erasure.select(engine.database, [parent]), Actor(), "a filter on id", die)
 
     # On PostgreSQL, such a transaction only reserves the slot for the next task.

@@ -64,7 +64,7 @@ def _record_stores(release: Path, version: str) -> None:
 
     file = release / "store.db"
     _write_store(f"store-{version}", leave_tasks(str(file)), dumps.dump_file(file), release)
-    if (release / "src/dura/store/postgres").exists():
+    if (release / "src/dura/db/postgres").exists():
         from postgres.server import LocalServer
 
         with LocalServer(fsync="off") as server:

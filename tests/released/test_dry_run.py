@@ -17,7 +17,7 @@ from cli.shop import Done, run_command
 from dura import Dura, DurableEngine
 from dura.app.dry_run.isolation import read_only_engine, task_ids
 from dura.records.outcomes import History
-from dura.store.operations.steps.history import read_history
+from dura.store.history import read_history
 from released.cases import CASES
 from released.dumps import restore
 from released.program import application

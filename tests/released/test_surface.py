@@ -92,7 +92,7 @@ def test_commands_and_flags_are_kept(released: Any) -> None:
 
 def test_exit_codes_and_json_fields_are_kept(released: Any, tmp_path: Path, monkeypatch) -> None:
     # `dura check` has a note only with such a SQLite, as it had when it was recorded.
-    monkeypatch.setattr("dura.store.sqlite.upkeep.has_reset_bug", lambda _: True)
+    monkeypatch.setattr("dura.db.sqlite.upkeep.has_reset_bug", lambda _: True)
     assert_kept(released["outputs"], command_lines.outputs(tmp_path, released["version"]).get)
 
 

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from dura import DurableEngine, Monitor
+from dura.db import schema_version
 from dura.records import Want
-from dura.store.core import schema_version
 from released.dumps import restore
 from released.stored_schemas import schema_after_opening
 from support import conversations, stalled

@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 import pytest
 
 from dura import Handle, TaskNotFound
-from dura.store.lifecycle.deaths import SUSPICIOUS
+from dura.store.deaths import SUSPICIOUS
 from dura.workers.maintenance.periodic import JOBS
 from soak.killer import Program, processes
 from soak.ledger import Ledger

@@ -8,13 +8,13 @@ from collections.abc import Callable, Generator
 from contextlib import closing
 from pathlib import Path
 
+from dura.db.connection import Row, Values
+from dura.db.sqlite.read_transaction import FileReadTransaction
+from dura.db.sqlite.reading import Reader
 from dura.records import Want
-from dura.store.core.connection import Row, Values
 from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
 from dura.store.queries.snapshot import snapshot
 from dura.store.queries.tasks import Caches
-from dura.store.sqlite.read_transaction import FileReadTransaction
-from dura.store.sqlite.reading import Reader
 from support.clocks import ManualClock
 
 Plans = dict[str, list[str]]

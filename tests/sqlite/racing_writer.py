@@ -18,7 +18,7 @@ from ctypes import CDLL, CFUNCTYPE, POINTER, Structure, c_int, c_int64, c_void_p
 from typing import Any, ClassVar
 
 from dura import Dura, DurableEngine
-from dura.store.sqlite import wal
+from dura.db.sqlite import wal
 
 LARGE = "x" * 4_200_000
 """Fills the log."""

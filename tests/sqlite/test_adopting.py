@@ -15,8 +15,8 @@ import pytest
 
 from dura import DurableEngine, NotADuraStore, StoreError
 from dura.cli import main
+from dura.db.schema_version import VERSION
 from dura.monitor import Monitor
-from dura.store.core.schema_version import VERSION
 from support.claims import started
 from support.clocks import ManualClock
 from support.stores import plain, rows

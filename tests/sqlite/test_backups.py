@@ -17,8 +17,8 @@ import pytest
 
 from dura import DurableEngine, EngineError, StoreBusy, run_workers
 from dura.cli import main
+from dura.db.sqlite import connections
 from dura.monitor import Monitor
-from dura.store.sqlite import connections
 from engine.file_backups import copy
 from sqlite.openers import spawn_at
 from support.claims import claim, started

@@ -5,7 +5,7 @@ import sqlite3
 import pytest
 
 from dura import StoreError
-from dura.store.sqlite import upkeep
+from dura.db.sqlite import upkeep
 
 
 @pytest.mark.parametrize("has_folder", [False, True])

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from dura import ClaimedTask, DurableEngine, EngineError
-from dura.store.sqlite import connections, forks
+from dura.db.sqlite import connections, forks
 from support.clocks import ManualClock
 from support.stores import file_of, plain, rows
 from support.waiting import wait_until

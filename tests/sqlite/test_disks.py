@@ -12,8 +12,8 @@ from types import SimpleNamespace
 import pytest
 
 from dura import DurableEngine
-from dura.store.sqlite import reserve, schema
-from dura.system.mounts import is_alone_in, shared_file_system, shared_mount
+from dura.base.system.mounts import is_alone_in, shared_file_system, shared_mount
+from dura.db.sqlite import reserve, schema
 from support.waiting import with_own_disks
 
 
@@ -59,7 +59,7 @@ def test_the_type_of_a_mount_decides_whatever_its_device_number(
 ) -> None:
     mounts = io.StringIO(f"31 30 {major}:42 / /data rw - {kind} source rw\n")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dura.system.mounts.open", lambda *_, **__: mounts, raising=False)
+        patch.setattr("dura.base.system.mounts.open", lambda *_, **__: mounts, raising=False)
         patch.setattr(os, "stat", lambda _: SimpleNamespace(st_dev=os.makedev(major, 42)))
         found = shared_file_system("/data")
     assert found == (kind if is_shared else None)
@@ -103,7 +103,7 @@ def test_only_a_file_that_is_parted_from_its_folder_counts_as_mounted_alone(
 ON_A_MACHINE = """
 import sys
 from dura import DurableEngine, StoreError
-from dura.store.sqlite import in_use
+from dura.db.sqlite import in_use
 _, path, kind, machine = sys.argv
 in_use.shared_file_system, in_use.kernel_id = lambda _: kind, machine.encode
 try:

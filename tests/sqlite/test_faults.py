@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine
+from dura.db.sqlite.faults import translate, translating_errors
 from dura.errors import NotADuraStore, StoreBusy, StoreError, StoreNotFound
-from dura.store.sqlite.faults import translate, translating_errors
 from dura.stored_json.codec import decode
 from fuzz.arguments import storing
 from support.stores import dump

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from dura import ClaimedTask, DurableEngine
+from dura.db.transaction import RetryIndividually
 from dura.records.outcomes import Stored
-from dura.store.core.transaction import RetryIndividually
-from dura.store.operations.steps.checkpoints import Result, keep_all
+from dura.store.checkpoints import Result, keep_all
 from support.claims import claim, started
 from support.stores import rows
 
@@ -86,7 +86,7 @@ _LARGE_ONES = """
 import sys
 from pathlib import Path
 from dura import DurableEngine
-from dura.store.operations.steps.checkpoints import Result, keep_all
+from dura.store.checkpoints import Result, keep_all
 from dura.records.outcomes import Stored
 
 def resident():

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from dura import DurableEngine
-from dura.store.sqlite import in_use
+from dura.db.sqlite import in_use
 from support.open_files import open_files
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these locks")

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine, StoreError, StoreNotFound
+from dura.db.sqlite.store_watcher import StoreWatcher
 from dura.monitor import Monitor
-from dura.store.sqlite.store_watcher import StoreWatcher
 from support.stores import plain
 from support.waiting import wait_until
 

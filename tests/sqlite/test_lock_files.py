@@ -16,10 +16,10 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine
+from dura.base.system import lock_files
+from dura.db.sqlite.liveness import LeftLocks, PoolLock, living
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store.sqlite.liveness import LeftLocks, PoolLock, living
-from dura.system import lock_files
 from dura.workers.maintenance.takeover import end_leases_of_dead_pools
 from support.stores import commits, plain, rows
 from support.waiting import wait_until
@@ -32,7 +32,7 @@ removable = pytest.mark.posix(reason="Windows does not let anyone remove or repl
 
 _HOLD = """
 import sys
-from dura.store.sqlite.liveness import PoolLock
+from dura.db.sqlite.liveness import PoolLock
 print(PoolLock(sys.argv[1]).suffix[1:], flush=True)
 sys.stdin.read()
 """

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dura.log import logger_of
+from dura.base.log import logger_of
 from dura.workers.worker import Worker, WorkerOptions
 
 

@@ -7,11 +7,11 @@ from dataclasses import replace
 import pytest
 
 from dura import DurableEngine
+from dura.db.sqlite import disk_space
 from dura.presentation.cells import plain
 from dura.presentation.problems.problem import Kind, Severity
 from dura.presentation.problems.verdict import problems
 from dura.records import Snapshot, Want, WriteFault
-from dura.store.sqlite import disk_space
 from support.pools import seen
 
 MB, GB = 10**6, 10**9

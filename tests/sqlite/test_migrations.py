@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine, StoreNeedsUpgrade, StoreTooNew
-from dura.clock import system_clock, to_text
+from dura.base.clock import system_clock, to_text
+from dura.db import schema_version
+from dura.db.sqlite import versions
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
-from dura.store.core import schema_version
-from dura.store.sqlite import versions
 from hostile.entry_points import EVERYTHING
 from sqlite.earlier_formats import take_back
 from support.claims import started

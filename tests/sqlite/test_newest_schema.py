@@ -10,8 +10,8 @@ from contextlib import closing
 import pytest
 
 from dura import DurableEngine
-from dura.store.core.schema_version import VERSION
-from dura.store.sqlite import versions
+from dura.db.schema_version import VERSION
+from dura.db.sqlite import versions
 
 pytestmark = pytest.mark.core
 

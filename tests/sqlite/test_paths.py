@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine
-from dura.address import read_address, short_name
-from dura.memory_use import usable_memory
+from dura.base.address import read_address, short_name
+from dura.base.memory_use import usable_memory
+from dura.base.system.paths import file_uri
+from dura.db.sqlite.store_files import store_files
 from dura.monitor import Monitor
-from dura.store.sqlite.store_files import store_files
-from dura.system.paths import file_uri
 
 on_windows = pytest.mark.skipif(sys.platform != "win32", reason="drives, shares and modes of Windows")
 

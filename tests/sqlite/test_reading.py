@@ -17,10 +17,10 @@ from pathlib import Path
 
 import pytest
 
+from dura.db.sqlite import reading
+from dura.db.sqlite.reading import Reader
 from dura.errors import NotADuraStore, StoreBusy, StoreError, StoreNotFound
 from dura.store.queries.read_transaction import ReadStatus
-from dura.store.sqlite import reading
-from dura.store.sqlite.reading import Reader
 
 NOBODY = 65534
 
@@ -317,7 +317,7 @@ def count_as_nobody(path: Path) -> list[object]:
     script = (
         "import json, os, sys\n"
         "sys.path[:0] = sys.argv[2:]\n"
-        "from dura.store.sqlite.reading import Reader\n"
+        "from dura.db.sqlite.reading import Reader\n"
         "from dura.errors import StoreError\n"
         f"os.getuid() or os.setuid({NOBODY})\n"
         "reader = Reader(sys.argv[1])\n"

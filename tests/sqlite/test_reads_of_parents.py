@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from dura import Context, Dura
-from dura.clock import FOREVER
-from dura.store.upkeep import erasure, retention
-from dura.store.upkeep.retention_rules import Cutoffs
+from dura.base.clock import FOREVER
+from dura.store import erasure, retention
+from dura.store.retention_rules import Cutoffs
 from dura.testing import Sandbox
 from support.stores import plain
 

@@ -14,8 +14,8 @@ import pytest
 
 from cli.shop import run_command
 from dura import DamagedValue, DurableEngine, Monitor, StoreBusy, StoreError, StoreNeedsUpgrade
-from dura.store.core import upgrade
-from dura.store.sqlite import upgrading
+from dura.db import upgrade
+from dura.db.sqlite import upgrading
 from support import forked
 from support.next_release import ADD_COLOUR, NextRelease, watching_stages
 from support.stores import dump, files_beside, plain, rows

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from dura import Dura, DurableEngine
-from dura.store.sqlite import wal
+from dura.db.sqlite import wal
 from support.interrupting import Interrupted
 from support.stores import file_of, plain, rows
 
@@ -117,7 +117,7 @@ def test_the_log_stays_short_if_each_process_writes_once_and_dies(
 def test_the_log_stays_short_if_only_the_application_commits(
     path: Path, monkeypatch: pytest.MonkeyPatch, automatic: int, version: tuple[int, int, int]
 ) -> None:
-    monkeypatch.setattr("dura.store.sqlite.borrowed.has_reset_bug", lambda _: wal.has_reset_bug(version))
+    monkeypatch.setattr("dura.db.sqlite.borrowed.has_reset_bug", lambda _: wal.has_reset_bug(version))
     app = Dura(path)
     with closing(app.engine), plain(path) as own:
         own.execute(f"PRAGMA wal_autocheckpoint={automatic}")

@@ -12,8 +12,8 @@ from types import SimpleNamespace
 import pytest
 
 from dura import DurableEngine, run_workers
-from dura.store.sqlite.store_watcher import StoreWatcher
-from dura.system import watched_file
+from dura.base.system import watched_file
+from dura.db.sqlite.store_watcher import StoreWatcher
 from support.stores import file_of, plain
 from support.waiting import wait_until
 

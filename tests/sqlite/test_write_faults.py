@@ -121,7 +121,7 @@ def test_a_pool_reports_no_lock_while_others_commit(watcher, engine, path, monke
 
 
 def test_a_pool_reports_a_lock_whose_holder_cannot_be_seen(watcher, pool, engine, path, monkeypatch):
-    monkeypatch.setattr("dura.store.sqlite.liveness.write_lock_holder", lambda _: None)
+    monkeypatch.setattr("dura.db.sqlite.liveness.write_lock_holder", lambda _: None)
     monkeypatch.setattr("dura.records.write_faults.LONG_LOCK_SECONDS", 0.0)
     with lock_out(path):
         with pytest.raises(StoreError):

@@ -15,11 +15,11 @@ from typing import Any
 import pytest
 
 from dura import CommitUnknown, DurableEngine, InvalidRunState, StoreBusy, StoreError
-from dura.clock import present
-from dura.store.core import backend, transaction, write_queue
-from dura.store.core.transaction import Transaction
-from dura.store.core.write_queue import WriteRequest
-from dura.store.sqlite import database as database_module
+from dura.base.clock import present
+from dura.db import backend, transaction, write_queue
+from dura.db.sqlite import database as database_module
+from dura.db.transaction import Transaction
+from dura.db.write_queue import WriteRequest
 from support.clocks import ManualClock
 from support.stores import file_of, plain, rows, trace
 from support.waiting import wait_until

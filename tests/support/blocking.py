@@ -3,12 +3,12 @@
 from dataclasses import replace
 from functools import partial
 
-from dura.reserved import ENDED
-from dura.store.operations.claims.awaited import AwaitedRuns
-from dura.store.operations.claims.claim import ClaimRequest
-from dura.store.operations.claims.passing import ShortSearch
-from dura.store.operations.waits import blocking
-from dura.store.operations.waits.wait import Wait
+from dura.base.reserved import ENDED
+from dura.store import blocking
+from dura.store.awaited import AwaitedRuns
+from dura.store.claim import ClaimRequest
+from dura.store.passing import ShortSearch
+from dura.store.wait import Wait
 
 REQUEST = ClaimRequest(worker_id="w", lease_seconds=3_600, queues=None, max_priority=None)
 

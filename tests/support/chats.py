@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Any
 
 from dura import ClaimedTask, Context, Dura, DurableEngine, process_task
-from dura.store.operations.steps import streams
-from dura.store.operations.steps.checkpoints import Holder
+from dura.store import streams
+from dura.store.checkpoints import Holder
 from support.claims import claim
 
 

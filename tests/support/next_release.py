@@ -12,9 +12,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from unittest.mock import patch
 
-from dura.address import is_server
-from dura.store.core import schema_version
-from dura.store.core.upgrade import Upgrade
+from dura.base.address import is_server
+from dura.db import schema_version
+from dura.db.upgrade import Upgrade
 
 NEXT = schema_version.VERSION + 1
 
@@ -64,10 +64,10 @@ def _running(scripts):
 
 def _module_of(scripts):
     if scripts.name == "postgres":
-        from dura.store.postgres import schema
+        from dura.db.postgres import schema
 
         return schema
-    from dura.store.sqlite import versions
+    from dura.db.sqlite import versions
 
     return versions
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from dura import Dura
-from dura.address import is_server
+from dura.base.address import is_server
 from support.stores import Address, own_connection, rows
 
 INSERT = "INSERT INTO orders VALUES ('o1')"

@@ -5,13 +5,13 @@ from __future__ import annotations
 import json
 
 from dura import ClaimedTask, Context, DurableEngine, RetryStrategy, Step
-from dura.clock import add_seconds
+from dura.base.clock import add_seconds
+from dura.db.settlement import Settlement
+from dura.db.transaction import Transaction
 from dura.records.outcomes import Attempts
-from dura.store.core.settlement import Settlement
-from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.transitions import note_progress
-from dura.store.operations.steps import attempts, failed_calls
-from dura.store.operations.steps.checkpoints import Holder
+from dura.store import attempts, failed_calls
+from dura.store.checkpoints import Holder
+from dura.store.transitions import note_progress
 from support import stalled
 from support.claims import claim
 from support.clocks import ManualClock

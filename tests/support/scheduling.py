@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dura import Cron, DurableEngine, Every
 from dura.app.maintenance.scheduler import Scheduler
+from dura.base.ids import new_ids
 from dura.engine.tasks import new_task
-from dura.ids import new_ids
 
 NIGHTLY = Cron("0 2 * * *", tz="Europe/Berlin")
 

@@ -7,8 +7,9 @@ import math
 from collections.abc import Iterable
 from typing import Any
 
-from dura import DurableEngine, ids
-from dura.store.operations.registry import pools
+from dura import DurableEngine
+from dura.base import ids
+from dura.store import pools
 from dura.workers.maintenance.backfill import Durations, Period, add_stopped_pool, change_series
 
 HOUR = 3_600

@@ -12,10 +12,9 @@ from typing import Any
 from dura import AsyncContext, Context, Dura, DurableEngine, RetryAfter, process_task
 from dura.current import CurrentClaim
 from dura.records.discrepancy_kinds import DiscrepancyKind
-from dura.store.lifecycle import discrepancies
-from dura.store.lifecycle.discrepancies import NewDiscrepancy
-from dura.store.operations.steps import attempts
-from dura.store.operations.steps.checkpoints import Holder
+from dura.store import attempts, discrepancies
+from dura.store.checkpoints import Holder
+from dura.store.discrepancies import NewDiscrepancy
 from dura.testing import _on_thread, _run_async
 
 QUEUE = "stalled"

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any, cast
 
 from dura import DurableEngine
-from dura.address import is_server
-from dura.store.core.write_queue import WriteQueue, WriteRequest
-from dura.store.sqlite.database import Database
+from dura.base.address import is_server
+from dura.db.sqlite.database import Database
+from dura.db.write_queue import WriteQueue, WriteRequest
 from support.searching import SOAK
 from support.sidecars import files_in
 

@@ -14,10 +14,10 @@ import psycopg
 import pytest
 
 from dura import AsyncContext, Context, Dura, DurableEngine, InvalidValue, Transaction
+from dura.db.postgres import draining
 from dura.errors import CommitUnknown
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
-from dura.store.postgres import draining
 from postgres.pools import HOUR, machine, pool, reaches, spawn
 from postgres.proxy import Proxy
 from postgres.server import RunningServer

@@ -13,14 +13,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from dura.store.core.connection import Connection
+from dura.db.connection import Connection
 
 if __name__ in ("__main__", "__mp_main__"):
     sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from dura import DurableEngine, StoreError, run_workers
+from dura.db.sqlite import connections, forks
 from dura.monitor import Monitor
-from dura.store.sqlite import connections, forks
 from support.threads import together
 from workers.storm import spawn_some
 

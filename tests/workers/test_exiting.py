@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from dura import Dura, DurableEngine, InvalidValue
-from dura.system.programs import end_with_descendants
+from dura.base.system.programs import end_with_descendants
 from support.stores import rows
 from support.waiting import (
     OWN_CONSOLE,
@@ -105,7 +105,7 @@ def test_a_task_whose_executor_the_exit_kills_has_not_failed(tmp_path: Path) -> 
 
 _WITHOUT_TIMER = """
 import runpy
-from dura.system.thread_exit import poll_for_threads
+from dura.base.system.thread_exit import poll_for_threads
 from dura.workers import exiting
 exiting.wait_for_threads = poll_for_threads
 runpy.run_path("hanging.py", run_name="__main__")
@@ -113,7 +113,7 @@ runpy.run_path("hanging.py", run_name="__main__")
 
 _ON_A_LATER_PYTHON = """
 import runpy
-from dura.system import interpreter
+from dura.base.system import interpreter
 from dura.workers import exiting
 interpreter._NEWEST = (3, 0)
 {}

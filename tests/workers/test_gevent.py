@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from dura.locks import LATE_PATCH
+from dura.base.locks import LATE_PATCH
 
 pytestmark = pytest.mark.posix(reason="the tests install gevent only there")
 

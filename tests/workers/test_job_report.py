@@ -15,14 +15,14 @@ import pytest
 
 from dura import DurableEngine, Monitor
 from dura.app.maintenance.cleaner import Cleaner
+from dura.base.reserved import StateNamespace
+from dura.db import state
 from dura.presentation.cells import plain
 from dura.presentation.problems.problem import Kind, Severity
 from dura.presentation.problems.verdict import problems
 from dura.records import Want
 from dura.redaction import Redaction
-from dura.reserved import StateNamespace
-from dura.store.core import state
-from dura.store.operations.registry.job_reports import JobTrouble, report
+from dura.store.job_reports import JobTrouble, report
 from dura.workers.maintenance import periodic
 from dura.workers.maintenance.periodic import Runner
 from support.clocks import ManualClock

@@ -10,7 +10,7 @@ import pytest
 
 from dura import Dura, DurableEngine, Rate
 from dura.app.maintenance.pacer import Pacer
-from dura.reserved import StateNamespace
+from dura.base.reserved import StateNamespace
 from dura.workers import journal
 from dura.workers.maintenance.lease_keeper import LeaseKeeper
 from support.claims import started

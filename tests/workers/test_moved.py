@@ -9,7 +9,7 @@ import threading
 import pytest
 
 from dura import AsyncContext, Context, Dura, StoreMoved, run_worker
-from dura.store.core.marks import Mark, mark_of, set_mark
+from dura.db.marks import Mark, mark_of, set_mark
 from support import forked
 from support.waiting import wait_until
 

@@ -16,7 +16,7 @@ import pytest
 from dura import ClaimedTask, DurableEngine, Heartbeat, InvalidValue, run_worker, run_workers
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store.operations.claims.claim import ClaimRequest
+from dura.store.claim import ClaimRequest
 from dura.workers import threads
 from dura.workers.signals import SignalCounter
 from dura.workers.worker import Worker

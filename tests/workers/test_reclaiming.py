@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from dura import AsyncContext, Context, Dura, DurableEngine
-from dura.store.operations.claims import deadlines
+from dura.store import deadlines
 from dura.workers import reclaiming
 from dura.workers.maintenance.lease_keeper import LeaseKeeper
 from dura.workers.maintenance.registration import Registration

@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine, InvalidValue, Monitor
+from dura.base.clock import system_clock
 from dura.cli import main
-from dura.clock import system_clock
 from dura.records import Want
 from dura.workers import reloading, run_reloading
 from support.waiting import (

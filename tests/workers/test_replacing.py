@@ -14,12 +14,12 @@ from pathlib import Path
 import pytest
 
 from dura import AsyncContext, Context, Dura, InvalidValue, RetryStrategy, Step, StepFailed
+from dura.base.sizes import memory_size, parse_size
+from dura.base.system.resident_memory import resident_bytes
 from dura.cli.program import main
-from dura.store.lifecycle.deaths import excuse_blocking
-from dura.store.operations.steps import attempts
-from dura.store.operations.steps.checkpoints import Holder
-from dura.system.resident_memory import resident_bytes
-from dura.text.sizes import memory_size, parse_size
+from dura.store import attempts
+from dura.store.checkpoints import Holder
+from dura.store.deaths import excuse_blocking
 from dura.workers.pool import prepare_pool
 from dura.workers.supervision import Supervision
 from support.pools import hurry

@@ -12,7 +12,7 @@ from types import FrameType, SimpleNamespace
 import pytest
 
 from dura import ClaimedTask, DurableEngine, run_workers
-from dura.system.signals import DRAIN_SIGNALS
+from dura.base.system.signals import DRAIN_SIGNALS
 from dura.workers.signals import SignalCounter
 from support.stores import Address
 from support.waiting import wait_until

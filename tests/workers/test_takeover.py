@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine
-from dura.address import is_server
-from dura.clock import FOREVER
+from dura.base.address import is_server
+from dura.base.clock import FOREVER
+from dura.base.system import lock_files
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store.lifecycle.holders import LeaseHolder
-from dura.system import lock_files
+from dura.store.holders import LeaseHolder
 from dura.workers.maintenance import takeover
 from support.clocks import ManualClock
 from support.stores import Address, commits, plain, rows
@@ -48,7 +48,7 @@ def dead_in_the_form_of_lock_files(monkeypatch: pytest.MonkeyPatch, path: Addres
 def no_time_to_reconnect(monkeypatch: pytest.MonkeyPatch, path: Address) -> None:
     """The server may have just started, but no pool was connected to it before."""
     if is_server(str(path)):
-        monkeypatch.setattr("dura.store.postgres.sessions.RECONNECT_SECONDS", 0.0)
+        monkeypatch.setattr("dura.db.postgres.sessions.RECONNECT_SECONDS", 0.0)
 
 
 @pytest.mark.crash

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from dura import Dura, Limit
-from dura.store.operations.claims.claim import ClaimRequest, defer_best
+from dura.store.claim import ClaimRequest, defer_best
 from dura.workers import worker
 from support.claims import claim
 from support.stores import rows

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 
-from dura.address import is_server
+from dura.base.address import is_server
+from dura.base.system.files import is_mounted_read_only
 from dura.records import StoreServer
-from dura.system.files import is_mounted_read_only
 
 
 def write_objection(path: str, server: StoreServer | None = None) -> str | None:

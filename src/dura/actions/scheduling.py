@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dura.actions.request import By, Outcome, Request, Status, person
-from dura.text.display import short_id
+from dura.base.display import short_id
 
 if TYPE_CHECKING:
     from dura.engine import DurableEngine

@@ -11,15 +11,15 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from itertools import takewhile
 
+from dura.base.command_line import without_passwords
+from dura.base.display import plural, printable
 from dura.cli.exits import CommandFailed, Exit, Health
 from dura.cli.json_output import say_json
 from dura.cli.output import abandon_result, say
-from dura.command_line import without_passwords
 from dura.errors import EngineError
 from dura.presentation.cells import Cell, plain
 from dura.presentation.problems.problem import Problem, Severity, worst
 from dura.presentation.problems.verdict import alarms
-from dura.text.display import plural, printable
 
 
 def health_of(found: Sequence[Problem]) -> Health:

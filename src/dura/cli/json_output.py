@@ -5,10 +5,10 @@ from __future__ import annotations
 import sys
 from typing import Any, Final
 
+from dura.base.display import size
+from dura.base.system.streams import is_terminal
 from dura.presentation.documents import escaped, written
 from dura.presentation.text import is_cut, json_lines
-from dura.system.streams import is_terminal
-from dura.text.display import size
 
 JSON_WIDTH: Final = 74
 """Objects and lists up to this width stay on one line."""

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dura.actions.permission import write_objection
-from dura.address import is_server
+from dura.base.address import is_server
 from dura.errors import StoreError
 from dura.monitor import Monitor
 from dura.records import Snapshot, Want

@@ -13,16 +13,16 @@ from functools import partial
 from time import sleep
 from typing import Final, TypeVar
 
+from dura.base.ids import new_id
+from dura.base.states import TERMINAL
+from dura.db import audit
+from dura.db.backend import Backend
+from dura.db.counts import remove_zeros
+from dura.db.sqlite.database import Database
+from dura.db.transaction import Transaction
 from dura.errors import DamagedValue, StoreError
-from dura.ids import new_id
-from dura.states import TERMINAL
-from dura.store.core import audit
-from dura.store.core.backend import Backend
-from dura.store.core.counts import remove_zeros
-from dura.store.core.transaction import Transaction
-from dura.store.sqlite.database import Database
-from dura.store.upkeep import erasure, retention
-from dura.store.upkeep.retention_rules import Cutoffs
+from dura.store import erasure, retention
+from dura.store.retention_rules import Cutoffs
 
 R = TypeVar("R")
 

@@ -11,12 +11,12 @@ from dataclasses import dataclass, field
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from dura.clock import seconds_between
+from dura.base.clock import seconds_between
+from dura.base.durations import duration
+from dura.base.log import Once, logger_of
+from dura.db.backend import Backend
 from dura.errors import EngineError
-from dura.log import Once, logger_of
-from dura.store.core.backend import Backend
-from dura.store.operations.registry.registered_deadlines import registered_deadlines
-from dura.text.durations import duration
+from dura.store.registered_deadlines import registered_deadlines
 
 logger = logger_of("dura")
 

@@ -6,13 +6,13 @@ from collections.abc import Callable
 from datetime import datetime, timedelta
 from typing import Final
 
-from dura.checks import check_optional_function, check_optional_time
-from dura.clock import add_seconds, to_text
+from dura.base.checks import check_optional_function, check_optional_time
+from dura.base.clock import add_seconds, to_text
+from dura.db.counts import rebuild
 from dura.engine.base import OpenedStore, actor_of
 from dura.errors import InvalidValue, shown
 from dura.records import Finding
-from dura.store.core.counts import rebuild
-from dura.store.upkeep import invariants
+from dura.store import invariants
 
 _DEFAULT_RETENTION: Final = timedelta(days=30)
 
@@ -61,7 +61,7 @@ class MaintenanceCalls(OpenedStore):
             InvalidValue: `ttl` is negative, or `before` is in the future.
         """
         from dura.engine.cleaning import clean_up, pool_cleanup
-        from dura.store.upkeep.retention_rules import Cutoffs, stored_rules
+        from dura.store.retention_rules import Cutoffs, stored_rules
 
         cutoff = self._cutoff(ttl, check_optional_time(before, "before"))
         check_optional_function(progress, "progress")

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 
-from dura.checks import check_integer, check_name
+from dura.base.checks import check_integer, check_name
 from dura.engine.base import OpenedStore, actor_of
 from dura.records import TaskRef
-from dura.store.operations.repairs import operators
+from dura.store import operators
 
 
 class SchedulingCalls(OpenedStore):
@@ -71,7 +71,7 @@ class SchedulingCalls(OpenedStore):
         Raises:
             ActionRefused: There is no such schedule.
         """
-        from dura.store.operations.registry import schedules
+        from dura.store import schedules
 
         return self.database.write(
             partial(schedules.pause, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
@@ -91,7 +91,7 @@ class SchedulingCalls(OpenedStore):
         Raises:
             ActionRefused: There is no such schedule.
         """
-        from dura.store.operations.registry import schedules
+        from dura.store import schedules
 
         return self.database.write(
             partial(schedules.resume, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))
@@ -115,7 +115,7 @@ class SchedulingCalls(OpenedStore):
         Raises:
             ActionRefused: There is no such schedule.
         """
-        from dura.store.operations.registry import schedules
+        from dura.store import schedules
 
         if self._refuse_tests:
             self._refuse_tests()
@@ -136,7 +136,7 @@ class SchedulingCalls(OpenedStore):
         Raises:
             ActionRefused: There is no such schedule.
         """
-        from dura.store.operations.registry import schedules
+        from dura.store import schedules
 
         self.database.write(
             partial(schedules.delete, name=check_name(name, "a schedule's name"), by=actor_of(actor, reason))

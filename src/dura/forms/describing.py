@@ -9,6 +9,7 @@ from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Final
 
+from dura.base.durations import exact_duration, in_seconds
 from dura.forms.parts import (
     CHOICE_NAMES,
     Form,
@@ -18,7 +19,6 @@ from dura.forms.parts import (
     resolved,
     types_of,
 )
-from dura.text.durations import exact_duration, in_seconds
 
 _WORDS: Final = {
     "boolean": "yes or no",

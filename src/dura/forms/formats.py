@@ -8,9 +8,9 @@ from datetime import date, datetime, time
 from decimal import Decimal
 from typing import Any, Final, TypeVar
 
-from dura.text.durations import parse_duration
-from dura.text.moments import parse_date, parse_moment, parse_time_of_day
-from dura.text.numbers import parse_number
+from dura.base.durations import parse_duration
+from dura.base.moments import parse_date, parse_moment, parse_time_of_day
+from dura.base.numbers import parse_number
 
 T = TypeVar("T")
 

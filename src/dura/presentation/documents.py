@@ -13,7 +13,9 @@ from dataclasses import fields, is_dataclass
 from datetime import datetime
 from typing import Any, Final
 
-from dura.clock import to_text
+from dura.base.clock import to_text
+from dura.base.reserved import StateNamespace
+from dura.base.states import State
 from dura.presentation.cells import plain
 from dura.presentation.problems.problem import Problem
 from dura.presentation.problems.verdict import problems
@@ -44,8 +46,6 @@ from dura.records import (
     Waiter,
 )
 from dura.records.activity import AwaitedTask
-from dura.reserved import StateNamespace
-from dura.states import State
 from dura.stored_json.jsontext import Stored, embedded, to_json
 
 _STORED: Final[dict[type, frozenset[str]]] = {

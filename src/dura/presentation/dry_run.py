@@ -8,9 +8,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from dura.base.display import number, plural, printable
 from dura.presentation.cells import FAINT, Cell, plain
 from dura.records.dry_run import DeployReport, Finding, Judgement
-from dura.text.display import number, plural, printable
 
 _STYLES: Final = {
     Judgement.UNSAFE: "bold red",

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from dura.base.display import number, plural, printable
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.text import at_least
 from dura.records.error_counts import ErrorCounts
-from dura.text.display import number, plural, printable
 
 _MAX_ERROR_CHARS: Final = 120
 """Maximum number of characters shown per error, so that three errors fit into a dialog."""

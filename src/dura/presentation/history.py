@@ -14,14 +14,14 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
+from dura.base.display import number, plural, printable
+from dura.base.durations import duration
+from dura.base.shown_time import in_zone
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.text import ago, at, compact, rate
 from dura.records import History, HistoryPoint, PoolRow
 from dura.records.history import HistoryPeriod
 from dura.records.pools import living
-from dura.text.display import number, plural, printable
-from dura.text.durations import duration
-from dura.text.shown_time import in_zone
 
 PERIOD_WORDS: Final[dict[HistoryPeriod, str]] = {"1h": "hour", "24h": "day", "7d": "week"}
 

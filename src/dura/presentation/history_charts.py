@@ -11,10 +11,10 @@ from datetime import datetime, timedelta
 from itertools import groupby
 from typing import Final
 
+from dura.base.shown_time import in_zone
 from dura.presentation.cells import FAINT, Cell
 from dura.presentation.history import Plot, plots
 from dura.records import History
-from dura.text.shown_time import in_zone
 
 MARGIN: Final = 11
 """Width of the left margin that holds the axis labels, in terminal columns."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from dura.text.display import number, plural, printable, short_id
-from dura.text.shell import quoted_path
+from dura.base.display import number, plural, printable, short_id
+from dura.base.shell import quoted_path
 
 _MAX_SHORT_IDS: Final = 20
 """Maximum number of tasks named by short ids. Resolving a short id costs a search, so longer lists use full ids."""

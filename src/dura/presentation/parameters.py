@@ -12,12 +12,12 @@ from functools import lru_cache
 from itertools import islice
 from typing import Final, NamedTuple, Protocol
 
+from dura.base.display import common_prefix, printable
 from dura.presentation.cells import FAINT, Cell
 from dura.presentation.table import CellContext
 from dura.records import Snapshot
 from dura.redaction import MARK
 from dura.stored_json.notes import text_without_notes
-from dura.text.display import common_prefix, printable
 
 _Path = tuple[str | int, ...]
 """The keys and list indexes that lead to a value inside a task's parameters."""

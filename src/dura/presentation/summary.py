@@ -7,13 +7,13 @@ from datetime import datetime
 from math import ceil
 from typing import Final
 
+from dura.base.display import number, plural, printable, size
+from dura.base.durations import duration
+from dura.base.shown_time import date_and_time
+from dura.base.states import State
 from dura.presentation.cells import FAINT, STYLES, Cell, cell, waited
 from dura.presentation.text import at_least, compact, who_paused
 from dura.records import Snapshot, StoreServer, Throughput
-from dura.states import State
-from dura.text.display import number, plural, printable, size
-from dura.text.durations import duration
-from dura.text.shown_time import date_and_time
 
 _RATE_SECONDS: Final = 300.0
 """The period over which the failure rate is measured, in seconds."""

@@ -24,7 +24,7 @@ last finished call. |
 | The task is cancelled, and requeued from scratch. | Only `ATTEMPTS` can still have a call: one whose \
 effect is in doubt. |
 
-`store/operations/steps/open_calls.py` reads the sources from the store. A replay has most of them in its
+`store/open_calls.py` reads the sources from the store. A replay has most of them in its
 `History`, and only reads the failed calls when it needs them.
 """
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final, TypeGuard
 
-from dura.clock import moment_or_never
+from dura.base.clock import moment_or_never
 from dura.errors import raised_by_dura
 
 _LARGEST: Final = 1e15

@@ -1,6 +1,5 @@
-"""The store: the only modules that contain SQL.
+"""The changes that workers, applications and operators make to a store.
 
-From the bottom up: `core`, `lifecycle`, `operations`, `upkeep`, `queries`. Their functions take an open
-transaction and never read a clock. `sqlite` and `postgres` have what differs between the databases:
-connections, commits, errors and the schema. `copying` joins two stores.
+An operation is a function that runs in an open write transaction, and never reads a clock. Each module covers
+one subject, and its docstring states the rules. `queries` has what the monitor reads.
 """

@@ -12,9 +12,9 @@ import sys
 from collections.abc import Callable, Collection, Iterable, Sized
 from typing import Any, Final, TypeVar
 
+from dura.base.locks import RLock
+from dura.base.memory_use import bytes_of, usable_memory
 from dura.errors import InvalidValue, NotStorable
-from dura.locks import RLock
-from dura.memory_use import bytes_of, usable_memory
 
 T = TypeVar("T")
 

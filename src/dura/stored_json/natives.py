@@ -10,7 +10,7 @@ from datetime import date, datetime, timedelta
 from enum import Enum
 from typing import Any
 
-from dura.clock import FREEZEGUN, unfrozen
+from dura.base.clock import FREEZEGUN, unfrozen
 
 
 def native(value: Any) -> Any:

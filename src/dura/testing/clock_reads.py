@@ -14,7 +14,7 @@ from dis import opname
 from types import FrameType
 from typing import Any, Final
 
-from dura.system.interpreter import is_known_python
+from dura.base.system.interpreter import is_known_python
 
 _MAX_ARGUMENTS: Final = {
     "time": 0, "time_ns": 0, "localtime": 0, "gmtime": 0, "ctime": 0, "asctime": 0, "strftime": 1,

@@ -13,7 +13,7 @@ from inspect import unwrap
 from types import CellType, CodeType, FunctionType
 from typing import NamedTuple
 
-from dura.system.interpreter import is_known_python
+from dura.base.system.interpreter import is_known_python
 from dura.testing.object_graph import UNSET, Parts, Reached
 
 

@@ -6,7 +6,7 @@ import json
 from types import NoneType
 from typing import Any, Final
 
-from dura.clock import unfrozen
+from dura.base.clock import unfrozen
 from dura.errors import shown
 from dura.stored_json.bounds import check_bounds
 from dura.stored_json.natives import native, native_type

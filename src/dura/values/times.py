@@ -10,8 +10,8 @@ import re
 from datetime import datetime, time, timezone
 from typing import Final, TypeVar
 
+from dura.base.moments import parse_moment, parse_time_of_day
 from dura.stored_json.notes import split_tags, with_tags
-from dura.text.moments import parse_moment, parse_time_of_day
 from dura.values.codecs import WrongTypeError
 
 T = TypeVar("T", datetime, time)

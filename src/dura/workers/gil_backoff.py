@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from dura.locks import Lock
+from dura.base.locks import Lock
 
 _SLOW: Final = 4
 """A claim that takes this many GIL switch intervals triggers a check for a thread that hogs the GIL."""

@@ -11,11 +11,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
-from dura.store.core.backend import Backend
-from dura.store.core.work_signal import WorkSignal
-from dura.store.operations.claims.claim import ClaimRequest
-from dura.store.operations.claims.passing import Search
-from dura.store.operations.claims.undo_runs import pending_undo_runs
+from dura.db.backend import Backend
+from dura.db.work_signal import WorkSignal
+from dura.store.claim import ClaimRequest
+from dura.store.passing import Search
+from dura.store.undo_runs import pending_undo_runs
 
 
 class HookOutage:

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from dura.log import logger_of
+from dura.base.log import logger_of
 from dura.workers.task_handler import TaskHandler
 
 logger = logger_of("dura.workers")

@@ -11,16 +11,16 @@ from importlib import import_module
 from typing import Final
 
 from dura import records
-from dura.lazy import load_exports
-from dura.system.watched_file import c_library
+from dura.base.lazy import load_exports
+from dura.base.system.watched_file import c_library
 from dura.workers.task_handler import TaskHandler
 
 _LATE_MODULES: Final = (
     "dura.engine.cleaning",
     "dura.redaction.text",
-    "dura.store.lifecycle.keys",
-    "dura.store.sqlite.store_watcher",
-    "dura.store.upkeep.damaged_runs",
+    "dura.store.keys",
+    "dura.db.sqlite.store_watcher",
+    "dura.store.damaged_runs",
 )
 """Lazily imported modules that any pool may need."""
 

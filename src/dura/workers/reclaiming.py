@@ -16,13 +16,13 @@ from collections.abc import Callable, Collection, Sequence
 from time import monotonic
 from typing import Final
 
-from dura.clock import seconds_between
-from dura.locks import Lock
+from dura.base.clock import seconds_between
+from dura.base.locks import Lock
+from dura.db.transaction import Transaction
 from dura.records import ClaimedTask
-from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.deaths import ExpiredLease
-from dura.store.lifecycle.transitions import renew_lease
-from dura.store.operations.registry.pools import workers_of_applications
+from dura.store.deaths import ExpiredLease
+from dura.store.pools import workers_of_applications
+from dura.store.transitions import renew_lease
 
 _MAX_AWAKE_INTERVAL_SECONDS: Final = 2.0
 """At most this many seconds between two calls of `observe_time` count as time awake.

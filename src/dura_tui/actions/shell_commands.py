@@ -12,9 +12,9 @@ from itertools import groupby
 from typing import Final
 
 from dura.actions.request import Request
-from dura.command_line import option_with_dashes_value
+from dura.base.command_line import option_with_dashes_value
+from dura.base.shell import can_be_passed, is_too_long, json_word, quoted
 from dura.records import TaskDetail
-from dura.text.shell import can_be_passed, is_too_long, json_word, quoted
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import seen
 

@@ -8,8 +8,15 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NoReturn, TypeVar
 
-from dura.command_line import Parser, address, advised, option_with_dashes_value, without_passwords, wrapped
-from dura.text.durations import parse_duration
+from dura.base.command_line import (
+    Parser,
+    address,
+    advised,
+    option_with_dashes_value,
+    without_passwords,
+    wrapped,
+)
+from dura.base.durations import parse_duration
 from dura_tui.format import printable
 from dura_tui.settings import config
 from dura_tui.settings.alerts import parse_alert

@@ -18,8 +18,13 @@ from rich.console import Console, Group
 from rich.live import Live
 from rich.text import Text
 
+from dura.base.display import plural, printable
+from dura.base.ids import named_key
+from dura.base.reserved import RESERVED
+from dura.base.shown_time import is_local, show_local, time_of_day
+from dura.base.states import TERMINAL, State
+from dura.base.system.terminal import stop_deferred
 from dura.errors import StoreBusy
-from dura.ids import named_key
 from dura.monitor import Monitor
 from dura.presentation import cells
 from dura.presentation.cells import FAINT, Cell, cell
@@ -34,11 +39,6 @@ from dura.presentation.task.steps import failure_of_step, outcome, retry_wait
 from dura.presentation.task.waiting import Awaited, awaited_by, cause_cell
 from dura.presentation.text import at, failure, took, topic_of, who_lost, whole_duration
 from dura.records import Progress, TaskDetail, Want
-from dura.reserved import RESERVED
-from dura.states import TERMINAL, State
-from dura.system.terminal import stop_deferred
-from dura.text.display import plural, printable
-from dura.text.shown_time import is_local, show_local, time_of_day
 from dura_tui.format import clip
 
 OUTCOMES: Final = {State.COMPLETED: 0, State.FAILED: 3, State.CANCELLED: 4}

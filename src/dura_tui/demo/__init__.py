@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dura.lazy import lazy_exports
+from dura.base.lazy import lazy_exports
 
 # Import lazily: the monitor's own process needs only the module `process`, and should not have to load the
 # engine and the demo's tasks.

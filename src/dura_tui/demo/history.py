@@ -13,7 +13,7 @@ from typing import Final
 
 from dura import process_task
 from dura.app.maintenance.scheduler import Scheduler
-from dura.clock import system_clock
+from dura.base.clock import system_clock
 from dura.workers.executor import Handler
 from dura.workers.maintenance.recorder import Recorder
 from dura.workers.worker import default_worker_id

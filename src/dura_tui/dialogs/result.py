@@ -11,6 +11,7 @@ from textual.widget import Widget
 
 from dura.actions.parameters import read_parameters
 from dura.actions.tasks import SetResult
+from dura.base.states import State
 from dura.errors import InvalidValue
 from dura.forms import describe
 from dura.forms.payloads import describe_payload, payload_objection
@@ -18,7 +19,6 @@ from dura.forms.results import fit_result
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.task.steps import givable_steps
 from dura.records import TaskDetail
-from dura.states import State
 from dura_tui import format as fmt
 from dura_tui.actions.requests import Target
 from dura_tui.dialogs.dialog import Paragraph

@@ -10,9 +10,9 @@ from typing import Final
 from textual.widget import Widget
 
 from dura.actions.events import Answer
+from dura.base.reserved import UNDO_QUESTION
 from dura.presentation.cells import Cell, cell
 from dura.records import Snapshot, TaskDetail, Want
-from dura.reserved import UNDO_QUESTION
 from dura_tui import format as fmt
 from dura_tui.actions.requests import Target
 from dura_tui.dialogs.menu import Menu

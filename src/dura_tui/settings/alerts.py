@@ -14,11 +14,11 @@ from decimal import Decimal
 from functools import partial
 from typing import Final
 
+from dura.base.durations import parse_duration
+from dura.base.numbers import AmbiguousError, parse_integer, parse_number
 from dura.presentation.problems.problem import Kind, Problem, Severity
 from dura.presentation.summary import failures_per_minute
 from dura.records import Snapshot
-from dura.text.durations import parse_duration
-from dura.text.numbers import AmbiguousError, parse_integer, parse_number
 from dura_tui import format as fmt
 
 _PREFIXES: Final = ("", "k", "m", "g", "t")

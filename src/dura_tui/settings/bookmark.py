@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
+from dura.base.shell import command, quoted_path
 from dura.filters import parse
-from dura.text.shell import command, quoted_path
 from dura_tui.settings.view_specs import VIEW_FILTERS, VIEWS
 
 

@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Final
 
+from dura.base.letters import contains
+from dura.base.states import State
 from dura.filters.fields import FIELDS, Kind
 from dura.filters.writing import quoted
 from dura.records import Condition, CountRow, Snapshot
-from dura.states import State
-from dura.text.letters import contains
 from dura_tui.actions.registry import ACTIONS
 
 Words = Mapping[str, Sequence[str]]

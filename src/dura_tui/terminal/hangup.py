@@ -19,7 +19,13 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import Final
 
-from dura.system.terminal import END_SIGNALS, HANG_UP_SIGNALS, condition, is_in_background, terminate_self
+from dura.base.system.terminal import (
+    END_SIGNALS,
+    HANG_UP_SIGNALS,
+    condition,
+    is_in_background,
+    terminate_self,
+)
 
 HUNG_UP: Final = 129
 """The exit code for a terminal that has hung up or is blocked: 128 + SIGHUP."""

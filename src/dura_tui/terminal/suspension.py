@@ -11,7 +11,7 @@ from textual.app import App
 from textual.binding import Binding, BindingType
 from textual.message import Message
 
-from dura.system.terminal import has_job_control
+from dura.base.system.terminal import has_job_control
 from dura_tui.store_uses import STORE_USES
 
 _PATIENCE_SECONDS: Final = 3.0

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from dura.lazy import lazy_exports
+from dura.base.lazy import lazy_exports
 
 _MODULES: Final = {"all_views": ("make_views",), "detail": ("DetailView",), "filtered": ("FilteredView",)}
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Final
 
+from dura.base.display import printable
+from dura.base.shown_time import date_and_time
 from dura.presentation.cells import plain
 from dura.presentation.lists.audit import AUDIT
 from dura.presentation.naming import with_id
 from dura.presentation.text import audit
 from dura.records import AuditPage, AuditQuery, AuditRow, Condition, TaskQuery, Want
-from dura.text.display import printable
-from dura.text.shown_time import date_and_time
 from dura_tui.views.filtered import PagedView, new_caption
 from dura_tui.views.view import View
 from dura_tui.widgets.text_view import json_view

@@ -10,8 +10,8 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
+from dura.base.reserved import RESERVED
 from dura.records import NamespaceRow
-from dura.reserved import RESERVED
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,11 +9,11 @@ from rich.cells import cell_len
 from rich.console import Console
 from rich.text import Text
 
+from dura.base.display import printable
+from dura.base.states import SleepCause, State
 from dura.presentation.cells import FAINT, Cell, plain
 from dura.presentation.problems.problem import Kind, Problem
 from dura.records import Approval, Condition, Lease, Snapshot, TaskQuery
-from dura.states import SleepCause, State
-from dura.text.display import printable
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import Found, Target
 from dura_tui.settings.keys import Keymap

@@ -7,11 +7,11 @@ from datetime import datetime
 from rich.text import Text
 from textual.app import ComposeResult
 
+from dura.base.display import printable
+from dura.base.reserved import schedule_key
 from dura.filters.writing import quoted
 from dura.presentation.lists.schedules import SCHEDULES, facts
 from dura.records import ScheduleRow
-from dura.reserved import schedule_key
-from dura.text.display import printable
 from dura_tui.views.filtered import FilteredView
 from dura_tui.views.view import View
 from dura_tui.widgets.bars import Line, message_text

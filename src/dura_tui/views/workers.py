@@ -7,6 +7,8 @@ from typing import Final
 
 from textual.app import ComposeResult
 
+from dura.base.display import plural, printable, short_id
+from dura.base.letters import contains
 from dura.presentation import summary
 from dura.presentation.cells import FAINT, plain
 from dura.presentation.lists.workers import (
@@ -26,8 +28,6 @@ from dura.presentation.task.waiting import awaits_cell
 from dura.presentation.task.why import where
 from dura.presentation.text import at_least, rate, who_lost
 from dura.records import Lease, LostRun, Snapshot, WorkerRow
-from dura.text.display import plural, printable, short_id
-from dura.text.letters import contains
 from dura_tui.views.filtered import FilteredView, new_caption
 from dura_tui.widgets.bars import Line
 from dura_tui.widgets.live_table import Row

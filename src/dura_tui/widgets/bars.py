@@ -18,7 +18,7 @@ from rich.style import Style
 from rich.text import Text
 from textual.widget import Widget
 
-from dura.text.shown_time import time_of_day
+from dura.base.shown_time import time_of_day
 from dura_tui import format as fmt
 
 _GAP: Final = 2

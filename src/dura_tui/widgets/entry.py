@@ -14,7 +14,7 @@ from rich.text import Text
 from textual.events import Key, Paste
 from textual.widgets import Input
 
-from dura.text.display import printable_characters
+from dura.base.display import printable_characters
 
 _STAND_IN: Final = "\N{REPLACEMENT CHARACTER}"
 

@@ -20,7 +20,7 @@ from dura.app.dry_run.isolation import (
     reading_only,
     task_ids,
 )
-from dura.store.core.marks import Mark, set_mark
+from dura.db.marks import Mark, set_mark
 from dura.testing import Sandbox
 from support.claims import claim
 from support.stores import Address, dump, own_connection
@@ -62,7 +62,7 @@ def test_it_goes_on_reading_when_its_prepared_statements_expire(
     engine: DurableEngine, reader: DurableEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     task_id = spawn(engine)
-    monkeypatch.setattr("dura.store.postgres.prepared._LIFETIME", 20)
+    monkeypatch.setattr("dura.db.postgres.prepared._LIFETIME", 20)
     assert {reader.get_task(task_id).state for _ in range(20)} == {"pending"}
 
 

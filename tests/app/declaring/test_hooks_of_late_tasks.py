@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from dura import AsyncContext, Context, DeadlineExceeded, Dura, DurableEngine
-from dura.store.lifecycle.lookup import has_ended_in
-from dura.store.operations.claims import deadlines
+from dura.store import deadlines
+from dura.store.lookup import has_ended_in
 from dura.workers.maintenance import deadline_watch, hook_threads
 from dura.workers.maintenance.deadline_watch import DeadlineWatch
 from dura.workers.maintenance.registration import Registration

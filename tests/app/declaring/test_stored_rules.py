@@ -3,9 +3,9 @@
 import pytest
 
 from dura import AsyncContext, Debounce, GiveUp, Limit, Notice
-from dura.clock import seconds_between
+from dura.base.clock import seconds_between
 from dura.retry import MAX_CRASHES
-from dura.store.lifecycle.new_task import Rules
+from dura.store.new_task import Rules
 from support.kinds import both_kinds, task_of
 from support.stores import rows
 

@@ -14,7 +14,7 @@ from datetime import timedelta
 from pathlib import Path
 
 from dura import AlreadyAnswered, AsyncContext, Context, Dura, GiveUp, TaskFailed
-from dura.store.lifecycle import holders
+from dura.store import holders
 
 # The run is resumed at once after each kill, not after 1, 3 and 7 seconds.
 holders._MAX_DOUBLINGS = 0

@@ -23,7 +23,7 @@ from dura import (
     StepFailed,
     TaskFailed,
 )
-from dura.store.operations.repairs import plans
+from dura.store import plans
 from dura.testing import Sandbox
 from support.kinds import both_kinds, task_of
 

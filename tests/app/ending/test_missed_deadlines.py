@@ -10,7 +10,7 @@ import pytest
 
 from dura import Context, DeadlineExceeded, Dura, DurableEngine, Handle, Limit, Notice, RetryAfter, TaskFailed
 from dura.cli import main
-from dura.store.operations.claims import deadlines
+from dura.store import deadlines
 from dura.testing import Sandbox
 from dura.workers.maintenance import deadline_watch
 from dura.workers.maintenance.deadline_watch import DeadlineWatch

@@ -9,8 +9,8 @@ from datetime import timedelta
 import pytest
 
 from dura import AsyncContext, Context, GiveUp, RetryStrategy, Step, StoreError
-from dura.store.core.backend import RefusedError
-from dura.store.lifecycle import transitions
+from dura.db.backend import RefusedError
+from dura.store import transitions
 from support.kinds import both_kinds, task_of
 from support.stores import rows
 

@@ -25,7 +25,7 @@ from dura import (
     StoreError,
     current_context,
 )
-from dura.store.lifecycle.notices import store_rules
+from dura.store.notices import store_rules
 from dura.testing import Sandbox
 from support.claims import claim
 from support.kinds import both_kinds, task_of

@@ -8,8 +8,8 @@ from dura import ActionRefused, AsyncContext, Step, StepFailed
 from dura.actions.perform import perform
 from dura.actions.request import Target
 from dura.actions.tasks import SetResult
-from dura.store.lifecycle import undo_question
-from dura.store.operations.steps.positions import read_position
+from dura.store import undo_question
+from dura.store.positions import read_position
 from support.kinds import both_kinds, task_of
 
 

@@ -21,7 +21,7 @@ from dura import (
 from dura.app.running import task_timeout
 from dura.cli import main
 from dura.current import current
-from dura.store.lifecycle import held_slots
+from dura.store import held_slots
 from support.waiting import wait_until
 
 SHORT = 0.02

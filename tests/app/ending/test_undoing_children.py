@@ -25,10 +25,10 @@ from dura import (
     TaskFailed,
 )
 from dura.app.running import abandoned
+from dura.base.display import short_id
 from dura.cli import main
-from dura.store.core.audit import Actor
-from dura.store.operations import cancelling
-from dura.text.display import short_id
+from dura.db.audit import Actor
+from dura.store import cancelling
 from support.clocks import ManualClock
 from support.kinds import both_kinds, task_of
 from support.stores import rows

@@ -7,7 +7,7 @@ import pytest
 from dura import AsyncContext, Context, RetryAfter, Step, StoreError
 from dura.app.running import run_end
 from dura.cli import main
-from dura.store.lifecycle.failure_reasons import WAITED
+from dura.store.failure_reasons import WAITED
 
 pytestmark = pytest.mark.core
 

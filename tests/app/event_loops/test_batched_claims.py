@@ -12,11 +12,11 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from dura import Dura
-from dura.address import is_server
+from dura.base.address import is_server
 from dura.current import CurrentClaim
 from dura.engine.tasks import claimed_task
 from dura.errors import CommitUnknown, StoreBusy
-from dura.store.operations.claims.claim import Turn
+from dura.store.claim import Turn
 from dura.workers.aio.async_runs import AsyncRuns
 from dura.workers.aio.store_calls import StoreCalls
 from dura.workers.worker import Worker, WorkerOptions, default_worker_id

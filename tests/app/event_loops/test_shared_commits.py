@@ -11,7 +11,7 @@ import pytest
 
 from dura import AsyncContext, Dura
 from dura.app.running import store
-from dura.store.operations.steps import checkpoints
+from dura.store import checkpoints
 from dura.workers.aio import store_calls
 from dura.workers.aio.async_runs import Succession
 from support.kinds import both_kinds, task_of

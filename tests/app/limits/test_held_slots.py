@@ -14,8 +14,7 @@ import pytest
 
 from dura import Context, Dura, DurableEngine, Every, Limit, process_task
 from dura.cli.program import main
-from dura.store.lifecycle import held_slots
-from dura.store.operations.registry import schedules
+from dura.store import held_slots, schedules
 from dura.workers.maintenance.registration import Registration
 from dura.workers.maintenance.slot_keeper import SlotKeeper
 from dura.workers.pool import prepare_pool

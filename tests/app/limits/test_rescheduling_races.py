@@ -19,7 +19,7 @@ from random import Random
 import pytest
 
 from dura import ActionRefused, Context, Dura, DurableEngine, Limit, Rate, run_workers
-from dura.clock import to_text
+from dura.base.clock import to_text
 from support.clocks import ManualClock
 from support.counts import Count
 from support.searching import usual_or_new

@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, Rate, RetryAfter, Step
-from dura.store.operations.waits import rates
+from dura.store import rates
 from support.waiting import wait_until
 
 HOURLY = Rate("api", 1, per=3600)

@@ -12,7 +12,7 @@ from dura import Context, Cron, Debounce, Dura, DurableEngine, Every, InvalidVal
 from dura.app.maintenance.scheduler import Scheduler
 from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import Want
-from dura.store.operations.registry.schedules import BATCH
+from dura.store.schedules import BATCH
 from dura.testing import Sandbox
 from support.clocks import ManualClock
 from support.stores import Address, plain, rows

@@ -11,10 +11,10 @@ import pytest
 
 from dura import Context, Dura, DurableEngine, InvalidValue
 from dura.app.maintenance.cleaner import Cleaner
+from dura.db.state import put
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store.core.state import put
-from dura.store.upkeep import retention
+from dura.store import retention
 from dura.testing import Sandbox
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows

@@ -10,7 +10,7 @@ import pytest
 
 from dura import Context, Dura, DurableEngine, InvalidValue, Rate
 from dura.app.maintenance.cleaner import Cleaner
-from dura.store.upkeep import retention
+from dura.store import retention
 from dura.testing import Sandbox
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows, trace

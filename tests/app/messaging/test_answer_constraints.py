@@ -22,7 +22,7 @@ from dura.cli import main
 from dura.forms import form_of
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store.operations.steps.asked import checksum
+from dura.store.asked import checksum
 from dura.testing import Sandbox
 from support.clocks import ManualClock
 from support.sandboxes import sandbox_on

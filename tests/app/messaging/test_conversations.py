@@ -21,8 +21,7 @@ from dura import (
 )
 from dura.app.running.aio import async_work
 from dura.app.running.store import RunStore
-from dura.store.operations.steps import streams
-from dura.store.operations.waits import events
+from dura.store import events, streams
 from support.kinds import both_kinds, task_of
 from support.stores import rows
 from support.waiting import wait_until

@@ -7,8 +7,7 @@ from datetime import timedelta
 import pytest
 
 from dura import ActionRefused, AsyncContext, Context, GiveUp, InvalidValue, Step, TaskFailed
-from dura.store.lifecycle import mailbox
-from dura.store.operations.waits import messages
+from dura.store import mailbox, messages
 from support.kinds import both_kinds, task_of
 
 pytestmark = pytest.mark.core

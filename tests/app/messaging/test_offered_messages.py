@@ -9,8 +9,7 @@ import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, StoreBusy
 from dura.app.declaring.fingerprints import checksum_of
-from dura.store.lifecycle import mailbox
-from dura.store.operations.waits import offers
+from dura.store import mailbox, offers
 from dura.workers.maintenance.offering import Offering
 from support.kinds import both_kinds, task_of
 from support.waiting import wait_until

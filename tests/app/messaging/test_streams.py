@@ -20,7 +20,7 @@ from dura import (
     Unfit,
     current_context,
 )
-from dura.store.operations.steps import streams
+from dura.store import streams
 from support.kinds import both_kinds, task_of
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from dura import AsyncContext, Context, Dura
 from dura.app.running import suspects
-from dura.store.lifecycle import holders
+from dura.store import holders
 from dura.workers.maintenance import periodic
 
 folder, app = Path(sys.argv[1]), Dura(sys.argv[2])

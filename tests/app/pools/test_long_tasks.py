@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 
 from dura import Context, Dura, DurableEngine, Heartbeat
-from dura.clock import seconds_between
+from dura.base.clock import seconds_between
 from support.clocks import ManualClock
 from support.pools import hurry
 from support.stores import rows

@@ -10,7 +10,7 @@ import pytest
 
 from dura import Context, Dura, TaskFailed
 from dura.app.running import suspects
-from dura.store.lifecycle.deaths import deaths_of
+from dura.store.deaths import deaths_of
 from support import forked
 from support.pools import hurry
 from support.waiting import wait_until

@@ -20,7 +20,7 @@ from dura.presentation.cells import plain
 from dura.presentation.lists.workers import WORKERS
 from dura.presentation.table import CellContext
 from dura.records import PoolRow, Want
-from dura.store.operations.registry import pools
+from dura.store import pools
 from dura.workers.maintenance.registration import Registration
 from dura.workers.worker import WorkerOptions
 from support.clocks import ManualClock

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from dura import Dura, DurableEngine
-from dura.store.operations.claims import passing
-from dura.store.operations.claims.claim import ClaimRequest
-from dura.store.operations.claims.passing import Search
+from dura.store import passing
+from dura.store.claim import ClaimRequest
+from dura.store.passing import Search
 from dura.workers.pool import prepare_pool
 from support.clocks import ManualClock
 from support.pools import hurry

@@ -188,7 +188,7 @@ def test_a_schedule_follows_summer_time(app: Dura, sandbox: Sandbox, done: list[
 
 SHOWING = """
 from datetime import UTC, datetime
-from dura.text.shown_time import as_typed, date_and_time, show_local
+from dura.base.shown_time import as_typed, date_and_time, show_local
 
 show_local(True)
 for moment in (1969, 1, 1), (2026, 7, 1), (4000, 1, 1):

@@ -24,7 +24,7 @@ from dura import (
     process_task,
 )
 from dura.current import CurrentClaim
-from dura.store.core import tables
+from dura.db import tables
 from dura.testing import _run_async, check_deploy
 from dura.workers.executor import settle
 from support.stores import rows

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from dura import AsyncContext, Context
-from dura.system import interpreter
+from dura.base.system import interpreter
 from dura.testing import clock_reads
 
 OTHER_MEANINGS = {"GET_AWAITABLE": "POP_TOP", "LOAD_CONST": "LOAD_LITERAL", "STORE_ATTR": "SET_MEMBER"}

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from dura import AsyncContext, Context, Dura, FullTaskInfo, GiveUp, InvalidValue, Notice, Step, Task
-from dura.store.operations import finding, task_info
+from dura.store import finding, task_info
 from dura.testing import Sandbox
 
 pytestmark = pytest.mark.core

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dura import AsyncContext, Context, Dura, TaskFailed
-from dura.store.operations.steps import children
+from dura.store import children
 from dura.values.lazy import LazyList
 
 ITEMS = 14

@@ -8,9 +8,9 @@ import pytest
 
 from dura import Dura
 from dura.app.endings import Endings
-from dura.store.core import pace as pace_module
-from dura.store.core.pace import Pace
-from dura.system import watched_file
+from dura.base.system import watched_file
+from dura.db import pace as pace_module
+from dura.db.pace import Pace
 from support.waiting import wait_until
 
 USUAL = 0.025
@@ -64,7 +64,7 @@ def test_a_watcher_of_a_busy_store_hurries_only_at_the_start_of_a_wait(
         monkeypatch.setattr(watched_file, "c_library", lambda: None)
     if server:
         # For the listener, the last notification stays recent.
-        monkeypatch.setattr("dura.store.postgres.sessions.monotonic", lambda: 0.0)
+        monkeypatch.setattr("dura.db.postgres.sessions.monotonic", lambda: 0.0)
     with store.database.keeping_leases(), store.database.watcher(pace) as watcher:
 
         def look():

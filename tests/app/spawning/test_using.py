@@ -14,7 +14,7 @@ from dura import (
     KeyConflict,
     run_workers,
 )
-from dura.address import is_server
+from dura.base.address import is_server
 from support import own_transactions
 from support.own_transactions import INSERT, Atomic, counts
 from support.stores import Address, own_connection, rows

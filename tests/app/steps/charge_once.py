@@ -19,7 +19,7 @@ import dura.app.async_handler  # noqa: F401 - loaded once for all workers
 from dura import AlreadyAnswered, AsyncContext, Dura, Step
 from dura.app.running.doubting import Doubts
 from dura.app.running.store import RunStore
-from dura.store.lifecycle import holders
+from dura.store import holders
 from support.kinds import task_of
 from support.waiting import wait_until
 

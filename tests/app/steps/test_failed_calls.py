@@ -28,8 +28,8 @@ from dura import (
 from dura.presentation.documents import document
 from dura.records import Want
 from dura.redaction import MARK, Redaction
-from dura.store.operations.steps import failed_calls
-from dura.store.operations.steps.failed_calls import MAX_CALLS_PER_STEP, MAX_CALLS_PER_TASK, Failure
+from dura.store import failed_calls
+from dura.store.failed_calls import MAX_CALLS_PER_STEP, MAX_CALLS_PER_TASK, Failure
 from support import forked, stalled
 from support.stalled import throw
 from support.stores import dump, rows

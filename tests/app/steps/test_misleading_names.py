@@ -8,8 +8,8 @@ from dura import AsyncContext, Context, GiveUp, Step, TaskFailed, process_task
 from dura.actions.perform import perform
 from dura.actions.request import Target
 from dura.actions.tasks import Requeue
-from dura.reserved import awaited_spawn
-from dura.store.lifecycle.failure_reasons import Origin, origin_in
+from dura.base.reserved import awaited_spawn
+from dura.store.failure_reasons import Origin, origin_in
 from support.kinds import both_kinds, task_of
 
 NAMES = ["GatewayTimeout", "DeadlineExceeded", "EventTimeout", "TaskFailed", "UndoFailed", "StepFailed"]

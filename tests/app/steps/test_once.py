@@ -23,8 +23,8 @@ from dura import (
     TaskFailed,
 )
 from dura.forms import read_answer
-from dura.store.operations.steps import doubts
-from dura.store.operations.steps.checkpoints import Holder
+from dura.store import doubts
+from dura.store.checkpoints import Holder
 from support.kinds import both_kinds, task_of
 from support.stores import rows
 from support.waiting import wait_until

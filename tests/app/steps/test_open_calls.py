@@ -4,8 +4,8 @@ import pytest
 
 from dura import ActionRefused, AsyncContext, GiveUp
 from dura.records.open_calls import Source
-from dura.store.operations.steps.history import read_history
-from dura.store.operations.steps.open_calls import read_last_finished, read_open_calls
+from dura.store.history import read_history
+from dura.store.open_calls import read_last_finished, read_open_calls
 from support.kinds import both_kinds, task_of
 
 

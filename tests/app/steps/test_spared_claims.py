@@ -9,15 +9,14 @@ import pytest
 
 from dura import Context, Debounce, Limit, Step, process_task
 from dura.app.running import store as run_store
+from dura.base.states import State
+from dura.db.audit import Actor
+from dura.db.counts import rebuild
+from dura.db.transaction import claims_version
+from dura.db.write_queue import WriteRequest
 from dura.records.outcomes import Ending
-from dura.states import State
-from dura.store.core.audit import Actor
-from dura.store.core.counts import rebuild
-from dura.store.core.transaction import claims_version
-from dura.store.core.write_queue import WriteRequest
-from dura.store.lifecycle.waking import IS_STEP_WAIT
-from dura.store.operations import cancelling
-from dura.store.operations.waits import events
+from dura.store import cancelling, events
+from dura.store.waking import IS_STEP_WAIT
 from dura.workers.journal import write_journals
 from support.claims import claim
 from support.stores import rows

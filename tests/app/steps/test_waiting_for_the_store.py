@@ -13,9 +13,9 @@ from types import SimpleNamespace
 import pytest
 
 from dura import AsyncContext, Context, Dura, DurableEngine, Step, StoreBusy, process_task, run_workers
-from dura.store.core import waiting
-from dura.store.operations.claims import insisting
-from dura.store.sqlite.faults import translate
+from dura.db import waiting
+from dura.db.sqlite.faults import translate
+from dura.store import insisting
 from support.claims import started
 from support.stores import lock_out, own_connection
 

@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from dura import Context, DurableEngine
-from dura.address import without_password
-from dura.text.shell import quoted
+from dura.base.address import without_password
+from dura.base.shell import quoted
 from dura.workers.maintenance.registration import Registration
 from dura.workers.worker import WorkerOptions
 from support import stalled

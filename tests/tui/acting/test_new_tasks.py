@@ -8,7 +8,7 @@ import pytest
 
 from dura import DurableEngine
 from dura.cli import main
-from dura.store.lifecycle import transitions
+from dura.store import transitions
 from support.claims import claim
 from support.clocks import ManualClock
 from support.registered import registered

@@ -9,7 +9,7 @@ import pytest
 from textual.binding import Binding
 
 from dura import DurableEngine
-from dura.address import is_server
+from dura.base.address import is_server
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.registry import ACTIONS
 from dura_tui.actions.requests import Target

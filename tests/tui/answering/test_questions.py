@@ -154,7 +154,7 @@ def test_the_command_of_an_answer_gives_the_same_answer(
     command = Operator(str(path), clock=clock).command([Answer(target=target, value=answer)])
     assert command is not None
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dura.checks.system_clock", clock)
+        patch.setattr("dura.base.checks.system_clock", clock)
         assert main(split(command)[1:]) == 0, capsys.readouterr().err
     [(payload,)] = rows(path, "SELECT payload FROM events")
     assert json.loads(payload)["answer"] == answer

@@ -11,12 +11,12 @@ from statistics import mean
 import pytest
 
 from dura import DurableEngine
+from dura.base.states import SleepCause
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
 from dura.presentation.problems.verdict import problems
 from dura.records import History, HistoryQuery, TaskQuery, TaskRow, Want
 from dura.records.history import HistoryPeriod
-from dura.states import SleepCause
 from dura_tui.demo import DemoStore
 from dura_tui.demo.shop import world
 from dura_tui.reading.preload import OVERVIEW

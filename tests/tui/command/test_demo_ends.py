@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from dura.system.signals import STOP_SIGNALS
+from dura.base.system.signals import STOP_SIGNALS
 from dura_tui.demo import DemoStore, history, shop, store
 from support.stores import rows
 from support.waiting import wait_until
@@ -228,7 +228,7 @@ def test_demo_shows_its_progress_and_leaves_nothing_behind_if_the_monitor_is_kil
 
 CONSOLE_CLOSED = """
 import threading, time
-from dura.system import terminal
+from dura.base.system import terminal
 from dura_tui.terminal.hangup import HangUp
 
 HangUp(0, lambda: None, lambda: print("cleaned up", flush=True)).watch()

@@ -11,7 +11,7 @@ import pytest
 from textual.message import Message
 
 from dura import DurableEngine
-from dura.clock import system_clock
+from dura.base.clock import system_clock
 from dura.errors import StoreNotFound
 from dura.monitor import Monitor
 from dura.records import Want
@@ -76,7 +76,7 @@ sys.exit(main([path]))
 """The command, which notes what it has cost when its first picture is drawn and the rest is about to be loaded."""
 
 NOT_YET = (
-    "dura.engine", "dura.workers", "dura.store.sqlite.database", "dura.store.queries.task_detail",
+    "dura.engine", "dura.workers", "dura.db.sqlite.database", "dura.store.queries.task_detail",
     "dura_tui.actions.bulk", "dura_tui.command.once", "dura_tui.dialogs.action", "dura_tui.views.detail", "dura_tui.dialogs.reading",
     "dura_tui.views.tasks", "dura_tui.widgets.editor", "dura_tui.widgets.filter_line", "dura_tui.widgets.text_view",
     "importlib.metadata", "tomllib", "textual.widgets._text_area", "textual.widgets._markdown",

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine
-from dura.text.shell import quoted
+from dura.base.shell import quoted
 from dura_tui.cli import main
 from support.clocks import ManualClock
 from support.stores import Address

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine, RetryStrategy
-from dura.states import State
+from dura.base.states import State
 from dura_tui.command.watch import NOT_FOUND, OUTCOMES, TIMED_OUT
 from support.claims import claim
 from support.stores import Address

@@ -12,9 +12,9 @@ import pytest
 from textual.widgets import OptionList
 
 from dura import DurableEngine
-from dura.address import is_server
+from dura.base.address import is_server
+from dura.base.system.shells import is_windows_shell
 from dura.store.queries.read_transaction import ReadTransaction
-from dura.system.shells import is_windows_shell
 from dura_tui.cli import begin_with, main
 from dura_tui.settings.bookmark import Bookmark, InvalidBookmark, bookmark_command
 from dura_tui.settings.view_specs import VIEW_FILTERS, VIEW_SPECS
@@ -257,7 +257,7 @@ async def test_a_search_that_is_cut_short_says_so_and_goes_on_with_the_next_page
         if is_server(engine.db_path):
             # There, the watch is looked at between two exchanges.
             for batch in ("_FIRST_BATCH", "_LARGEST_BATCH"):
-                monkeypatch.setattr(f"dura.store.postgres.reading.{batch}", 1)
+                monkeypatch.setattr(f"dura.db.postgres.reading.{batch}", 1)
         await type_filter(pilot, "name:needle age<1d")
         await says(pilot, "search stopped early: press n to continue", "none so far", "Nothing found")
         assert "next page" in text(pilot)

@@ -7,10 +7,10 @@ from datetime import timedelta
 import pytest
 
 from dura import DurableEngine
+from dura.base.display import short_id
 from dura.presentation.cells import plain
 from dura.presentation.lists.tasks import TASKS
 from dura.presentation.table import CellContext
-from dura.text.display import short_id
 from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import Address

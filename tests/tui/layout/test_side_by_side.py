@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager
 import pytest
 
 from dura import DurableEngine
+from dura.base.display import short_id
 from dura.records import Want
-from dura.text.display import short_id
 from dura_tui.app import DuraApp
 from dura_tui.views import panes
 from support.clocks import ManualClock

@@ -10,7 +10,7 @@ import pytest
 from textual.events import Key
 
 from dura import DurableEngine
-from dura.address import short_name
+from dura.base.address import short_name
 from dura_tui.cli import main
 from dura_tui.reading.open_store import short_names
 from dura_tui.settings.alerts import parse_alert

@@ -6,12 +6,12 @@ import pytest
 
 from dura import Context, Dura, GiveUp, RetryStrategy, Step
 from dura.cli import main
+from dura.db.settlement import Settlement
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
 from dura.presentation.task.detail import facts
 from dura.presentation.task.fact import step_key
 from dura.records import Want
-from dura.store.core.settlement import Settlement
 from support import stalled
 from support.claims import claim
 from support.retried import retried

@@ -13,7 +13,7 @@ from random import Random
 import pytest
 
 from dura import DurableEngine
-from dura.text.display import printable
+from dura.base.display import printable
 from dura_tui.settings.config import Settings
 from dura_tui.terminal import clipboard
 from support.clocks import ManualClock

@@ -9,8 +9,8 @@ import pytest
 from textual.screen import Screen as TextualScreen
 
 from dura import DurableEngine
+from dura.base.display import short_id
 from dura.presentation.table import Table
-from dura.text.display import short_id
 from dura_tui.app import DuraApp
 from dura_tui.views import panes
 from dura_tui.views.detail import DetailView

@@ -9,6 +9,7 @@ from datetime import timedelta
 import pytest
 
 from dura import RetryStrategy, WorkflowSuspended
+from dura.db.settlement import Settlement
 from dura.monitor import Monitor
 from dura.presentation.cells import draining_bar, held_for, plain
 from dura.presentation.documents import document
@@ -17,7 +18,6 @@ from dura.presentation.lists.runs import LEASES_ON_NARROW_SCREEN, LEASES_ON_SCRE
 from dura.presentation.lists.tasks import steps_cell, steps_meter
 from dura.presentation.table import CellContext
 from dura.records import StepRetry, TaskQuery, Want
-from dura.store.core.settlement import Settlement
 from dura_tui.views.runs import MAX_LEASES_WITH_STEPS
 from support.claims import claim, started
 from tui.harness import running, says, text

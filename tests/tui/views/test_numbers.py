@@ -10,7 +10,7 @@ from typing import Final
 import pytest
 
 from dura import DurableEngine
-from dura.address import is_server
+from dura.base.address import is_server
 from dura.presentation.text import compact
 from support.clocks import ManualClock
 from support.searching import SOAK

@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 from dura import Context, Dura, GiveUp, RetryStrategy
-from dura.clock import system_clock
+from dura.base.clock import system_clock
 from dura.monitor import Monitor
 from dura.presentation.cells import plain
 from dura.presentation.documents import document

@@ -5,14 +5,14 @@ from __future__ import annotations
 from dataclasses import dataclass, fields
 from typing import Final
 
-from dura.checks import seconds_of
+from dura.base.checks import seconds_of
+from dura.base.durations import Duration
 from dura.errors import InvalidValue, shown
-from dura.text.durations import Duration
 
 _MAX_DAYS: Final = {"start_within": 366, "finish_within": 366, "every": 8}
 """The longest duration that each argument allows, in days.
 
-After a cleanup, only the statistics in `store/upkeep/series.py` show when tasks were spawned. They are kept
+After a cleanup, only the statistics in `store/series.py` show when tasks were spawned. They are kept
 for nine days, so `every` has to be shorter.
 """
 

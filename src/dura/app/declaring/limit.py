@@ -6,10 +6,10 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from dura.app.declaring.key_format import check_format
-from dura.checks import check_integer, seconds_of
+from dura.base.checks import check_integer, seconds_of
+from dura.base.durations import Duration, is_unit
 from dura.errors import InvalidValue, shown
-from dura.store.operations.waits.rates import Demand
-from dura.text.durations import Duration, is_unit
+from dura.store.rates import Demand
 
 _MAX_PERIOD_SECONDS: Final = 366 * 86_400.0
 

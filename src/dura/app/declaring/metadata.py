@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from dura.checks import check_name, check_text
+from dura.base.checks import check_name, check_text
+from dura.base.reserved import NOTICE_OF, RESERVED
 from dura.errors import UNREADABLE, InvalidValue, raised_by_dura
-from dura.reserved import NOTICE_OF, RESERVED
 from dura.stored_json.codec import decode, encode
 
 _MAX_KEYS: Final = 32

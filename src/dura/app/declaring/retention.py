@@ -6,9 +6,9 @@ import re
 from datetime import timedelta
 from typing import Final
 
-from dura.checks import seconds_of
+from dura.base.checks import seconds_of
+from dura.base.durations import Duration
 from dura.errors import InvalidValue, shown
-from dura.text.durations import Duration
 
 _MIN_UNITLESS_SECONDS: Final = 3600
 """Smallest retention in seconds that is accepted without a unit. A smaller number was probably meant as days."""

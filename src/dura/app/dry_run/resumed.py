@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace
 
-from dura.reserved import UNDO_QUESTION
-from dura.states import OutcomeKind
-from dura.store.core.connection import Connection
-from dura.store.lifecycle import undo_question
-from dura.store.lifecycle.failure_reasons import handled_in
-from dura.store.operations.repairs.rewinding import Past, Rewind
-from dura.store.operations.steps.positions import Position, read_position
+from dura.base.reserved import UNDO_QUESTION
+from dura.base.states import OutcomeKind
+from dura.db.connection import Connection
+from dura.store import undo_question
+from dura.store.failure_reasons import handled_in
+from dura.store.positions import Position, read_position
+from dura.store.rewinding import Past, Rewind
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -25,7 +25,7 @@ from dura.app.replay.state import Stop
 from dura.app.running.claimed import Owner
 from dura.app.running.policy import Policy
 from dura.app.running.run import TaskRun
-from dura.clock import monotonic
+from dura.base.clock import monotonic
 from dura.current import CurrentClaim, current, is_dry_run
 from dura.engine import DurableEngine
 from dura.errors import Unfit

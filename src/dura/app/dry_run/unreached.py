@@ -11,7 +11,7 @@ from contextlib import suppress
 from itertools import islice
 
 from dura.app.replay.state import Replay
-from dura.locks import Lock
+from dura.base.locks import Lock
 
 
 class Unreached:

@@ -18,9 +18,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from dura.app.replay.matching import ByParams, Reread
+from dura.base.states import Handling
 from dura.errors import Unfit
 from dura.records.outcomes import Numbered
-from dura.states import Handling
 
 # These are indexed by `Call.in_handler`. Stores before format 19 do not say whether a call was in a handler.
 _OF_KIND: Final = (Handling.NOTHING, None), (Handling.ERROR, Handling.FATAL_ERROR, None)

@@ -18,14 +18,13 @@ from typing import Final
 
 from dura.app.declaring.steps import StepCall
 from dura.app.running.claimed import ClaimedStore
-from dura.clock import add_seconds, monotonic
+from dura.base.clock import add_seconds, monotonic
+from dura.base.log import logger_of
+from dura.db.transaction import Transaction
 from dura.errors import EngineError
-from dura.log import logger_of
 from dura.records.outcomes import Attempts, Entry, History
-from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.holders import pool_number
-from dura.store.operations.repairs import requeuing
-from dura.store.operations.steps import attempts
+from dura.store import attempts, requeuing
+from dura.store.holders import pool_number
 
 logger = logger_of("dura.app")
 

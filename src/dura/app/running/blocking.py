@@ -1,6 +1,6 @@
 """Lets a task without a context wait for another task's result. It cannot be replayed, so it stays where it is.
 
-The wait is recorded in the store, where the run lends its slots (`store/operations/waits/blocking.py`), and in the
+The wait is recorded in the store, where the run lends its slots (`store/blocking.py`), and in the
 pool, where it lends its place (`workers/lending.py`). An error of the store does not end the wait.
 
 A test's sandbox has no pool. It runs the other tasks inside the wait instead, and parks the run if the awaited task
@@ -23,20 +23,20 @@ from dura.app.replay.state import Stop
 from dura.app.running.run import TaskRun
 from dura.app.running.suspects import dismiss
 from dura.app.running.task_timeout import TaskTimeout
-from dura.clock import FOREVER, monotonic, seconds_between
-from dura.context_managers import contextmanager
+from dura.base.clock import FOREVER, monotonic, seconds_between
+from dura.base.context_managers import contextmanager
+from dura.base.locks import Lock
+from dura.base.log import logger_of
+from dura.base.reserved import ENDED, next_result_step, result_step, wait_target
+from dura.base.states import OutcomeKind
 from dura.current import Lender
+from dura.db.transaction import Transaction
 from dura.errors import InvalidRunState, StoreError
-from dura.locks import Lock
-from dura.log import logger_of
 from dura.records.outcomes import Stored
-from dura.reserved import ENDED, next_result_step, result_step, wait_target
-from dura.states import OutcomeKind
-from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.transitions import renew_lease
-from dura.store.operations.waits import blocking
-from dura.store.operations.waits.blocking import Progress
-from dura.store.operations.waits.wait import Wait
+from dura.store import blocking
+from dura.store.blocking import Progress
+from dura.store.transitions import renew_lease
+from dura.store.wait import Wait
 
 if TYPE_CHECKING:
     import asyncio

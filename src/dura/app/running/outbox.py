@@ -17,13 +17,13 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from dura.app.running.claimed import ClaimedStore
+from dura.base.locks import Lock
+from dura.base.system.forks import at_fork
+from dura.db.backend import Backend
+from dura.db.transaction import Transaction
 from dura.errors import CommitUnknown, EngineError, LeaseLost, StoreError
-from dura.locks import Lock
-from dura.store.core.backend import Backend
-from dura.store.core.transaction import Transaction
-from dura.store.operations.steps import streams
-from dura.store.operations.steps.streams import Appending, Batch, NewItem
-from dura.system.forks import at_fork
+from dura.store import streams
+from dura.store.streams import Appending, Batch, NewItem
 
 _PAUSE: Final = 0.02
 """Seconds that the writer thread sleeps between two writes, so that others can take the write lock."""

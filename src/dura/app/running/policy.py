@@ -11,7 +11,7 @@ from typing import ClassVar, NoReturn
 from dura.app.replay.placeholders import Placeholder
 from dura.app.running.claimed import Owner
 from dura.app.running.store import RunStore
-from dura.clock import monotonic
+from dura.base.clock import monotonic
 from dura.current import CurrentClaim
 from dura.engine import DurableEngine
 

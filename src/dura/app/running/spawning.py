@@ -25,16 +25,16 @@ from dura.app.running.calling_code import records_transactions
 from dura.app.running.run import TaskRun
 from dura.app.running.store import Write
 from dura.app.running.variables import handled_by_caller, scope_in_context
+from dura.db.transaction import Transaction
 from dura.engine import DurableEngine
 from dura.errors import Unfit
 from dura.records import TaskRef
 from dura.records.outcomes import of_write
-from dura.store.core.transaction import Transaction
-from dura.store.lifecycle import outcomes
-from dura.store.lifecycle.new_task import NewTask
-from dura.store.operations.steps import series
-from dura.store.operations.steps.children import Insert
-from dura.store.operations.waits.messages import NewMessage, send
+from dura.store import outcomes
+from dura.store import step_series as series
+from dura.store.children import Insert
+from dura.store.messages import NewMessage, send
+from dura.store.new_task import NewTask
 
 Prepare = Callable[[NewTask], NewTask]
 """Returns the final form of a task to spawn. It is only called if the spawn has no child yet."""

@@ -1,6 +1,6 @@
 """Makes a failed or cancelled task wait until its family has stopped, before it runs its `on_failure` steps.
 
-`store/operations/winding_up.py` decides what becomes of each descendant.
+`store/winding_up.py` decides what becomes of each descendant.
 """
 
 from __future__ import annotations
@@ -13,11 +13,10 @@ from dura.app.replay.failures import is_for_good
 from dura.app.replay.state import Stop
 from dura.app.running.no_return import PointOfNoReturn
 from dura.app.running.run import TaskRun
-from dura.store.core.transaction import Transaction
-from dura.store.lifecycle import family
-from dura.store.lifecycle.lookup import follows_unknown_outcome
-from dura.store.operations.repairs import family_stop, intact
-from dura.store.operations.steps.history import read_history
+from dura.db.transaction import Transaction
+from dura.store import family, family_stop, intact
+from dura.store.history import read_history
+from dura.store.lookup import follows_unknown_outcome
 
 
 class FamilyStop:

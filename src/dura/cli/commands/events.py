@@ -8,6 +8,8 @@ from typing import Final
 
 from dura.actions.events import Emit
 from dura.actions.request import Target
+from dura.base.display import number, plural, printable
+from dura.base.reserved import RESERVED, WaitKind, wait_target
 from dura.cli import arguments
 from dura.cli.acting import act
 from dura.cli.command import command
@@ -21,8 +23,6 @@ from dura.presentation.documents import document
 from dura.presentation.lists.events import EVENTS
 from dura.presentation.text import ago
 from dura.records import Want
-from dura.reserved import RESERVED, WaitKind, wait_target
-from dura.text.display import number, plural, printable
 
 _MAX_LISTED_TASKS: Final = 20
 """Maximum number of woken tasks that `dura emit` lists."""

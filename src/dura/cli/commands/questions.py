@@ -12,6 +12,9 @@ from typing import Any, Final
 from dura.actions.events import Answer
 from dura.actions.perform import perform
 from dura.actions.request import Request, Target
+from dura.base.display import printable, prose_lines, short_id
+from dura.base.shell import quoted, quoted_path
+from dura.base.states import LIVE
 from dura.cli import arguments, values
 from dura.cli.acting import Matching, act_on_tasks, confirmed
 from dura.cli.command import command
@@ -31,9 +34,6 @@ from dura.presentation.task.why import doubt_advice
 from dura.presentation.text import details, json_lines
 from dura.records import Condition, Question, TaskQuery, Want
 from dura.redaction import MARK, holds_mark
-from dura.states import LIVE
-from dura.text.display import printable, prose_lines, short_id
-from dura.text.shell import quoted, quoted_path
 
 _ALL: Final = 1_000_000
 """A limit that stands for "all": one command could never answer this many questions."""
@@ -257,7 +257,7 @@ def _say_question(args: Namespace, found: Found, question: Question, now: dateti
 
 def _say_plan(args: Namespace, task_id: str, now: datetime) -> None:
     from dura.presentation.plans import sentences
-    from dura.store.operations.repairs.plans import plan_again
+    from dura.store.plans import plan_again
     from dura.store.read_only import ReadOnlyDatabase
 
     try:

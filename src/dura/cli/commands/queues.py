@@ -7,6 +7,8 @@ from collections import Counter
 
 from dura.actions.request import Target
 from dura.actions.scheduling import Pause, Resume
+from dura.base.display import number, plural, printable
+from dura.base.states import State
 from dura.cli import arguments
 from dura.cli.acting import act
 from dura.cli.command import command
@@ -17,8 +19,6 @@ from dura.cli.output import complain, note, say
 from dura.presentation.documents import document
 from dura.presentation.text import who_paused
 from dura.records import Want
-from dura.states import State
-from dura.text.display import number, plural, printable
 
 
 def _pause_arguments(parser: ArgumentParser) -> None:

@@ -7,6 +7,7 @@ from typing import Final
 
 from dura.actions.request import Request, Target
 from dura.actions.scheduling import DeleteSchedule, Pause, Resume, RunSchedule
+from dura.base.display import printable
 from dura.cli import arguments
 from dura.cli.acting import act
 from dura.cli.command import command
@@ -17,7 +18,6 @@ from dura.cli.showing import print_list, read_snapshot
 from dura.presentation.documents import document, list_document
 from dura.presentation.lists.schedules import SCHEDULES, facts
 from dura.records import Want
-from dura.text.display import printable
 
 _ACTIONS: Final[dict[str, tuple[type[Request], str]]] = {
     "pause": (Pause, "paused"),

@@ -9,6 +9,11 @@ from typing import Any, Final
 
 from dura.actions.events import Send
 from dura.actions.request import Target
+from dura.base.display import printable, short_id
+from dura.base.durations import duration
+from dura.base.shell import quoted, quoted_path
+from dura.base.states import TERMINAL, State
+from dura.base.system.streams import is_terminal
 from dura.cli import arguments, values
 from dura.cli.acting import act
 from dura.cli.command import command
@@ -25,11 +30,6 @@ from dura.presentation.documents import document
 from dura.presentation.task.conversation import Transcript, awaited_lines, awaited_topics, likely_topics
 from dura.records import MessageState, SentMessage, Snapshot, TaskDetail, Want
 from dura.redaction import MARK, holds_mark
-from dura.states import TERMINAL, State
-from dura.system.streams import is_terminal
-from dura.text.display import printable, short_id
-from dura.text.durations import duration
-from dura.text.shell import quoted, quoted_path
 
 _PATIENCE: Final = 300.0
 """Seconds that `--watch` waits by default."""

@@ -9,6 +9,8 @@ from typing import Final
 
 from dura.actions.request import Target
 from dura.actions.tasks import RequestStack
+from dura.base.display import printable
+from dura.base.states import State
 from dura.cli import arguments, values
 from dura.cli.acting import act
 from dura.cli.command import command
@@ -22,8 +24,6 @@ from dura.presentation.cells import FAINT
 from dura.presentation.documents import document
 from dura.presentation.text import ago
 from dura.records import Snapshot, StepInProgress, Want
-from dura.states import State
-from dura.text.display import printable
 
 _POLL_SECONDS: Final = 0.1
 

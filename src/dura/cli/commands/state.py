@@ -7,6 +7,9 @@ from argparse import ArgumentParser, Namespace
 
 from dura.actions.request import Target
 from dura.actions.state import DeleteState, SetState
+from dura.base.display import plural, printable
+from dura.base.reserved import RESERVED
+from dura.base.system.streams import is_terminal
 from dura.cli import arguments, values
 from dura.cli.acting import act
 from dura.cli.command import command
@@ -20,9 +23,6 @@ from dura.presentation.documents import document
 from dura.presentation.lists.state import KEYS, NAMESPACES
 from dura.presentation.text import ago
 from dura.records import Snapshot, StateRow, Want
-from dura.reserved import RESERVED
-from dura.system.streams import is_terminal
-from dura.text.display import plural, printable
 
 
 def _state_arguments(parser: ArgumentParser) -> None:

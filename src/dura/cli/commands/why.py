@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from argparse import ArgumentParser, Namespace
 
+from dura.base.display import printable, short_id
+from dura.base.states import State
 from dura.cli import arguments
 from dura.cli.command import command
 from dura.cli.exits import Exit
@@ -16,8 +18,6 @@ from dura.presentation.task import why as words
 from dura.presentation.task.error import earlier_failure, failed_attempt
 from dura.presentation.text import ago
 from dura.records import Cause
-from dura.states import State
-from dura.text.display import printable, short_id
 
 
 def _why_arguments(parser: ArgumentParser) -> None:

@@ -5,14 +5,14 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from dura.clock import from_text
+from dura.base.clock import from_text
+from dura.base.display import folded, printable
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.naming import task_cell
 from dura.presentation.parameters import differences_in
 from dura.presentation.table import CellContext, Column, Table, latest_first, text
 from dura.presentation.text import at
 from dura.records import AuditQuery, AuditRow, Want
-from dura.text.display import folded, printable
 
 _ACTION_STYLES: Final = {
     "emit": "cyan", "requeue": "yellow", "cancel": "red", "wake": "magenta", "extend": "blue",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from dura.base.display import folded, plural, printable
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, Name, cell
 from dura.presentation.naming import with_id
@@ -12,7 +13,6 @@ from dura.presentation.table import CellContext, Column, Table, free_text, lates
 from dura.presentation.task.steps import answer_in
 from dura.presentation.text import ago, json_line, value_line
 from dura.records import AwaitedEvent, EventRow, Waiter, Want
-from dura.text.display import folded, plural, printable
 
 EventLine = AwaitedEvent | Waiter | EventRow
 """An awaited event, one of several runs that wait for it, or an emitted event."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
+from dura.base.display import printable
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.group_errors import main_error
@@ -13,7 +14,6 @@ from dura.presentation.parameters import differences_in
 from dura.presentation.table import CellContext, Column, Table, age, attempt, task_id
 from dura.presentation.text import NOTHING, ago, at_least, compact, failure
 from dura.records import FailureGroup, FailureInfo, Snapshot, Want
-from dura.text.display import printable
 
 
 def _failed_tasks(group: FailureGroup, context: CellContext) -> Cell:

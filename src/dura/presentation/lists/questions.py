@@ -6,6 +6,7 @@ import json
 from datetime import datetime
 from typing import Final
 
+from dura.base.display import folded, printable
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.lists.runs import details_cell, expiry_cell
 from dura.presentation.naming import task_cell
@@ -13,7 +14,6 @@ from dura.presentation.parameters import differences_in
 from dura.presentation.table import CellContext, Column, Table, task_id, text
 from dura.presentation.text import ago, countdown
 from dura.records import Approval, Question, Want
-from dura.text.display import folded, printable
 
 
 def wanted(question: Question) -> str:

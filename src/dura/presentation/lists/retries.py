@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from dura.base.display import printable
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.task.waiting import Awaited, awaited_by
 from dura.presentation.text import attempt_of
 from dura.records import Sleeper, StepRetry, TaskRow
-from dura.text.display import printable
 
 
 def next_attempt(row: Sleeper | TaskRow) -> tuple[int, int | None] | None:

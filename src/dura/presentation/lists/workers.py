@@ -6,6 +6,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
+from dura.base.display import number, plural, printable
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, Name, cell
 from dura.presentation.naming import task_name
@@ -14,7 +15,6 @@ from dura.presentation.task.steps import in_progress
 from dura.presentation.task.waiting import awaits_cell
 from dura.presentation.text import ago, successor
 from dura.records import Lease, LostRun, PoolRow, Snapshot, Want, WorkerRow
-from dura.text.display import number, plural, printable
 
 PRESENCES: Final = cells.PRESENCE | {"stopped": ("○ stopped", FAINT)}
 """Labels for a worker's presence. `stopped` replaces `gone` if the pool shut down cleanly and left no lease."""

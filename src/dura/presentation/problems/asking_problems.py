@@ -10,6 +10,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
+from dura.base.display import printable, short_id
+from dura.base.reserved import UNDO_QUESTION
+from dura.base.shell import quoted, quoted_path
 from dura.filters import to_line
 from dura.presentation.cells import plain
 from dura.presentation.group_errors import main_error
@@ -17,11 +20,8 @@ from dura.presentation.problems.problem import Kind, Problem, Severity, bound, f
 from dura.presentation.task.error import raised_at
 from dura.presentation.task.why import any_of, doubt_advice, where
 from dura.records import Condition, OpenFailures, Snapshot, StackFrame
-from dura.reserved import UNDO_QUESTION
-from dura.store.lifecycle.failure_reasons import Origin, origin_in
-from dura.store.lifecycle.lookup import readable
-from dura.text.display import printable, short_id
-from dura.text.shell import quoted, quoted_path
+from dura.store.failure_reasons import Origin, origin_in
+from dura.store.lookup import readable
 
 ASKING: Final = Condition(field="step", values=(UNDO_QUESTION,))
 """The filter for tasks that ask whether to resume or undo after a failure.

@@ -9,12 +9,12 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Final
 
+from dura.base.display import printable
 from dura.presentation.problems.problem import Kind, Problem, Severity, bound
 from dura.presentation.text import ago
 from dura.records import Cause, PoolRow, Snapshot
 from dura.records.constants import MAX_LOST_PROCESSES
 from dura.records.pools import lost_lately
-from dura.text.display import printable
 
 _OCCASIONS: Final = 3
 """Minimum number of separate occasions on which processes must have died to count as a crash loop."""

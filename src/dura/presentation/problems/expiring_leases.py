@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from datetime import datetime
 from typing import Final
 
+from dura.base.display import plural, printable
 from dura.presentation.problems.problem import Kind, Problem, Severity, field_filter, seconds_since
 from dura.presentation.text import ago, countdown
 from dura.records import Lease, Snapshot
 from dura.records.reasons import LATE_SECONDS
-from dura.text.display import plural, printable
 
 EXTEND: Final = "if the step is still working, extend the lease with `dura extend`"
 

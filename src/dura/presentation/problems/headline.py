@@ -9,6 +9,9 @@ from collections.abc import Iterator
 from datetime import datetime
 from typing import Final
 
+from dura.base.display import printable
+from dura.base.durations import duration
+from dura.base.states import State
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.problems.problem import bound
 from dura.presentation.summary import settled
@@ -17,9 +20,6 @@ from dura.records import Cause, FailingTasks, Snapshot
 from dura.records.constants import LOST_SECONDS, MAX_LOST_PROCESSES
 from dura.records.pools import living, lost_lately
 from dura.records.rows import strangers
-from dura.states import State
-from dura.text.display import printable
-from dura.text.durations import duration
 
 _JUDGED: Final = ("counts", "holdups", "open_failures", "asking", "failing", "symptoms", "expectations")
 """The snapshot fields that problems are found in. If one was truncated, a problem may have been missed."""

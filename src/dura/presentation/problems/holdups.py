@@ -10,6 +10,8 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Final
 
+from dura.base.display import number, plural, printable
+from dura.base.durations import duration
 from dura.presentation.cells import plain
 from dura.presentation.problems.expectations import allowed_wait
 from dura.presentation.problems.expiring_leases import EXTEND
@@ -31,8 +33,6 @@ from dura.records import Cause, Holdup, PausedQueue, PoolRow, Snapshot, StackFra
 from dura.records.pools import living
 from dura.records.reasons import LATE_SECONDS, LONG_WAIT_SECONDS
 from dura.records.rows import strangers
-from dura.text.display import number, plural, printable
-from dura.text.durations import duration
 
 _LONG_LINE_SECONDS: Final = 300.0
 """Seconds that a task may wait for a limit's key before the waiting tasks are reported as a problem."""

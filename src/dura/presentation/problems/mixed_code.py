@@ -6,10 +6,10 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Final
 
+from dura.base.display import plural, printable
 from dura.presentation.problems.problem import Kind, Problem, Severity, seconds_since
 from dura.presentation.text import ago
 from dura.records import PoolRow, Snapshot
-from dura.text.display import plural, printable
 
 _DEPLOY_SECONDS: Final = 3_600.0
 """How long pools with different code may run side by side before the notice about them becomes a warning."""

@@ -11,12 +11,12 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
+from dura.base.display import plural
 from dura.presentation.problems.headline import has_no_worker
 from dura.presentation.problems.holdups import fate
 from dura.presentation.problems.problem import Kind, Problem, Severity, seconds_since, worst
 from dura.records import Cause, PoolRow, Snapshot
 from dura.records.pools import last_to_end
-from dura.text.display import plural
 
 _CONSEQUENCES: Final = (Kind.WORKER_DIED, Kind.LEASE_EXPIRED, Kind.SCHEDULE_UNSERVED)
 

@@ -8,10 +8,10 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Final
 
+from dura.base.display import number
 from dura.filters import to_line
 from dura.presentation.cells import Cell
 from dura.records import Condition
-from dura.text.display import number
 
 MORE_WORKERS: Final = "start more workers"
 """The advice for a backlog. `stale_runs` replaces it while a task is running longer than its lease."""

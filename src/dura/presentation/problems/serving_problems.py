@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime
 
+from dura.base.display import number, plural, printable
 from dura.presentation.problems.problem import Kind, Problem, Severity, text_filter
 from dura.presentation.task import why
 from dura.presentation.text import ago
 from dura.records import Cause, Snapshot
-from dura.text.display import number, plural, printable
 
 
 def serving_problems(snapshot: Snapshot, now: datetime) -> Iterator[Problem]:

@@ -6,13 +6,13 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace
 
+from dura.base.display import plural, printable
 from dura.presentation.cells import plain
 from dura.presentation.problems.problem import MORE_WORKERS, Kind, Problem, Severity
 from dura.presentation.task import why
 from dura.presentation.text import worker_name
 from dura.records import Snapshot
 from dura.records.pools import StaleRun
-from dura.text.display import plural, printable
 
 
 def with_stale_runs(found: list[Problem], snapshot: Snapshot) -> list[Problem]:

@@ -12,6 +12,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
+from dura.base.display import printable, size
 from dura.presentation.cells import FAINT, Cell, cell, plain
 from dura.presentation.problems.asking_problems import asking_problems
 from dura.presentation.problems.crash_loop import crash_loop
@@ -44,7 +45,6 @@ from dura.presentation.text import ago, attempt_of, worker_process
 from dura.records import Cause, Snapshot, StepRetry, Want
 from dura.records.constants import ERROR_TOTALS
 from dura.records.pools import BLOCKED_SECONDS, living
-from dura.text.display import printable, size
 
 QUESTIONS: Final = 50
 """Maximum number of open questions that are loaded for the verdict."""

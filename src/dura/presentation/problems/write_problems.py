@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from dura.base.display import printable, size
+from dura.base.durations import duration
 from dura.presentation.problems.problem import Kind, Problem, Severity
 from dura.records import Snapshot, WriteFault
-from dura.text.display import printable, size
-from dura.text.durations import duration
 
 _OF_DISK: Final = {
     "full": ("the disk is full", "free some space on the store's disk"),

@@ -10,6 +10,9 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime
 from itertools import groupby
 
+from dura.base.display import plural, printable
+from dura.base.durations import duration
+from dura.base.states import TERMINAL, State
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.task.fact import Fact, section
@@ -18,11 +21,8 @@ from dura.presentation.task.waiting import Awaited, awaited_by
 from dura.presentation.text import at, attempt_of, failure, who_lost, worker_process
 from dura.records import AttemptRow, TaskDetail
 from dura.records.rows import is_out_of_reclaims
-from dura.states import TERMINAL, State
-from dura.store.lifecycle.failure_reasons import of_pause
+from dura.store.failure_reasons import of_pause
 from dura.stored_json import jsontext
-from dura.text.display import plural, printable
-from dura.text.durations import duration
 
 
 def has_rounds(detail: TaskDetail) -> bool:

@@ -7,14 +7,14 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
 
+from dura.base.display import folded, plural, printable
+from dura.base.states import State
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.task.fact import Fact
 from dura.presentation.text import at, took
 from dura.records import CheckpointRow, FailedCall, TaskDetail
-from dura.states import State
-from dura.store.lifecycle.failure_reasons import FINAL
+from dura.store.failure_reasons import FINAL
 from dura.stored_json import jsontext
-from dura.text.display import folded, plural, printable
 
 
 def by_step(detail: TaskDetail) -> dict[str, list[FailedCall]]:

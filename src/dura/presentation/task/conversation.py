@@ -11,14 +11,14 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Final
 
+from dura.base.display import folded, number, plural, printable, prose_lines, short_id
+from dura.base.states import OutcomeKind, State
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.task.steps import outcome
 from dura.presentation.text import at, is_cut, json_line, topic_of
 from dura.records import CheckpointRow, Conversation, MessageRow, MessageState, Passage, TaskDetail
 from dura.records.conversation import shared_length
-from dura.states import OutcomeKind, State
 from dura.stored_json.notes import text_without_notes
-from dura.text.display import folded, number, plural, printable, prose_lines, short_id
 
 INDENT: Final = "  "
 """The indent of every content line, so that text from a message or stream cannot be mistaken for a heading."""

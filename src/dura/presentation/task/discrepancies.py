@@ -6,13 +6,13 @@ from collections.abc import Iterator
 from datetime import datetime
 from typing import NamedTuple
 
+from dura.base.display import printable
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell
 from dura.presentation.parameters import Differences
 from dura.presentation.task.fact import Fact, section
 from dura.presentation.text import at, json_line, stored_size
 from dura.records import Discrepancy, TaskDetail
 from dura.records.discrepancy_kinds import DiscrepancyKind, original_of, words_of
-from dura.text.display import printable
 
 
 class _Arguments(NamedTuple):

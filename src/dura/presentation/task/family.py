@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from dura.base.display import number, printable, short_id
+from dura.base.states import TERMINAL, State
 from dura.presentation import cells
 from dura.presentation.cells import EMPTY, FAINT, Cell, cell, plain
 from dura.presentation.naming import task_cell, with_id
 from dura.presentation.parameters import Differences
 from dura.presentation.text import at_least, children, what_remains
 from dura.records import Descendant, Family, TaskDetail, TaskRow
-from dura.states import TERMINAL, State
-from dura.text.display import number, printable, short_id
 
 
 def whose(detail: TaskDetail, *, is_piped: bool) -> Cell:

@@ -6,13 +6,13 @@ import re
 from datetime import datetime
 from typing import Final
 
+from dura.base.display import printable, printable_lines
+from dura.base.durations import duration
+from dura.base.states import State
 from dura.presentation import cells
 from dura.presentation.cells import FAINT, Cell, cell
 from dura.presentation.text import NOTHING, ago, compact, rate
 from dura.records import AttemptRow, Progress, TaskDetail, TaskRow
-from dura.states import State
-from dura.text.display import printable, printable_lines
-from dura.text.durations import duration
 
 _LEVEL: Final = re.compile(r"(\d\d:\d\d:\d\d )?(DEBUG|INFO|WARNING|ERROR|CRITICAL) ")
 _STYLES: Final = {"DEBUG": FAINT, "WARNING": "yellow", "ERROR": "red", "CRITICAL": "bold red"}

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from datetime import datetime
 
+from dura.base.display import number, plural, printable
+from dura.base.durations import exact_duration
 from dura.presentation.cells import EMPTY, FAINT, Cell
 from dura.presentation.text import countdown
 from dura.records.pacing import Debouncing, RateWait
-from dura.text.display import number, plural, printable
-from dura.text.durations import exact_duration
 
 
 def rate_limit(rate: RateWait) -> Cell:

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
+from dura.base.states import OutcomeKind
 from dura.records import CheckpointRow
-from dura.states import OutcomeKind
 
 _WAITS: Final = (
     OutcomeKind.ANSWER,

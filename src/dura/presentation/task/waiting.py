@@ -5,14 +5,14 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Final
 
+from dura.base.display import printable
+from dura.base.reserved import WaitKind, wait_target
+from dura.base.states import SleepCause, State
 from dura.presentation.cells import CAUSE_GLYPHS, EMPTY, FAINT, GLYPHS, LIMITED, Cell, cell
 from dura.presentation.naming import task_name
 from dura.presentation.text import shown_cause
 from dura.records import Sleeper, TaskRow
 from dura.records.activity import AwaitedTask
-from dura.reserved import WaitKind, wait_target
-from dura.states import SleepCause, State
-from dura.text.display import printable
 
 
 class Awaited(Enum):

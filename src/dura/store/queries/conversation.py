@@ -11,9 +11,9 @@ from collections.abc import Collection, Sequence
 from contextlib import closing, suppress
 from typing import Final
 
+from dura.base.states import TERMINAL, State
+from dura.db.connection import Row
 from dura.records import Conversation, MessageRow, MessageState, Passage, TaskRow
-from dura.states import TERMINAL, State
-from dura.store.core.connection import Row
 from dura.store.queries.read_transaction import (
     LAST_ROWID,
     OutOfTimeError,

@@ -15,13 +15,13 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from dura.clock import add_seconds
+from dura.base.clock import add_seconds
+from dura.base.states import State
+from dura.db.connection import Row
+from dura.db.counts import MESSAGE
 from dura.records import Condition, FailureBurst, FailureGroup, FailureGroups
 from dura.records.constants import ERROR_TOTALS
 from dura.records.error_counts import count_errors
-from dura.states import State
-from dura.store.core.connection import Row
-from dura.store.core.counts import MESSAGE
 from dura.store.queries.failures import (
     NO_TYPE,
     asking_attempts,

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Final
 
+from dura.base.states import LIVE
+from dura.db.statement import with_fragments
 from dura.records import CountRow
-from dura.states import LIVE
-from dura.store.core.statement import with_fragments
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 
 _OLDEST: Final = with_fragments("""

@@ -16,7 +16,7 @@ from dura.records.pools import living
 from dura.store.queries.health.judgements import recorded_until
 from dura.store.queries.pools import pools
 from dura.store.queries.read_transaction import ReadTransaction
-from dura.store.upkeep.series import (
+from dura.store.series import (
     DAY,
     HOUR,
     LATEST,

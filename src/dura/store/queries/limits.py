@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from dura.base.reserved import LIMIT_EVENT, LIMIT_STEP
+from dura.db.statement import with_fragments
 from dura.records import KeyLimit
-from dura.reserved import LIMIT_EVENT, LIMIT_STEP
-from dura.store.core.statement import with_fragments
-from dura.store.lifecycle.limits import HELD_FOR_KEY
+from dura.store.limits import HELD_FOR_KEY
 from dura.store.queries.read_transaction import ReadTransaction, record
 
 _MAX_HOLDERS: Final = 10

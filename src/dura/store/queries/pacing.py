@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
+from dura.base.reserved import RATE_EVENT, RATE_STEP, WaitKind, wait_target
+from dura.db.connection import Row
 from dura.records.pacing import Debouncing, RateWait
-from dura.reserved import RATE_EVENT, RATE_STEP, WaitKind, wait_target
-from dura.store.core.connection import Row
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
 
 _MAX_COUNTED_WAITS: Final = 10_000

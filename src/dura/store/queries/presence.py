@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from dura.store.lifecycle.holders import pool_number, presence_by_id
+from dura.store.holders import pool_number, presence_by_id
 from dura.store.queries.pools import pools
 from dura.store.queries.read_transaction import ReadTransaction
 

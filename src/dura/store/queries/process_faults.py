@@ -6,17 +6,17 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
-from dura.clock import add_seconds
+from dura.base.clock import add_seconds
+from dura.base.reserved import StateNamespace
+from dura.base.states import State
+from dura.base.system.processes import process_presence
+from dura.db.connection import Row
 from dura.records import PoolRow, WorkerRow
 from dura.records.pools import living
 from dura.records.process_faults import FailingJob, FailingProcess
-from dura.reserved import StateNamespace
-from dura.states import State
-from dura.store.core.connection import Row
-from dura.store.operations.registry.pools import SILENT_SECONDS
+from dura.store.pools import SILENT_SECONDS
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
 from dura.store.queries.recent import error_of, latest_failures, latest_tasks
-from dura.system.processes import process_presence
 
 _SAMPLE: Final = 2_000
 _FAILURES: Final = 10

@@ -13,16 +13,16 @@ from contextlib import closing
 from datetime import datetime
 from typing import Final
 
-from dura.clock import add_seconds
+from dura.base.clock import add_seconds
+from dura.base.reserved import StateNamespace
+from dura.base.states import LIVE, TERMINAL, State
+from dura.db.connection import Row
+from dura.db.counts import COUNTERS, parse_key
+from dura.db.marks import Mark
 from dura.records import CountRow, PausedQueue, PoolRow, QueueLimit, QueueRow, WorkerRow
 from dura.records.pools import living
 from dura.records.rows import strangers
-from dura.reserved import StateNamespace
-from dura.states import LIVE, TERMINAL, State
-from dura.store.core.connection import Row
-from dura.store.core.counts import COUNTERS, parse_key
-from dura.store.core.marks import Mark
-from dura.store.lifecycle.lookup import SLOTS_IN_USE
+from dura.store.lookup import SLOTS_IN_USE
 from dura.store.queries.read_transaction import (
     LAST_ROWID,
     OutOfTimeError,

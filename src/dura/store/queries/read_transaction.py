@@ -21,11 +21,11 @@ from datetime import UTC, datetime
 from functools import cache
 from typing import Any, Final, NoReturn, TypeVar, get_type_hints
 
-from dura.clock import moment_or_never, to_text
+from dura.base.clock import moment_or_never, to_text
+from dura.db.connection import Row, Values
 from dura.errors import StoreError
 from dura.records import Lease, StoreServer
 from dura.redaction import Redaction
-from dura.store.core.connection import Row, Values
 from dura.stored_json.bounds import with_deep_stack
 
 PART_SECONDS: Final = 0.5

@@ -12,16 +12,16 @@ from datetime import datetime
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from dura.clock import add_seconds
+from dura.base.clock import add_seconds
+from dura.base.reserved import StateNamespace
+from dura.base.states import State
+from dura.db.connection import Row
+from dura.db.counts import ERROR, MESSAGE
 from dura.records import TaskTimes, Throughput
 from dura.records.requests import Period
-from dura.reserved import StateNamespace
-from dura.states import State
-from dura.store.core.connection import Row
-from dura.store.core.counts import ERROR, MESSAGE
-from dura.store.lifecycle.outcome_sql import IS_NO_WRITE
+from dura.store.outcome_sql import IS_NO_WRITE
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
-from dura.store.upkeep.series import HOUR
+from dura.store.series import HOUR
 from dura.stored_json.codec import decode
 
 RATE_SECONDS: Final = 300.0

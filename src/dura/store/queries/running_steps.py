@@ -6,9 +6,9 @@ import json
 from collections.abc import Sequence
 from typing import Final
 
+from dura.base.states import OutcomeKind
+from dura.db.connection import Row
 from dura.records import StepInProgress
-from dura.states import OutcomeKind
-from dura.store.core.connection import Row
 from dura.store.queries.conditions import IS_STEP
 from dura.store.queries.pools import steps_in_progress
 from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction, declared_steps

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Concatenate, Final, ParamSpec
 
+from dura.base.states import LIVE
 from dura.records import Holdup, Snapshot, StoreFile, Want, WorkerRow
-from dura.states import LIVE
 from dura.store.queries.conditions import known_words
 from dura.store.queries.discrepancies import tasks_with_discrepancies
 from dura.store.queries.events import (

@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from dura.base.reserved import StateNamespace
+from dura.base.states import State
+from dura.db.connection import Row
 from dura.records import PoolRow, WorkerRow
 from dura.records.pools import StaleRun, living
-from dura.reserved import StateNamespace
-from dura.states import State
-from dura.store.core.connection import Row
-from dura.store.lifecycle.holders import pool_number
+from dura.store.holders import pool_number
 from dura.store.queries.pools import pools, renewing_workers, stack_in
 from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
 

@@ -10,10 +10,10 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
+from dura.base.states import TERMINAL, SleepCause, State
+from dura.db.connection import Row
 from dura.records import AbandonedStep, ResultForm, RetryingTasks, StepRetry, TaskRow, Waiter
-from dura.states import TERMINAL, SleepCause, State
-from dura.store.core.connection import Row
-from dura.store.operations.waits.payloads import UNFIT_PAYLOAD_OF_RUN
+from dura.store.payloads import UNFIT_PAYLOAD_OF_RUN
 from dura.store.queries.presence import presences
 from dura.store.queries.read_transaction import ReadTransaction, json_of, record
 

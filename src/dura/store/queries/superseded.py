@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final
 
-from dura.store.core.connection import Row
+from dura.db.connection import Row
 from dura.store.queries.read_transaction import ReadTransaction
 from dura.store.queries.schedules import schedules_named
 

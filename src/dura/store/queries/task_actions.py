@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from dura.base.reserved import StateNamespace
 from dura.records import TaskAction
-from dura.reserved import StateNamespace
 from dura.store.queries.read_transaction import ReadTransaction, json_of, record
 
 _MAX_ENTRIES: Final = 2_000

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from dura.db.statement import Statement, with_fragments
 from dura.records import Condition
 from dura.redaction import Redaction
-from dura.store.core.statement import Statement, with_fragments
 from dura.store.queries.conditions import matches
 from dura.store.queries.read_transaction import ReadTransaction
 

@@ -11,10 +11,10 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Final
 
-from dura.clock import add_seconds
+from dura.base.clock import add_seconds
+from dura.base.states import State
 from dura.records import Lease, LostRun, PoolRow, WorkerRow
 from dura.records.pools import living
-from dura.states import State
 from dura.store.queries.pools import pools
 from dura.store.queries.presence import presences
 from dura.store.queries.read_transaction import ReadTransaction, moment_of

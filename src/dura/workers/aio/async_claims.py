@@ -9,10 +9,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from dura.base.log import logger_of
 from dura.errors import CommitUnknown, StoreError
-from dura.log import logger_of
-from dura.store.operations.claims.claim import ANY_PRIORITY
-from dura.store.operations.claims.passing import ShortSearch
+from dura.store.claim import ANY_PRIORITY
+from dura.store.passing import ShortSearch
 from dura.workers.aio.async_runs import AsyncRuns
 from dura.workers.worker import Worker, WorkerOptions
 

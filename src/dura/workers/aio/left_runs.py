@@ -11,14 +11,14 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from dura.clock import seconds_between
+from dura.base.clock import seconds_between
+from dura.base.states import State
+from dura.db.transaction import Transaction
 from dura.engine import DurableEngine
 from dura.errors import TaskNotFound
 from dura.records import ClaimedTask
-from dura.states import State
-from dura.store.core.transaction import Transaction
-from dura.store.lifecycle.waking import make_pending
-from dura.store.operations.cancelling import find_task
+from dura.store.cancelling import find_task
+from dura.store.waking import make_pending
 
 _TRIES_AT_ONCE: Final = 5
 

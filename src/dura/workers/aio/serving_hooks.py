@@ -15,8 +15,8 @@ from inspect import isasyncgenfunction
 from itertools import count
 from typing import Any, Final
 
+from dura.base.log import logger_of
 from dura.errors import InvalidValue, PoolFailed, shown
-from dura.log import logger_of
 from dura.retry import deferral_seconds
 from dura.workers.exception_text import message_of
 from dura.workers.hook_outage import HookOutage

@@ -6,14 +6,14 @@ import json
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from dura.base.ids import new_id
+from dura.base.reserved import StateNamespace
+from dura.db import state
+from dura.db.transaction import Transaction
 from dura.engine import DurableEngine
-from dura.ids import new_id
-from dura.reserved import StateNamespace
-from dura.store.core import state
-from dura.store.core.transaction import Transaction
-from dura.store.operations.registry import pools
+from dura.store import pools
 from dura.store.queries.health.judgements import Judgement
-from dura.store.upkeep.series import LATEST, Durations, Period, periods_of, replace_periods, text_at
+from dura.store.series import LATEST, Durations, Period, periods_of, replace_periods, text_at
 from dura.workers.maintenance.registration import DURA_VERSION
 
 __all__ = ["Durations", "Period", "add_stopped_pool", "change_series", "learn_anew"]

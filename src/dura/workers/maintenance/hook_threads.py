@@ -9,9 +9,9 @@ from threading import Thread
 from time import monotonic
 from typing import Final
 
+from dura.base.log import logger_of
 from dura.current import new_thread
 from dura.engine import DurableEngine
-from dura.log import logger_of
 from dura.workers import django_connections
 
 logger = logger_of("dura.workers")

@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
+from dura.base.ids import new_id
+from dura.db.backend import PATIENCE, Backend
 from dura.errors import EngineError
-from dura.ids import new_id
-from dura.store.core.backend import PATIENCE, Backend
-from dura.store.operations.registry.job_reports import JobTrouble, report
-from dura.store.operations.registry.pools import HEARTBEAT_SECONDS
+from dura.store.job_reports import JobTrouble, report
+from dura.store.pools import HEARTBEAT_SECONDS
 
 
 class JobReport:

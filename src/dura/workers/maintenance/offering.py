@@ -10,10 +10,10 @@ from collections.abc import Container
 from functools import partial
 from typing import Final
 
-from dura.clock import seconds_between
+from dura.base.clock import seconds_between
+from dura.db.backend import PATIENCE
 from dura.engine import DurableEngine
-from dura.store.core.backend import PATIENCE
-from dura.store.operations.waits import offers
+from dura.store import offers
 from dura.workers.maintenance.sweep import ROW_ERRORS, Sweep
 
 _CHECK_SECONDS: Final = 5.0

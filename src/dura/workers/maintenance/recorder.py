@@ -8,10 +8,10 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from dura.clock import seconds_between
+from dura.base.clock import seconds_between
+from dura.db.backend import PATIENCE
 from dura.engine import DurableEngine
 from dura.errors import StoreBusy
-from dura.store.core.backend import PATIENCE
 from dura.store.recording import record
 
 _RETRY_SECONDS: Final = 5.0

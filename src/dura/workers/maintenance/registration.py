@@ -15,17 +15,17 @@ from functools import partial
 from time import monotonic
 from typing import Any, Final
 
-from dura.address import is_server
-from dura.clock import seconds_between
+from dura.base.address import is_server
+from dura.base.clock import seconds_between
+from dura.base.docstrings import first_line
+from dura.base.ids import new_id
+from dura.base.log import logger_of
+from dura.db.backend import PATIENCE, Backend, PoolLock
 from dura.errors import EngineError, StoreBusy
-from dura.ids import new_id
-from dura.log import logger_of
 from dura.records import write_faults
 from dura.records.write_faults import WriteCause
-from dura.store.core.backend import PATIENCE, Backend, PoolLock
-from dura.store.operations.registry import pools
-from dura.store.operations.registry.pools import HEARTBEAT_SECONDS, PoolFacts
-from dura.text.docstrings import first_line
+from dura.store import pools
+from dura.store.pools import HEARTBEAT_SECONDS, PoolFacts
 from dura.workers.maintenance.takeover import prune_pools
 from dura.workers.task_handler import TaskHandler
 from dura.workers.worker import WorkerOptions

@@ -10,8 +10,8 @@ from functools import partial
 from typing import Any
 
 from dura.current import CurrentClaim
-from dura.store.core.backend import PATIENCE
-from dura.store.operations.registry.stale_runs import ended_claims, report
+from dura.db.backend import PATIENCE
+from dura.store.stale_runs import ended_claims, report
 from dura.workers.stacks import stack_of
 from dura.workers.worker import WorkerOptions
 

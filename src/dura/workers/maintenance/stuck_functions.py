@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from dura.base.log import Once, logger_of
 from dura.current import CurrentClaim
-from dura.log import Once, logger_of
 from dura.workers.stacks import stack_of
 from dura.workers.worker import WorkerOptions
 

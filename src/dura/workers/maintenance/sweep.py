@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, TypeVar
 
+from dura.db.backend import RefusedError
 from dura.errors import DamagedValue, EngineError, NotStorable
-from dura.store.core.backend import RefusedError
 
 Row = TypeVar("Row")
 

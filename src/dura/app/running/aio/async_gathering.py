@@ -15,8 +15,8 @@ from dataclasses import replace
 from types import CodeType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple, TypeVar
 
-from dura.reserved import WaitKind
-from dura.store.operations.waits.wait import Wait
+from dura.base.reserved import WaitKind
+from dura.store.wait import Wait
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -10,10 +10,10 @@ from functools import partial
 from typing import Any
 
 from dura.app.running.store import RunStore
+from dura.db.transaction import claims_version
+from dura.db.write_queue import WriteRequest
 from dura.records.outcomes import Entry, Stored
-from dura.store.core.transaction import claims_version
-from dura.store.core.write_queue import WriteRequest
-from dura.store.operations.steps.checkpoints import keep_all
+from dura.store.checkpoints import keep_all
 from dura.workers.aio.async_runs import Call
 from dura.workers.aio.store_calls import StoreCalls
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from dura.store.queries.health.usual import TIMES, WINDOW
-from dura.store.upkeep.series import DAY, HOURS_KEPT, Durations
+from dura.store.series import DAY, HOURS_KEPT, Durations
 
 _RECURRING: Final = 3
 _WEEK: Final = 7

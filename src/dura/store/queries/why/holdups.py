@@ -15,11 +15,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from dura.clock import add_seconds
+from dura.base.clock import add_seconds
+from dura.base.reserved import LIMIT_EVENT, RATE_EVENT
+from dura.base.states import State
+from dura.db.statement import with_fragments
 from dura.records import Cause, Holdup, Reason
-from dura.reserved import LIMIT_EVENT, RATE_EVENT
-from dura.states import State
-from dura.store.core.statement import with_fragments
 from dura.store.queries.conversation import has_conversations, unread_by_topic
 from dura.store.queries.pacing import RATE, rate_in, with_waiting_count
 from dura.store.queries.read_transaction import LAST_CHARACTER, ReadTransaction, moment_of

@@ -15,7 +15,7 @@ import json
 from collections.abc import Sequence
 from typing import Final
 
-from dura.reserved import AWAITED, CHILDREN_ENDED, ENDED, LIMIT_EVENT
+from dura.base.reserved import AWAITED, CHILDREN_ENDED, ENDED, LIMIT_EVENT
 from dura.store.queries.read_transaction import LAST_CHARACTER, ReadTransaction
 
 _MAX_SEARCHED_KEYS: Final = 5_000

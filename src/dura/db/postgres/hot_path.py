@@ -1,0 +1,194 @@
+"""Runs the two most frequent operations as one statement each, for all waiting workers.
+
+These are storing the result of a step, and a "turn", in which a worker settles one run and claims the next.
+
+The SQL functions in hot_path.sql handle only the common case, in one round trip that includes the commit.
+They decline everything else without writing: failures, lost claims, a parent's last child, limits per key,
+runs that have become due, and claims that prefer awaited runs. The general operation, which is shared with
+SQLite, then does the work.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from itertools import zip_longest
+from typing import Any, Final
+
+from dura.base.reserved import StateNamespace
+from dura.db.postgres import failover
+from dura.db.postgres.connection import Rows
+from dura.db.postgres.transaction import ServerTransaction
+from dura.db.settlement import Settlement
+from dura.db.transaction import Transaction
+from dura.db.write_queue import WriteRequest
+from dura.records.outcomes import Stored
+from dura.store import claim
+from dura.store.checkpoints import Result, keep_all
+from dura.store.claim import ClaimRequest, Turn, TurnResult, take_turns
+from dura.store.transitions import Claim
+from dura.store.waking import LIMITED
+
+Reply = Callable[[], Sequence[Any] | None]
+"""A function to call after the commit. It returns one result per request, or None if the server declined."""
+
+
+_TAKE_TURNS: Final = "SELECT take_turns(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+
+_TAKE_TURNS_AT_ONE_TIME: Final = f"""
+    SELECT take_turns(
+        CASE WHEN NOT EXISTS (SELECT 1 FROM state WHERE namespace = '{StateNamespace.CONCURRENCY}') \
+THEN lock_tasks(?) END,
+        ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+"""  # noqa: S608 - a constant
+"""A variant of `_TAKE_TURNS` that uses a single timestamp, so that a lease begins exactly when its run does.
+
+`queries/endangered.py` relies on that to compute the lease's length. A claim that may wait for a queue's
+limit, or for the other children of a parent, still reads the clock again, since that wait must not shorten
+its lease.
+"""
+
+_WITH_LIMITS: Final = f"""
+    SELECT answer, ARRAY(
+        SELECT (SELECT limit_count FROM tasks WHERE task_id = made ->> {Claim._fields.index("task_id")})
+        FROM json_array_elements(answer::json -> 1) made
+    )
+    FROM (%s OFFSET 0) turns (answer)
+"""  # noqa: S608 - a constant
+"""Wraps a `take_turns` query, so that it also returns the `limit_count` of each claimed task.
+
+If each worker read its count separately, the workers would miss their next group commit.
+"""
+
+_UNLESS_LOST: Final = f" WHERE NOT EXISTS ({failover.LOST_STEPS})"
+
+
+def frees_slot(request: WriteRequest[Any]) -> bool:
+    """Whether a request settles the run of a task with a limit."""
+    done = request.argument.settlement if request.operation is take_turns else None
+    return done is not None and done.linked == LIMITED
+
+
+def _send_turns(tx: ServerTransaction, turns: Sequence[Turn], now: str) -> Reply | None:
+    done = [turn.settlement for turn in turns if turn.settlement is not None]
+    requests = [turn.request for turn in turns if turn.request is not None]
+    if len(requests) < len(turns) or len(set(map(_kind, requests))) > 1 or requests[0].only is not None:
+        return None
+    for request in requests:
+        if request.first is not None:
+            return None
+    if any(each.result is None or each.token is None or each.linked == LIMITED for each in done):
+        return None
+    check_due = tx.due_timer.is_due(now)
+    tx.frees_room |= bool(done)
+    rows = _call_take_turns(tx, done, requests, check_due=check_due)
+
+    def reply() -> list[TurnResult] | None:
+        (answer,) = rows.fetchone() or (None,)
+        if answer is None:
+            return None
+        claims, more = _claims(answer, requests)
+        if more:
+            tx.due_timer.expire()
+        elif check_due or len(claims) < len(turns):
+            tx.due_timer.restart(now)
+        return [TurnResult(None, each, more) for each, _ in zip_longest(claims, turns)]
+
+    return reply
+
+
+def _send_results(tx: ServerTransaction, results: Sequence[Result], now: str) -> Reply | None:
+    if any(each.lease_seconds is not None and each.renew_at < now for each in results):
+        return None
+    steps, values, run_ids, task_ids, tokens, cached, _, _, took, codes, roles = zip(*results, strict=True)
+    tx.invalidates_claims |= not all(cached)
+    rows = tx.server.execute(
+        "SELECT keep_steps(?, ?, ?, ?, ?, ?, ?, ?, ?)",
+        (tx.given_now, steps, values, run_ids, task_ids, tokens, took, codes, roles),
+    )
+    return lambda: [Stored(each.value, each.renew_at) for each in results] if rows.fetchone()[0] else None
+
+
+def _take_turns(tx: Transaction, turns: Sequence[Turn]) -> list[TurnResult]:
+    checked = [Turn(done and failover.checked(tx.connection, done), request) for done, request in turns]
+    assert isinstance(tx, ServerTransaction)
+    # This query is sent with the first exchange. It saves four round trips that would otherwise be made while
+    # holding the locks of limit keys.
+    due = tx.execute("SELECT is_anything_due(COALESCE(?, time_text(clock_timestamp())))", (tx.given_now,))
+    return take_turns(tx, checked, _claim_pending, lambda: not due.fetchone()[0])
+
+
+def _claim_pending(
+    tx: Transaction, requests: Sequence[ClaimRequest | None], claims: list[Claim | None]
+) -> None:
+    """Fill the gaps in `claims` by claiming pending runs that no other transaction has locked."""
+    assert isinstance(tx, ServerTransaction)
+    alike: dict[object, dict[int, ClaimRequest]] = {}
+    for number, request in enumerate(requests):
+        if request is not None and request.only is None and claims[number] is None:
+            alike.setdefault(_kind(request), {})[number] = request
+    for group in alike.values():
+        wanted = list(group.values())
+        answer, counts = _call_take_turns(tx, [], wanted, check_due=False, around=_WITH_LIMITS).fetchone()
+        for number, each, count in zip(group, _claims(answer, wanted)[0], counts, strict=False):
+            claims[number] = each._replace(limit_count=count or 0)
+    narrowed = [None if each is None or each.only is None else each for each in requests]
+    if any(narrowed):
+        claim.claim_with_statements(tx, narrowed, claims)
+
+
+def _kind(request: ClaimRequest) -> object:
+    return request.queues, request.max_priority, request.lease_seconds, request.only, request.names
+
+
+def _call_take_turns(
+    tx: ServerTransaction,
+    done: Sequence[Settlement],
+    requests: Sequence[ClaimRequest],
+    *,
+    check_due: bool,
+    around: str = "%s",
+) -> Rows:
+    first, stored = requests[0], failover.named_in(() if tx.server.has_seen_all else done)
+    at_one_time = not (first.is_renewed or tx.given_now or any(each.linked for each in done))
+    sql = _TAKE_TURNS_AT_ONE_TIME if at_one_time else _TAKE_TURNS
+    return tx.server.execute(
+        around % (sql + _UNLESS_LOST if stored[0] else sql),
+        (
+            [each.task_id for each in done] if at_one_time else tx.given_now,
+            check_due,
+            [each.run_id for each in done],
+            [each.task_id for each in done],
+            [each.token for each in done],
+            [each.result for each in done],
+            None if first.queues is None else sorted(set(first.queues)),
+            claim.ANY_PRIORITY if first.max_priority is None else first.max_priority,
+            float(first.lease_seconds),
+            claim.token_step(),
+            [each.worker_id for each in requests],
+            None if first.names is None else list(first.names),
+            *(stored if stored[0] else ()),
+        ),
+    )
+
+
+def _claims(answer: str, requests: Sequence[ClaimRequest]) -> tuple[list[Claim], bool]:
+    expires_at, rows, more = json.loads(answer)
+    pairs = zip(rows or (), requests, strict=False)
+    unread_limit = 0
+    return [
+        Claim._make((*row, unread_limit, one.worker_id, one.lease_seconds, expires_at)) for row, one in pairs
+    ], more
+
+
+IN_ONE_STATEMENT: Final[dict[object, Callable[[ServerTransaction, Any, str], Reply | None]]] = {
+    take_turns: _send_turns,
+    keep_all: _send_results,
+}
+"""Maps a general operation to the function that buffers its single-statement version.
+
+That function returns None if it can tell without asking the server that the hot path does not apply.
+"""
+
+REPLACED: Final[dict[object, Callable[..., Any]]] = {take_turns: _take_turns}
+"""Maps a general operation to the variant that replaces it on PostgreSQL."""

@@ -1,0 +1,177 @@
+"""Tracks each step's attempts: how many failed, when the next is due, and whether one is still executing.
+
+A call is "abandoned" if dura has stopped waiting for it after a timeout, although its thread still runs.
+
+A failure is stored when it happens, so it counts however the run ends. A step that succeeds at its first
+attempt has no row in `dura_calls`, unless it has `once` or `irreversible`, or is an undo step. A row
+with `tried = 0` says nothing about attempts.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dura.base.clock import add_seconds
+from dura.db.transaction import Transaction
+from dura.records.outcomes import Attempts
+from dura.store import failed_calls
+from dura.store.checkpoints import Holder
+from dura.store.transitions import require_held
+
+_UNTRIED: Final = """
+    tried = 0, failures = 0, pauses = 0, due_at = NULL, reason = NULL, allowed = NULL, begun_at = NULL,
+    abandoned = 0, abandoned_at = NULL, abandoned_by = NULL, abandoned_until = NULL
+"""
+
+
+def postpone(
+    tx: Transaction,
+    holder: Holder,
+    step: str,
+    counted: Attempts,
+    delay: float,
+    reason: str | None,
+    allowed: int | None = None,
+    call: failed_calls.Failure | None = None,
+    result_form: str | None = None,
+) -> Attempts:
+    """Store a step's attempt counts and when to retry it, and return the counts with that due time.
+
+    Repeating this call counts nothing twice.
+
+    Args:
+        tx: The write transaction.
+        holder: The caller's claim.
+        step: The step's name in `dura_calls`.
+        counted: The step's new counts.
+        delay: Seconds until the next attempt.
+        reason: Why the last attempt failed or paused.
+        allowed: The step's maximum number of attempts. None for the code between steps, whose failures are
+            counted by runs.
+        call: The failed call to record, if there is one.
+        result_form: The JSON Schema of the step's result, if it is known.
+    """
+    run = require_held(tx, holder.run_id, holder.token)
+    due_at = add_seconds(tx.now, delay) if delay > 0 else None
+    tx.execute(
+        """
+        INSERT INTO dura_calls (task_id, step_name, failures, pauses, due_at, reason, allowed, result_form)
+        VALUES (?, ?, ?, ?, ?, ?, ?, ?)
+        ON CONFLICT (task_id, step_name) DO UPDATE SET
+            failures = excluded.failures, pauses = excluded.pauses, due_at = excluded.due_at, reason = excluded.reason,
+            allowed = excluded.allowed, result_form = excluded.result_form, tried = 1
+        """,
+        (run.task_id, step, counted.failures, counted.pauses, due_at, reason, allowed, result_form),
+    )
+    if call is not None:
+        failed_calls.record(tx, run.task_id, holder.run_id, call)
+    return counted._replace(due_at=due_at)
+
+
+def note_last_call(
+    tx: Transaction, task_id: str, run_id: str, call: failed_calls.Failure, result_form: str | None
+) -> None:
+    """Record the failed last attempt of a step. The caller must have locked the task.
+
+    The step's result type is stored too, because an operator may still set its result.
+    """
+    failed_calls.record(tx, task_id, run_id, call)
+    _note_form(tx, task_id, call.step, result_form)
+
+
+def abandon(tx: Transaction, holder: Holder, step: str, seconds_to_end: float | None = None) -> None:
+    """Record that a call of a step is still executing, although its run has stopped waiting for it.
+
+    If the process is supervised, `seconds_to_end` is the longest that it will still live. The step's next
+    call waits until such a call has ended, so it replaces that call in the count instead of adding to it.
+    """
+    require_held(tx, holder.run_id, holder.token)
+    tx.execute(
+        """
+        INSERT INTO dura_calls (task_id, step_name, abandoned, abandoned_at, abandoned_by, abandoned_until)
+        SELECT task_id, ?, 1, ?, claimed_by, ? FROM runs WHERE run_id = ?
+        ON CONFLICT (task_id, step_name) DO UPDATE SET
+            abandoned = dura_calls.abandoned + CASE WHEN dura_calls.abandoned_until IS NULL THEN 1 ELSE 0 END,
+            abandoned_at = excluded.abandoned_at, abandoned_by = excluded.abandoned_by,
+            abandoned_until = excluded.abandoned_until, tried = 1
+        """,
+        (
+            step,
+            tx.now,
+            None if seconds_to_end is None else add_seconds(tx.now, seconds_to_end),
+            holder.run_id,
+        ),
+    )
+
+
+def note_death(tx: Transaction, task_id: str, step: str, process: str, seconds: float = 0.0) -> None:
+    """Record that the supervised process of an abandoned call has ended.
+
+    The call counts as over after `seconds`, when any programs that it started have ended too. `process` is
+    the common prefix of that process's worker ids.
+    """
+    tx.lock_tasks([task_id])
+    until = add_seconds(tx.now, seconds)
+    tx.execute(
+        "UPDATE dura_calls SET abandoned_until = ? WHERE task_id = ? AND step_name = ? AND abandoned_until > ? "
+        "AND substr(abandoned_by, 1, length(?)) = ?",
+        (until, task_id, step, until, process, process),
+    )
+
+
+def note_return(tx: Transaction, task_id: str, step: str, *, is_supervised: bool = False) -> bool:
+    """Record that an abandoned call has returned. Return False if a requeue or restart has deleted its record."""
+    return bool(
+        tx.changes(
+            "UPDATE dura_calls SET abandoned = abandoned - 1, abandoned_until = CASE WHEN abandoned > 1 "
+            "AND ? = 0 THEN abandoned_until END "
+            "WHERE task_id = ? AND step_name = ? AND abandoned > 0",
+            (int(is_supervised), task_id, step),
+        )
+    )
+
+
+def make_due(tx: Transaction, task_id: str) -> None:
+    """End the retry backoff of all steps of a task, so that they can be tried at once."""
+    tx.execute("UPDATE dura_calls SET due_at = NULL WHERE task_id = ?", (task_id,))
+
+
+def reset(tx: Transaction, task_id: str) -> None:
+    """Reset the attempt counts of all steps of a task.
+
+    A step that is in doubt stays in doubt, and an abandoned call in a supervised process is still waited for.
+    """
+    _forget(tx, "task_id = ? AND begun_at IS NULL AND abandoned_until IS NULL", (task_id,))
+    tx.execute(
+        """
+        UPDATE dura_calls SET failures = 0, pauses = 0, abandoned = CASE
+            WHEN abandoned_until IS NULL THEN 0 ELSE 1 END,
+            due_at = CASE WHEN begun_at IS NOT NULL THEN due_at END, reason = CASE
+                WHEN begun_at IS NOT NULL THEN reason END
+        WHERE task_id = ?
+        """,
+        (task_id,),
+    )
+
+
+def forget_step(tx: Transaction, task_id: str, step: str, result_form: str | None) -> None:
+    """Forget the attempts of a step that an operator has given a result, and keep `result_form` for a correction."""
+    _forget(tx, "task_id = ? AND step_name = ?", (task_id, step))
+    if result_form is not None:
+        _note_form(tx, task_id, step, result_form)
+
+
+def _forget(tx: Transaction, condition: str, values: tuple[str, ...]) -> None:
+    """Delete the attempts in some rows, and keep what those rows say about effects and undo steps."""
+    tx.execute(f"DELETE FROM dura_calls WHERE {condition} AND undo_kind IS NULL AND effect IS NULL", values)  # noqa: S608 - constants
+    tx.execute(f"UPDATE dura_calls SET {_UNTRIED} WHERE {condition}", values)  # noqa: S608 - constants
+
+
+def _note_form(tx: Transaction, task_id: str, step: str, result_form: str | None) -> None:
+    tx.execute(
+        """
+        INSERT INTO dura_calls (task_id, step_name, result_form) VALUES (?, ?, ?)
+        ON CONFLICT (task_id, step_name) DO UPDATE SET result_form = excluded.result_form, tried = 1
+        """,
+        (task_id, step, result_form),
+    )

@@ -1,0 +1,239 @@
+"""Cancels a task together with its unfinished children, and theirs, in one transaction.
+
+So no child can start once its parent's cancellation is stored. Independent children are left alone (see
+`store/family.py`).
+
+All tasks that one call or bulk action cancels get the same id in `tasks.cancellation`. A requeue uses that id
+to tell children that were cancelled with their parent from children that were cancelled separately.
+
+A step that is executing when its task is cancelled may finish. Any task that the step still spawns is
+cancelled by the transaction that spawns it, unless the step is an undo step.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from dura.base.ids import new_id
+from dura.base.reserved import WaitKind, wait_target
+from dura.base.states import TERMINAL, State
+from dura.db.audit import Actor, record
+from dura.db.statement import with_fragments
+from dura.db.transaction import Transaction
+from dura.errors import ActionRefused, TaskNotFound
+from dura.store import family, held_slots, kept_times
+from dura.store.first_claim import has_begun
+from dura.store.transitions import cancel as cancel_run
+from dura.store.transitions import cancel_unstarted, undo_first
+from dura.store.waking import RUN_COLUMNS, Run, make_pending, wake_undoing_ancestors
+
+_TASK_ID_COLUMN: Final = 0
+"""Index of the task id in the rows that this module reads with `locked_rows`."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Seen:
+    """The run id and claim token that an operator saw, so that an action on stale data can be refused.
+
+    A field that is None is not compared.
+    """
+
+    run_id: str | None = None
+    claim_token: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Task:
+    """A task and its latest run."""
+
+    state: str
+    claim_token: int
+    sleep_cause: str | None
+    wake_event: str | None
+    undoes: bool
+    """Whether the task's handler may have undo steps to run before the task ends."""
+    ending: str | None
+    """JSON of the outcome that the task gets after its undo steps, or None if it has not begun to undo."""
+    deadline_at: str | None
+    run: Run
+
+    def check(self, seen: Seen, action: str) -> None:
+        """Raise `ActionRefused` if the task's latest run or claim token is not what the operator saw."""
+        run = self.run
+        if seen.run_id is not None and seen.run_id != run.run_id:
+            why = (
+                f"it has moved on to run {run.attempt} ({run.run_id}), which is {self.state}. Refresh and "
+                "retry."
+            )
+            raise self.refused(action, why, superseded=True)
+        if seen.claim_token is not None and seen.claim_token != self.claim_token:
+            what = other_claim(self.claim_token, seen.claim_token)
+            why = f"run {run.run_id} {what} and is {self.state}. Refresh and retry."
+            raise self.refused(action, why, superseded=True)
+
+    def refused(self, action: str, why: str, *, superseded: bool = False) -> ActionRefused:
+        """Return the error that says why `action` cannot be applied to this task."""
+        return ActionRefused(
+            f"cannot {action} task {self.run.task_id}: {why}", present=self.state, superseded=superseded
+        )
+
+
+def other_claim(token: int, seen: int) -> str:
+    """Return a phrase for an error message that says how a run's claim token differs from the `seen` one."""
+    if token < seen:
+        return f"has no claim with the token {seen} (the store may have been restored from a backup)"
+    return f"has been claimed {'again ' if seen else ''}in the meantime"
+
+
+def find_task(tx: Transaction, task_id: str) -> Task:
+    """Lock a task, and return it with its latest run.
+
+    Raises:
+        TaskNotFound: The task does not exist.
+    """
+    tx.lock_tasks([task_id])
+    row = tx.execute(
+        f"""
+        SELECT t.state, r.claim_token, r.sleep_cause, r.wake_event, t.undoes, t.ending, t.deadline_at, {RUN_COLUMNS}
+        FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run WHERE t.task_id = ?
+        """,  # noqa: S608 - constants
+        (task_id,),
+    ).fetchone()
+    if row is None:
+        raise TaskNotFound.of(task_id)
+    state, token, sleep_cause, wake_event, undoes, ending, deadline_at, *run = row
+    return Task(state, token, sleep_cause, wake_event, bool(undoes), ending, deadline_at, Run(*run))
+
+
+def cancel(
+    tx: Transaction, task_id: str, seen: Seen, by: Actor, *, undo: bool = True, children: bool = True
+) -> None:
+    """Cancel a task, and its unfinished descendants unless `children` is False.
+
+    A task that may have undo steps first gets a last run to execute them, unless `undo` is False.
+
+    If the task has already ended, this raises `ActionRefused` if `seen` names a run or token, and otherwise
+    does nothing.
+    """
+    task = find_task(tx, task_id)
+    task.check(seen, "cancel")
+    if task.state not in TERMINAL:
+        after = _cancel(
+            tx, task, new_id() if by.bulk is None else by.bulk.entry, undo=undo, children=children
+        )
+        if children and _cancel_descendants(tx, task_id, undo=undo):
+            after += ", with the tasks that it has spawned"
+        record(
+            tx, by, "cancel", task_id, run_id=task.run.run_id, before=task.state, after=after, on_task=True
+        )
+    elif seen != Seen():
+        raise task.refused("cancel", f"it is already {task.state}")
+
+
+def lock_family(tx: Transaction, task_id: str, *, below_ended: bool = True) -> list[family.Descendant]:
+    """Return `family.descendants`, with all unfinished ones locked, so that none can spawn another."""
+    locked: set[str] = set()
+    while True:
+        members = family.descendants(tx.connection, task_id, below_ended=below_ended)
+        new = {each.task_id for each in members if each.is_live and each.is_own} - locked
+        if not (new and tx.is_remote):
+            return members
+        tx.lock_tasks(sorted(new))
+        locked |= new
+
+
+def cancel_members(tx: Transaction, members: Sequence[str], cancellation: str, *, undo: bool) -> None:
+    """Cancel these locked, unfinished tasks, but not their descendants. Parents must come before their children."""
+    unstarted = cancel_unstarted(tx, members, cancellation)
+    for task_id in members:
+        if task_id not in unstarted:
+            _cancel(tx, find_task(tx, task_id), cancellation, undo=undo, children=True)
+
+
+def _cancel(tx: Transaction, task: Task, cancellation: str | None, *, undo: bool, children: bool) -> str:
+    """Cancel a live task, or schedule its undo steps first. Return the result as text for the audit log."""
+    tx.execute(
+        "UPDATE tasks SET cancellation = COALESCE(cancellation, ?), keeps_children = NULLIF(?, 0) WHERE task_id = ?",
+        (cancellation, int(not children), task.run.task_id),
+    )
+    kept_times.note_cancellation(tx, task.run.task_id, task.sleep_cause, task.wake_event)
+    if not undo or not (task.undoes and has_begun(tx.connection, task.run.task_id)):
+        if task.state == State.RUNNING:
+            held_slots.hold(tx, task.run.run_id)
+            held_slots.hold_up_ancestors(tx, task.run.run_id)
+        cancel_run(tx, task.run, task.state)
+        return "cancelled"
+    if task.ending is None:
+        undo_first(tx, task.run, task.state, State.CANCELLED, "null")
+        wake_undoing_ancestors(tx, task.run.task_id)
+    elif not children and wait_target(task.wake_event or "").kind is WaitKind.TASK:
+        make_pending(tx, task.run, State.SLEEPING, available_at=tx.now)  # It waits for its family no longer.
+    return "to be cancelled after its undo steps"
+
+
+def _cancel_descendants(tx: Transaction, task_id: str, *, undo: bool) -> bool:
+    """Cancel the unfinished children of a cancelled task, and theirs. Return whether there were any."""
+    found = lock_family(tx, task_id, below_ended=False)
+    # A member that is already running its undo steps ends as it would have, unless those are to be skipped.
+    members = [
+        each.task_id for each in found if each.is_own and each.is_live and not (undo and each.is_ending)
+    ]
+    if members:
+        (cancellation,) = tx.execute(
+            "SELECT cancellation FROM tasks WHERE task_id = ?", (task_id,)
+        ).fetchone()
+        cancel_members(tx, members, cancellation, undo=undo)
+    return bool(members)
+
+
+def note_children_of_step(tx: Transaction, parent_id: str, children: Sequence[str], *, is_undo: bool) -> None:
+    """Cancel the children that a step has just spawned, if their parent was cancelled during the step.
+
+    `is_undo` says that it is an undo step or that of an `on_exit` block, whose children become independent instead.
+    The caller must hold the parent's run.
+    """
+    if is_undo:
+        family.note_independent(tx, children)
+        return
+    cancellation, is_cancelled, is_finishing = tx.execute(
+        "SELECT cancellation, ending IS NOT NULL AND keeps_children IS NULL, finishes_for IS NOT NULL "
+        "FROM tasks WHERE task_id = ?",
+        (parent_id,),
+    ).fetchone()
+    if is_finishing:
+        family.pass_on_finishing(tx, parent_id, children)
+    for task_id in children if is_cancelled else ():
+        # The step's transaction may already have cancelled the child, or rolled its spawn back to a
+        # savepoint.
+        with suppress(TaskNotFound):
+            if (child := find_task(tx, task_id)).state not in TERMINAL:
+                _cancel(tx, child, cancellation, undo=True, children=True)
+
+
+def stop_cancelling(tx: Transaction, task_id: str) -> None:
+    """Clear the cancellation of a task that resumes."""
+    tx.execute(
+        "UPDATE tasks SET cancellation = NULL, keeps_children = NULL, finishes_for = NULL WHERE task_id = ?",
+        (task_id,),
+    )
+
+
+def cancel_duplicates(tx: Transaction, name: str) -> tuple[str | None, int]:
+    """Cancel all live tasks with this name except the oldest.
+
+    Return the id of the oldest task (None if there is no live task), and the number of tasks cancelled.
+    """
+    live = tx.locked_rows(
+        with_fragments("""
+        SELECT task_id FROM tasks INDEXED BY tasks_live
+        WHERE task_name = ? AND @in_tasks_live ORDER BY enqueue_at, rowid
+        """),
+        (name,),
+        task=_TASK_ID_COLUMN,
+    )
+    for (task_id,) in live[1:]:
+        cancel(tx, task_id, Seen(), Actor())
+    return (live[0][0], len(live) - 1) if live else (None, 0)

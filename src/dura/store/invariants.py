@@ -1,0 +1,222 @@
+"""The invariants that hold in every store between transactions, as queries that find violations.
+
+The tables of new files also have CHECK constraints for the rules about single rows. Files that were upgraded
+from 1.3.0 do not, so `dura check` and the tests run all of these queries.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dura.base.reserved import (
+    ALL_EVENTS,
+    ANY_EVENT,
+    AWAITED,
+    CHILDREN_ENDED,
+    ENDED,
+    LIMIT_STEP,
+    MESSAGE_EVENT,
+    POLL_EVENT,
+    RATE_EVENT,
+    StateNamespace,
+)
+from dura.base.states import OutcomeKind
+from dura.db.connection import Connection
+from dura.db.counts import wrong
+from dura.db.damage import Stream, any_text, damaged
+from dura.records import Finding
+from dura.store.limits import HELD_FOR_KEY
+
+COUNTERS: Final = "the counters agree with the tasks"
+"""The only rule that `dura check --repair` can restore, from the rest of the store."""
+
+_MAX_BREACHES: Final = 20
+"""Maximum number of breaches of one rule that are reported."""
+
+_EXCEPTIONS: Final = {
+    "every task has the state of its latest run": """
+        SELECT t.task_id FROM tasks t LEFT JOIN runs r ON r.run_id = t.last_attempt_run
+        WHERE r.run_id IS NULL OR r.state != t.state""",
+    "the latest run is the one with the highest attempt": """
+        SELECT t.task_id FROM tasks t JOIN runs r ON r.run_id = t.last_attempt_run
+        WHERE t.attempts != r.attempt
+           OR EXISTS (SELECT 1 FROM runs o WHERE o.task_id = t.task_id AND o.attempt > r.attempt)""",
+    "only a task's latest run is live": """
+        SELECT r.run_id FROM runs r LEFT JOIN tasks t ON t.task_id = r.task_id
+        WHERE r.state IN ('pending', 'running', 'sleeping')
+            AND (t.task_id IS NULL OR t.last_attempt_run != r.run_id)""",
+    "a task has an end exactly when it is terminal": """
+        SELECT task_id FROM tasks WHERE (terminal_at IS NOT NULL) != (state IN ('completed', 'failed', 'cancelled'))""",
+    "a completed task has a result": """
+        SELECT task_id FROM tasks WHERE state = 'completed' AND completed_payload IS NULL""",
+    "a state is one of the six": """
+        SELECT task_id FROM tasks
+            WHERE state NOT IN ('pending', 'running', 'sleeping', 'completed', 'failed', 'cancelled')
+        UNION ALL
+        SELECT run_id FROM runs
+            WHERE state NOT IN ('pending', 'running', 'sleeping', 'completed', 'failed', 'cancelled')""",
+    "a running run has a worker, a lease and a token": """
+        SELECT run_id FROM runs WHERE state = 'running'
+        AND (claimed_by IS NULL OR claim_expires_at IS NULL OR claim_token < 1 OR started_at IS NULL)""",
+    "a run that does not run has no lease": """
+        SELECT run_id FROM runs WHERE state IN ('pending', 'sleeping') AND claim_expires_at IS NOT NULL""",
+    "a failed run says when and why": """
+        SELECT run_id FROM runs WHERE state = 'failed' AND (failed_at IS NULL OR failure_reason IS NULL)""",
+    "a run has an event exactly when it sleeps on one": """
+        SELECT run_id FROM runs WHERE (wake_event IS NOT NULL) != (COALESCE(sleep_cause, '') IN ('event', 'sleep'))""",
+    "attempts are counted from one": """
+        SELECT task_id FROM tasks WHERE attempts < 1
+        UNION ALL
+        SELECT run_id FROM runs WHERE attempt < 1""",
+    "a run has a sleep cause exactly when it sleeps": """
+        SELECT run_id FROM runs WHERE (sleep_cause IS NOT NULL) != (state = 'sleeping')""",
+    "every sleeping run has a due time or a live wait": f"""
+        SELECT r.run_id FROM runs r WHERE r.state = 'sleeping'
+            AND r.available_at >= '9999-12-31T23:59:59.999999+00:00' AND NOT EXISTS (
+            SELECT 1 FROM waits w WHERE w.run_id = r.run_id
+                AND r.wake_event IN (w.event_name, '{ANY_EVENT}', '{ALL_EVENTS}'))""",  # noqa: S608 - constants
+    "no run sleeps on an event that was emitted in time": f"""
+        SELECT r.run_id FROM waits w JOIN runs r ON r.run_id = w.run_id
+            AND r.wake_event IN (w.event_name, '{ANY_EVENT}', '{ALL_EVENTS}')
+        JOIN events e ON e.event_name = w.event_name
+        WHERE r.state = 'sleeping' AND (w.timeout_at IS NULL OR e.emitted_at <= w.timeout_at)
+          AND NOT EXISTS (SELECT 1 FROM state s WHERE s.namespace = '{StateNamespace.WAKES}'
+              AND s.key = e.event_name)""",  # noqa: S608 - constants
+    "no run sleeps on children that have all ended": f"""
+        SELECT r.run_id FROM waits w JOIN runs r ON r.run_id = w.run_id
+            AND r.wake_event IN (w.event_name, '{ANY_EVENT}', '{ALL_EVENTS}')
+        WHERE w.event_name LIKE '{CHILDREN_ENDED}%' AND r.available_at >= '9999' AND NOT EXISTS (
+            SELECT 1 FROM tasks c WHERE c.parent_id = w.task_id AND c.terminal_at IS NULL
+            AND w.event_name = '{CHILDREN_ENDED}' || c.parent_id || '/' || c.parent_step)""",  # noqa: S608 - constants
+    "a task whose end a run sleeps on will wake it": f"""
+        SELECT r.run_id FROM waits w JOIN runs r ON r.run_id = w.run_id
+            AND r.wake_event IN (w.event_name, '{ANY_EVENT}', '{ALL_EVENTS}')
+        WHERE w.event_name LIKE '{ENDED}%' AND r.available_at >= '9999' AND NOT EXISTS (
+            SELECT 1 FROM waits o WHERE o.task_id = substr(w.event_name, length('{ENDED}') + 1)
+                AND o.step_name = '{AWAITED}')""",  # noqa: S608 - constants
+    "a child names its parent and the step that spawned it": """
+        SELECT task_id FROM tasks WHERE (parent_id IS NULL) != (parent_step IS NULL) OR parent_id = task_id""",
+    "a poll knows when it has asked, and when it asks again": f"""
+        SELECT task_id || '/' || step_name FROM waits WHERE event_name = '{POLL_EVENT}'
+            AND (asked_at IS NULL OR timeout_at IS NULL)""",  # noqa: S608 - constants
+    "every wait belongs to its task's latest run": """
+        SELECT w.task_id || '/' || w.step_name FROM waits w LEFT JOIN tasks t ON t.task_id = w.task_id
+        WHERE t.task_id IS NULL OR t.last_attempt_run != w.run_id""",
+    "no wait outlives its task's end": """
+        SELECT w.task_id || '/' || w.step_name FROM waits w JOIN tasks t ON t.task_id = w.task_id
+        WHERE t.state IN ('completed', 'failed', 'cancelled')""",
+    "a step that has its outcome waits no more": """
+        SELECT w.task_id || '/' || w.step_name FROM waits w JOIN checkpoints c
+        ON c.task_id = w.task_id AND c.checkpoint_name = w.step_name""",
+    # Cleanup removes a task with very many rows before those rows, and lists it in `dura.removals` meanwhile.
+    "every run and checkpoint belongs to a task": f"""
+        SELECT run_id FROM runs r WHERE NOT EXISTS (SELECT 1 FROM tasks t WHERE t.task_id = r.task_id)
+        AND task_id NOT IN (SELECT key FROM state WHERE namespace = '{StateNamespace.REMOVALS}')
+        UNION ALL
+        SELECT DISTINCT task_id FROM checkpoints c WHERE NOT EXISTS (SELECT 1 FROM tasks t WHERE t.task_id = c.task_id)
+        AND task_id NOT IN (SELECT key FROM state WHERE namespace = '{StateNamespace.REMOVALS}')""",  # noqa: S608 - constants
+    "a call in a series has a number": """
+        SELECT task_id || '/' || checkpoint_name FROM checkpoints WHERE (series IS NULL) != (number IS NULL)""",
+    "the attempts of every step belong to a task": f"""
+        SELECT DISTINCT task_id FROM dura_calls a
+            WHERE NOT EXISTS (SELECT 1 FROM tasks t WHERE t.task_id = a.task_id)
+        AND task_id NOT IN (SELECT key FROM state WHERE namespace = '{StateNamespace.REMOVALS}')""",  # noqa: S608 - constants
+    "every failed call belongs to a task": f"""
+        SELECT DISTINCT task_id FROM dura_failed_calls c
+            WHERE NOT EXISTS (SELECT 1 FROM tasks t WHERE t.task_id = c.task_id)
+        AND task_id NOT IN (SELECT key FROM state WHERE namespace = '{StateNamespace.REMOVALS}')""",  # noqa: S608 - constants
+    "every discrepancy belongs to a task": f"""
+        SELECT DISTINCT task_id FROM dura_discrepancies d
+            WHERE NOT EXISTS (SELECT 1 FROM tasks t WHERE t.task_id = d.task_id)
+        AND task_id NOT IN (SELECT key FROM state WHERE namespace = '{StateNamespace.REMOVALS}')""",  # noqa: S608 - constants
+    "no more tasks have a place than their limit allows": """
+        SELECT limit_key FROM tasks WHERE has_place = 1 AND terminal_at IS NULL
+        GROUP BY limit_key HAVING count(*) > max(limit_count)""",
+    "a task with a limit runs only with a place": """
+        SELECT task_id FROM tasks WHERE limit_key IS NOT NULL AND has_place IS NULL
+        AND (deadline_at IS NULL OR limit_only_running = 1) AND state IN ('pending', 'running')
+        AND (state = 'pending' OR task_id NOT IN (SELECT task_id FROM waits WHERE blocking_claim IS NOT NULL))""",
+    "a task that counts only while it runs has no place while it sleeps": """
+        SELECT task_id FROM tasks WHERE limit_only_running = 1 AND has_place = 1 AND state = 'sleeping'""",
+    "a task waits for a place only while another one has it": f"""
+        SELECT t.task_id FROM waits w JOIN tasks t ON t.task_id = w.task_id
+            WHERE w.step_name = '{LIMIT_STEP}' AND NOT EXISTS (
+            SELECT 1 FROM tasks o WHERE o.limit_key = t.limit_key AND o.has_place = 1 AND o.terminal_at IS NULL)
+        AND (SELECT 1 FROM state WHERE {HELD_FOR_KEY} = t.limit_key LIMIT 1) IS NULL""",  # noqa: S608 - constants
+    "a wait for a place has a position in its line": f"""
+        SELECT task_id FROM waits WHERE step_name = '{LIMIT_STEP}' AND (line_queue IS NULL OR line_priority IS NULL)""",  # noqa: S608 - a constant
+    "a wait for a rate limit has a turn, and knows its rate": f"""
+        SELECT task_id || '/' || step_name FROM waits WHERE event_name LIKE '{RATE_EVENT}%'
+            AND (timeout_at IS NULL OR rate IS NULL)""",  # noqa: S608 - constants
+    "a debounced task knows its longest delay, and how many spawns it stands for": """
+        SELECT task_id FROM tasks WHERE debounce_key IS NOT NULL
+            AND (debounce_until IS NULL OR COALESCE(debounce_spawns, 0) < 1)""",
+    "only one task of a name has a debounce key": """
+        SELECT min(task_id) FROM tasks WHERE debounce_key IS NOT NULL GROUP BY debounce_key, task_name
+            HAVING count(*) > 1""",
+    "a schedule is in the code or was added, not both": f"""
+        SELECT name FROM dura_schedules
+            WHERE name IN (SELECT key FROM state WHERE namespace = '{StateNamespace.SCHEDULES}')""",  # noqa: S608 - constants
+    "no run sleeps although a message of its topic came in time": f"""
+        SELECT r.run_id FROM waits w JOIN runs r ON r.run_id = w.run_id
+            AND r.wake_event IN (w.event_name, '{ANY_EVENT}', '{ALL_EVENTS}')
+        WHERE w.event_name LIKE '{MESSAGE_EVENT}%' AND w.unreached IS NULL AND (
+            SELECT 1 FROM dura_messages m WHERE m.task_id = w.task_id AND m.read_at IS NULL
+            AND w.event_name = '{MESSAGE_EVENT}' || m.task_id || '/' || m.topic
+            AND (w.timeout_at IS NULL OR m.sent_at <= w.timeout_at) LIMIT 1) IS NOT NULL""",  # noqa: S608 - constants
+    "every message and item belongs to a task": f"""
+        SELECT task_id FROM (SELECT task_id FROM dura_messages UNION SELECT task_id FROM dura_items) owners
+        WHERE (SELECT 1 FROM tasks t WHERE t.task_id = owners.task_id) IS NULL
+        AND task_id NOT IN (SELECT key FROM state WHERE namespace = '{StateNamespace.REMOVALS}')""",  # noqa: S608 - constants
+    "a message is unread, received or set aside": """
+        SELECT task_id || '/' || number FROM dura_messages
+        WHERE (read_at IS NULL AND COALESCE(step_name, refusal) IS NOT NULL)
+            OR (step_name IS NOT NULL AND refusal IS NOT NULL)""",
+    "a message on offer was set aside, and its task knows that": """
+        SELECT task_id || '/' || number FROM dura_messages m
+            WHERE COALESCE(refused_by, offered_until, wake_at) IS NOT NULL AND (
+            refusal IS NULL OR refused_by IS NULL OR offered_until IS NULL
+            OR (SELECT 1 FROM tasks t WHERE t.task_id = m.task_id AND t.has_refusals IS NULL) = 1)""",
+    # The subqueries on `tasks` exclude the tasks that cleanup is in the middle of removing.
+    "the step that has received a message has it as its outcome": f"""
+        SELECT m.task_id || '/' || m.number FROM dura_messages m WHERE m.step_name IS NOT NULL AND (
+            SELECT 1 FROM checkpoints c WHERE c.task_id = m.task_id AND c.checkpoint_name = m.step_name
+            AND c.kind = '{OutcomeKind.MESSAGE}' AND c.state = m.value) IS NULL
+        AND (SELECT 1 FROM tasks t WHERE t.task_id = m.task_id) IS NOT NULL""",  # noqa: S608 - a constant
+    "a step whose outcome is a message has taken exactly one": f"""
+        SELECT c.task_id || '/' || c.checkpoint_name FROM checkpoints c WHERE c.kind = '{OutcomeKind.MESSAGE}'
+        AND (SELECT count(*) FROM dura_messages m WHERE m.task_id = c.task_id AND m.step_name = c.checkpoint_name) != 1
+        AND (SELECT 1 FROM tasks t WHERE t.task_id = c.task_id) IS NOT NULL""",  # noqa: S608 - a constant
+    "an item has a value, or withdraws earlier ones": """
+        SELECT task_id || '/' || number FROM dura_items WHERE (value IS NULL) = (since IS NULL) OR since >= number""",
+    "a task knows that it has items": """
+        SELECT task_id FROM (SELECT DISTINCT task_id FROM dura_items) owners
+        WHERE (SELECT 1 FROM tasks t WHERE t.task_id = owners.task_id AND t.has_items IS NULL) IS NOT NULL""",
+    "a task has used no more attempts than it was granted": """
+        SELECT task_id FROM tasks WHERE attempts > max_attempts""",
+}
+
+
+def broken_rules(connection: Connection, stream: Stream | None = None) -> list[Finding]:
+    """Return the store's unreadable values, violated invariants and wrong counters.
+
+    If `stream` is given, it is used instead of `connection.execute` to read whole tables.
+    """
+    found = []
+    with any_text(connection):
+        if unreadable := damaged(connection, stream or connection.execute, _MAX_BREACHES):
+            found.append(Finding(rule="every value can be read", breaches=tuple(unreadable)))
+        found += [Finding(rule=rule, breaches=tuple(ids)) for rule, ids in exceptions(connection)]
+        if miscounted := wrong(connection):
+            found.append(Finding(rule=COUNTERS, breaches=tuple(miscounted[:_MAX_BREACHES])))
+    return found
+
+
+def exceptions(connection: Connection) -> list[tuple[str, list[str]]]:
+    """The invariants that do not hold, each with up to 20 of the ids that break it."""
+    found = []
+    for rule, query in _EXCEPTIONS.items():
+        ids = [str(row[0]) for row in connection.execute(f"{query} LIMIT {_MAX_BREACHES}")]
+        if ids:
+            found.append((rule, ids))
+    return found

@@ -1,0 +1,302 @@
+"""Tracks the `irreversible` and `once` steps that a task and its family have begun, to decide what may be undone.
+
+A "mark" is the column `effect` in a step's row of `dura_calls`. It is committed before the first call of an
+irreversible step, unless the task is being cancelled. The step's own outcome then tells whether the step finished,
+no matter who stores that outcome. `kept_effects.py` saves that fact before an outcome or a task is deleted.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Container, Iterator, Sequence
+from enum import Enum, StrEnum, auto
+from typing import Final, NamedTuple
+
+from dura.base.reserved import KEPT_WORK
+from dura.base.states import OutcomeKind, State
+from dura.db.connection import Connection
+from dura.db.transaction import Transaction
+from dura.records.outcomes import CANCELLED, DoubtStatus, Ending, Stored, exception_in, group_in
+from dura.store.failure_reasons import is_on_purpose
+from dura.store.family import descendants
+from dura.store.outcomes import peek
+
+HAS_MARK: Final = "(SELECT 1 FROM dura_calls m WHERE m.task_id = {task} AND m.effect IS NOT NULL LIMIT 1)"
+"""SQL that gives 1 if the task with the id `{task}` has a mark, and otherwise NULL."""
+
+EARLIER: Final = ""
+"""The name of the row with the effect of a task's earlier rounds, or of a completed task's removed descendants.
+
+That effect counts for the task's ancestors, but waives none of its own undo steps.
+"""
+
+_ROWS: Final = """
+    SELECT step_name, effect, doubt, effect_of, undo_position FROM dura_calls
+    WHERE task_id = ? AND (effect IS NOT NULL OR begun_at IS NOT NULL)
+"""
+
+_MARKED: Final = f"""
+    SELECT t.task_id FROM json_each(?) pick CROSS JOIN tasks t ON t.task_id = pick.value
+    WHERE {HAS_MARK.format(task="t.task_id")} IS NOT NULL
+"""  # noqa: S608 - constants
+
+
+class Mark(StrEnum):
+    """The values of `dura_calls.effect`."""
+
+    BEGUN = "begun"
+    TRANSACTION = "transaction"
+    """The step has begun, and has no effect unless its result is stored."""
+    DECLINED = "declined"
+    """The step's latest call has said that it had no effect."""
+    FINISHED = "finished"
+    """The step has had its effect, although it may have no outcome."""
+
+
+class Effect(Enum):
+    """What is known about the effect of a step."""
+
+    FINISHED = auto()
+    EXECUTING = auto()
+    """The step has no outcome and its task is running, so an outcome may still come."""
+    IN_DOUBT = auto()
+
+
+class Begun(NamedTuple):
+    """A step that has had its effect, or may have."""
+
+    task_id: str
+    step: str
+    call: str
+    """The queried task's own call that led to the step: the step itself, or the spawn of its descendant."""
+    effect: Effect
+    row: str
+    """The name of the step's row in `dura_calls`."""
+    is_irreversible: bool = True
+    """It is false for a step that is in doubt because it has `once`."""
+    position: int | None = None
+    """For the task's own step, the position of the last undo step that was registered before it, if that is known."""
+
+    @property
+    def key(self) -> str:
+        """The step's identifier in a question (see `failure_reasons.of_doubts`)."""
+        return f"{self.task_id} {self.step}"
+
+
+class _Row(NamedTuple):
+    step: str
+    mark: str | None
+    doubt: str | None
+    effect_of: str | None
+    position: int | None
+
+
+def mark(
+    tx: Transaction, task_id: str, step: str, kind: Mark, result_form: str | None, position: int | None
+) -> None:
+    """Record that an irreversible step is about to be called, and so may have its effect from now on.
+
+    `position` is that of the task's latest undo step. Repeating this call changes nothing.
+    """
+    tx.execute(
+        f"""
+        INSERT INTO dura_calls (task_id, step_name, effect, result_form, undo_position) VALUES (?, ?, ?, ?, ?)
+        ON CONFLICT (task_id, step_name) DO UPDATE SET
+            tried = 1, result_form = excluded.result_form, undo_position = excluded.undo_position,
+            effect = CASE dura_calls.effect WHEN '{Mark.FINISHED}' THEN '{Mark.FINISHED}' ELSE excluded.effect END,
+            doubt = CASE dura_calls.doubt WHEN '{DoubtStatus.DISMISSED}' THEN NULL
+                WHEN '{DoubtStatus.ASKED}' THEN '{DoubtStatus.OPEN}' ELSE dura_calls.doubt END
+        """,  # noqa: S608 - constants
+        (task_id, step, kind, result_form, position),
+    )
+
+
+def note_repeat(tx: Transaction, task_id: str, step: str) -> None:
+    """Record that a step is called again, in case its latest call has an unknown outcome. Call this before `mark`."""
+    tx.execute(
+        "UPDATE dura_calls SET doubt = ? WHERE task_id = ? AND step_name = ? AND effect = ? AND doubt IS NULL",
+        (DoubtStatus.OPEN, task_id, step, Mark.BEGUN),
+    )
+
+
+def note_end_of_call(tx: Transaction, task_id: str, step: str, known: Mark) -> None:
+    """Record that the latest call of a marked step was declined, or has finished without an outcome."""
+    tx.execute(
+        "UPDATE dura_calls SET effect = ? WHERE task_id = ? AND step_name = ? AND effect = ?",
+        (known, task_id, step, Mark.BEGUN),
+    )
+
+
+def note_question(tx: Transaction, steps: Sequence[Begun]) -> None:
+    """Record that a person is asked whether these steps have happened."""
+    tx.executemany(
+        "UPDATE dura_calls SET doubt = ? WHERE task_id = ? AND step_name = ?",
+        [(DoubtStatus.ASKED, each.task_id, each.row) for each in steps],
+    )
+
+
+def dismiss(tx: Transaction, task_id: str, keys: Collection[str]) -> None:
+    """Record the answer that the steps with these keys have not happened, unless they were called since."""
+    steps = begun_or_unknown(tx.connection, task_id) if keys else ()
+    tx.executemany(
+        "UPDATE dura_calls SET doubt = ? WHERE task_id = ? AND step_name = ? AND doubt = ?",
+        [
+            (DoubtStatus.DISMISSED, each.task_id, each.row, DoubtStatus.ASKED)
+            for each in steps
+            if each.key in keys
+        ],
+    )
+
+
+def begun(connection: Connection, task_id: str) -> list[Begun]:
+    """Return the irreversible steps of a task and its family, except those that count as not done."""
+    own = (each for each in own_steps(connection, task_id, has_stopped=False) if each.is_irreversible)
+    return sorted([*own, *of_descendants(connection, task_id)], key=_order)
+
+
+def begun_or_unknown(connection: Connection, task_id: str, *, of_family: bool = True) -> list[Begun]:
+    """Return the steps that decide what a task may undo once its own steps have ended.
+
+    These are the irreversible steps that `begun` returns, and the task's other steps that are in doubt.
+    """
+    below = of_descendants(connection, task_id) if of_family else ()
+    return sorted([*own_steps(connection, task_id, has_stopped=True), *below], key=_order)
+
+
+def own_steps(connection: Connection, task_id: str, *, has_stopped: bool) -> list[Begun]:
+    """Return the steps of a task's present round that have had their effect, or may have.
+
+    `has_stopped` says that the task's steps have ended, even if the task is running.
+    """
+    return [each for each in _steps(connection, task_id, has_stopped=has_stopped) if each.row != EARLIER]
+
+
+def for_ancestors(connection: Connection, task_id: str, *, has_stopped: bool = False) -> list[Begun]:
+    """Return the irreversible steps of all of one task's rounds, without those of its descendants."""
+    return [each for each in _steps(connection, task_id, has_stopped=has_stopped) if each.is_irreversible]
+
+
+def of_descendants(connection: Connection, task_id: str) -> list[Begun]:
+    """Return the irreversible steps of the descendants that are not independent, below the present round's children."""
+    members = {each.task_id: each for each in descendants(connection, task_id)}
+    if not (owners := marked(connection, members)):
+        return []
+    spawns = Spawns(connection, task_id)
+    return [
+        each._replace(call=call, position=None)
+        for owner in owners
+        if (call := spawns.call_of(members[owner].child_id, members[owner].child_step))
+        for each in for_ancestors(connection, owner)
+    ]
+
+
+def marked(connection: Connection, task_ids: Collection[str]) -> list[str]:
+    """Return those of these tasks that have a mark."""
+    rows = connection.execute(_MARKED, (json.dumps([*task_ids]),)).fetchall() if task_ids else ()
+    return [task_id for (task_id,) in rows]
+
+
+def with_effect(steps: Sequence[Begun], *effects: Effect) -> list[Begun]:
+    """Return the steps that have one of these effects."""
+    return [each for each in steps if each.effect in effects]
+
+
+def names_of(steps: Sequence[Begun], *effects: Effect) -> tuple[str, ...]:
+    """Return the distinct names of the steps that have one of these effects."""
+    return tuple(dict.fromkeys(each.step for each in with_effect(steps, *effects)))
+
+
+class Spawns:
+    """The calls by which a task has spawned its children since its last restart."""
+
+    def __init__(self, connection: Connection, task_id: str) -> None:
+        rows = connection.execute(
+            "SELECT checkpoint_name, child_id, CASE WHEN kind = ? THEN state END FROM checkpoints WHERE task_id = ?",
+            (OutcomeKind.GROUP, task_id),
+        )
+        self._calls: dict[str, str] = {
+            group_in(step, Stored(group, kind=OutcomeKind.GROUP))[0] if group else child or step: step
+            for step, child, group in rows.fetchall()
+        }
+        """The names of the calls, by child id or, for a group or transaction, by `parent_step`."""
+        self._first = stand_ins(connection, task_id, self._calls)
+        sql = "SELECT restarts, enqueue_at FROM tasks WHERE task_id = ?"
+        self._round: tuple[int, str] = connection.execute(sql, (task_id,)).fetchone() or (0, "")
+        self._connection = connection
+
+    def call_of(self, child_id: str, parent_step: str) -> str | None:
+        """Return the call that has spawned a child, or None if that happened before the task's last restart."""
+        calls, (restarts, since) = self._calls, self._round
+        if call := calls.get(child_id) or calls.get(self._first.get(child_id, child_id)):
+            return call
+        if not restarts:
+            return calls.get(parent_step, parent_step)  # A requeue may have deleted the call's outcome.
+        is_new = "SELECT 1 FROM tasks WHERE task_id = ? AND enqueue_at >= ?"
+        if parent_step in calls and self._connection.execute(is_new, (child_id, since)).fetchone():
+            return calls[parent_step]
+        return None
+
+
+def stand_ins(connection: Connection, task_id: str, spawned: Container[str | None]) -> dict[str, str]:
+    """Map the successors that requeues have spawned to the `spawned` children that they replace."""
+    sql = "SELECT task_id, ending FROM tasks INDEXED BY tasks_children WHERE parent_id = ? AND ending IS NOT NULL"
+    endings = {old: Ending.if_readable(text) for old, text in connection.execute(sql, (task_id,)).fetchall()}
+    found: dict[str, str] = {}
+    for child in [each for each in endings if each in spawned]:
+        latest = child
+        while (ending := endings.pop(latest, None)) is not None and ending.replaced_by:
+            found[latest := ending.replaced_by] = child
+    return found
+
+
+def _order(step: Begun) -> tuple[str, str, str]:
+    return step.task_id, step.step, step.call
+
+
+def _steps(connection: Connection, task_id: str, *, has_stopped: bool) -> Iterator[Begun]:
+    # The state is read before the outcomes, so that a step which finishes in between is not in doubt.
+    sql = "SELECT state, copied_from FROM tasks WHERE task_id = ?"
+    state, original = connection.execute(sql, (task_id,)).fetchone() or (None, None)
+    if original is not None:
+        # No call of the function has this name, so all of its `on_failure` steps count as registered before it.
+        name = f"{KEPT_WORK}{original}"
+        yield Begun(task_id, name, name, Effect.FINISHED, name)
+    for row in map(_Row._make, connection.execute(_ROWS, (task_id,)).fetchall()):
+        call, outcome = (row.step, None) if row.effect_of else _outcome_of(connection, task_id, row.step)
+        may_execute = state == State.RUNNING and not (has_stopped or row.effect_of)
+        if (effect := _effect(row, outcome, may_execute=may_execute)) is not None:
+            yield Begun(task_id, row.effect_of or call, call, effect, row.step, bool(row.mark), row.position)
+
+
+def _effect(row: _Row, outcome: Stored | None, *, may_execute: bool) -> Effect | None:
+    """Return what is known about the effect of a step, or None if it counts as not done or does not matter."""
+    if row.mark is None:
+        # Such a step fails only if it has said that it had no effect, or if an operator has let it fail.
+        is_unknown = outcome in (None, CANCELLED) and row.doubt not in (
+            DoubtStatus.DISMISSED,
+            DoubtStatus.RETURNED,
+        )
+        return Effect.IN_DOUBT if is_unknown else None
+    if row.mark == Mark.FINISHED or (outcome is not None and outcome.kind is None):
+        return Effect.FINISHED
+    if row.doubt == DoubtStatus.DISMISSED or (row.doubt is None and _is_refusal(outcome)):
+        return None
+    if outcome is None and may_execute:
+        return Effect.EXECUTING
+    return None if row.mark == Mark.TRANSACTION else Effect.IN_DOUBT
+
+
+def _outcome_of(connection: Connection, task_id: str, first_name: str) -> tuple[str, Stored | None]:
+    """Return a step's outcome and the name that it is stored under, which differs if the step has `was`."""
+    if (outcome := peek(connection, task_id, first_name)) is not None:
+        return first_name, outcome
+    renamed = connection.execute(
+        "SELECT checkpoint_name FROM checkpoints WHERE task_id = ? AND was = ?", (task_id, first_name)
+    ).fetchone()
+    return (first_name, None) if renamed is None else (renamed[0], peek(connection, task_id, renamed[0]))
+
+
+def _is_refusal(outcome: Stored | None) -> bool:
+    return (
+        outcome is not None and outcome.kind == OutcomeKind.FAILURE and is_on_purpose(exception_in(outcome))
+    )

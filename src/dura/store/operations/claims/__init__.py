@@ -1,1 +1,0 @@
-"""Making runs due, and handing them to workers."""

@@ -1,1 +1,0 @@
-"""What pools and applications declare to the store."""

@@ -1,1 +1,0 @@
-"""What operators do to repair tasks: requeues and their plans, reruns, and step results set manually."""

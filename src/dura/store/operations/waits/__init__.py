@@ -1,1 +1,0 @@
-"""What a step can wait for: events, messages, answers and rates."""

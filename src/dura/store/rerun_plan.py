@@ -1,0 +1,285 @@
+"""Decides what the copy of a completed task keeps and repeats in a rerun from a step.
+
+The copy keeps the outcomes that were stored before that step's. Whatever a replay finds by its task's id, and
+not by an outcome's name, would happen a second time in the copy. Such a rerun is refused.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from dura.base.clock import seconds_between
+from dura.base.reserved import result_step
+from dura.base.states import OutcomeKind, State
+from dura.db.connection import Connection
+from dura.errors import ActionRefused, TaskNotFound
+from dura.records.constants import NOT_STEPS
+from dura.records.plans import Fate, RerunPlan, TaskPlan
+from dura.store import families
+from dura.store.ancestors import undone_ancestors
+from dura.store.lookup import readable
+from dura.store.rewinding import Past, Rewind
+from dura.store.unstored_calls import unstored_calls
+
+_ID: Final = re.compile("[0-9a-f]{32}")
+
+_MAX_LISTED_STEPS: Final = 20
+
+_ALL_STEPS: Final = "repeat all steps with `dura rerun` and no --from-step"
+
+
+class _Outcome(NamedTuple):
+    row: int
+    step: str
+    kind: str | None
+    value: str | None
+    was: str | None
+    at: str
+    microseconds: int | None
+    child_id: str | None
+    child_state: str | None
+    child_key: str | None
+
+    @property
+    def may_be_event(self) -> bool:
+        """Whether the call may have waited for an event. Such an outcome has no kind of its own."""
+        return self.kind in (None, OutcomeKind.TIMEOUT) and self.microseconds is None
+
+
+def plan(connection: Connection, task_id: str, step: str) -> RerunPlan:
+    """Return what a rerun from `step` keeps and repeats. A completed task never changes, so the plan stays true.
+
+    Raises:
+        TaskNotFound: The task does not exist.
+        ActionRefused: The copy could repeat or disturb work from before the step.
+    """
+    original = _Original(connection, task_id, step)
+    for obstacle in original.obstacles():
+        raise original.refusal(obstacle)
+    task, kept, repeated = original.task, original.kept, original.repeated
+    messages = connection.execute(
+        "SELECT number, step_name, sent_by, sent_at FROM dura_messages WHERE task_id = ?", (task_id,)
+    ).fetchall()
+    names = {each.step for each in kept}
+    replies = {
+        number: reader
+        for number, reader, *sent in messages
+        if reader not in names and original.sends_again(*sent)
+    }
+    return RerunPlan(
+        task=TaskPlan(
+            task_id=task_id,
+            run_id=task.run_id,
+            name=task.name,
+            state=task.state,
+            fate=Fate.STAYS_ENDED,
+            kept=_names(kept),
+            repeated=_names(repeated),
+            irreversible=tuple(each.step for each in repeated if (each.was or each.step) in original.marks),
+        ),
+        step=step,
+        copied=tuple(each.step for each in kept),
+        children=tuple(each.child_id for each in kept if each.child_id),
+        children_of_steps=tuple(filter(original.is_own_child, original.awaited())),
+        replies=tuple(replies),
+        received_again=tuple(
+            each.step
+            for each in repeated
+            if each.kind == OutcomeKind.MESSAGE and each.step not in replies.values()
+        ),
+        out_of_order=original.out_of_order(),
+        spent=original.spent(),
+        new_events=tuple(each.step for each in repeated if each.may_be_event and original.id_in(each.step)),
+        is_handler=not task.undoes,
+    )
+
+
+class _Original:
+    """The outcomes of a completed task, divided at the step from which it is rerun."""
+
+    def __init__(self, connection: Connection, task_id: str, step: str) -> None:
+        self._connection, self._step = connection, step
+        if (task := families.member(connection, task_id)) is None:
+            raise TaskNotFound.of(task_id)
+        self.task = task
+        if task.state != State.COMPLETED:
+            has_ended = task.state in (State.FAILED, State.CANCELLED)
+            advice = "Use `dura requeue --from-step` instead" if has_ended else "Wait until it has ended"
+            raise self.refusal(f"it is {task.state}, not completed. {advice}")
+        rows = connection.execute(
+            """
+            SELECT c.rowid, c.checkpoint_name, c.kind, c.state, c.was, c.updated_at, c.microseconds, c.child_id,
+                   t.state, t.idempotency_key
+            FROM checkpoints c LEFT JOIN tasks t ON t.task_id = c.child_id WHERE c.task_id = ?
+            """,
+            (task_id,),
+        )
+        outcomes = [_Outcome(*each) for each in sorted(rows.fetchall())]
+        marked = (
+            "SELECT step_name FROM dura_calls WHERE task_id = ? AND effect IS NOT NULL AND effect_of IS NULL"
+        )
+        self.marks = {name for (name,) in connection.execute(marked, (task_id,)).fetchall()}
+        # A step's spawns are stored before its outcome, so their order says nothing about the step.
+        calls = [each for each in outcomes if each.kind != OutcomeKind.STEP_SPAWN]
+        steps = [each.step for each in calls if each.kind not in NOT_STEPS]
+        if step not in steps:
+            listed = ", ".join(map(repr, steps[:_MAX_LISTED_STEPS])) or "none"
+            raise self.refusal(f"it has no such step. Finished steps: {listed}")
+        past = Past.read(connection, task_id, task.run_id, takes_context=bool(task.undoes))
+        dropped = {each.step for each in past.dropped(Rewind(from_step=step))}
+        self.kept = [each for each in calls if each.step not in dropped]
+        self.repeated = [each for each in calls if each.step in dropped]
+        self._first = self.repeated[0]
+        self._spawns = {each.child_id: each for each in outcomes if each.child_id}
+        self._scopes = tuple(f"in {each.was or each.step}: " for each in self.repeated)
+        sql = "SELECT params, steps FROM tasks WHERE task_id = ?"
+        params, declared = connection.execute(sql, (task_id,)).fetchone() or ("", None)
+        self._declared = readable(declared)
+        texts = [params or "", *(each.value or "" for each in self.kept)]
+        self._stored_ids = set(_ID.findall(" ".join(texts))) - {task_id}
+        """The ids that the copy gets from the store, and that are therefore the same as in the original."""
+
+    def refusal(self, why: str) -> ActionRefused:
+        return ActionRefused(f"cannot rerun task {self.task.task_id} from step {self._step!r}: {why}.")
+
+    def obstacles(self) -> Iterator[str]:
+        """Yield the reasons why the copy could repeat or disturb the original's work, each with advice."""
+        connection, task_id = self._connection, self.task.task_id
+        handled = {each.step for each in self.kept if each.kind == OutcomeKind.FAILED_RESULT}
+        for each in self.kept:
+            from_there = f"Rerun from {each.step!r} or an earlier step, if that work may be repeated"
+            if each.kind == OutcomeKind.GROUP:
+                yield f"the tasks of the map {each.step!r} belong to the original. {from_there}"
+            has_ended = each.child_state and result_step(each.step) in handled
+            if each.child_id and each.child_state != State.COMPLETED and not has_ended:
+                shared = f"it would share the child {each.child_id}, which is {each.child_state or 'removed'}"
+                yield f"{shared}. {from_there}{', or let the child complete' if each.child_state else ''}"
+            if found := self.id_in(each.step):
+                advice = (
+                    f"If that work may be repeated, {_ALL_STEPS}" if each.kind in NOT_STEPS else from_there
+                )
+                if each.may_be_event:
+                    advice += (
+                        ". If the call waits for an event, you must then emit that event again, under the "
+                        "name that `dura task` shows for the copy"
+                    )
+                yield f"the name {each.step!r} {found}, so that call could be repeated. {advice}"
+        for awaited in self.awaited():
+            if families.member(connection, awaited) is None:
+                yield (
+                    f"the copy would wait for task {awaited}, which was removed. Rerun from the step that spawned "
+                    "it, if that work may be repeated"
+                )
+        for each in self.repeated[1:]:
+            if (
+                each.kind is None
+                and seconds_between(self._first.at, each.at) < (each.microseconds or 0) / 1e6
+            ):
+                yield (
+                    f"step {each.step!r} ran at the same time, so the copy would repeat it too. Rerun from a step "
+                    "that finished before both began, if they may both be repeated"
+                )
+        for call in unstored_calls(connection, task_id, self._first.at):
+            yield (
+                f"the copy would repeat {call}, which was made between steps and has no stored outcome. If that "
+                f"may be repeated, {_ALL_STEPS}"
+            )
+        for parent in undone_ancestors(
+            lambda *query: connection.execute(*query).fetchall(), [task_id]
+        ).values():
+            yield (
+                f"its ancestor {parent} has run its undo steps, which may have reversed the kept steps. If the "
+                f"work is still wanted, {_ALL_STEPS}"
+            )
+
+    def awaited(self) -> list[str]:
+        """Return the ids of the tasks that the copy gets from its stored values, and whose results it will read."""
+        waits = [
+            each.step
+            for each in self.repeated
+            if each.kind in (OutcomeKind.RESULT, OutcomeKind.FAILED_RESULT)
+        ]
+        return sorted(self._stored_ids.intersection(_ID.findall(" ".join(waits))))
+
+    def is_own_child(self, task_id: str) -> bool:
+        """Whether the original has spawned this task, in a step or a transaction."""
+        sql = "SELECT 1 FROM tasks WHERE task_id = ? AND COALESCE(parent_id, kept_for) = ?"
+        return task_id in self._spawns or bool(
+            self._connection.execute(sql, (task_id, self.task.task_id)).fetchall()
+        )
+
+    def out_of_order(self) -> tuple[str, ...]:
+        """Return the repeated steps that are known to have begun, or to be declared, before the first one."""
+        sql = "SELECT step_name FROM dura_failed_calls WHERE task_id = ? AND ended_at < ?"
+        early = {
+            step for (step,) in self._connection.execute(sql, (self.task.task_id, self._first.at)).fetchall()
+        }
+        if isinstance(self._declared, list) and self._step in self._declared:
+            early.update(self._declared[: self._declared.index(self._step)])
+        for each in self.repeated:
+            answer = readable(each.value) if each.kind == OutcomeKind.ANSWER else None
+            if isinstance(answer, dict) and answer.get("asked_at", self._first.at) < self._first.at:
+                early.add(each.step)
+        return tuple(each.step for each in self.repeated[1:] if each.step in early)
+
+    def spent(self) -> tuple[str, ...]:
+        """Return the repeated calls whose idempotency key or event name the original has used up."""
+        spawns = [
+            each
+            for each in self._spawns.values()
+            if self._is_repeated(each) and self._is_spent(each.child_key)
+        ]
+        others = [each for each in self.repeated if each.step.startswith(("emit(", "send '"))]
+        return tuple(each.step for each in (*spawns, *others) if self.task.task_id not in each.step)
+
+    def sends_again(self, sent_by: str | None, sent_at: str) -> bool:
+        """Whether a message came from work that the copy repeats, so that the copy will get one of its own."""
+        kind, _, sender = (sent_by or "").partition(" ")
+        if sender == self.task.task_id:
+            return self._is_after_kept(sent_at)
+        seen: set[str] = set()
+        while kind == "task" and sender and sender not in seen:
+            seen.add(sender)
+            if spawn := self._spawns.get(sender):
+                return self._is_repeated(spawn) and not self._is_spent(spawn.child_key)
+            sender, step, key, spawned_at = self._connection.execute(
+                "SELECT COALESCE(parent_id, kept_for), parent_step, idempotency_key, enqueue_at FROM tasks "
+                "WHERE task_id = ?",
+                (sender,),
+            ).fetchone() or ("", None, None, "")
+            if sender == self.task.task_id:
+                # The child of a map or a transaction names its step. Any other has only its time.
+                is_later = step not in _names(self.kept) if step else self._is_after_kept(spawned_at)
+                return is_later and not self._is_spent(key)
+        return False
+
+    def id_in(self, name: str) -> str | None:
+        """Return a phrase that says why a call's name may be different in the copy, or None."""
+        task_id = self.task.task_id
+        if task_id in name or any(part in _ID.sub("", name) for part in (task_id[:8], task_id[-8:])):
+            return "seems to contain the task's id, which is different in the copy"
+        unknown = set(_ID.findall(name)) - self._stored_ids
+        if any(not families.member(self._connection, each) for each in unknown):
+            return (
+                "has 32 hexadecimal digits that are in neither the parameters nor a kept result. They may "
+                "be different in the copy"
+            )
+        return None
+
+    def _is_after_kept(self, time: str) -> bool:
+        return not self.kept or time > self.kept[-1].at
+
+    def _is_repeated(self, spawn: _Outcome) -> bool:
+        return not self.kept or spawn.row > self.kept[-1].row or spawn.step.startswith(self._scopes)
+
+    def _is_spent(self, key: str | None) -> bool:
+        """Whether the copy will use the same key, which it does unless the key has a part such as `ctx.step_key`."""
+        return key is not None and self._stored_ids.issuperset(_ID.findall(key))
+
+
+def _names(outcomes: Sequence[_Outcome]) -> tuple[str, ...]:
+    return tuple(
+        each.step for each in outcomes if each.kind not in (OutcomeKind.TIMER, OutcomeKind.CANCELLED)
+    )

@@ -1,0 +1,694 @@
+"""The states of runs and tasks, and the check that the caller may change them.
+
+| From | By | To |
+| --- | --- | --- |
+| pending | `start` | running |
+| running | `complete` | completed |
+| running | `fail` | failed; a new attempt is pending or sleeping, if there is to be one |
+| pending, sleeping | `fail`, at its task's deadline | failed |
+| running | `put_to_sleep`, `defer` | sleeping |
+| pending | `defer_unclaimed` | sleeping |
+| pending, sleeping | `postpone` | sleeping |
+| running, sleeping | `make_pending`, `give_back` | pending |
+| pending, running, sleeping | `cancel` | cancelled |
+| pending | `cancel_unstarted` | cancelled |
+
+A task always has the state of its latest run, so each function changes both. It also counts the transition,
+and how many idle workers the commit should wake.
+
+A claim is live while its run is running and has the claim's token. A call with another token changes nothing
+and raises an error (`require_held`). A call without a token only needs a running run, as in dura 1.3.0.
+
+`make_pending` is in `waking`. These modules change states without these functions: `spawn` inserts rows,
+`retention` removes them, `limits` and `arrivals` let tasks wait for their slots, `restart` completes a run,
+and `damaged_runs` fails runs that cannot be read. `postgres/hot_path.sql` repeats `start` and `complete`, and
+`sqlite/compat_1_3_0` repairs the rows of that release.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Sequence
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from dura.base.clock import FOREVER, add_seconds
+from dura.base.ids import new_id
+from dura.base.reserved import AWAITED
+from dura.base.states import SleepCause, State
+from dura.db.connection import Connection
+from dura.db.counts import count_failure
+from dura.db.settlement import Settlement
+from dura.db.statement import with_fragments
+from dura.db.transaction import RetryIndividually, Transaction
+from dura.errors import (
+    InvalidRunState,
+    LeaseLost,
+    TaskCancelledError,
+    TaskNotFound,
+    raised_by_dura,
+)
+from dura.records.outcomes import SQL_ENDING_CLAIM, Ending
+from dura.retry import UNREADABLE_STRATEGY_DELAY, deferral_seconds, next_delay
+from dura.store.discrepancies import HAS_UNREAD, note_unread
+from dura.store.family import finishes_for, note_reactions
+from dura.store.first_claim import note_not_called
+from dura.store.kept_times import note_sleeps
+from dura.store.limits import SLOT_TO_GIVE_UP, free_slot, leave_line, take_slot
+from dura.store.notices import report_failure
+from dura.store.undo_question import ask
+from dura.store.waking import (
+    LIMITED,
+    RUN_COLUMNS,
+    Run,
+    end_waits,
+    make_pending,
+    tell_linked,
+    wake_those_that_await,
+)
+from dura.stored_json.codec import decode
+
+_RENEWAL_PART: Final = 0.1
+"""The fraction of a lease that must pass before it is renewed. This saves quick steps an index write."""
+
+MAX_LOG_CHARS: Final = 20_000
+"""Maximum number of characters kept of a run's log."""
+
+NO_LONGER_HELD: Final = (InvalidRunState, TaskNotFound, TaskCancelledError)
+"""The errors that a call on a run raises if the run was reclaimed, settled, cancelled or removed meanwhile."""
+
+
+_CANCELLED_SINCE: Final = (
+    f"{SQL_ENDING_CLAIM} IS (SELECT claim_token FROM runs WHERE run_id = last_attempt_run)"  # noqa: S608 - a constant
+)
+"""SQL for whether a task with an `ending` was cancelled during its current claim, which therefore ran no undo steps."""
+
+LEASE: Final = "SELECT claim_expires_at FROM runs WHERE run_id = ? AND +state = 'running' AND claim_token = ?"
+
+RUN_BY_ID: Final = f"""
+    SELECT {RUN_COLUMNS}, r.state, r.claim_token FROM runs r JOIN tasks t ON t.task_id = r.task_id WHERE r.run_id = ?
+"""  # noqa: S608 - constants
+
+
+class Claim(NamedTuple):
+    """A claim that was made: the run as it is now, and the worker that holds it."""
+
+    run_row: int
+    task_row: int
+    """The rowid of the task, as `run_row` is that of the run."""
+    run_id: str
+    task_id: str
+    attempt: int
+    name: str
+    params: str
+    """The params as JSON. The caller decodes them outside the transaction, so that damage fails no other claim."""
+    claim_token: int
+    queue: str
+    reclaims: int
+    deferrals: int
+    fresh: bool
+    """Whether the task has no history: no step has finished, failed, begun or waited, and nothing was published."""
+    deadline_at: str
+    """The task's deadline, or an empty string if it has none."""
+    ending: str
+    """The task's `Ending` as JSON if this run is to run its undo steps, or an empty string for an ordinary run."""
+    linked: int
+    """Nonzero if the task has a parent or a concurrency limit (see `waking.Run`)."""
+    undoes: int
+    by_name: int
+    meta: str
+    """The task's metadata as JSON, or an empty string if it has none."""
+    has_refusals: int
+    scheduled_for: str
+    """The due time for which a schedule has spawned the task, or an empty string."""
+    defaults: str
+    """The task's stored defaults as JSON, or an empty string if it has none."""
+    limit_count: int
+    """The number of slots in the task's limit, or 0 if it has no limit or the claim did not read it."""
+    worker_id: str
+    lease_seconds: float
+    expires_at: str
+
+
+def require_held(tx: Transaction, run_id: str, token: int | None) -> Run:
+    """Lock and return a run, after checking that the caller holds it.
+
+    `token` is the caller's fencing token. If it is None, the run only has to be running.
+
+    Raises:
+        TaskNotFound: The run does not exist.
+        TaskCancelledError: Its task was cancelled.
+        LeaseLost: The caller's claim is no longer live.
+        InvalidRunState: The run is not running (a call without a token).
+    """
+    tx.lock_runs([run_id])
+    row = tx.execute(RUN_BY_ID, (run_id,)).fetchone()
+    if row is None:
+        raise TaskNotFound(
+            f"run {run_id or '(empty)'} does not exist: its task was never spawned in this store, or cleanup removed it"
+        )
+    *run, state, claim_token = row
+    check_claim(run_id, state, claim_token, token)
+    return Run(*run)
+
+
+def check_held(connection: Connection, run_id: str, token: int | None) -> None:
+    """Raise as `require_held` does, but take no lock, which would keep the worker from renewing its lease."""
+    row = connection.execute("SELECT state, claim_token FROM runs WHERE run_id = ?", (run_id,)).fetchone()
+    if row is None:
+        raise TaskNotFound(f"run {run_id} does not exist: cleanup has removed its task")
+    check_claim(run_id, row[0], row[1], token)
+
+
+def check_claim(run_id: str, state: str, row_token: int, token: int | None) -> None:
+    """Raise unless the caller's token holds the run, which has `state` and `row_token`."""
+    if state == State.CANCELLED:
+        raise TaskCancelledError(f"run {run_id} was cancelled; its handler should stop")
+    if token is not None and (state != State.RUNNING or row_token != token):
+        raise LeaseLost(
+            f"this worker no longer has the lease on run {run_id}: the run is "
+            f"{state}{' under a different lease' if state == State.RUNNING else ''}. Either the lease "
+            "expired, or the run's outcome was already stored."
+        )
+    if state != State.RUNNING:
+        raise InvalidRunState(f"run {run_id} is {state}, not running")
+
+
+def start(tx: Transaction, claims: Sequence[Claim]) -> None:
+    """Mark the claimed runs and their tasks as running, and store each claim's lease and token."""
+    runs, tasks = [], []
+    for claim in claims:
+        runs.append((claim.worker_id, claim.expires_at, claim.claim_token, tx.now, claim.run_row))
+        tasks.append((tx.now, claim.claim_token, claim.task_row))
+        tx.count_transition(claim.queue, claim.name, State.PENDING, State.RUNNING)
+    tx.executemany(
+        """
+        UPDATE runs SET state = 'running', claimed_by = ?, claim_expires_at = ?, claim_token = ?,
+                        started_at = COALESCE(started_at, ?)
+        WHERE rowid = ?
+        """,
+        runs,
+    )
+    tx.executemany(
+        """
+        UPDATE tasks SET state = 'running', first_started_at = COALESCE(first_started_at, ?),
+                         first_claim = CASE WHEN first_started_at IS NULL OR first_claim = 0 THEN ? END
+        WHERE rowid = ?
+        """,
+        tasks,
+    )
+
+
+def renew_lease(tx: Transaction, run_id: str, token: int, seconds: float) -> str:
+    """Extend the lease of a live claim to `seconds` from now, if at least a tenth of it has passed.
+
+    Returns:
+        When the lease must next be renewed, or an empty string if the claim is no longer live.
+    """
+    tx.lock_runs([run_id])
+    row = tx.execute(LEASE, (run_id, token)).fetchone()
+    if row is None:
+        return ""
+    expires_at: str = row[0]
+    if expires_at < add_seconds(tx.now, (1 - _RENEWAL_PART) * seconds):
+        expires_at = add_seconds(tx.now, seconds)
+        tx.execute("UPDATE runs SET claim_expires_at = ? WHERE run_id = ?", (expires_at, run_id))
+    return next_renewal(expires_at, seconds)
+
+
+def live_claims(connection: Connection) -> dict[str, tuple[int, int]]:
+    """Return, by run id, each running run's token and whether its task is to end after its undo steps."""
+    rows = connection.execute(
+        """
+        SELECT r.run_id, r.claim_token, t.ending IS NOT NULL
+        FROM runs r INDEXED BY runs_running JOIN tasks t ON t.task_id = r.task_id WHERE r.state = 'running'
+        """
+    )
+    return {run_id: (token, ending) for run_id, token, ending in rows}
+
+
+@lru_cache(16)  # Claims that are made together expire together.
+def next_renewal(expires_at: str, seconds: float) -> str:
+    """When a lease of this length that ends at `expires_at` has to be renewed."""
+    return add_seconds(expires_at, (_RENEWAL_PART - 1) * seconds)
+
+
+def complete(tx: Transaction, run_id: str, token: int | None, result: str, *, undone: bool = False) -> None:
+    """Mark the caller's run and its task as completed with `result` (JSON)."""
+    run = require_held(tx, run_id, token)
+    done = Settlement(run.run_id, run.task_id, run.queue, run.name, None, run.linked, result, undone=undone)
+    complete_all(tx, [done])
+
+
+def complete_all(tx: Transaction, settlements: Sequence[Settlement]) -> None:
+    """Mark running runs and their tasks as completed. The caller must have locked them.
+
+    Raises:
+        RetryIndividually: There are several runs, and one is no longer held or needs special handling.
+        EngineError: There is one run, and its worker no longer holds it. Nothing was changed.
+    """
+    runs, tasks, waits = [], [], []
+    for done in settlements:
+        runs.append((tx.now, done.result, done.run_id, done.token))
+        tasks.append((done.result, tx.now, done.task_id))
+        waits.append((done.task_id,))
+    completed = tx.executemany(
+        """
+        UPDATE runs SET state = 'completed', completed_at = ?, result = ?, claim_expires_at = NULL
+        WHERE run_id = ? AND +state = 'running' AND claim_token = COALESCE(?, claim_token)
+        """,
+        runs,
+    ).rowcount
+    if completed < len(settlements):
+        if len(settlements) > 1:
+            raise RetryIndividually
+        require_held(tx, settlements[0].run_id, settlements[0].token)
+    ended = tx.executemany(_COMPLETE_PLAIN_TASK, tasks).rowcount
+    if ended < len(settlements):
+        if len(settlements) > 1:
+            raise RetryIndividually
+        if not tx.changes(_COMPLETE_TASK, tasks[0]):
+            _return_cancelled(tx, settlements[0].run_id, undone=settlements[0].undone)
+            return
+        note_unread(tx, settlements[0].task_id, settlements[0].name)
+    if tx.executemany("DELETE FROM waits WHERE task_id = ?", waits).rowcount:
+        for done in settlements:
+            wake_those_that_await(tx, done.task_id)
+    linked = []
+    for done in settlements:
+        tx.count_transition(done.queue, done.name, State.RUNNING, State.COMPLETED)
+        if done.linked:
+            linked.append(done.task_id)
+    if linked:
+        tell_linked(tx, *linked)
+
+
+_COMPLETE_TASK: Final = f"""
+    UPDATE tasks SET state = 'completed', completed_payload = ?, terminal_at = ?
+    WHERE task_id = ? AND (ending IS NULL OR NOT {_CANCELLED_SINCE})
+"""  # noqa: S608 - constants
+
+_COMPLETE_PLAIN_TASK: Final = f"{_COMPLETE_TASK} AND NOT ({HAS_UNREAD})"
+
+
+def _return_cancelled(tx: Transaction, run_id: str, *, undone: bool) -> None:
+    """Revert the completion of a run whose task was cancelled while it ran.
+
+    If `undone` is set, the task ends as cancelled. Otherwise the run becomes pending, to run the undo steps.
+    """
+    tx.execute(
+        "UPDATE runs SET state = 'pending', completed_at = NULL, result = NULL WHERE run_id = ?", (run_id,)
+    )
+    run = Run(*tx.execute(RUN_BY_ID, (run_id,)).fetchone()[: len(Run._fields)])
+    if undone:
+        tx.execute("UPDATE tasks SET ending = NULL WHERE task_id = ?", (run.task_id,))
+        cancel(tx, run, State.RUNNING)
+    else:
+        make_pending(tx, run, State.RUNNING, available_at=tx.now)
+
+
+def fail(
+    tx: Transaction,
+    run: Run,
+    reason: str,
+    *,
+    retryable: bool,
+    delay: float | None = None,
+    undone: bool = False,
+    asks: bool = False,
+    on_purpose: bool = False,
+    before: State = State.RUNNING,
+    reactions: Collection[str] = (),
+) -> None:
+    """Fail a run with `reason` (JSON), and either schedule the task's next attempt or fail the task too.
+
+    A task that may have undo steps does not fail yet: its run becomes due again to run them. The same happens
+    if the task was cancelled while it ran.
+
+    Args:
+        tx: The open transaction.
+        run: The run that failed.
+        reason: The failure reason as JSON.
+        retryable: Whether the task's retry strategy may schedule another attempt.
+        delay: Seconds until the next attempt, or None to use the retry strategy.
+        undone: Whether the task has nothing left to undo.
+        asks: Whether to ask an operator before running the undo steps.
+        on_purpose: Whether the failure is a decision, such as a `GiveUp`. See `Ending.is_accident`.
+        before: The run's current state. It is not `running` if the run fails permanently without a worker.
+        reactions: The calls that have handled the failure (see `family.note_reactions`).
+    """
+    strategy, max_attempts, undoes, deadline, ends, cancelled_since, has_unread = tx.execute(
+        with_fragments(
+            "SELECT @strategy_bytes, max_attempts, undoes, deadline_at, ending IS NOT NULL, "  # noqa: S608 - constants
+            f"ending IS NOT NULL AND {_CANCELLED_SINCE}, {HAS_UNREAD} FROM tasks WHERE task_id = ?"
+        ),
+        (run.task_id,),
+    ).fetchone()
+    if cancelled_since:
+        make_pending(tx, run, State.RUNNING, available_at=tx.now)
+        return
+    if max_attempts is not None and run.attempt >= max_attempts and not ends:
+        delay = None
+    elif delay is None and retryable and (max_attempts is None or run.attempt < max_attempts):
+        try:
+            delay = next_delay(decode(strategy), run.attempt, max_attempts)
+        except raised_by_dura(ValueError, RecursionError):
+            delay = UNREADABLE_STRATEGY_DELAY
+    if delay is None:
+        note_reactions(tx, run.task_id, reactions)
+    may_owe = delay is None and undoes and not undone and (asks or not ends)
+    if may_owe and not asks:
+        undo_first(tx, run, State.RUNNING, State.FAILED, reason)
+        if not on_purpose:
+            change_ending(tx, run.task_id, is_accident=True)
+        return
+    tx.execute(
+        "UPDATE runs SET state = 'failed', failed_at = ?, failure_reason = ?, claim_expires_at = NULL, "
+        "sleep_cause = NULL, "
+        "wake_event = NULL WHERE run_id = ?",
+        (tx.now, reason, run.run_id),
+    )
+    if may_owe:
+        until = FOREVER if ends else deadline or FOREVER
+        ask(tx, run, add_attempt(tx, run, State.RUNNING, until), reason, is_undoing=bool(ends))
+    elif delay is not None:
+        available_at = add_seconds(tx.now, delay) if delay > 0 else tx.now
+        if deadline is not None and not ends:
+            available_at = min(available_at, max(deadline, tx.now))
+        add_attempt(tx, run, State.RUNNING, available_at)
+    else:
+        tx.execute(
+            "UPDATE tasks SET state = 'failed', terminal_at = ?, last_attempt_run = ? WHERE task_id = ?",
+            (tx.now, run.run_id, run.task_id),
+        )
+        note_sleeps(tx, run.task_id)
+        end_waits(tx, run)
+        tx.count_transition(run.queue, run.name, before, State.FAILED)
+        report_failure(tx, run.task_id, run.name, reason)
+        if has_unread:
+            note_unread(tx, run.task_id, run.name)
+    count_failure(tx, run.run_id)
+
+
+def fail_settled(tx: Transaction, run: Run, settlement: Settlement) -> None:
+    """Fail a running run as its settlement says, or let it resume later if it was only interrupted."""
+    never_called = settlement.not_called and note_not_called(tx, run.task_id, settlement.token)
+    if settlement.interrupted:
+        if settlement.stopped:
+            note_stop(tx, run.run_id, settlement.token)
+        _pause(tx, run, settlement.delay)
+        return
+    # An ancestor that waits to undo has already taken the decision.
+    is_decided = bool(run.linked and finishes_for(tx.connection, run.task_id))
+    fail(
+        tx, run, settlement.reason, retryable=settlement.retryable, delay=settlement.delay,
+        undone=settlement.undone or never_called, asks=settlement.asks and not is_decided,
+        reactions=settlement.reactions, on_purpose=settlement.on_purpose or is_decided,
+    )  # fmt: skip
+
+
+def _pause(tx: Transaction, run: Run, seconds: float | None) -> None:
+    """Make a running run resume after `seconds`, or sooner if its task is cancelled or reaches its deadline.
+
+    If `seconds` is None, the run becomes pending and keeps its position in the queue.
+    """
+    if seconds is None:
+        make_pending(tx, run, State.RUNNING)
+        return
+    deadline, cancelled_since = tx.execute(
+        (
+            "SELECT CASE WHEN ending IS NULL THEN deadline_at END, ending IS NOT NULL AND "  # noqa: S608 - constants
+            f"{_CANCELLED_SINCE} FROM tasks WHERE task_id = ?"
+        ),
+        (run.task_id,),
+    ).fetchone()
+    until = min(add_seconds(tx.now, seconds), deadline or FOREVER)
+    if cancelled_since or until <= tx.now:
+        make_pending(tx, run, State.RUNNING, available_at=tx.now)
+    else:
+        put_to_sleep(tx, run, SleepCause.BACKOFF, until)
+
+
+def add_attempt(
+    tx: Transaction, run: Run, before: str, available_at: str, cause: SleepCause = SleepCause.BACKOFF
+) -> str:
+    """Insert the run that follows the ended `run`, and return its id. `before` is the task's current state."""
+    run_id, sleeps = new_id(), available_at > tx.now
+    state = State.SLEEPING if sleeps else State.PENDING
+    tx.execute(
+        """
+        INSERT INTO runs (run_id, task_id, attempt, state, available_at, priority, queue, sleep_cause)
+        VALUES (?, ?, ?, ?, ?, ?, ?, ?)
+        """,
+        (run_id, run.task_id, run.attempt + 1, state, available_at, run.priority, run.queue,
+         cause if sleeps else None),
+    )  # fmt: skip
+    _update_task(
+        tx,
+        run,
+        "UPDATE tasks SET state = ?, attempts = ?, max_attempts = max(max_attempts, attempts + 1), "
+        "last_attempt_run = ?, terminal_at = NULL WHERE task_id = ?",
+        (state, run.attempt + 1, run_id, run.task_id),
+    )
+    tx.execute("UPDATE waits SET run_id = ? WHERE task_id = ?", (run_id, run.task_id))
+    tx.count_transition(run.queue, run.name, before, state)
+    tx.workers_to_wake += 1
+    if run.linked == LIMITED and not sleeps:
+        take_slot(tx, run.task_id)
+    return run_id
+
+
+def _update_task(tx: Transaction, run: Run, update: str, values: tuple[object, ...]) -> None:
+    """Execute `update` on a task that stops running, and free its slot if it has `limit_only_running`."""
+    if run.linked != LIMITED:
+        tx.execute(update, values)
+        return
+    returning = f"{update} RETURNING {SLOT_TO_GIVE_UP}, limit_only_running"
+    [(key, only_running)] = tx.execute(returning, values).fetchall()
+    if key is not None:
+        free_slot(tx, run.task_id, key)
+    elif only_running:
+        # The task may be in line for a slot that it has lent. Getting that slot would end its sleep early.
+        leave_line(tx, run.task_id)
+
+
+def give_back(tx: Transaction, run_id: str, token: int | None, *, keeps_place: bool = False) -> None:
+    """End the caller's claim as if it had never been made: the run is due now, with the same attempt.
+
+    It goes to the back of its queue, unless it `keeps_place`.
+    """
+    run = require_held(tx, run_id, token)
+    make_pending(tx, run, State.RUNNING, available_at=None if keeps_place else tx.now)
+
+
+def note_stop(tx: Transaction, run_id: str, token: int | None) -> None:
+    """Record that the stop of its worker has cut a run short, if the claim is still held."""
+    tx.lock_runs([run_id])
+    tx.execute(
+        """
+        UPDATE runs SET lost = '{"at":"' || ? || '","worker":' || json_quote(substr(claimed_by, 1, 500))
+            || ',"stopped":true}'
+        WHERE run_id = ? AND claim_token = ? AND +state = 'running'
+        """,
+        (tx.now, run_id, token),
+    )
+
+
+def note_unreached(tx: Transaction, run_id: str, token: int, steps: str | None) -> None:
+    """Store the finished steps (JSON) that the run's function no longer calls."""
+    tx.execute("UPDATE runs SET unreached = ? WHERE run_id = ? AND claim_token = ?", (steps, run_id, token))
+
+
+def note_progress(tx: Transaction, run_id: str, progress: str | None, lines: str) -> None:
+    """Store a run's progress (JSON) and append `lines` to its log, of which only the end is kept."""
+    tx.lock_runs([run_id])
+    tx.execute(
+        "UPDATE runs SET progress = COALESCE(:progress, progress), log = CASE WHEN :lines = '' THEN log "
+        "ELSE substr(COALESCE(log, '') || :lines, max(length(COALESCE(log, '') || :lines) - :longest, 0) + "
+        "1) END WHERE run_id = :run",
+        {
+            "progress": progress,
+            "lines": lines.replace("\0", "\ufffd"),
+            "longest": MAX_LOG_CHARS,
+            "run": run_id,
+        },
+    )
+
+
+def note_activity(tx: Transaction, run_id: str, token: int | None, activity: str) -> None:
+    """Store the slow steps that a run is executing (JSON, or empty for none), unless it was claimed again."""
+    tx.lock_runs([run_id])
+    tx.execute(
+        "UPDATE runs SET activity = ? WHERE run_id = ? AND claim_token = ?", (activity or None, run_id, token)
+    )
+
+
+def put_to_sleep(
+    tx: Transaction, run: Run, cause: SleepCause, until: str, *, wake_event: str | None = None
+) -> None:
+    """Put a running run to sleep until the time `until`, which may be `FOREVER`, or until `wake_event`."""
+    tx.execute(
+        "UPDATE runs SET state = 'sleeping', sleep_cause = ?, wake_event = ?, available_at = ?, claimed_by = NULL, "
+        "claim_expires_at = NULL WHERE run_id = ?",
+        (cause, wake_event, until, run.run_id),
+    )
+    _update_task(tx, run, "UPDATE tasks SET state = 'sleeping' WHERE task_id = ?", (run.task_id,))
+    tx.count_transition(run.queue, run.name, State.RUNNING, State.SLEEPING)
+    tx.workers_to_wake += until != FOREVER
+
+
+def postpone(tx: Transaction, run: Run, before: str, until: str) -> None:
+    """Delay a task that has not begun. It gives up its slot, and its place in the line of a limit or a rate."""
+    tx.execute("DELETE FROM waits WHERE task_id = ? AND step_name != ?", (run.task_id, AWAITED))
+    tx.execute(
+        "UPDATE runs SET state = 'sleeping', sleep_cause = 'delay', wake_event = NULL, available_at = ? "
+        "WHERE run_id = ?",
+        (until, run.run_id),
+    )
+    [(key,)] = tx.execute(
+        "UPDATE tasks SET state = 'sleeping' WHERE task_id = ? RETURNING limit_key", (run.task_id,)
+    ).fetchall()
+    if key is not None:
+        free_slot(tx, run.task_id, key)
+    tx.count_transition(run.queue, run.name, before, State.SLEEPING)
+    tx.workers_to_wake += 1
+
+
+def defer(
+    tx: Transaction,
+    run_id: str,
+    token: int | None,
+    unfit: str | None = None,
+    *,
+    not_called: bool = False,
+    min_seconds: float = 0.0,
+) -> float:
+    """Put the caller's run to sleep so that another worker can run it, and return the delay in seconds.
+
+    `unfit` says why the caller's handler cannot run it, if the caller has a handler.
+    """
+    run = require_held(tx, run_id, token)
+    if not_called:
+        note_not_called(tx, run.task_id, token)
+    delay = max(deferral_seconds(run.deferrals), min_seconds)
+    put_to_sleep(tx, run, SleepCause.DEFERRED, add_seconds(tx.now, delay))
+    tx.execute("UPDATE runs SET deferrals = deferrals + 1, unfit = ? WHERE run_id = ?", (unfit, run_id))
+    return delay
+
+
+def defer_unclaimed(tx: Transaction, claims: Sequence[Claim]) -> None:
+    """Defer pending runs without starting them, with the same result as `start` and then `defer`.
+
+    Their tasks must have no concurrency limits.
+    """
+    runs = []
+    for claim in claims:
+        until = add_seconds(tx.now, deferral_seconds(claim.deferrals))
+        runs.append((SleepCause.DEFERRED, until, claim.claim_token, tx.now, claim.run_row))
+        tx.count_transition(claim.queue, claim.name, State.PENDING, State.SLEEPING)
+    tx.executemany(
+        """
+        UPDATE runs SET state = 'sleeping', sleep_cause = ?, available_at = ?, claim_token = ?, wake_event = NULL,
+                        started_at = COALESCE(started_at, ?), deferrals = deferrals + 1, unfit = NULL
+        WHERE rowid = ?
+        """,
+        runs,
+    )
+    tx.executemany(
+        """
+        UPDATE tasks SET state = 'sleeping', first_started_at = COALESCE(first_started_at, ?),
+                         first_claim = CASE WHEN first_started_at IS NULL OR first_claim = 0 THEN 0 END
+        WHERE rowid = ?
+        """,
+        [(tx.now, claim.task_row) for claim in claims],
+    )
+    tx.workers_to_wake += 1
+
+
+def cancel(tx: Transaction, run: Run, before: str) -> None:
+    """Mark an unfinished task and its latest run as cancelled."""
+    [(has_unread,)] = tx.execute(
+        (f"UPDATE tasks SET state = 'cancelled', terminal_at = ? WHERE task_id = ? RETURNING {HAS_UNREAD}"),  # noqa: S608 - a constant
+        (tx.now, run.task_id),
+    ).fetchall()
+    if has_unread:
+        note_unread(tx, run.task_id, run.name)
+    tx.execute(
+        "UPDATE runs SET state = 'cancelled', claim_expires_at = NULL, sleep_cause = NULL, wake_event = NULL "
+        "WHERE task_id = ? AND state IN ('pending', 'running', 'sleeping')",
+        (run.task_id,),
+    )
+    note_sleeps(tx, run.task_id)
+    end_waits(tx, run)
+    tx.count_transition(run.queue, run.name, before, State.CANCELLED)
+
+
+def cancel_unstarted(tx: Transaction, task_ids: Sequence[str], cancellation: str) -> set[str]:
+    """Cancel those of these locked tasks that are simply pending, in a few statements, and return their ids.
+
+    They were never claimed, and have no limit, no message and no waiter. Most tasks of a large family are such.
+    """
+    rows = tx.execute(
+        f"""
+        SELECT task_id, last_attempt_run, queue, task_name, parent_id, parent_step
+        FROM json_each(?) pick CROSS JOIN tasks ON tasks.task_id = pick.value
+        WHERE state || '' = 'pending' AND first_started_at IS NULL AND attempts = 1 AND limit_key IS NULL
+        AND NOT ({HAS_UNREAD}) AND (SELECT 1 FROM waits w WHERE w.task_id = tasks.task_id LIMIT 1) IS NULL
+        """,  # noqa: S608 - a constant
+        (json.dumps(task_ids),),
+    ).fetchall()
+    if not rows:
+        return set()
+    tx.execute(
+        "UPDATE tasks SET state = 'cancelled', terminal_at = ?, cancellation = ? "
+        "WHERE task_id IN (SELECT value FROM json_each(?))",
+        (tx.now, cancellation, json.dumps([row[0] for row in rows])),
+    )
+    tx.execute(
+        "UPDATE runs SET state = 'cancelled' WHERE run_id IN (SELECT value FROM json_each(?))",
+        (json.dumps([row[1] for row in rows]),),
+    )
+    one_of_each_group = {}
+    for task_id, _, queue, name, parent, step in rows:
+        tx.count_transition(queue, name, State.PENDING, State.CANCELLED)
+        one_of_each_group[parent, step] = task_id
+    tell_linked(tx, *one_of_each_group.values())
+    return {row[0] for row in rows}
+
+
+def undo_first(tx: Transaction, run: Run, before: str, ends_as: State, reason: str) -> None:
+    """Schedule a last execution that runs a task's undo steps, after which the task ends as `ends_as`.
+
+    `reason` is the JSON reason for that end. A running run that is being cancelled stays with its worker,
+    which notices at its next step. The result of the current step is thus stored, and can be undone. The
+    claim's token is recorded, so that another claim follows however this one ends.
+    """
+    stays = before == State.RUNNING and ends_as == State.CANCELLED
+    claim = tx.execute(RUN_BY_ID, (run.run_id,)).fetchone()[-1] if stays else None
+    ending = Ending.first_text(ends_as, reason, claim)
+    tx.execute("UPDATE tasks SET ending = ? WHERE task_id = ?", (ending, run.task_id))
+    tx.invalidates_claims = True
+    if not stays and before != State.PENDING:
+        make_pending(tx, run, State(before), available_at=tx.now)
+
+
+def change_ending(tx: Transaction, task_id: str, **fields: object) -> None:
+    """Set some fields of the `Ending` of a task that the caller has locked."""
+    (text,) = tx.execute("SELECT ending FROM tasks WHERE task_id = ?", (task_id,)).fetchone()
+    if isinstance(text, str):
+        changed = Ending.changed_text(text, **fields)
+        tx.execute("UPDATE tasks SET ending = ? WHERE task_id = ?", (changed, task_id))
+
+
+def end_undone(
+    tx: Transaction, run: Run, reason: str | None, undo_steps: Sequence[str] = (), *, only_exits: bool = False
+) -> None:
+    """End a task whose steps were undone. It fails with `reason` (JSON), or is cancelled if `reason` is None.
+
+    `undo_steps` and `only_exits` are stored in the task's `Ending`, which explains them.
+    """
+    change_ending(tx, run.task_id, is_undone=True, undo_steps=undo_steps, only_exits=only_exits)
+    if reason is None:
+        cancel(tx, run, State.RUNNING)
+    else:
+        fail(tx, run, reason, retryable=False, undone=True)

@@ -1,1 +1,0 @@
-"""Maintenance of a store: cleanup, integrity checks and repairs."""

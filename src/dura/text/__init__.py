@@ -1,1 +1,0 @@
-"""Parses text that people type, and formats text for them to read. Nothing here knows of stores or tasks."""
