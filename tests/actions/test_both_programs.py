@@ -17,11 +17,11 @@ from dura.actions.request import By, Outcome, Status
 from dura.actions.tasks import Cancel, Extend, Requeue, TaskRequest, Wake
 from dura.base.address import is_server
 from dura.cli import main
-from dura.db import audit
 from dura.db.marks import Mark, set_mark
 from dura.monitor import Monitor
 from dura.records import AuditQuery, AuditRow, BulkAction, StoreServer, Want
 from dura.redaction import Redaction
+from dura.store import audit
 from dura_tui.actions.bulk import BulkOrder, carry_out_all
 from dura_tui.actions.operators import Operator
 from dura_tui.actions.registry import ACTIONS, OFFERED

@@ -15,7 +15,7 @@ from dura.engine import operators as calls
 from dura.monitor import Monitor
 from dura.presentation.task.error import error_lines
 from dura.records import AuditQuery, Want
-from dura.store import requeuing
+from dura.store import requeue
 from dura.testing import Sandbox
 from support.sandboxes import sandbox_on
 from support.stores import rows
@@ -110,7 +110,7 @@ def test_a_requeue_that_is_refused_changes_no_child(shop: Shop) -> None:
 def test_after_a_crash_the_same_requeue_does_the_rest(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, batches: int
 ) -> None:
-    tree, left = shop.tree.spawn(), [requeuing.requeue_members] * batches
+    tree, left = shop.tree.spawn(), [requeue.requeue_members] * batches
 
     def crashing(*args: Any, **options: Any) -> list[str]:
         if not left:
@@ -119,7 +119,7 @@ def test_after_a_crash_the_same_requeue_does_the_rest(
 
     with monkeypatch.context() as patch:
         patch.setattr(calls, "_FAMILY_BATCH", 1)
-        patch.setattr(requeuing, "requeue_members", crashing)
+        patch.setattr(requeue, "requeue_members", crashing)
         with pytest.raises(StoreBusy):
             shop.requeue(tree.task_id)
     shop.requeue(tree.task_id)

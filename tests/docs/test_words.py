@@ -41,9 +41,7 @@ def test_the_map_has_the_folders_that_exist() -> None:
     for package, part in zip(("dura", "dura_tui"), drawn.split("src/dura_tui/"), strict=True):
         top = ROOT / "src" / package
         folders = {
-            file.parent.name
-            for pattern in ("*/", "*/*/")
-            for file in top.glob(f"{pattern}__init__.py")
+            file.parent.name for pattern in ("*/", "*/*/") for file in top.glob(f"{pattern}__init__.py")
         }
         assert set(re.findall(r" (\w+)/", part)) == folders
 

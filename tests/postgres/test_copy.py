@@ -35,11 +35,11 @@ from dura import (
 from dura.app.maintenance.scheduler import Scheduler
 from dura.base.address import is_server
 from dura.current import CurrentClaim
-from dura.db.audit import Actor
 from dura.db.backend import Backend
 from dura.db.damage import columns_of
 from dura.db.sqlite.versions import newest_schema
 from dura.store import series
+from dura.store.audit import Actor
 from dura.store.copying import Copy
 from dura.workers.executor import process_task, run_handler
 from dura_tui.app import DuraApp

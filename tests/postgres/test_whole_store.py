@@ -9,10 +9,10 @@ import pytest
 
 from dura import Dura, DurableEngine
 from dura.db import counts
-from dura.db.audit import Actor
 from dura.db.postgres.connection import Rows, ServerConnection
 from dura.db.statement import for_postgres
 from dura.store import invariants
+from dura.store.audit import Actor
 from dura.store.copying import Copy
 from postgres.server import LocalServer
 from support.stores import plain

@@ -15,13 +15,12 @@ from typing import Final, TypeVar
 
 from dura.base.ids import new_id
 from dura.base.states import TERMINAL
-from dura.db import audit
 from dura.db.backend import Backend
 from dura.db.counts import remove_zeros
 from dura.db.sqlite.database import Database
 from dura.db.transaction import Transaction
 from dura.errors import DamagedValue, StoreError
-from dura.store import erasure, retention
+from dura.store import audit, erasure, retention
 from dura.store.retention_rules import Cutoffs
 
 R = TypeVar("R")

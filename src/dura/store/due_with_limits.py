@@ -15,7 +15,7 @@ from dura.base.states import State
 from dura.db.transaction import Transaction
 from dura.errors import NotStorable
 from dura.store.arrivals import overtaking
-from dura.store.cancelling import find_task
+from dura.store.cancel import find_task
 from dura.store.first_claim import has_begun
 from dura.store.limits import drop_limit, take_slots
 from dura.store.transitions import fail, undo_first

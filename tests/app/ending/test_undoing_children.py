@@ -27,8 +27,8 @@ from dura import (
 from dura.app.running import abandoned
 from dura.base.display import short_id
 from dura.cli import main
-from dura.db.audit import Actor
-from dura.store import cancelling
+from dura.store import cancel as cancelling
+from dura.store.audit import Actor
 from support.clocks import ManualClock
 from support.kinds import both_kinds, task_of
 from support.stores import rows

@@ -10,12 +10,13 @@ import pytest
 from dura import Context, Debounce, Limit, Step, process_task
 from dura.app.running import store as run_store
 from dura.base.states import State
-from dura.db.audit import Actor
 from dura.db.counts import rebuild
 from dura.db.transaction import claims_version
 from dura.db.write_queue import WriteRequest
 from dura.records.outcomes import Ending
-from dura.store import cancelling, events
+from dura.store import cancel as cancelling
+from dura.store import events
+from dura.store.audit import Actor
 from dura.store.waking import IS_STEP_WAIT
 from dura.workers.journal import write_journals
 from support.claims import claim

@@ -1,7 +1,7 @@
 """Prepares the dry run of a failed task that waits for an operator to choose between resuming and undoing.
 
 Such a task (see `ask_before_undo`) is judged by what would happen after the answer `again`, which resumes it.
-A dry run cannot write that answer. So it changes its own snapshot of the task, as `requeuing.resume_waiting` would
+A dry run cannot write that answer. So it changes its own snapshot of the task, as `requeue.resume_waiting` would
 change the store.
 """
 

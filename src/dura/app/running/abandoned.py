@@ -23,7 +23,7 @@ from dura.base.log import logger_of
 from dura.db.transaction import Transaction
 from dura.errors import EngineError
 from dura.records.outcomes import Attempts, Entry, History
-from dura.store import attempts, requeuing
+from dura.store import attempts, requeue
 from dura.store.holders import pool_number
 
 logger = logger_of("dura.app")
@@ -66,7 +66,7 @@ class Abandoned:
         """
         store, supervision = self._store, self._supervision
         note = partial(
-            requeuing.note_late_return,
+            requeue.note_late_return,
             task_id=store.task_id,
             row=step,
             late=late,

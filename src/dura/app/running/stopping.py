@@ -1,6 +1,6 @@
 """Makes a failed or cancelled task wait until its family has stopped, before it runs its `on_failure` steps.
 
-`store/winding_up.py` decides what becomes of each descendant.
+`store/cancel.py` decides what becomes of each descendant.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from dura.app.replay.state import Stop
 from dura.app.running.no_return import PointOfNoReturn
 from dura.app.running.run import TaskRun
 from dura.db.transaction import Transaction
-from dura.store import family, family_stop, intact
+from dura.store import family, family_stop
 from dura.store.history import read_history
 from dura.store.lookup import follows_unknown_outcome
 
@@ -73,7 +73,7 @@ class FamilyStop:
             if self._applies:
                 family_stop.note_undo_begins(tx, task_id)
             if is_first:
-                intact.note_undo_begins(tx, task_id, point.calls)
+                family_stop.note_undo_call(tx, task_id, point.calls)
             return None
 
         if (self._applies or is_first) and not _is_dry(run) and (end_run := run.store.write(operation)):
