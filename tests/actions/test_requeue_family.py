@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from dura import Context, Dura, GiveUp, StoreBusy
+from dura import engine as calls
 from dura.actions.perform import perform, perform_all
 from dura.actions.request import Outcome, Status, Target
 from dura.actions.tasks import Requeue
-from dura.engine import operators as calls
 from dura.monitor import Monitor
 from dura.presentation.task.error import error_lines
 from dura.records import AuditQuery, Want

@@ -243,7 +243,7 @@ def test_a_filter_with_an_age_removes_nothing_that_the_age_alone_would_keep(
 KILLED = """
 import os, sys
 from dura.cli import main
-from dura.engine import cleaning
+from dura.store import cleaning
 from dura.store import retention
 
 retention.BATCH, pauses = 1, iter(range(int(sys.argv[2]), -1, -1))

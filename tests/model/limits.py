@@ -8,7 +8,7 @@ from typing import Final
 
 from dura import DurableEngine
 from dura.base.ids import new_ids
-from dura.engine.tasks import new_task
+from dura.engine import new_task
 from dura.store.spawn import spawn
 
 COUNTS: Final = {"one": 1, "two": 2}

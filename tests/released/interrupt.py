@@ -12,9 +12,9 @@ from contextlib import closing, suppress
 from unittest.mock import patch
 
 from dura import DurableEngine
-from dura.engine.cleaning import erase
 from dura.store import erasure
 from dura.store.audit import Actor
+from dura.store.cleaning import erase
 from released.cases import CASES
 from released.program import application
 from released.world import World

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dura import Cron, DurableEngine, Every
 from dura.app.maintenance.scheduler import Scheduler
 from dura.base.ids import new_ids
-from dura.engine.tasks import new_task
+from dura.engine import new_task
 
 NIGHTLY = Cron("0 2 * * *", tz="Europe/Berlin")
 

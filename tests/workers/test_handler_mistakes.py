@@ -7,8 +7,9 @@ from threading import Event
 
 import pytest
 
+import dura.engine
 from dura import Context, Dura, RetryStrategy, process_task, run_workers
-from dura.engine import steps, tasks
+from dura.base.log import Once
 from support.claims import claim, started
 
 pytestmark = pytest.mark.core
@@ -16,8 +17,8 @@ pytestmark = pytest.mark.core
 
 @pytest.fixture
 def warnings(caplog, monkeypatch):
-    for module in steps, tasks:
-        monkeypatch.setattr(module, "_warned", module.Once())
+    for name in "_warned_of_retry", "_warned_of_step_name":
+        monkeypatch.setattr(dura.engine, name, Once())
     return lambda: [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING]
 
 

@@ -16,7 +16,7 @@ from dura.base.system.watched_file import c_library
 from dura.workers.task_handler import TaskHandler
 
 _LATE_MODULES: Final = (
-    "dura.engine.cleaning",
+    "dura.store.cleaning",
     "dura.redaction.text",
     "dura.store.keys",
     "dura.db.sqlite.store_watcher",

@@ -14,7 +14,7 @@ import pytest
 from dura import Dura
 from dura.base.address import is_server
 from dura.current import CurrentClaim
-from dura.engine.tasks import claimed_task
+from dura.engine import claimed_task
 from dura.errors import CommitUnknown, StoreBusy
 from dura.store.claim import Turn
 from dura.workers.aio.async_runs import AsyncRuns
@@ -228,7 +228,7 @@ def test_a_worker_leaves_a_claim_that_is_on_its_way_to_another_pool_with_its_id(
             second._settle_and_claim()
         return claimed_task(*given)
 
-    monkeypatch.setattr("dura.engine.tasks.claimed_task", receive_late)
+    monkeypatch.setattr("dura.engine.claimed_task", receive_late)
     engine.spawn_task(name="job", params=None)
     first.work()
     assert second.task is None
