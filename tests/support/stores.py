@@ -122,6 +122,7 @@ TABLES = (
     "events",
     "waits",
     "state",
+    "dura_meta",
     "dura_calls",
     "dura_rate_slots",
     "dura_schedules",

@@ -365,3 +365,10 @@ UPDATE checkpoints SET role = 'handler' WHERE (task_id, owner_run_id) IN (
     JOIN runs r ON r.run_id = (SELECT c.owner_run_id FROM checkpoints c WHERE c.task_id = t.task_id ORDER BY c.rowid DESC LIMIT 1)
     WHERE t.begun_before_3 = 1 AND r.state = 'failed' AND instr(r.failure_reason, '"step"') = 0
       AND NOT EXISTS (SELECT 1 FROM waits w WHERE w.task_id = t.task_id AND w.step_name NOT LIKE 'dura.%'));
+
+-- Single facts about the store as a whole.
+CREATE TABLE dura_meta (
+    key        TEXT PRIMARY KEY,
+    value      TEXT NOT NULL,
+    updated_at TEXT NOT NULL
+) STRICT;

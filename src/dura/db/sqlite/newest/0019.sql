@@ -269,3 +269,8 @@ CREATE UNIQUE INDEX dura_failed_calls_step ON dura_failed_calls (task_id, step_n
 CREATE INDEX waits_blocking ON waits (task_id) WHERE blocking_claim IS NOT NULL;
 CREATE INDEX tasks_scheduled ON tasks (schedule) WHERE schedule IS NOT NULL AND terminal_at IS NULL;
 CREATE INDEX dura_schedules_held ON dura_schedules (task_name, held_since, name) WHERE held_since IS NOT NULL;
+CREATE TABLE dura_meta (
+    key        TEXT PRIMARY KEY,
+    value      TEXT NOT NULL,
+    updated_at TEXT NOT NULL
+) STRICT;
