@@ -40,7 +40,7 @@ from dura.db.damage import columns_of
 from dura.db.sqlite.versions import newest_schema
 from dura.store import series
 from dura.store.audit import Actor
-from dura.store.copying import Copy
+from dura.store.copy import Copy
 from dura.workers.executor import process_task, run_handler
 from dura_tui.app import DuraApp
 from postgres import moving_app

@@ -11,9 +11,9 @@ from dura import Dura, DurableEngine
 from dura.db import counts
 from dura.db.postgres.connection import Rows, ServerConnection
 from dura.db.statement import for_postgres
-from dura.store import invariants
+from dura.store import check
 from dura.store.audit import Actor
-from dura.store.copying import Copy
+from dura.store.copy import Copy
 from postgres.server import LocalServer
 from support.stores import plain
 
@@ -55,7 +55,7 @@ def test_statements_about_the_whole_store_have_no_timeout(
         monkeypatch.context() as patch,
     ):
         patch.setattr(ServerConnection, "execute", noting)
-        assert [finding.rule for finding in source.check(repair=True)] == [invariants.COUNTERS]
+        assert [finding.rule for finding in source.check(repair=True)] == [check.COUNTERS]
         Copy(source.database, target.database).run(Actor())
     assert seen == {(part, "0", "10min") for part in LONG}
 

@@ -20,7 +20,7 @@ _LATE_MODULES: Final = (
     "dura.redaction.text",
     "dura.store.keys",
     "dura.db.sqlite.store_watcher",
-    "dura.store.damaged_runs",
+    "dura.store.check",
 )
 """Lazily imported modules that any pool may need."""
 

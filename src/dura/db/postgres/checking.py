@@ -8,7 +8,7 @@ from typing import Any
 
 from dura.db.postgres.connection import ServerConnection
 from dura.records import Finding
-from dura.store.invariants import broken_rules
+from dura.store.check import broken_rules
 
 
 def findings(connection: ServerConnection) -> tuple[Finding, ...]:
