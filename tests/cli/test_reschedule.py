@@ -9,7 +9,7 @@ import pytest
 from dura import Dura, DurableEngine, Limit
 from dura.base.clock import system_clock, to_text
 from dura.cli import acting, values
-from dura.store.transitions import defer
+from dura.store.settle import defer
 from support.claims import claim
 from support.stores import dump
 

@@ -7,7 +7,7 @@ from dura.presentation.cells import plain
 from dura.presentation.problems.verdict import problems, with_verdict
 from dura.presentation.task.why import task_advice
 from dura.records import Want
-from dura.store.transitions import give_back
+from dura.store.settle import give_back
 from monitor import running_shop
 from support.claims import claim
 from support.pools import seen

@@ -20,7 +20,7 @@ from dura.db.transaction import Transaction
 from dura.store import family_stop, schedules
 from dura.store.checkpoints import Holder
 from dura.store.claim import ClaimRequest
-from dura.store.transitions import NO_LONGER_HELD
+from dura.store.held import NO_LONGER_HELD
 from model.families import PARTS, Program
 from model.limits import spawn_limited
 from postgres.pools import HOUR, spawn

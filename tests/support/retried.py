@@ -11,7 +11,7 @@ from dura.db.transaction import Transaction
 from dura.records.outcomes import Attempts
 from dura.store import attempts, failed_calls
 from dura.store.checkpoints import Holder
-from dura.store.transitions import note_progress
+from dura.store.held import note_progress
 from support import stalled
 from support.claims import claim
 from support.clocks import ManualClock

@@ -16,7 +16,7 @@ from dura.db.transaction import Transaction
 from dura.records.outcomes import Attempts
 from dura.store import failed_calls
 from dura.store.checkpoints import Holder
-from dura.store.transitions import require_held
+from dura.store.held import require_held
 
 _UNTRIED: Final = """
     tried = 0, failures = 0, pauses = 0, due_at = NULL, reason = NULL, allowed = NULL, begun_at = NULL,

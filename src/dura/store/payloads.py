@@ -12,7 +12,7 @@ from dura.db.connection import Connection
 from dura.db.transaction import Transaction
 from dura.errors import Unfit
 from dura.records.constants import UNFIT_PAYLOAD
-from dura.store import transitions
+from dura.store import held, settle
 from dura.store.outcomes import peek
 from dura.store.waking import ALL_ROWS
 from dura.stored_json.codec import decode
@@ -52,7 +52,7 @@ def expected_forms(connection: Connection, event: str, now: str) -> list[str]:
 
 
 def defer(tx: Transaction, run_id: str, token: int, why: Unfit, *, seems_used: bool) -> float:
-    """Defer a run whose code rejects an event's payload, and return the result of `transitions.defer`.
+    """Defer a run whose code rejects an event's payload, and return the result of `settle.defer`.
 
     The payload is recorded as one that an operator may replace, unless earlier code has already used it.
 
@@ -67,15 +67,15 @@ def defer(tx: Transaction, run_id: str, token: int, why: Unfit, *, seems_used: b
     """
     assert why.wait is not None, "only the error of a payload comes here"
     step, form = why.wait
-    task_id = transitions.require_held(tx, run_id, token).task_id
+    task_id = held.require_held(tx, run_id, token).task_id
     if seems_used and not ((outcome := peek(tx.connection, task_id, step)) and outcome.is_unchecked):
-        return transitions.defer(tx, run_id, token, str(why))
+        return settle.defer(tx, run_id, token, str(why))
     tx.execute(
         "UPDATE checkpoints SET unchecked = 1 WHERE task_id = ? AND checkpoint_name = ?", (task_id, step)
     )
     record = json.dumps(UnfitPayload(step, form, token)._asdict())
     tx.execute("UPDATE runs SET unfit_payload = ? WHERE run_id = ?", (record, run_id))
-    return transitions.defer(tx, run_id, token, why.about(UNFIT_PAYLOAD))
+    return settle.defer(tx, run_id, token, why.about(UNFIT_PAYLOAD))
 
 
 def unfit_payload(connection: Connection, run_id: str) -> UnfitPayload | None:

@@ -8,7 +8,7 @@ from collections.abc import Collection, Sequence
 from dura.db.connection import Connection
 from dura.db.transaction import Transaction
 from dura.store.checkpoints import Holder
-from dura.store.transitions import require_held
+from dura.store.held import require_held
 
 
 def keep(tx: Transaction, holder: Holder, steps: Sequence[str], place: Collection[str]) -> None:

@@ -13,9 +13,10 @@ from dura.base.ids import ID_LENGTH
 from dura.base.states import State
 from dura.db.transaction import Transaction
 from dura.store import failed_calls, kept_effects, mailbox
+from dura.store.held import require_held
 from dura.store.limits import change_key
 from dura.store.lookup import refuse_ending
-from dura.store.transitions import add_attempt, require_held
+from dura.store.settle import add_attempt
 from dura.store.waking import IS_STEP_WAIT
 
 _TASK_ID_COLUMN: Final = 0

@@ -32,14 +32,11 @@ from dura.errors import StepConflict, TaskNotFound
 from dura.records.outcomes import FIRED, REMOVED, TIMED_OUT, Stored
 from dura.store import kept_times, mailbox
 from dura.store.asked import is_same_question
+from dura.store.held import LEASE, RUN_BY_ID
 from dura.store.lookup import ENDING, TASK_END, failed_children, has_live_children, task_end
 from dura.store.notices import report_question
 from dura.store.outcomes import OUTCOME, forget, peek, write
 from dura.store.rates import waiting_turn
-from dura.store.transitions import (
-    LEASE,
-    RUN_BY_ID,
-)
 from dura.store.wait import Wait
 from dura.store.waking import ALL_ROWS, Run
 

@@ -14,8 +14,7 @@ from functools import partial
 from dura.db.backend import Backend
 from dura.db.work_signal import WorkSignal
 from dura.store.claim import ClaimRequest
-from dura.store.passing import Search
-from dura.store.undo_runs import pending_undo_runs
+from dura.store.passing import Search, pending_undo_runs
 
 
 class HookOutage:

@@ -21,8 +21,8 @@ from dura.base.locks import Lock
 from dura.db.transaction import Transaction
 from dura.records import ClaimedTask
 from dura.store.deaths import ExpiredLease
+from dura.store.held import renew_lease
 from dura.store.pools import workers_of_applications
-from dura.store.transitions import renew_lease
 
 _MAX_AWAKE_INTERVAL_SECONDS: Final = 2.0
 """At most this many seconds between two calls of `observe_time` count as time awake.

@@ -10,7 +10,7 @@ import pytest
 
 from dura import AsyncContext, Context, GiveUp, RetryStrategy, Step, StoreError
 from dura.db.backend import RefusedError
-from dura.store import transitions
+from dura.store import settle
 from support.kinds import both_kinds, task_of
 from support.stores import rows
 
@@ -64,7 +64,7 @@ def test_an_error_of_the_store_costs_a_second_and_no_attempt(app, sandbox, done,
         raise OSError
 
     handle = order.spawn()
-    monkeypatch.setattr(transitions, "_update_task", fail_once)
+    monkeypatch.setattr(settle, "_update_task", fail_once)
     sandbox.drain()
     assert handle.info().available_at == sandbox.now + timedelta(seconds=1)
     assert handle.info().runs[0].error_message == "disk I/O error"
@@ -117,9 +117,9 @@ def test_a_write_that_the_store_always_refuses_uses_up_the_attempts(app, sandbox
     def order(ctx: Context) -> None:
         ctx.sleep("courier", 600)
 
-    update = transitions._update_task
+    update = settle._update_task
     monkeypatch.setattr(
-        transitions, "_update_task", lambda *args: refuse() if "'sleeping'" in args[2] else update(*args)
+        settle, "_update_task", lambda *args: refuse() if "'sleeping'" in args[2] else update(*args)
     )
     handle = order.spawn()
     sandbox.advance(minutes=5)

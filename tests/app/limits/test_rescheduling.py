@@ -24,7 +24,7 @@ from dura.monitor import Monitor
 from dura.presentation.problems.problem import Kind
 from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import Want
-from dura.store.transitions import defer
+from dura.store.settle import defer
 from support.kinds import both_kinds, task_of
 from support.waiting import wait_until
 

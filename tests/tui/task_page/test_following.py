@@ -9,7 +9,7 @@ import pytest
 from dura import ClaimedTask, DurableEngine
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store.transitions import MAX_LOG_CHARS, note_progress
+from dura.store.held import MAX_LOG_CHARS, note_progress
 from dura_tui.views.detail import DetailView
 from dura_tui.widgets.live_table import LiveTable
 from support.claims import claim

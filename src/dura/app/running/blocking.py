@@ -35,7 +35,7 @@ from dura.errors import InvalidRunState, StoreError
 from dura.records.outcomes import Stored
 from dura.store import blocking
 from dura.store.blocking import Progress
-from dura.store.transitions import renew_lease
+from dura.store.held import renew_lease
 from dura.store.wait import Wait
 
 if TYPE_CHECKING:

@@ -25,8 +25,7 @@ from dura.db.write_queue import WriteRequest
 from dura.records.outcomes import Stored
 from dura.store import claim
 from dura.store.checkpoints import Result, keep_all
-from dura.store.claim import ClaimRequest, Turn, TurnResult, take_turns
-from dura.store.transitions import Claim
+from dura.store.claim import Claim, ClaimRequest, Turn, TurnResult, take_turns
 from dura.store.waking import LIMITED
 
 Reply = Callable[[], Sequence[Any] | None]
