@@ -244,9 +244,9 @@ KILLED = """
 import os, sys
 from dura.cli import main
 from dura.store import cleaning
-from dura.store import retention
+from dura.store import cleanup
 
-retention.BATCH, pauses = 1, iter(range(int(sys.argv[2]), -1, -1))
+cleanup.BATCH, pauses = 1, iter(range(int(sys.argv[2]), -1, -1))
 cleaning.sleep = lambda _: next(pauses) or os._exit(9)
 main(["cleanup", sys.argv[1], "--filter", "name:order"])
 """
@@ -263,4 +263,4 @@ def test_a_killed_cleanup_is_finished_by_the_next_one(
     dura("cleanup", orders.path, "--filter", "name:order")
     assert orders.names() == []
     assert SECRET not in str(dump(orders.path))
-    assert not rows(orders.path, "SELECT 1 FROM state WHERE namespace = 'dura.families'")
+    assert not rows(orders.path, "SELECT 1 FROM dura_chores")

@@ -40,7 +40,7 @@ def interrupt(engine: DurableEngine, world: World) -> None:
         app.emit("crowd", "at last")
 
     [parent] = [task.parent_id for task in app.find(name="erased") if task.parent_id]
-    with suppress(Killed), patch.multiple("dura.store.retention", BATCH=1, _MAX_DEPENDENT_ROWS=1):
+    with suppress(Killed), patch.multiple("dura.store.cleanup", BATCH=1, _MAX_DEPENDENT_ROWS=1):
         erase(engine.database, erasure.select(engine.database, [parent]), Actor(), "a filter on id", die)
 
     # On PostgreSQL, such a transaction only reserves the slot for the next task.

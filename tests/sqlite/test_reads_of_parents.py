@@ -10,7 +10,7 @@ import pytest
 
 from dura import Context, Dura
 from dura.base.clock import FOREVER
-from dura.store import erasure, retention
+from dura.store import cleanup, erasure
 from dura.store.retention_rules import Cutoffs
 from dura.testing import Sandbox
 from support.stores import plain
@@ -58,8 +58,8 @@ def test_a_batch_of_children_reads_its_parent_a_few_times(path: Path, state: str
         with plain(app.engine.db_path) as store:
             store.backup(copy)
         note_reads(copy, reads)
-        plan = retention.plan(copy, Cutoffs.on_request({}, FOREVER, FOREVER), FOREVER)
-        assert retention.finds_tasks(copy, plan, retention.START) == (state != "sleeping", None)
+        plan = cleanup.plan(copy, Cutoffs.on_request({}, FOREVER, FOREVER), FOREVER)
+        assert cleanup.finds_tasks(copy, plan, cleanup.START) == (state != "sleeping", None)
         assert 0 < reads.count(parent_id) < CHILDREN / 3
         reads.clear()
         (children,) = copy.execute(

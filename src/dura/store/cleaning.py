@@ -20,7 +20,7 @@ from dura.db.counts import remove_zeros
 from dura.db.sqlite.database import Database
 from dura.db.transaction import Transaction
 from dura.errors import DamagedValue, StoreError
-from dura.store import audit, erasure, retention
+from dura.store import audit, cleanup, erasure
 from dura.store.retention_rules import Cutoffs
 
 R = TypeVar("R")
@@ -78,10 +78,8 @@ def clean_up(
         target = f"tasks that ended before {cutoffs.usual}"
         audit.record(tx, by, "cleanup", target, after=after, entry_id=entry_id)
 
-    def remove_tasks(
-        tx: Transaction, most: int, after: retention.Cursor
-    ) -> tuple[int, retention.Cursor | None]:
-        count, cursor = retention.remove_tasks(tx, most, plan, after, passed)
+    def remove_tasks(tx: Transaction, most: int, after: cleanup.Cursor) -> tuple[int, cleanup.Cursor | None]:
+        count, cursor = cleanup.remove_tasks(tx, most, plan, after, passed)
         if count:
             note(tx, f"removed {removed + count}, not finished")
         return count, cursor
@@ -95,17 +93,17 @@ def clean_up(
         if by.actor is not None:
             database.write(lambda tx: note(tx, "removed 0, not finished"))
         _record_series(database, max(map(cutoffs.latest, TERMINAL)))
-        plan = database.read(partial(retention.plan, cutoffs=cutoffs, now=database.now()))
-        cursor: retention.Cursor | None = retention.START
+        plan = database.read(partial(cleanup.plan, cutoffs=cutoffs, now=database.now()))
+        cursor: cleanup.Cursor | None = cleanup.START
         while cursor is not None and not is_halted():
             count, cursor = _write_batch(database, partial(remove_tasks, after=cursor))
             removed += count
             if count and progress is not None:
                 progress(removed)
-            sleep(retention.PAUSE)
-        unneeded = database.read(partial(retention.events_unneeded_before, cutoff=cutoffs.events))
-        remove_events = partial(retention.remove_events, before=min([unneeded, *passed]))
-        _finish(database, remove_events, retention.remove_rate_slots, is_halted=is_halted)
+            sleep(cleanup.PAUSE)
+        unneeded = database.read(partial(cleanup.events_unneeded_before, cutoff=cutoffs.events))
+        remove_events = partial(cleanup.remove_events, before=min([unneeded, *passed]))
+        _finish(database, remove_events, cleanup.remove_rate_slots, is_halted=is_halted)
         if by.actor is not None:
             database.write(lambda tx: note(tx, f"removed {removed}{', stopped' if halted else ''}"))
     return removed
@@ -153,11 +151,11 @@ def erase(
                 gone, start = _write_batch(database, partial(remove, start=start))
                 removed |= gone
                 progress(len(removed))
-                sleep(retention.PAUSE)
+                sleep(cleanup.PAUSE)
             # Repeat while there is progress: a task may have been kept for another task that is now removed.
             left = [each for each in rest if each.task_id not in removed]
             rest = left if len(left) < len(rest) else []
-        _finish(database, retention.remove_rate_slots, is_halted=lambda: False)
+        _finish(database, cleanup.remove_rate_slots, is_halted=lambda: False)
         database.write(erasure.forget_messages)
         left = erasure.remaining(database, (each for each in members if each.task_id not in removed))
         if members:
@@ -187,7 +185,7 @@ def _write_batch(database: Backend, work: Callable[..., R]) -> R:
 
     If the disk is too full for that transaction, retry with smaller batches.
     """
-    most = retention.BATCH
+    most = cleanup.BATCH
     while True:
         before = database.failed_write
         try:
@@ -215,11 +213,10 @@ def _finish(database: Backend, *others: Callable[..., int], is_halted: Callable[
     This includes the rows that earlier, interrupted cleanups have left.
     """
     for work in (
-        erasure.remove_descendants,
-        retention.remove_rest,
+        erasure.resume_removals,
         *others,
         remove_zeros,
-        retention.free_pages,
+        cleanup.free_pages,
     ):
         while not is_halted() and _write_batch(database, work):
-            sleep(retention.PAUSE)
+            sleep(cleanup.PAUSE)

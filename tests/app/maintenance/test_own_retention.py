@@ -14,7 +14,7 @@ from dura.app.maintenance.cleaner import Cleaner
 from dura.db.state import put
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store import retention
+from dura.store import cleanup
 from dura.testing import Sandbox
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows
@@ -270,8 +270,8 @@ def test_tasks_that_stay_are_not_read_again(
     engine: DurableEngine, path: Address, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With one task to a transaction, the calls of `stopped` count the tasks that a cleanup reads."""
-    monkeypatch.setattr(retention, "BATCH", 1)
-    monkeypatch.setattr(retention, "_TASKS_PER_SCAN", 5)
+    monkeypatch.setattr(cleanup, "BATCH", 1)
+    monkeypatch.setattr(cleanup, "_TASKS_PER_SCAN", 5)
     app = deploy(engine, {"order": {}, "beat": {"retention": "1h"}})
 
     def effort(orders: int) -> int:

@@ -372,3 +372,15 @@ CREATE TABLE dura_meta (
     value      TEXT NOT NULL,
     updated_at TEXT NOT NULL
 ) STRICT;
+-- A change that takes several transactions is a chore.
+CREATE TABLE dura_chores (
+    kind    TEXT NOT NULL,
+    subject TEXT NOT NULL,
+    cursor  INTEGER NOT NULL DEFAULT 0,
+    PRIMARY KEY (kind, subject)
+) STRICT;
+
+INSERT INTO dura_chores (kind, subject)
+SELECT CASE namespace WHEN 'dura.removals' THEN 'removal' ELSE 'family' END, key FROM state
+WHERE namespace IN ('dura.removals', 'dura.families');
+DELETE FROM state WHERE namespace IN ('dura.removals', 'dura.families');

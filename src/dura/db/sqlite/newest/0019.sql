@@ -274,3 +274,9 @@ CREATE TABLE dura_meta (
     value      TEXT NOT NULL,
     updated_at TEXT NOT NULL
 ) STRICT;
+CREATE TABLE dura_chores (
+    kind    TEXT NOT NULL,
+    subject TEXT NOT NULL,
+    cursor  INTEGER NOT NULL DEFAULT 0,
+    PRIMARY KEY (kind, subject)
+) STRICT;
