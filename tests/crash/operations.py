@@ -19,8 +19,8 @@ from dura.base.reserved import POLL_EVENT
 from dura.db.settlement import Settlement
 from dura.store import schedules
 from dura.store.claim import ClaimRequest
-from dura.store.events import Wait, wait_for_any
 from dura.store.restart import restart
+from dura.store.waits import Wait, wait_for_any
 from model.families import PARTS, Program
 from model.limits import spawn_limited
 from support.claims import claim

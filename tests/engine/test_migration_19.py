@@ -19,9 +19,9 @@ from dura.records import ON_TASKS, FailedCall, TaskDetail, Want
 from dura.store import schedules
 from dura.store.failure_reasons import Origin, origin_in
 from dura.store.messages import NewMessage
-from dura.store.payloads import UnfitPayload
 from dura.store.read_only import ReadOnlyDatabase
 from dura.store.retention_rules import Option, stored_rules
+from dura.store.waits import UnfitPayload
 from released.dumps import restore
 from released.stored_schemas import schema_after_opening
 from support.stores import Address, dump, plain, rows

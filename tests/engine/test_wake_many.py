@@ -7,7 +7,7 @@ import pytest
 from dura import ClaimedTask, DurableEngine
 from dura.base.address import is_server
 from dura.db.work_signal import WorkSignal
-from dura.store import events
+from dura.store import waits
 from support.claims import at_once, claim, started
 from support.clocks import ManualClock
 from support.stores import Address, plain, rows
@@ -17,8 +17,8 @@ from support.stores import Address, plain, rows
 def batch(path: Address, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> int:
     """How many waiters one transaction wakes. Parking them takes long, so few, unless a test on a file asks for all."""
     if is_server(str(path)) or getattr(request, "param", None) != "full size":
-        monkeypatch.setattr(events, "_WAKE_BATCH", 21)
-    return events._WAKE_BATCH
+        monkeypatch.setattr(waits, "_WAKE_BATCH", 21)
+    return waits._WAKE_BATCH
 
 
 def park(
@@ -39,9 +39,9 @@ def sleeping(path: Address) -> int:
     return int(count)
 
 
-def emit_and_die(engine: DurableEngine, payload: str = '"payload"') -> events.Emission:
+def emit_and_die(engine: DurableEngine, payload: str = '"payload"') -> waits.Emission:
     """The first transaction of an emit, after which the emitter is gone."""
-    return engine.database.write(lambda tx: events.emit(tx, "e", payload, None))
+    return engine.database.write(lambda tx: waits.emit(tx, "e", payload, None))
 
 
 def drained(engine: DurableEngine) -> list[object]:
@@ -129,7 +129,7 @@ def test_unfinished_wakes_of_several_events_are_all_finished(
 ) -> None:
     park(engine, batch + 10)
     park(engine, batch + 10, event="f")
-    engine.database.write(lambda tx: events.emit(tx, "f", "1", None))
+    engine.database.write(lambda tx: waits.emit(tx, "f", "1", None))
     emit_and_die(engine)
     assert sleeping(path) == 20
     at_once(engine, lambda: [claim(engine) for _ in range(2 * batch + 20)])

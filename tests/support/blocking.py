@@ -8,7 +8,7 @@ from dura.store import blocking
 from dura.store.awaited import AwaitedRuns
 from dura.store.claim import ClaimRequest
 from dura.store.passing import ShortSearch
-from dura.store.wait import Wait
+from dura.store.waits import Wait
 
 REQUEST = ClaimRequest(worker_id="w", lease_seconds=3_600, queues=None, max_priority=None)
 

@@ -3,7 +3,7 @@
 import re
 
 from dura import Context, Dura, WorkflowSuspended, process_task
-from dura.store.events import Wait, wait_for_any
+from dura.store.waits import Wait, wait_for_any
 from support.stores import rows
 from tui.harness import caught_up, in_dialog, monitor, text, until
 

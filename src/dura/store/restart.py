@@ -12,7 +12,7 @@ from dura.base.clock import add_seconds, seconds_between
 from dura.base.ids import ID_LENGTH
 from dura.base.states import State
 from dura.db.transaction import Transaction
-from dura.store import failed_calls, kept_effects, mailbox
+from dura.store import failed_calls, kept_effects, messages
 from dura.store.held import require_held
 from dura.store.limits import change_key
 from dura.store.lookup import refuse_ending
@@ -50,7 +50,7 @@ def restart(
     kept_effects.across_restart(tx, run.task_id)
     tx.execute("DELETE FROM checkpoints WHERE task_id = ?", (run.task_id,))
     failed_calls.forget(tx, run.task_id)
-    mailbox.forget_steps(tx, run.task_id)
+    messages.forget_steps(tx, run.task_id)
     tx.execute(f"DELETE FROM waits WHERE task_id = ? AND {IS_STEP_WAIT}", (run.task_id,))  # noqa: S608 - a constant
     tx.execute(
         "UPDATE runs SET state = 'completed', completed_at = ?, result = 'null', claim_expires_at = NULL "

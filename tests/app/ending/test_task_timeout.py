@@ -21,7 +21,7 @@ from dura import (
 from dura.app.running import task_timeout
 from dura.cli import main
 from dura.current import current
-from dura.store import held_slots
+from dura.store import limits
 from support.waiting import wait_until
 
 SHORT = 0.02
@@ -297,10 +297,10 @@ def test_a_schedule_waits_for_the_function_that_has_overrun(real, hang, clock):
     clock.advance(60)
     with real.workers(1):
         hang.ring()
-        [slot] = real.engine.database.read(held_slots.held)
+        [slot] = real.engine.database.read(limits.held_slots)
         assert real.info(slot.task_id).state == "failed"
         hang.end()
-        assert real.engine.database.read(held_slots.held) == []
+        assert real.engine.database.read(limits.held_slots) == []
 
 
 @pytest.mark.parametrize("is_async", [False, True])

@@ -14,7 +14,7 @@ import pytest
 
 from dura import Context, Dura, DurableEngine, Every, Limit, process_task
 from dura.cli.program import main
-from dura.store import held_slots, schedules
+from dura.store import limits, schedules
 from dura.workers.maintenance.registration import Registration
 from dura.workers.maintenance.slot_keeper import SlotKeeper
 from dura.workers.pool import prepare_pool
@@ -97,8 +97,8 @@ class Site:
         )
 
 
-def held(app: Dura) -> list[held_slots.HeldSlot]:
-    return app.engine.database.read(held_slots.held)
+def held(app: Dura) -> list[limits.HeldSlot]:
+    return app.engine.database.read(limits.held_slots)
 
 
 def look_as_another_pool(app: Dura) -> None:

@@ -21,7 +21,7 @@ from dura import (
 )
 from dura.app.running.aio import async_work
 from dura.app.running.store import RunStore
-from dura.store import events, streams
+from dura.store import streams, waits
 from support.kinds import both_kinds, task_of
 from support.stores import rows
 from support.waiting import wait_until
@@ -442,6 +442,6 @@ def test_a_step_is_stopped_without_waiting_for_the_regular_look(path, monkeypatc
         handle = chat.spawn()
         handle.send("for later")
         wait_until(lambda: rows(path, "SELECT 1 FROM waits"))
-        assert app.engine.database.read(lambda store: events.arrived(store, [handle.task_id])) == set()
+        assert app.engine.database.read(lambda store: waits.arrived(store, [handle.task_id])) == set()
         assert handle.send("enough", topic="a/stop") if by == "message" else app.emit("stop", "enough")
         assert handle.result(timeout=60) == "enough"

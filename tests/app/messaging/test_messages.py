@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from dura import ActionRefused, AsyncContext, Context, GiveUp, InvalidValue, Step, TaskFailed
-from dura.store import mailbox, messages
+from dura.store import messages
 from support.kinds import both_kinds, task_of
 
 pytestmark = pytest.mark.core
@@ -97,7 +97,7 @@ def test_a_message_that_does_not_fit_is_set_aside_and_the_deadline_stays(sandbox
 
 @both_kinds
 def test_unread_messages_survive_restarts_and_old_ones_are_removed(sandbox, app, done, kind, monkeypatch):
-    monkeypatch.setattr(mailbox, "KEPT_MESSAGES", 2)
+    monkeypatch.setattr(messages, "KEPT_MESSAGES", 2)
 
     @task_of(app, kind)
     async def loop(ctx: AsyncContext) -> None:
@@ -270,14 +270,14 @@ def test_a_receive_that_loses_a_race_takes_no_message(sandbox, app):
 
 
 def test_a_message_is_given_back_if_its_receive_is_cancelled_while_it_is_taken(sandbox, app, monkeypatch):
-    listening, mark_read = [], mailbox.mark_read
+    listening, mark_read = [], messages.mark_read
 
     def cancel_meanwhile(*args):
         mark_read(*args)
         if args[3] == "interrupt":
             listening[0].cancel()
 
-    monkeypatch.setattr(mailbox, "mark_read", cancel_meanwhile)
+    monkeypatch.setattr(messages, "mark_read", cancel_meanwhile)
 
     @app.task
     async def job(ctx: AsyncContext) -> list[object]:

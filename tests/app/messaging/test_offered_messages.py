@@ -9,7 +9,7 @@ import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, StoreBusy
 from dura.app.declaring.fingerprints import checksum_of
-from dura.store import mailbox, offers
+from dura.store import messages
 from dura.workers.maintenance.offering import Offering
 from support.kinds import both_kinds, task_of
 from support.waiting import wait_until
@@ -39,9 +39,9 @@ def deploy(sandbox, task):
     return sandbox.drain()
 
 
-def refused(sandbox, task, *messages):
+def refused(sandbox, task, *sent):
     handle = task.spawn()
-    for message in messages:
+    for message in sent:
         handle.send(message, key=str(message))
     sandbox.drain()
     assert handle.status() == "sleeping"
@@ -176,7 +176,7 @@ def test_a_run_that_cannot_read_the_offers_is_repeated(sandbox, kind, monkeypatc
         monkeypatch.undo()
         raise StoreBusy("locked")
 
-    monkeypatch.setattr(mailbox, "on_offer", fail_once)
+    monkeypatch.setattr(messages, "on_offer", fail_once)
     deploy(sandbox, version(kind, New))
     sandbox.advance(seconds=10)
     assert handle.result() == ["pause"]
@@ -276,7 +276,7 @@ def test_a_task_is_woken_a_bounded_number_of_times_if_old_code_always_claims_it(
 
 
 def test_a_new_pool_wakes_all_tasks_in_batches(sandbox, monkeypatch):
-    monkeypatch.setattr(offers, "BATCH", 2)
+    monkeypatch.setattr(messages, "OFFER_BATCH", 2)
     old = version("ordinary", Old)
     handles = [refused(sandbox, old, "pause") for _ in range(5)]
     assert deploy(sandbox, version("ordinary", New)) == 5

@@ -15,7 +15,7 @@ from dura.db.transaction import claims_version
 from dura.db.write_queue import WriteRequest
 from dura.records.outcomes import Ending
 from dura.store import cancel as cancelling
-from dura.store import events
+from dura.store import waits
 from dura.store.audit import Actor
 from dura.store.waking import IS_STEP_WAIT
 from dura.workers.journal import write_journals
@@ -77,7 +77,7 @@ def scene(real, clock):
     debounced.spawn()
     clock.advance(2)
     for task in (claim(engine), claim(engine)):
-        wait = events.Wait(
+        wait = waits.Wait(
             task_id=task.task_id,
             run_id=task.run_id,
             token=task.claim_token,
@@ -86,7 +86,7 @@ def scene(real, clock):
             timeout_seconds=None,
             lease_seconds=None,
         )
-        engine.database.write(lambda tx, wait=wait: events.resolve_waits_or_park(tx, [wait], parks=False))
+        engine.database.write(lambda tx, wait=wait: waits.resolve_waits_or_park(tx, [wait], parks=False))
     return SimpleNamespace(
         engine=engine, limited=limited, debounced=debounced, running=running, listener=listener, reader=reader
     )

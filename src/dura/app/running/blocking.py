@@ -36,7 +36,7 @@ from dura.records.outcomes import Stored
 from dura.store import blocking
 from dura.store.blocking import Progress
 from dura.store.held import renew_lease
-from dura.store.wait import Wait
+from dura.store.waits import Wait
 
 if TYPE_CHECKING:
     import asyncio

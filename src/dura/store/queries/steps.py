@@ -13,9 +13,9 @@ from typing import Final
 from dura.base.states import TERMINAL, SleepCause, State
 from dura.db.connection import Row
 from dura.records import AbandonedStep, ResultForm, RetryingTasks, StepRetry, TaskRow, Waiter
-from dura.store.payloads import UNFIT_PAYLOAD_OF_RUN
 from dura.store.queries.presence import presences
 from dura.store.queries.read_transaction import ReadTransaction, json_of, record
+from dura.store.waits import UNFIT_PAYLOAD_OF_RUN
 
 RESUMES_AT: Final = (
     "CASE WHEN r.sleep_cause = 'backoff' AND r.started_at IS NOT NULL THEN r.available_at END AS resumes_at"

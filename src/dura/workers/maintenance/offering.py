@@ -13,7 +13,7 @@ from typing import Final
 from dura.base.clock import seconds_between
 from dura.db.backend import PATIENCE
 from dura.engine import DurableEngine
-from dura.store import offers
+from dura.store import messages
 from dura.workers.maintenance.sweep import ROW_ERRORS, Sweep
 
 _CHECK_SECONDS: Final = 5.0
@@ -27,11 +27,11 @@ class Offering:
 
     def __init__(self, engine: DurableEngine, names: Container[str]) -> None:
         self._database, self._names = engine.database, names
-        self._cursor: offers.Cursor | None = None
+        self._cursor: messages.Cursor | None = None
         self._has_started = False
         self._looked_at: str | None = None
         self._sweep = Sweep()
-        self._left: list[offers.Key] = []
+        self._left: list[messages.Key] = []
         """Messages whose tasks could not be woken when this pool started, and are tried again later."""
 
     def turn(self) -> None:
@@ -40,11 +40,11 @@ class Offering:
         self.wake_for_start()
         if self._looked_at is not None and 0 <= seconds_between(self._looked_at, now) < _CHECK_SECONDS:
             return
-        if again := self._left[: offers.BATCH]:
-            self._left = self._left[offers.BATCH :] + self._wake(again, anew=True)
-        if found := self._database.read(partial(offers.due, now=now, offset=self._sweep.offset)):
+        if again := self._left[: messages.OFFER_BATCH]:
+            self._left = self._left[messages.OFFER_BATCH :] + self._wake(again, anew=True)
+        if found := self._database.read(partial(messages.due_offers, now=now, offset=self._sweep.offset)):
             self._sweep.offset += len(self._wake(found, anew=False))
-        if len(found) < offers.BATCH:
+        if len(found) < messages.OFFER_BATCH:
             self._looked_at = now
             self._sweep.finish()
 
@@ -54,20 +54,24 @@ class Offering:
         Return whether more may remain.
         """
         if not self._has_started:
-            after = self._cursor or offers.Cursor(self._database.now())
-            found, cursor = self._database.read(partial(offers.of_names, names=self._names, after=after))
+            after = self._cursor or messages.Cursor(self._database.now())
+            found, cursor = self._database.read(
+                partial(messages.offers_of_names, names=self._names, after=after)
+            )
             if found:
                 self._left += self._wake(found, anew=True)
             self._cursor, self._has_started = cursor, cursor is None
         return not self._has_started
 
-    def _wake(self, messages: list[offers.Key], *, anew: bool) -> list[offers.Key]:
+    def _wake(self, keys: list[messages.Key], *, anew: bool) -> list[messages.Key]:
         """Wake the tasks of these messages, and return the messages whose tasks could not be woken now."""
 
-        def wake(some: list[offers.Key]) -> list[offers.Key]:
-            return self._database.write(partial(offers.wake, messages=some, anew=anew), patience=PATIENCE)
+        def wake(some: list[messages.Key]) -> list[messages.Key]:
+            return self._database.write(
+                partial(messages.wake_for_offers, messages=some, anew=anew), patience=PATIENCE
+            )
 
         try:
-            return wake(messages)
+            return wake(keys)
         except ROW_ERRORS:
-            return self._sweep.each_alone(messages, lambda message: not wake([message]))
+            return self._sweep.each_alone(keys, lambda message: not wake([message]))

@@ -16,7 +16,7 @@ from types import CodeType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple, TypeVar
 
 from dura.base.reserved import WaitKind
-from dura.store.wait import Wait
+from dura.store.waits import Wait
 
 F = TypeVar("F", bound=Callable[..., Any])
 
