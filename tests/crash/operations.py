@@ -19,7 +19,7 @@ from dura.base.reserved import POLL_EVENT
 from dura.db.settlement import Settlement
 from dura.store import schedules
 from dura.store.claim import ClaimRequest
-from dura.store.restart import restart
+from dura.store.history import restart
 from dura.store.waits import Wait, wait_for_any
 from model.families import PARTS, Program
 from model.limits import spawn_limited

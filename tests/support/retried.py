@@ -9,7 +9,7 @@ from dura.base.clock import add_seconds
 from dura.db.settlement import Settlement
 from dura.db.transaction import Transaction
 from dura.records.outcomes import Attempts
-from dura.store import attempts, failed_calls
+from dura.store import calls
 from dura.store.checkpoints import Holder
 from dura.store.held import note_progress
 from support import stalled
@@ -99,9 +99,9 @@ def _fail_call(
 
     def operation(tx: Transaction) -> None:
         holder = Holder(task.run_id, task.claim_token or 0, False)
-        attempts.postpone(tx, holder, step, Attempts(failures=number), delay, error, 5)
-        call = failed_calls.Failure(step, number, add_seconds(tx.now, -took), tx.now, json.dumps(reason))
-        failed_calls.record(tx, task.task_id, task.run_id, call)
+        calls.postpone(tx, holder, step, Attempts(failures=number), delay, error, 5)
+        call = calls.Failure(step, number, add_seconds(tx.now, -took), tx.now, json.dumps(reason))
+        calls.record_failure(tx, task.task_id, task.run_id, call)
 
     engine.database.write(operation)
     return reason

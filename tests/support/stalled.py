@@ -12,7 +12,7 @@ from typing import Any
 from dura import AsyncContext, Context, Dura, DurableEngine, RetryAfter, process_task
 from dura.current import CurrentClaim
 from dura.records.discrepancy_kinds import DiscrepancyKind
-from dura.store import attempts, discrepancies
+from dura.store import calls, discrepancies
 from dura.store.checkpoints import Holder
 from dura.store.discrepancies import NewDiscrepancy
 from dura.testing import _on_thread, _run_async
@@ -102,7 +102,7 @@ def abandoned(engine: DurableEngine, advance: Callable[[float], object]) -> str:
     task = engine.claim_task(worker_id="far:1:worker_0", queue=QUEUE)
     assert task is not None
     engine.database.write(
-        lambda tx: attempts.abandon(tx, Holder(task.run_id, task.claim_token or 0, False), "ship")
+        lambda tx: calls.abandon(tx, Holder(task.run_id, task.claim_token or 0, False), "ship")
     )
     engine.give_back_run(run_id=task.run_id, claim_token=task.claim_token)
     engine.cancel_task(task_id)

@@ -17,7 +17,7 @@ from dura import AsyncContext, Context, Dura, InvalidValue, RetryStrategy, Step,
 from dura.base.sizes import memory_size, parse_size
 from dura.base.system.resident_memory import resident_bytes
 from dura.cli.program import main
-from dura.store import attempts
+from dura.store import calls
 from dura.store.checkpoints import Holder
 from dura.store.deaths import excuse_blocking
 from dura.workers.pool import prepare_pool
@@ -401,16 +401,16 @@ def test_a_pool_without_a_supervisor_waits_for_a_process_that_holds_no_lock(app,
     handle = define(app, "retry", hanging).spawn()
     claimed = engine.claim_task(worker_id="host:7:worker_0")
     holder = Holder(claimed.run_id, claimed.claim_token, False)
-    engine.database.write(lambda tx: attempts.abandon(tx, holder, "call", 3600))
+    engine.database.write(lambda tx: calls.abandon(tx, holder, "call", 3600))
     engine.return_claim(claimed)
     with app.workers(1):
-        engine.database.write(lambda tx: attempts.note_death(tx, handle.task_id, "call", "host:70:"))
+        engine.database.write(lambda tx: calls.note_death(tx, handle.task_id, "call", "host:70:"))
         wait_until_held_back(engine, path, clock)
         assert hanging.events == []
         if end == "the time is over":
             clock.advance(3600)
         else:
-            engine.database.write(lambda tx: attempts.note_death(tx, handle.task_id, "call", "host:7:"))
+            engine.database.write(lambda tx: calls.note_death(tx, handle.task_id, "call", "host:7:"))
         assert ends(handle, clock) == "completed"
 
 
@@ -420,7 +420,7 @@ def test_why_names_the_call_that_a_task_waits_for(store, path, capsys):
     ).task_id
     claimed = store.claim_task(worker_id="host:7:worker_0")
     holder = Holder(claimed.run_id, claimed.claim_token, False)
-    store.database.write(lambda tx: attempts.abandon(tx, holder, "convert", 3600))
+    store.database.write(lambda tx: calls.abandon(tx, holder, "convert", 3600))
     store.fail_run(run_id=claimed.run_id, claim_token=claimed.claim_token, reason={})
     assert main(["why", str(path), task, "--json"]) == 0
     said = json.loads(capsys.readouterr().out)

@@ -28,8 +28,8 @@ from dura import (
 from dura.presentation.documents import document
 from dura.records import Want
 from dura.redaction import MARK, Redaction
-from dura.store import failed_calls
-from dura.store.failed_calls import MAX_CALLS_PER_STEP, MAX_CALLS_PER_TASK, Failure
+from dura.store import calls
+from dura.store.calls import MAX_CALLS_PER_STEP, MAX_CALLS_PER_TASK, Failure
 from support import forked, stalled
 from support.stalled import throw
 from support.stores import dump, rows
@@ -266,7 +266,7 @@ def test_a_task_keeps_its_latest_calls_and_a_repeated_write_adds_none(engine):
     def record(tx):
         for number in range(MAX_CALLS_PER_TASK + 3):
             for _ in range(2):
-                failed_calls.record(tx, task.task_id, task.run_id, Failure(str(number), 1, now, now, "{}"))
+                calls.record_failure(tx, task.task_id, task.run_id, Failure(str(number), 1, now, now, "{}"))
 
     engine.database.write(record)
     kept = rows(engine.db_path, "SELECT step_name FROM dura_failed_calls ORDER BY position")

@@ -18,8 +18,7 @@ from dura.app.dry_run.trace import Trace
 from dura.app.replay.state import patch_name
 from dura.db.backend import Backend
 from dura.records.outcomes import History
-from dura.store.first_writes import FirstWrite, first_writes
-from dura.store.positions import Position, read_position
+from dura.store.positions import FirstWrite, Position, first_writes, read_position
 
 _MAX_PATCHES: Final = 100
 """Maximum number of patches checked per task name. Each task may use a different patch name."""

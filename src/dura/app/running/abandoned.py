@@ -23,7 +23,7 @@ from dura.base.log import logger_of
 from dura.db.transaction import Transaction
 from dura.errors import EngineError
 from dura.records.outcomes import Attempts, Entry, History
-from dura.store import attempts, requeue
+from dura.store import calls, requeue
 from dura.store.holders import pool_number
 
 logger = logger_of("dura.app")
@@ -55,7 +55,7 @@ class Abandoned:
         if self._supervision is not None:
             self._supervision.note_abandoned((holder, step), self._store.claim.task, step)
             seconds = self._supervision.seconds_to_end
-        self._record(step, lambda tx: attempts.abandon(tx, holder, step, seconds))
+        self._record(step, lambda tx: calls.abandon(tx, holder, step, seconds))
 
     def note_return(self, step: str, late: Entry) -> None:
         """Record that an abandoned call has returned. A store error is only logged.
@@ -164,7 +164,7 @@ class Abandoned:
         lives, now = self._lives(counted), database.now()
         if lives is False and until > add_seconds(now, _PROGRAMS_SECONDS):
             # The process has died, so record that here. Its supervisor would do so too, but may also be dead.
-            database.write(lambda tx: attempts.note_death(tx, task_id, step, worker, _PROGRAMS_SECONDS))
+            database.write(lambda tx: calls.note_death(tx, task_id, step, worker, _PROGRAMS_SECONDS))
         return lives or now < until
 
     def _unsupervised(self, known: History | None) -> dict[str, str]:

@@ -30,8 +30,7 @@ from dura.engine import DurableEngine
 from dura.errors import Unfit
 from dura.records import TaskRef
 from dura.records.outcomes import of_write
-from dura.store import outcomes
-from dura.store import step_series as series
+from dura.store import children, outcomes
 from dura.store.children import Insert
 from dura.store.messages import NewMessage, send
 from dura.store.new_task import NewTask
@@ -132,7 +131,7 @@ def spawn_by_name(
         run.allow(spawn.series, "write")
         spawns.append(spawn)
     spawn_at_once(run, spawns, run.with_meta, engine.database.write, insert)
-    refs = run.store.read(partial(series.latest_runs, task_ids=[each.task_id for each in spawns]))
+    refs = run.store.read(partial(children.latest_runs, task_ids=[each.task_id for each in spawns]))
     return [
         replace(refs[each.task_id], created=each.task_id == each.new.task_id)
         if each.task_id
@@ -185,7 +184,8 @@ def _mark(run: TaskRun, calls: Sequence[Call], write: Write) -> None:
     if calls:
         steps = [call.step for call in calls]
         run.store.write_in(
-            write, partial(series.mark, task_id=run.task_id, steps=steps, attempt=run.effects.attempt)
+            write,
+            partial(children.mark_repeated, task_id=run.task_id, steps=steps, attempt=run.effects.attempt),
         )
     for call in calls:
         run.spawns.repeated.setdefault(_identity(call), []).append(call)
@@ -197,7 +197,7 @@ def _retake(run: TaskRun, call: Call, write: Write) -> bool:
         return False
     steps = [each.step for each in equal]
     take = partial(
-        series.take, task_id=run.task_id, steps=steps, start=len(steps), attempt=run.effects.attempt
+        children.take_record, task_id=run.task_id, steps=steps, start=len(steps), attempt=run.effects.attempt
     )
     if (index := run.store.write_in(write, take)) == len(steps):
         return False

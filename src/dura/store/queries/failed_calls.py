@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from dura.records import FailedCall
-from dura.store.failed_calls import MAX_CALLS_PER_TASK
+from dura.store.calls import MAX_CALLS_PER_TASK
 from dura.store.queries.read_transaction import ReadTransaction, json_of, record
 
 

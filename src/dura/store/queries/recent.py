@@ -19,7 +19,7 @@ from dura.db.connection import Row
 from dura.db.counts import ERROR, MESSAGE
 from dura.records import TaskTimes, Throughput
 from dura.records.requests import Period
-from dura.store.outcome_sql import IS_NO_WRITE
+from dura.store.outcomes import IS_NO_WRITE
 from dura.store.queries.read_transaction import ReadTransaction, moment_of
 from dura.store.series import HOUR
 from dura.stored_json.codec import decode
