@@ -23,7 +23,7 @@ from hypothesis.internal.conjecture import providers
 
 from dura import DurableEngine
 from dura.app.declaring.steps import retry_delay
-from dura.store.queries.read_transaction import ReadTransaction
+from dura.db.reading import ReadTransaction
 from support.clocks import ManualClock
 from support.counts import Count, Counts, counter
 from support.cpu_time import CpuTime

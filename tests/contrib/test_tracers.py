@@ -61,7 +61,7 @@ import sqlite3
 from dura.cli import main
 from dura.db.sqlite.private_copy import PrivateCopy
 
-PrivateCopy("shop.db").take_file(source := sqlite3.connect("shop.db"))
+PrivateCopy("shop.db", now=None).take_file(source := sqlite3.connect("shop.db"))
 source.close()
 raise SystemExit(main(["upgrade", "shop.db", "--backup", "copy.db"]))
 """

@@ -11,7 +11,7 @@ import argparse
 import logging
 from pathlib import Path
 
-from dura.store.queries.read_transaction import ReadTransaction
+from dura.db.reading import ReadTransaction
 from health.cases import Score, cases_of
 from health.simulation import START
 

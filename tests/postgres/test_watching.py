@@ -13,11 +13,11 @@ from cli.shop import run_command, stock
 from dura import DurableEngine
 from dura.actions.events import Emit
 from dura.base.clock import system_clock
+from dura.db.reading import ReadTransaction
 from dura.errors import StoreBusy, StoreNotFound, StoreTooNew
 from dura.filters import parse
 from dura.monitor import Monitor
 from dura.records import StoreServer, Want
-from dura.store.queries.read_transaction import ReadTransaction
 from dura_tui import cli
 from dura_tui.actions.requests import Target
 from dura_tui.app import DuraApp

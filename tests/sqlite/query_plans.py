@@ -9,10 +9,10 @@ from contextlib import closing
 from pathlib import Path
 
 from dura.db.connection import Row, Values
-from dura.db.sqlite.read_transaction import FileReadTransaction
+from dura.db.reading import ReadStatus, ReadTransaction
+from dura.db.sqlite.file_reader import FileReadTransaction
 from dura.db.sqlite.reading import Reader
 from dura.records import Want
-from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
 from dura.store.queries.snapshot import snapshot
 from dura.store.queries.tasks import Caches
 from support.clocks import ManualClock
@@ -26,7 +26,7 @@ class Recording(FileReadTransaction):
     asked: dict[str, Values]
 
     def stream(self, sql: str, values: Values = ()) -> Generator[Row]:
-        self.__dict__.setdefault("asked", {})[sql] = values
+        self.asked[sql] = values
         return super().stream(sql, values)
 
 
@@ -35,7 +35,7 @@ def plans(path: Path, clock: ManualClock, view: Callable[[ReadTransaction], obje
 
     def explain(connection: sqlite3.Connection, _: ReadStatus) -> Plans:
         with closing(Recording(connection, str(path), clock())) as look:
-            look.asked.clear()
+            look.asked = {}
             view(look)
             return {
                 sql: [row["detail"] for row in connection.execute(f"EXPLAIN QUERY PLAN {sql}", values)]

@@ -184,13 +184,12 @@ def test_the_monitor_shows_an_older_store_without_changing_it(
         assert monitor.snapshot(Want(tasks=TaskQuery(sort="due"))).tasks is not None
 
         def shown(connection: Any) -> list[Any]:
-            versions.show_newest_columns(connection)
             return [
                 tuple(connection.execute("SELECT DISTINCT colour FROM tasks").fetchone()),
                 connection.execute("SELECT count(rowid), count(every) FROM schedules").fetchone()[:],
             ]
 
-        assert monitor._reader.read(lambda connection, _: shown(connection)) == [("grey",), (0, 0)]
+        assert monitor._reader.read_as_engine(shown) == [("grey",), (0, 0)]
     assert path.read_bytes() == before
 
 

@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine
-from dura.db.sqlite.read_transaction import FileReadTransaction
+from dura.db.reading import ReadStatus
+from dura.db.sqlite.file_reader import FileReadTransaction
 from dura.db.sqlite.reading import Reader
 from dura.errors import NotADuraStore
 from dura.monitor import Monitor
 from dura.records import TaskPage, TaskQuery, Want
-from dura.store.queries.read_transaction import ReadStatus
 from dura.store.queries.task_list import task_page
 from dura.store.queries.tasks import Caches
 from dura_tui.views.all_views import make_views

@@ -17,10 +17,10 @@ from pathlib import Path
 
 import pytest
 
+from dura.db.reading import ReadStatus
 from dura.db.sqlite import reading
 from dura.db.sqlite.reading import Reader
 from dura.errors import NotADuraStore, StoreBusy, StoreError, StoreNotFound
-from dura.store.queries.read_transaction import ReadStatus
 
 NOBODY = 65534
 

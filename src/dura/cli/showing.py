@@ -11,11 +11,11 @@ from dura.cli.find import find_task
 from dura.cli.json_output import say_json
 from dura.cli.opening import open_monitor
 from dura.cli.output import note
+from dura.db.lock_watch import CONFIRM_SECONDS
 from dura.presentation.documents import list_document
 from dura.presentation.table import Table
 from dura.records import Snapshot, TaskDetail, Want
 from dura.redaction import MARK
-from dura.store.queries.lock_watch import CONFIRM_SECONDS
 
 _PAUSE: Final = 0.5
 _MAX_REREADS: Final = int(CONFIRM_SECONDS / _PAUSE) + 1

@@ -14,7 +14,7 @@ from textual.widgets import OptionList
 from dura import DurableEngine
 from dura.base.address import is_server
 from dura.base.system.shells import is_windows_shell
-from dura.store.queries.read_transaction import ReadTransaction
+from dura.db.reading import ReadTransaction
 from dura_tui.cli import begin_with, main
 from dura_tui.settings.bookmark import Bookmark, InvalidBookmark, bookmark_command
 from dura_tui.settings.view_specs import VIEW_FILTERS, VIEW_SPECS
@@ -251,9 +251,7 @@ async def test_a_search_that_is_cut_short_says_so_and_goes_on_with_the_next_page
     engine.spawn_many([{"name": "hay", "params": None} for _ in range(3_000)])
     async with running(path, clock, size=(110, 30), start=Bookmark("tasks", "name:needle")) as pilot:
         await until(pilot, lambda: names(pilot) == ["needle"])
-        monkeypatch.setattr(
-            "dura.store.queries.read_transaction.ReadTransaction._out_of_time", out_of_time_in_walks()
-        )
+        monkeypatch.setattr("dura.db.reading.ReadTransaction._out_of_time", out_of_time_in_walks())
         if is_server(engine.db_path):
             # There, the watch is looked at between two exchanges.
             for batch in ("_FIRST_BATCH", "_LARGEST_BATCH"):

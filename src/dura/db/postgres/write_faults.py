@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from dura.db.lock_watch import LockWatch
 from dura.db.postgres.connection import ServerConnection
 from dura.db.postgres.server import Server
 from dura.records import WriteFault
-from dura.store.queries.lock_watch import LockWatch
 
 _BLOCKER: Final = """
     WITH locks AS MATERIALIZED (

@@ -13,16 +13,9 @@ from typing import Final
 
 from dura.base.states import TERMINAL, State
 from dura.db.connection import Row
+from dura.db.reading import LAST_ROWID, OutOfTimeError, ReadTransaction
 from dura.records import Conversation, MessageRow, MessageState, Passage, TaskRow
-from dura.store.queries.read_transaction import (
-    LAST_ROWID,
-    OutOfTimeError,
-    ReadTransaction,
-    json_of,
-    moment_of,
-    record,
-    shortened,
-)
+from dura.store.queries.rows import json_of, moment_of, record, shortened
 
 _MAX_MESSAGES: Final = 100
 _MAX_MESSAGE_CHARS: Final = 20_000

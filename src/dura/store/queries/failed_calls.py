@@ -5,9 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from dura.db.reading import ReadTransaction
 from dura.records import FailedCall
 from dura.store.calls import MAX_CALLS_PER_TASK
-from dura.store.queries.read_transaction import ReadTransaction, json_of, record
+from dura.store.queries.rows import json_of, record
 
 
 def failed_calls(tx: ReadTransaction, task_id: str) -> tuple[FailedCall, ...]:

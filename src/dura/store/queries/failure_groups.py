@@ -19,6 +19,7 @@ from dura.base.clock import add_seconds
 from dura.base.states import State
 from dura.db.connection import Row
 from dura.db.counts import MESSAGE
+from dura.db.reading import ReadTransaction
 from dura.records import Condition, FailureBurst, FailureGroup, FailureGroups
 from dura.records.constants import ERROR_TOTALS
 from dura.records.error_counts import count_errors
@@ -31,7 +32,7 @@ from dura.store.queries.failures import (
     last_attempts,
     latest_attempts,
 )
-from dura.store.queries.read_transaction import ReadTransaction, moment_of
+from dura.store.queries.rows import moment_of
 
 _SAMPLE: Final = 5_000
 """Maximum number of failed attempts, and of failed tasks, that are read."""

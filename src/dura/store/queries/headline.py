@@ -8,9 +8,10 @@ from datetime import datetime
 from typing import Final
 
 from dura.base.states import LIVE
+from dura.db.reading import ReadTransaction
 from dura.db.statement import with_fragments
 from dura.records import CountRow
-from dura.store.queries.read_transaction import ReadTransaction, moment_of
+from dura.store.queries.rows import moment_of
 
 _OLDEST: Final = with_fragments("""
     SELECT pick.value, (SELECT enqueue_at FROM tasks WHERE task_name = pick.value AND @in_tasks_live

@@ -10,12 +10,12 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Final
 
+from dura.db.reading import ReadTransaction
 from dura.records import History, HistoryPoint, HistoryQuery
 from dura.records.history import HistoryPeriod
 from dura.records.pools import living
 from dura.store.queries.health.judgements import recorded_until
 from dura.store.queries.pools import pools
-from dura.store.queries.read_transaction import ReadTransaction
 from dura.store.series import (
     DAY,
     HOUR,

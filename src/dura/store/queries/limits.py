@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import Final
 
 from dura.base.reserved import LIMIT_EVENT, LIMIT_STEP
+from dura.db.reading import ReadTransaction
 from dura.db.statement import with_fragments
 from dura.records import KeyLimit
 from dura.store.limits import HELD_FOR_KEY
-from dura.store.queries.read_transaction import ReadTransaction, record
+from dura.store.queries.rows import record
 
 _MAX_HOLDERS: Final = 10
 _MAX_COUNTED_WAITS: Final = 10_000

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
+from dura.db.reading import ReadTransaction
 from dura.records.pools import MixedCode, PoolRow, taking_tasks
 from dura.store.queries.pools import task_origins
-from dura.store.queries.read_transaction import ReadTransaction
 
 
 class CodeComparison:

@@ -7,8 +7,9 @@ from typing import Any, Final
 
 from dura.base.reserved import RATE_EVENT, RATE_STEP, WaitKind, wait_target
 from dura.db.connection import Row
+from dura.db.reading import ReadTransaction
 from dura.records.pacing import Debouncing, RateWait
-from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
+from dura.store.queries.rows import json_of, moment_of
 
 _MAX_COUNTED_WAITS: Final = 10_000
 _MAX_PERIOD_SECONDS: Final = 1e15

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from dura.db.reading import ReadTransaction
 from dura.store.holders import pool_number, presence_by_id
 from dura.store.queries.pools import pools
-from dura.store.queries.read_transaction import ReadTransaction
 
 
 def presences(tx: ReadTransaction, worker_ids: Collection[str]) -> dict[str, str]:

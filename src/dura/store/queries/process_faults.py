@@ -11,12 +11,13 @@ from dura.base.reserved import StateNamespace
 from dura.base.states import State
 from dura.base.system.processes import process_presence
 from dura.db.connection import Row
+from dura.db.reading import ReadTransaction
 from dura.records import PoolRow, WorkerRow
 from dura.records.pools import living
 from dura.records.process_faults import FailingJob, FailingProcess
 from dura.store.pools import SILENT_SECONDS
-from dura.store.queries.read_transaction import ReadTransaction, json_of, moment_of
 from dura.store.queries.recent import error_of, latest_failures, latest_tasks
+from dura.store.queries.rows import json_of, moment_of
 
 _SAMPLE: Final = 2_000
 _FAILURES: Final = 10

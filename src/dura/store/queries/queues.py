@@ -19,20 +19,13 @@ from dura.base.states import LIVE, TERMINAL, State
 from dura.db.connection import Row
 from dura.db.counts import COUNTERS, parse_key
 from dura.db.marks import Mark
+from dura.db.reading import LAST_ROWID, OutOfTimeError, ReadTransaction
 from dura.records import CountRow, PausedQueue, PoolRow, QueueLimit, QueueRow, WorkerRow
 from dura.records.pools import living
 from dura.records.rows import strangers
 from dura.store.lookup import SLOTS_IN_USE
-from dura.store.queries.read_transaction import (
-    LAST_ROWID,
-    OutOfTimeError,
-    ReadTransaction,
-    distinct,
-    json_of,
-    moment_of,
-    name_of,
-)
 from dura.store.queries.recent import RATE_SECONDS, rate_of, rate_period, tasks_ended_by
+from dura.store.queries.rows import distinct, json_of, moment_of, name_of
 
 _BATCH: Final = 20_000
 """Number of tasks that one query counts in a file without counters, so that a timeout loses little work."""

@@ -17,10 +17,11 @@ from dura.base.reserved import StateNamespace
 from dura.base.states import State
 from dura.db.connection import Row
 from dura.db.counts import ERROR, MESSAGE
+from dura.db.reading import ReadTransaction
 from dura.records import TaskTimes, Throughput
 from dura.records.requests import Period
 from dura.store.outcomes import IS_NO_WRITE
-from dura.store.queries.read_transaction import ReadTransaction, moment_of
+from dura.store.queries.rows import moment_of
 from dura.store.series import HOUR
 from dura.stored_json.codec import decode
 

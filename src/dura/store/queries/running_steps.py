@@ -8,10 +8,11 @@ from typing import Final
 
 from dura.base.states import OutcomeKind
 from dura.db.connection import Row
+from dura.db.reading import LAST_ROWID, ReadTransaction
 from dura.records import StepInProgress
 from dura.store.queries.conditions import IS_STEP
 from dura.store.queries.pools import steps_in_progress
-from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction, declared_steps
+from dura.store.queries.rows import declared_steps
 
 _MAX_STEPS_PER_TASK: Final = 500
 """How many steps of one task `latest_steps` reads."""

@@ -1,6 +1,6 @@
 """Builds a `Snapshot`, which is all the data for one refresh of the monitor, in one transaction.
 
-A `Want` says which fields to read. Each is read as a "part" with its own time limit (see `read_transaction`).
+A `Want` says which fields to read. Each is read as a "part" with its own time limit (see `db.reading`).
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Any, Concatenate, Final, ParamSpec
 
 from dura.base.states import LIVE
+from dura.db.reading import ReadStatus, ReadTransaction
 from dura.records import Holdup, Snapshot, StoreFile, Want, WorkerRow
 from dura.store.queries.conditions import known_words
 from dura.store.queries.discrepancies import tasks_with_discrepancies
@@ -35,7 +36,6 @@ from dura.store.queries.open_failures import older_failures, open_failures
 from dura.store.queries.pools import pools, registered_tasks
 from dura.store.queries.process_faults import failing_jobs, failing_processes
 from dura.store.queries.queues import counts, oldest_due, queues, ready, restrictions
-from dura.store.queries.read_transaction import ReadStatus, ReadTransaction
 from dura.store.queries.recent import task_times, throughput
 from dura.store.queries.runs import deferred_tasks, leases, next_expiry, sleepers
 from dura.store.queries.state import audit, audit_page, find_keys, in_use, keys, namespaces, one_key

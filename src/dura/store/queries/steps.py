@@ -12,9 +12,10 @@ from typing import Final
 
 from dura.base.states import TERMINAL, SleepCause, State
 from dura.db.connection import Row
+from dura.db.reading import ReadTransaction
 from dura.records import AbandonedStep, ResultForm, RetryingTasks, StepRetry, TaskRow, Waiter
 from dura.store.queries.presence import presences
-from dura.store.queries.read_transaction import ReadTransaction, json_of, record
+from dura.store.queries.rows import json_of, record
 from dura.store.waits import UNFIT_PAYLOAD_OF_RUN
 
 RESUMES_AT: Final = (

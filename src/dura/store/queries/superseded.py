@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from dura.db.connection import Row
-from dura.store.queries.read_transaction import ReadTransaction
+from dura.db.reading import ReadTransaction
 from dura.store.queries.schedules import schedules_named
 
 _LATER: Final = 2

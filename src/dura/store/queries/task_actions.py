@@ -8,8 +8,9 @@ from __future__ import annotations
 from typing import Final
 
 from dura.base.reserved import StateNamespace
+from dura.db.reading import ReadTransaction
 from dura.records import TaskAction
-from dura.store.queries.read_transaction import ReadTransaction, json_of, record
+from dura.store.queries.rows import json_of, record
 
 _MAX_ENTRIES: Final = 2_000
 _MAX_TARGET_ROWS: Final = 100

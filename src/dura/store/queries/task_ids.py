@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from dura.db.reading import ReadTransaction
 from dura.db.statement import Statement, with_fragments
 from dura.records import Condition
 from dura.redaction import Redaction
 from dura.store.queries.conditions import matches
-from dura.store.queries.read_transaction import ReadTransaction
 
 
 def ids_to_replay(

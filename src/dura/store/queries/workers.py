@@ -13,12 +13,13 @@ from typing import Final
 
 from dura.base.clock import add_seconds
 from dura.base.states import State
+from dura.db.reading import ReadTransaction
 from dura.records import Lease, LostRun, PoolRow, WorkerRow
 from dura.records.pools import living
 from dura.store.queries.pools import pools
 from dura.store.queries.presence import presences
-from dura.store.queries.read_transaction import ReadTransaction, moment_of
 from dura.store.queries.recent import attempts_failed_by, tasks_ended_by
+from dura.store.queries.rows import moment_of
 from dura.store.queries.runs import MAX_LEASES, all_leases, lost_runs
 from dura.store.queries.stale_runs import with_stale_runs
 

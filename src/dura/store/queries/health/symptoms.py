@@ -11,13 +11,13 @@ from dataclasses import replace
 from typing import Final
 
 from dura.base.states import LIVE
+from dura.db.reading import LAST_ROWID, ReadTransaction
 from dura.records import CountRow, FailingTasks, PoolRow, Symptom
 from dura.records.pools import living
 from dura.store.queries.health.judgements import judgements, recorded_until
 from dura.store.queries.health.measuring import ends, presents
 from dura.store.queries.health.rules import ENOUGH, Evidence, judge
 from dura.store.queries.health.usual import Usual
-from dura.store.queries.read_transaction import LAST_ROWID, ReadTransaction
 from dura.store.series import HOUR, MINUTE, Period, text_at
 
 SAMPLE: Final = 500

@@ -18,12 +18,13 @@ from typing import Final
 from dura.base.clock import add_seconds
 from dura.base.reserved import LIMIT_EVENT, RATE_EVENT
 from dura.base.states import State
+from dura.db.reading import ReadTransaction
 from dura.db.statement import with_fragments
 from dura.records import Cause, Holdup, Reason
 from dura.store.queries.conversation import has_conversations, unread_by_topic
 from dura.store.queries.pacing import RATE, rate_in, with_waiting_count
-from dura.store.queries.read_transaction import LAST_CHARACTER, ReadTransaction, moment_of
 from dura.store.queries.recent import error_of
+from dura.store.queries.rows import LAST_CHARACTER, moment_of
 from dura.store.queries.runs import deferred_ids
 from dura.store.queries.why import suspects
 from dura.store.queries.why.chains import TROUBLE, Node, Wait, chain

@@ -8,11 +8,11 @@ from dataclasses import replace
 from datetime import datetime
 from typing import NamedTuple
 
+from dura.db.reading import ReadTransaction
 from dura.records import Cause, CountRow, DeferredTasks, Lease, PoolRow, QueueRow, Reason, WorkerRow
 from dura.records.pools import MAX_WAITING_ASYNC_TASKS, MAX_WAITING_THREADS, last_to_end, taking_tasks
 from dura.records.reasons import LATE_SECONDS, LONG_WAIT_SECONDS, ONE_OF_SEVERAL
 from dura.records.rows import strangers
-from dura.store.queries.read_transaction import ReadTransaction
 from dura.store.queries.why.chains import TROUBLE, Wait, rank
 from dura.store.queries.why.running import RunningTasks
 

@@ -16,7 +16,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from dura.base.reserved import AWAITED, CHILDREN_ENDED, ENDED, LIMIT_EVENT
-from dura.store.queries.read_transaction import LAST_CHARACTER, ReadTransaction
+from dura.db.reading import ReadTransaction
+from dura.store.queries.rows import LAST_CHARACTER
 
 _MAX_SEARCHED_KEYS: Final = 5_000
 _MAX_SEARCHED_ROWS: Final = 10_000
