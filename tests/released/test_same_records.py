@@ -1,0 +1,76 @@
+"""After the upgrade, `Monitor` shows all that 2.13.0 has shown of the same store. The release's code comes from git."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import dura
+from dura import DurableEngine
+from released import history
+from released.dumps import restore
+from released.stored_schemas import store_of
+from released.world import World
+
+STORED_JSON = {"value", "failure_reason", "meta"}
+"""The migration may add keys to these texts."""
+
+CHANGED = {"file", "read_seconds", "ready", "overlap", "other_arguments"}
+"""The finished cancellation makes more tasks ready. The changelog has upgrade steps for the last two."""
+
+GUESSES = {"spawn", "map", "started_again", "child_not_undone", "may_have_happened"}
+
+
+def shown_by(source, address, world):
+    command = [sys.executable, "-P", Path(__file__).with_name("shown.py"), str(address), str(world.seconds)]
+    return json.loads(subprocess.check_output(command, env={**os.environ, "PYTHONPATH": str(source)}))
+
+
+def is_meant_to_change(record):
+    """The upgrade finishes a cancellation, drops the reports of guesses, and moves marks out of the checkpoints."""
+    if not isinstance(record, dict):
+        return False
+    task = record.get("task") if isinstance(record.get("task"), dict) else record
+    return (
+        "half_cancelled_family" in str(task.get("params"))
+        or (record.get("kind") in GUESSES and "unused" in record)
+        or str(record.get("name")).startswith("begins irreversible step: ")
+    )
+
+
+def losses(old, new, place):
+    if isinstance(old, dict) and isinstance(new, dict):
+        for key in old.keys() - CHANGED:
+            before, after = old[key], new.get(key, "missing")
+            if key in STORED_JSON and before != after and str(before)[0] == str(after)[0] == "{":
+                before, after = json.loads(before), json.loads(after)
+            if not is_meant_to_change(before):
+                yield from losses(before, after, f"{place}.{key}")
+    elif isinstance(old, list) and isinstance(new, list):
+        old, new = ([each for each in found if not is_meant_to_change(each)] for found in (old, new))
+        if len(old) != len(new):
+            yield f"{place} had {len(old)} entries, and has {len(new)}"
+        else:
+            for before, after in zip(old, new, strict=True):
+                yield from losses(before, after, f"{place}[]")
+    elif old != new:
+        yield f"{place} was {old!r}, and is {new!r}"
+
+
+def test_no_task_event_state_key_schedule_or_audit_entry_loses_a_field(path, server, tmp_path):
+    if problem := history.missing("2.13.0"):
+        pytest.skip(problem)
+    history.extract("2.13.0", tmp_path, "src")
+    store = store_of("2.13.0", server)
+    restore(store, path)
+    world = World.load(store)
+    old = shown_by(tmp_path / "src", path, world)
+    DurableEngine(path, clock=world.now).close()
+    new = shown_by(Path(dura.__file__).parents[1], path, world)
+
+    assert len(old["task"]) > 500
+    assert all(old[part] for part in ("events", "state", "schedules", "audit", "paused", "expectations"))
+    assert list(losses(old, new, "")) == []
