@@ -13,8 +13,8 @@ import psycopg
 import pytest
 
 from dura import DurableEngine
+from dura.db.pool_numbers import pool_number
 from dura.db.postgres import sessions
-from dura.store.holders import pool_number
 from postgres.pools import HOUR, machine, reaches, spawn
 from postgres.server import LocalServer, Standby
 from soak.killer import Killer, Program, processes

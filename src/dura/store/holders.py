@@ -6,29 +6,15 @@ whether that lock is still held.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 from zlib import crc32
 
 from dura.base.clock import add_seconds
-from dura.base.ids import new_id
 from dura.base.system.processes import process_presence
 from dura.db.connection import Connection
 from dura.db.damage import fetch
 from dura.db.transaction import Transaction
-
-_DIGITS: Final = 6
-"""Hexadecimal digits in a pool number. Two pools with the same number both count as alive until both end."""
-
-_FORM: Final = re.compile(rf"(?:[a-z][0-9]{{1,10}}-)?[0-9a-f]{{{_DIGITS}}}")
-"""Matches a pool number.
-
-If the pool's lock is a file, the number begins with the kind of lock and the process id.
-"""
-
-_NUMBER: Final = re.compile(rf":[0-9]+:worker_[0-9]+~({_FORM.pattern})\Z")
-"""Finds the pool's number in a worker's id. A program is unlikely to choose an id of this form."""
 
 _MAX_DOUBLINGS: Final = 20
 """Maximum doublings of the one-second backoff after a crash. That makes 12 days, longer than any lease."""
@@ -54,27 +40,6 @@ class LeaseHolder(NamedTuple):
         wait = 2 ** min(self.reclaims, _MAX_DOUBLINGS) - 1
         spread = 0.5 + crc32(self.run_id.encode(errors="replace")) / 2**32
         return min(self.expires_at, add_seconds(now, wait * spread))
-
-
-def new_pool_number() -> str:
-    """A random number for a pool, in hexadecimal digits."""
-    return new_id()[-_DIGITS:]
-
-
-def is_pool_number(text: str) -> bool:
-    """Whether a stored text is the number of a pool."""
-    return _FORM.fullmatch(text) is not None
-
-
-def lock_kind(number: str) -> str:
-    """Return the letter for the kind of lock file in a pool number, or "" for a lock on Linux or a server."""
-    return number[0] if "-" in number else ""
-
-
-def pool_number(worker_id: str) -> str | None:
-    """The number of the worker's pool; None if its id has none."""
-    found = _NUMBER.search(worker_id)
-    return None if found is None else found[1]
 
 
 def presence_by_id(worker_id: str) -> str:

@@ -20,11 +20,11 @@ from dura.app.declaring.steps import StepCall
 from dura.app.running.claimed import ClaimedStore
 from dura.base.clock import add_seconds, monotonic
 from dura.base.log import logger_of
+from dura.db.pool_numbers import pool_number
 from dura.db.transaction import Transaction
 from dura.errors import EngineError
 from dura.records.outcomes import Attempts, Entry, History
 from dura.store import calls, requeue
-from dura.store.holders import pool_number
 
 logger = logger_of("dura.app")
 

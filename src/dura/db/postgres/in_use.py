@@ -12,11 +12,11 @@ from time import monotonic, sleep
 from typing import Final
 
 from dura.base.clock import to_text
+from dura.db.older_workers import lease_holders, unended_pools
 from dura.db.postgres import sessions
 from dura.db.postgres.connection import ServerConnection
 from dura.db.tables import ALL
 from dura.db.upgrade import POLL_SECONDS, still_in_use
-from dura.store.older_workers import lease_holders, unended_pools
 
 _MAX_WAIT_SECONDS: Final = 1.0
 """How long the server may take to notice that the process of a pool has ended."""

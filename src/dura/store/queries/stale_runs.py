@@ -13,10 +13,10 @@ from dataclasses import replace
 from dura.base.reserved import StateNamespace
 from dura.base.states import State
 from dura.db.connection import Row
+from dura.db.pool_numbers import pool_number
 from dura.db.reading import ReadTransaction
 from dura.records import PoolRow, WorkerRow
 from dura.records.pools import StaleRun, living
-from dura.store.holders import pool_number
 from dura.store.queries.pools import pools, renewing_workers, stack_in
 from dura.store.queries.rows import json_of, moment_of
 
