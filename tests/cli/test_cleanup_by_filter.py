@@ -104,7 +104,7 @@ def test_no_row_and_after_compaction_no_byte_holds_a_value_of_a_removed_task(
     assert dura("requeue", orders.path, "--filter", line).code == 0
     orders.sandbox.advance(hours=1)
     holding = {table for table, found in dump(orders.path).items() if SECRET in str(found)}
-    assert holding >= {"tasks", "runs", "checkpoints", "events", "state", "dura_messages", "dura_items"}
+    assert holding >= {"tasks", "runs", "checkpoints", "events", "dura_audit", "dura_messages", "dura_items"}
 
     done = dura("cleanup", orders.path, "--filter", line)
     assert (done.code, done.out) == (0, "removed 6 tasks\n")
@@ -160,7 +160,7 @@ def test_a_wrong_filter_and_a_dry_run_remove_nothing(
 ) -> None:
     before = dump(shop.path)
     assert dura("cleanup", shop.path, *words).code == code
-    assert dump(shop.path) | {"state": before["state"]} == before
+    assert dump(shop.path) | {"dura_audit": before["dura_audit"]} == before
 
 
 def test_it_asks_on_a_terminal_and_leaves_a_task_that_was_requeued_meanwhile(

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
 from cli.shop import Command, Shop
@@ -57,10 +55,8 @@ def test_a_released_task_is_pending_and_a_claim_that_was_seen_is_compared(dura: 
     assert (done.code, done.err) == (0, "")
     found = rows(shop.path, "SELECT state, reclaims FROM runs WHERE run_id = ?", run["run_id"])
     assert found == [("pending", 1)]
-    [entry] = rows(
-        shop.path, "SELECT value FROM state WHERE namespace = 'dura.audit' AND value LIKE '%hangs%'"
-    )
-    assert json.loads(entry[0])["action"] == "release"
+    [entry] = rows(shop.path, "SELECT action FROM dura_audit WHERE reason LIKE '%hangs%'")
+    assert entry[0] == "release"
 
 
 def test_a_name_with_control_characters_is_shown_as_escapes(dura: Command, shop: Shop) -> None:

@@ -12,6 +12,7 @@ import pytest
 from cli.shop import Command, Shop
 from dura import DurableEngine
 from dura.base.clock import system_clock
+from support.audit import audit_entries
 from support.claims import claim
 from support.stores import dump, rows
 
@@ -22,10 +23,7 @@ def value(shop: Shop, key: str) -> Any:
 
 
 def last_entry(shop: Shop) -> dict[str, Any]:
-    [(entry,)] = rows(
-        shop.path, "SELECT value FROM state WHERE namespace = 'dura.audit' ORDER BY key DESC LIMIT 1"
-    )
-    return dict(json.loads(entry))
+    return audit_entries(shop.path)[-1]
 
 
 def test_a_key_is_set_with_who_why_and_what_was_there(dura: Command, shop: Shop) -> None:

@@ -33,7 +33,6 @@ def commands(failed: str) -> list[list[str]]:
     """Every command that looks and would show the secret."""
     return [
         ["status"], ["tasks"], ["task", failed], ["events"], ["state", "stripe"], ["state", "stripe", "api_key"], ["audit"],
-        ["state", "dura.audit"],
     ]  # fmt: skip
 
 

@@ -16,6 +16,7 @@ from dura.actions.parameters import with_secrets
 from dura.monitor import Monitor
 from dura.records import Want
 from dura.redaction import MARK, Redaction
+from support.audit import audit_entries
 from support.claims import claim
 from support.registered import registered
 from support.stores import Address, rows
@@ -120,7 +121,7 @@ def test_a_rerun_keeps_secrets_also_in_parameters_too_long_to_show(
     done = dura("rerun", path, old, "to=b", f'login={{"user": "v", "password": "{MARK}"}}', "--json")
     assert params(path) == [stored, stored | {"to": "b", "login": {"user": "v", "password": "hunter2"}}]
     assert claim(engine, queue="q").task_id == (new := done.json["tasks"][0]["task_id"])
-    [(entry,)] = rows(path, "SELECT value FROM state WHERE namespace = 'dura.audit'")
+    [entry] = map(str, audit_entries(path))
     assert (old in entry, new in entry, "hunter2" in entry + done.out) == (True, True, False)
 
 

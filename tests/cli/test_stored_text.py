@@ -78,12 +78,13 @@ def test_every_value_of_a_repeated_secret_name_is_hidden(dura: Command, shop: Sh
         connection.execute("UPDATE tasks SET params = ?", (secret,))
         entry = '{"action":"set","target":"a/token","before":"\\"hunter5\\"","before":"\\"hunter6\\"","after":"1"}'
         connection.execute(
-            "INSERT INTO state VALUES ('dura.audit', 'x', ?, '2026-01-01T00:00:00.000000+00:00')", (entry,)
+            "INSERT INTO dura_audit (entry_id, at, actor, action, target, before, after, on_task, original) "
+            "VALUES ('x', '2026-01-01T00:00:00.000000+00:00', '', 'set', 'a/token', '\"hunter5\"', '1', 0, ?)",
+            (entry,),
         )
     for command in (
         ("task", shop.path, shop.failed),
         ("audit", shop.path),
-        ("state", shop.path, "dura.audit"),
     ):
         for form in ((), ("--json",)):
             out = dura(*command, *form).out

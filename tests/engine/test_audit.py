@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from dura import DurableEngine, EngineError, InvalidValue
+from dura import DurableEngine, EngineError
+from support.audit import audit_entries
 from support.claims import started
 from support.stores import Address, refusing, rows
 
@@ -16,7 +17,7 @@ pytestmark = pytest.mark.core
 
 
 def entries(engine: DurableEngine) -> list[dict[str, Any]]:
-    return list(engine.list_state("dura.audit").values())
+    return audit_entries(engine.db_path)
 
 
 def test_every_action_with_an_actor_leaves_one_entry(engine: DurableEngine) -> None:
@@ -113,7 +114,7 @@ def test_what_changed_nothing_leaves_no_entry(engine: DurableEngine) -> None:
 
 def test_an_entry_that_cannot_be_written_undoes_its_action(engine: DurableEngine, path: Address) -> None:
     task = started(engine)
-    with refusing(path, "state", "NEW.namespace = 'dura.audit'"):
+    with refusing(path, "dura_audit", "NEW.actor = 'ana'"):
         with pytest.raises(EngineError):
             engine.cancel_task(task.task_id, actor="ana")
         with pytest.raises(EngineError):
@@ -131,16 +132,3 @@ def test_entries_are_in_the_order_of_the_actions(engine: DurableEngine) -> None:
 def test_a_large_payload_is_named_in_short(engine: DurableEngine) -> None:
     engine.emit_event(event_name="e", payload="x" * 10_000, actor="ana")
     assert len(entries(engine)[0]["after"]) <= 500
-
-
-def test_users_can_read_the_audit_but_not_write_it(engine: DurableEngine) -> None:
-    engine.emit_event(event_name="e", actor="ana")
-    ((key, _),) = engine.list_state("dura.audit").items()
-    assert engine.get_state(namespace="dura.audit", key=key)["actor"] == "ana"
-    for write in (
-        lambda: engine.set_state(namespace="dura.audit", key=key, value=1),
-        lambda: engine.delete_state(namespace="dura.audit", key=key),
-        lambda: engine.update_state(namespace="dura.audit", key=key, fn=lambda _: 1),
-    ):
-        with pytest.raises(InvalidValue, match=r"dura\."):
-            write()

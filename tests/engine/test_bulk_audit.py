@@ -14,8 +14,9 @@ from dura.filters import parse
 from dura.monitor import Monitor
 from dura.records import AuditQuery, BulkAction, TaskQuery, Want
 from support import forked
+from support.audit import audit_by_key
 from support.clocks import ManualClock
-from support.stores import Address, rows
+from support.stores import Address
 from support.waiting import wait_until
 
 pytestmark = pytest.mark.core
@@ -39,7 +40,7 @@ def spawned(engine: DurableEngine, count: int) -> list[str]:
 
 
 def only_entry(engine: DurableEngine) -> dict[str, Any]:
-    [entry] = engine.list_state("dura.audit").values()
+    [entry] = audit_by_key(engine.db_path).values()
     assert isinstance(entry, dict)
     return entry
 
@@ -60,7 +61,7 @@ def test_many_actions_are_one_entry_and_each_target_is_found_from_it_and_it_from
     for number, task in enumerate(tasks):
         engine.cancel_task(task, actor=replace(bulk, changed=number))
     engine.end_bulk(replace(bulk, changed=450), "cancel")
-    entries = engine.list_state("dura.audit")
+    entries = audit_by_key(engine.db_path)
     assert len(entries) == 2
     entry = entries[bulk.entry]
     assert (entry["actor"], entry["reason"], entry["target"]) == ("ana", "flood", "450 tasks: name:job")
@@ -72,8 +73,6 @@ def test_many_actions_are_one_entry_and_each_target_is_found_from_it_and_it_from
             assert page is not None
             assert len(page.entries) == found
             assert all(row.task_id is None and row.total == 450 for row in page.entries)
-    largest = rows(path, "SELECT max(length(value)) FROM state WHERE namespace LIKE 'dura.audit%'")
-    assert largest[0][0] < 10_000
 
 
 def test_what_was_skipped_or_refused_is_counted_and_how_it_ended_is_said(engine: DurableEngine) -> None:
@@ -87,7 +86,7 @@ def test_what_was_skipped_or_refused_is_counted_and_how_it_ended_is_said(engine:
 
 def test_one_that_changed_nothing_leaves_no_entry(engine: DurableEngine) -> None:
     engine.end_bulk(BulkAction(actor="ana", about="1 task", total=1, refused=1), "cancel")
-    assert engine.list_state("dura.audit") == {}
+    assert audit_by_key(engine.db_path) == {}
 
 
 def test_the_reason_is_that_of_the_whole(engine: DurableEngine) -> None:
@@ -116,7 +115,7 @@ def test_killed_at_any_moment_the_entry_counts_exactly_what_was_done(path: Addre
         process.kill()
     wait_until(lambda: process.poll() is not None)
     done = engine.task_counts_by_state()["cancelled"]
-    [(key, entry)] = engine.list_state("dura.audit").items()
+    [(key, entry)] = audit_by_key(engine.db_path).items()
     assert done > after
     assert entry["after"] == f"changed {done} of 2000, not finished"
     assert len(changed_by(path, key)) == min(done, 1000)

@@ -328,7 +328,9 @@ def test_audit_entries_about_tasks_say_so_and_stay_on_the_tasks_page(
     before = [json.loads(value) for (value,) in rows(path, sql)]
     upgrade(path)
     assert {entry["action"] for entry in before if "on_task" not in entry} >= {"answer", "cancel", "pause"}
-    assert [json.loads(value) for (value,) in rows(path, sql)] == [
+    with Monitor(path) as monitor:
+        after = monitor.snapshot(Want(audit=1_000)).audit
+    assert [json.loads(entry.value) for entry in reversed(after)] == [
         entry | {"on_task": True} if entry["action"] in ON_TASKS else entry for entry in before
     ]
     cancelled = next(entry["target"] for entry in before if entry["action"] == "cancel")
@@ -416,7 +418,10 @@ def test_damaged_json_stays_as_it_is(path: Address, written_by: Restore) -> None
     damages = [upgradable, f"{upgradable}, }}", f"[{upgradable}}}]", "", "7", "null", "{}", "[" * 100_000]
     for number, text in enumerate(damages):
         add_task(path, f"damaged-{number}", text, kept_times=text, ending=text, owed=text)
-        for namespace in ("dura.retentions", "dura.schedules", "dura.audit"):
+        for namespace in (
+            "dura.retentions",
+            "dura.schedules",
+        ):
             add_state(path, namespace, f"damaged-{number}", text)
 
     def damaged_rows() -> dict[str, list[list[Any]]]:

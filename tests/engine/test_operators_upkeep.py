@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 from typing import Any
@@ -13,6 +12,7 @@ from dura import ActionRefused, DurableEngine, InvalidValue
 from dura.monitor import Monitor
 from dura.records import Removable, StepCount, Want
 from dura.store import cleanup
+from support.audit import audit_entries
 from support.claims import started
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows
@@ -23,8 +23,7 @@ WHO: dict[str, Any] = {"actor": "ann@web1", "reason": "stuck"}
 
 
 def audit(path: Address) -> list[dict[str, Any]]:
-    found = rows(path, "SELECT value FROM state WHERE namespace = 'dura.audit' ORDER BY key")
-    return [json.loads(value) for (value,) in found]
+    return audit_entries(path)
 
 
 def seen_at(path: Address, key: str = "cursor") -> datetime:

@@ -108,14 +108,17 @@ def _read(connection: sqlite3.Connection) -> Store:
 def _memory(connection: sqlite3.Connection) -> tuple[dict[tuple[str, str], Value], list[dict[str, object]]]:
     memory: dict[tuple[str, str], Value] = {}
     audit: list[dict[str, object]] = []
+    for at, on_task, *values in connection.execute(
+        "SELECT at, on_task, actor, action, target, run_id, before, after, reason FROM dura_audit ORDER BY entry_id"
+    ):
+        entry = dict(
+            zip(("actor", "action", "target", "run", "before", "after", "reason"), values, strict=True)
+        )
+        audit.append({**entry, "at": _at(at), **({"on_task": True} if on_task else {})})
     for namespace, key, value, at in connection.execute(
         "SELECT namespace, key, value, updated_at FROM state ORDER BY namespace, key"
     ):
-        if namespace == "dura.audit":
-            entry = json.loads(value)
-            audit.append({**entry, "at": _at(entry["at"]), "run": entry.pop("run_id")})
-            del audit[-1]["run_id"]
-        elif not namespace.startswith("dura."):
+        if not namespace.startswith("dura."):
             memory[namespace, key] = Value(value, _at(at))
     return memory, audit
 

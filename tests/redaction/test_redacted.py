@@ -36,7 +36,8 @@ def look(path: Address, task_id: str, redaction: Redaction | None) -> list[Snaps
         first = monitor.snapshot(everything)
         tasks = [task.task_id for task in first.tasks.tasks] if first.tasks else []
         details = [monitor.snapshot(Want(task_id=each)) for each in tasks]
-        spaces = [monitor.snapshot(Want(namespace=name)) for name in ("app.secrets", "poller", "dura.audit")]
+        spaces = [monitor.snapshot(Want(namespace=name)) for name in ("app.secrets", "poller")]
+        spaces.append(monitor.snapshot(Want(audit=100)))
         found = [dataclasses.replace(first, found=monitor.find_tasks(task_id))]
     return [first, *details, *spaces, *found]
 

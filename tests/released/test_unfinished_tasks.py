@@ -40,7 +40,7 @@ KEPT = {
     "checkpoints": "task_id, checkpoint_name, state",
     "waits": "run_id, step_name, event_name, timeout_at",
     "events": "event_name, payload, emitted_at",
-    "state": "namespace, key, CASE WHEN namespace != 'dura.audit' THEN value END",
+    "state": "namespace, key, value",
     "step_attempts": "task_id, step_name, failures, due_at",
     "dura_failed_calls": "task_id, step_name, number, error",
     "dura_messages": "task_id, number, topic, key, read_at, value",
@@ -71,9 +71,9 @@ class Finished:
 def kept_rows(
     address: Address, tables: Iterable[str], *, upgraded: bool = False
 ) -> dict[str, set[tuple[Any, ...]]]:
-    """Of the engine's own rows in `state`, these include only the audit. No release has to keep the report of a guess."""
+    """These leave out the engine's own rows in `state`. No release has to keep the report of a guess."""
     conditions = {
-        "state": "WHERE namespace NOT LIKE 'dura.%' OR namespace = 'dura.audit'",
+        "state": "WHERE namespace NOT LIKE 'dura.%'",
         # The upgrade finishes the cancellation of these families.
         "runs": "WHERE task_id NOT IN (SELECT task_id FROM tasks WHERE params LIKE '%half_cancelled_family%')",
         "dura_discrepancies": "WHERE kind NOT IN ('map', 'started_again', 'child_not_undone', 'may_have_happened')",
@@ -93,10 +93,13 @@ def kept_rows(
 def finish(store: str, address: Address) -> Iterator[Finished]:
     restore(store, address)
     world = World.load(store)
+    audited = set(rows(address, "SELECT key, updated_at FROM state WHERE namespace = 'dura.audit'"))
     before = kept_rows(address, KEPT.keys() & dump(address).keys())
     with closing(DurableEngine(address, clock=world.now, synchronous="NORMAL")) as engine:
         after = kept_rows(address, before, upgraded=True)
         lost_rows = {table: lost for table in before if (lost := before[table] - after[table])}
+        if lost := audited - set(rows(address, "SELECT entry_id, at FROM dura_audit")):
+            lost_rows["dura_audit"] = lost
         findings = engine.check()
         cases = {name: case for name, case in CASES.items() if name in world.ids}
         app = application(engine, world, cases) if "nightly" in world.ledger else None

@@ -128,6 +128,8 @@ TABLES = (
     "dura_schedules",
     "dura_messages",
     "dura_items",
+    "dura_audit",
+    "dura_audit_targets",
     "dura_failed_calls",
     "dura_series",
     "dura_discrepancies",

@@ -103,9 +103,7 @@ def overview(store: Store) -> Lines:
     paused = store.one("SELECT updated_at FROM state WHERE namespace = 'dura.paused'")
     waiting = store.tasks("state = 'pending' AND queue = 'images'")
     asked = store.one("SELECT min(asked_at) FROM waits WHERE question IS NOT NULL")
-    for action, target, at in store.all(
-        "SELECT value ->> 'action', value ->> 'target', value ->> 'at' FROM state WHERE namespace = 'dura.audit'"
-    ):
+    for action, target, at in store.all("SELECT action, target, at FROM dura_audit ORDER BY entry_id"):
         what = "paused images, because disk" if action == "pause" else f"requeued {store.named(target)}"
         changes.append(f"{store.ago(at)} ann {what}")
     in_state = ", ".join([f"sum(state = '{state}')" for state in State])
@@ -585,10 +583,7 @@ def queues(store: Store) -> Lines:
 
 def audit(store: Store) -> Lines:
     found = store.all(
-        """
-        SELECT value ->> 'at', value ->> 'action', value ->> 'target', value ->> 'before', value ->> 'after', value ->> 'reason'
-        FROM state WHERE namespace = 'dura.audit' ORDER BY key DESC
-        """
+        "SELECT at, action, target, before, after, reason FROM dura_audit ORDER BY entry_id DESC"
     )
     lines = []
     for at, action, target, before, after, reason in found:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import json
-
 from dura.monitor import Monitor
 from dura.records import QueueRow, Snapshot, Want
+from support.audit import audit_entries
 from support.clocks import ManualClock
 from support.stores import Address, rows
 
@@ -21,8 +20,7 @@ def run_of(path: Address, task_id: str) -> dict[str, object]:
 
 def audit(path: Address) -> list[dict[str, object]]:
     """The audit entries, oldest first."""
-    found = rows(path, "SELECT value FROM state WHERE namespace = 'dura.audit' ORDER BY key")
-    return [json.loads(value) for (value,) in found]
+    return audit_entries(path)
 
 
 def look(path: Address, clock: ManualClock) -> Snapshot:

@@ -14,7 +14,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from dura.base.clock import to_text
-from dura.base.reserved import StateNamespace
+from dura.base.reserved import AUDIT_NAMESPACE
 from dura.base.states import State
 from dura.presentation.cells import plain
 from dura.presentation.problems.problem import Problem
@@ -140,9 +140,7 @@ def list_document(snapshot: Snapshot, *names: str, **more: Any) -> dict[str, Any
             parts |= {"tasks": part.tasks, "next_page": part.next_page, "paused": snapshot.paused}
         elif isinstance(part, AuditPage):
             parts["audit"] = tuple(
-                StateRow(
-                    namespace=StateNamespace.AUDIT, key=entry.key, value=entry.value, updated_at=entry.at
-                )
+                StateRow(namespace=AUDIT_NAMESPACE, key=entry.key, value=entry.value, updated_at=entry.at)
                 for entry in part.entries
             )
         else:

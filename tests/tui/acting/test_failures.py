@@ -313,10 +313,7 @@ def test_what_moved_on_is_skipped_what_does_not_fit_is_refused_and_the_rest_is_d
         (True, 1, (targets[0].title,)), (False, 1, (targets[4].title,)),
     }  # fmt: skip
     assert tally.line == "Requeued 3 tasks, skipped 1 (changed meanwhile), refused 1."
-    entries = rows(
-        path,
-        "SELECT json_extract(value, '$.actor'), json_extract(value, '$.reason'), json_extract(value, '$.after') FROM state WHERE namespace = 'dura.audit'",
-    )
+    entries = rows(path, "SELECT actor, reason, after FROM dura_audit")
     assert entries == [("ann@web1", "fixed", "changed 3 of 5, skipped 1, refused 1")]
 
 

@@ -88,7 +88,7 @@ async def test_the_engines_own_keys_are_only_read(
     engine.emit_event(event_name="x", actor="ann")
     async with running(path, clock) as pilot:
         await pilot.press("6", "t")
-        await go_to(pilot, "6", "namespace\0dura.audit")
+        await go_to(pilot, "6", "namespace\0dura.schema")
         await pilot.press("enter")
         await until(pilot, lambda: table(pilot).row_count == 1 and table(pilot).id == "state-keys")
         for key in "ED":

@@ -101,7 +101,7 @@ async def test_an_action_goes_to_the_store_whose_dialog_it_is_and_nowhere_else(
         await pilot.press("y")
         await until(pilot, lambda: mail.get_state(namespace="feeds", key="cursor") is None)
     assert engine.get_state(namespace="feeds", key="cursor") == 1
-    audits = "SELECT count(*) FROM state WHERE namespace = 'dura.audit'"
+    audits = "SELECT count(*) FROM dura_audit"
     assert [rows(file, audits) for file in (path, Path(mail.db_path))] == [[(0,)], [(1,)]]
 
 

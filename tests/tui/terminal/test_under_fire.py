@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 import subprocess
@@ -15,7 +14,8 @@ import pytest
 
 from dura import DurableEngine
 from support import forked
-from support.stores import Address, rows
+from support.audit import audit_entries
+from support.stores import Address
 from support.waiting import wait_until
 from tui.harness import PAUSES
 from tui.tmux import FOUND, Tmux
@@ -148,8 +148,7 @@ def test_what_happens_while_workers_are_killed_is_seen_and_acted_upon_and_the_mo
     terminal.press("y")
     terminal.says("✓ requeued fragile")
     wait_until(lambda: live.get_task(broken).state == "completed")
-    found = rows(path, "SELECT value FROM state WHERE namespace = 'dura.audit' ORDER BY key")
-    assert [json.loads(value)["action"] for (value,) in found] == ["emit", "requeue"]
+    assert [entry["action"] for entry in audit_entries(path)] == ["emit", "requeue"]
 
     # Killed in the middle of its work, it leaves a store that is whole, and shows it again.
     os.kill(terminal.pid, signal.SIGKILL)

@@ -68,12 +68,12 @@ def test_an_invalid_entry_is_shown_as_far_as_it_goes(
     path: Address, acted: list[str], clock: ManualClock
 ) -> None:
     with plain(path) as connection:
-        for key, value in (("zz1", "not json"), ("zz2", "[1]"), ("zz3", '{"actor": 7, "target": null}')):
-            connection.execute("INSERT INTO state VALUES ('dura.audit', ?, ?, 'no time')", (key, value))
-    entries = page(path, clock, limit=3).entries
-    assert [(entry.actor, entry.at, entry.task_id) for entry in entries] == [("7", None, None), ("", None, None), ("", None, None)]  # fmt: skip
-    with plain(path) as connection:
-        connection.execute("DELETE FROM state WHERE key LIKE 'zz%'")
+        connection.execute(
+            "INSERT INTO dura_audit (entry_id, at, actor, action, target, on_task, original) "
+            "VALUES ('zz', 'no time', '7', '', '', 0, 'not json')"
+        )
+    [entry] = page(path, clock, limit=1).entries
+    assert (entry.actor, entry.at, entry.task_id, entry.value) == ("7", None, None, "not json")
 
 
 @pytest.mark.parametrize(

@@ -384,3 +384,67 @@ INSERT INTO dura_chores (kind, subject)
 SELECT CASE namespace WHEN 'dura.removals' THEN 'removal' ELSE 'family' END, key FROM state
 WHERE namespace IN ('dura.removals', 'dura.families');
 DELETE FROM state WHERE namespace IN ('dura.removals', 'dura.families');
+
+-- The audit log has its own tables.
+CREATE TABLE dura_audit (
+    entry_id TEXT NOT NULL PRIMARY KEY,
+    at       TEXT NOT NULL,
+    actor    TEXT NOT NULL,
+    action   TEXT NOT NULL,
+    target   TEXT NOT NULL,
+    run_id   TEXT,
+    before   TEXT,
+    after    TEXT,
+    reason   TEXT,
+    on_task  INTEGER NOT NULL,
+    total    INTEGER,
+    changed  INTEGER,
+    skipped  INTEGER,
+    refused  INTEGER,
+    ended    TEXT,
+    each     TEXT,
+    original TEXT
+) STRICT;
+
+CREATE TABLE dura_audit_targets (
+    entry_id TEXT NOT NULL,
+    target   TEXT NOT NULL
+) STRICT;
+
+-- A column can hold neither a NUL nor half a surrogate pair, so their escapes become that of U+FFFD.
+WITH escaped AS (
+    SELECT key, value, updated_at,
+           CASE WHEN json_valid(value) THEN replace(replace(value, '\\', '\u005c'), '\u0000', '\ufffd') ELSE '{}' END AS text
+    FROM state WHERE namespace = 'dura.audit'
+), entries AS MATERIALIZED (
+    SELECT key, value, updated_at,
+           CASE WHEN text GLOB '*\ud[89ab]??[^\]*' OR text GLOB '*[^d]???\ud[c-f]*' THEN replace(text, '\ud', '\ufffd') ELSE text END AS entry
+    FROM escaped
+)
+INSERT INTO dura_audit
+SELECT key, COALESCE(updated_at, ''), COALESCE(json_extract(entry, '$.actor'), ''), COALESCE(json_extract(entry, '$.action'), ''),
+       COALESCE(json_extract(entry, '$.target'), ''), json_extract(entry, '$.run_id'), json_extract(entry, '$.before'),
+       json_extract(entry, '$.after'), json_extract(entry, '$.reason'), json_type(entry, '$.on_task') IS 'true',
+       CASE WHEN json_type(entry, '$.total') = 'integer' THEN CAST(json_extract(entry, '$.total') AS INTEGER) END,
+       CAST(json_extract(entry, '$.changed') AS INTEGER), CAST(json_extract(entry, '$.skipped') AS INTEGER),
+       CAST(json_extract(entry, '$.refused') AS INTEGER), json_extract(entry, '$.ended'), json_extract(entry, '$.each'),
+       CASE WHEN instr(entry, '\ufffd') = 0 AND json_extract(entry, '$.at') = updated_at
+           AND (SELECT group_concat(j.key, ' ') FROM json_each(entry) j WHERE j.key != 'on_task' OR j.type != 'true') IN (
+               'at actor action target run_id before after reason',
+               'at actor action target run_id before after reason total changed skipped refused ended each')
+       THEN NULL ELSE value END
+FROM entries ORDER BY key;
+
+INSERT INTO dura_audit_targets
+SELECT substr(rtrim(s.key, '0123456789'), 1, length(rtrim(s.key, '0123456789')) - 1), j.value
+FROM state s, json_each(CASE WHEN json_valid(s.value) THEN s.value ELSE '[]' END) j
+WHERE s.namespace = 'dura.audit.targets' AND j.type = 'text';
+
+DELETE FROM state WHERE namespace IN ('dura.audit', 'dura.audit.targets');
+
+-- What have operators done to this task?
+CREATE INDEX dura_audit_target ON dura_audit (target) WHERE length(target) <= 64;
+CREATE INDEX dura_audit_targets_target ON dura_audit_targets (target) WHERE length(target) <= 64;
+
+-- Which targets has this action changed?
+CREATE INDEX dura_audit_targets_entry ON dura_audit_targets (entry_id);

@@ -280,3 +280,29 @@ CREATE TABLE dura_chores (
     cursor  INTEGER NOT NULL DEFAULT 0,
     PRIMARY KEY (kind, subject)
 ) STRICT;
+CREATE TABLE dura_audit (
+    entry_id TEXT NOT NULL PRIMARY KEY,
+    at       TEXT NOT NULL,
+    actor    TEXT NOT NULL,
+    action   TEXT NOT NULL,
+    target   TEXT NOT NULL,
+    run_id   TEXT,
+    before   TEXT,
+    after    TEXT,
+    reason   TEXT,
+    on_task  INTEGER NOT NULL,
+    total    INTEGER,
+    changed  INTEGER,
+    skipped  INTEGER,
+    refused  INTEGER,
+    ended    TEXT,
+    each     TEXT,
+    original TEXT
+) STRICT;
+CREATE TABLE dura_audit_targets (
+    entry_id TEXT NOT NULL,
+    target   TEXT NOT NULL
+) STRICT;
+CREATE INDEX dura_audit_target ON dura_audit (target) WHERE length(target) <= 64;
+CREATE INDEX dura_audit_targets_target ON dura_audit_targets (target) WHERE length(target) <= 64;
+CREATE INDEX dura_audit_targets_entry ON dura_audit_targets (entry_id);
