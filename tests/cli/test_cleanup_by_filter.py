@@ -160,7 +160,7 @@ def test_a_wrong_filter_and_a_dry_run_remove_nothing(
 ) -> None:
     before = dump(shop.path)
     assert dura("cleanup", shop.path, *words).code == code
-    assert dump(shop.path) | {"dura_audit": before["dura_audit"]} == before
+    assert dump(shop.path) | {"state": before["state"]} == before
 
 
 def test_it_asks_on_a_terminal_and_leaves_a_task_that_was_requeued_meanwhile(

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from dura.db.reading import ReadTransaction, record
+from dura.db.reading import ReadTransaction
 from dura.records import TaskAction
 from dura.store.audit import IS_INDEXED
+from dura.store.queries.rows import record
 
 _MAX_ACTIONS: Final = 20
 
