@@ -25,8 +25,6 @@ from dura_tui.views.all_views import make_views
 from monitor import monitored
 from monitor.monitored import EVERYTHING, MANY, park
 from presentation import verdict_lines
-from presentation.verdict_lines import Look, fail, lines
-from sqlite.earlier_formats import take_back
 from support.claims import started
 from support.clocks import ManualClock
 from support.old_store import RELEASE_1_3_0
@@ -44,24 +42,6 @@ steps of the runs that expire first, and the tasks for which running ones wait."
 look = verdict_lines.look
 monitor = monitored.monitor
 large = monitored.large
-
-
-def test_a_count_that_was_cut_says_at_least(
-    engine: DurableEngine, look: Look, path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A store that 2.13.0 has upgraded from 1.3.0 does not count its failures until the next upgrade."""
-    for _ in range(6):
-        fail(engine, "imports", "KeyError", "'day'")
-    engine.close()
-    take_back(path, 18)
-    with plain(path) as other:
-        other.execute("DELETE FROM failure_counts")
-        other.execute("CREATE TRIGGER tasks_recounted AFTER UPDATE OF state ON tasks BEGIN SELECT 1; END")
-    monkeypatch.setattr("dura.store.queries.failure_groups._SAMPLE", 4)
-    monkeypatch.setattr("dura.store.queries.open_failures._MAX_FAILED_TASKS", 4)
-    assert lines(look()) == ["imports: at least 4 tasks failed: KeyError: 'day' (within 1s)"]
-    DurableEngine(path).close()
-    assert lines(look()) == ["imports: 6 tasks failed: KeyError: 'day' (within 1s)"]
 
 
 def test_look_that_fails_half_way_holds_nothing(engine: DurableEngine, monitor: Monitor, path: Path) -> None:

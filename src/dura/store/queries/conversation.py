@@ -39,15 +39,8 @@ _EARLIER: Final = """
 """
 
 
-def has_conversations(tx: ReadTransaction) -> bool:
-    """Whether the store has the tables for messages and streams, which older files lack."""
-    return "dura_messages_unread" in tx.indexes
-
-
 def conversation(tx: ReadTransaction, task: TaskRow, finished_steps: Collection[str]) -> Conversation | None:
     """Return the latest messages and stream items of a task, or None if it has neither."""
-    if not has_conversations(tx):
-        return None
     messages = _messages(tx, task)
     items, items_from = _items(tx, task.task_id)
     if not messages and not items:

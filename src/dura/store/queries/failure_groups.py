@@ -3,7 +3,7 @@
 For an unfiltered grouping by error, the store has counters (see `counts`), so the numbers are exact however
 many attempts there are. Only the messages and the retries come from the latest attempts.
 
-Otherwise, and in a file without these counters, the latest 5,000 attempts are read. If there are more, the
+Otherwise the latest 5,000 attempts are read. If there are more, the
 tasks that are currently failed are read separately, so that tasks with many attempts do not hide other tasks.
 """
 
@@ -74,11 +74,7 @@ def failure_groups(tx: ReadTransaction, by: str, where: Sequence[Condition] = ()
     """
     by, describes = ("error", False) if by == ERROR_TOTALS else (by, True)
     asking = asking_attempts(tx, by, where)
-    counted = (
-        _counted(tx, asking, describes=describes)
-        if by == "error" and not where and tx.counts_failures
-        else None
-    )
+    counted = _counted(tx, asking, describes=describes) if by == "error" and not where else None
     found = counted or _sampled(tx, by, where, asking)
     counts = Counter(group_key(row, by) for row in asking)
     groups = (replace(group, asking=counts[group.key]) for group in found.groups)

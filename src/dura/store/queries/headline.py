@@ -23,7 +23,7 @@ _OLDEST: Final = with_fragments("""
 def unfinished_since(tx: ReadTransaction, counts: Sequence[CountRow]) -> tuple[tuple[str, datetime], ...]:
     """Return for each name when its oldest unfinished task was spawned, the oldest first."""
     names = sorted({row.name for row in counts if row.state in LIVE})
-    if not names or "tasks_live" not in tx.indexes:
+    if not names:
         return ()
     rows = tx.rows(_OLDEST, (json.dumps(names),))
     found = [(str(name), since) for name, stored in rows if (since := moment_of(stored))]

@@ -31,8 +31,6 @@ alive.
 
 def pools(tx: ReadTransaction) -> tuple[PoolRow, ...]:
     """Return the registered pools, the newest first."""
-    if not tx.records_pools:
-        return ()
     if (found := _read.get(tx)) is not None:
         return found
     rows = tx.rows(

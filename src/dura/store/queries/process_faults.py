@@ -96,8 +96,8 @@ def _latest_ends(tx: ReadTransaction) -> list[Row]:
     of_task = "0 AS failed, t.terminal_at AS at, t.queue, t.task_name"
     worker = "(SELECT r.claimed_by FROM runs r WHERE r.run_id = t.last_attempt_run) AS worker"
     values = {"since": add_seconds(tx.now, -3_600), "limit": _SAMPLE}
-    failed = tx.rows(latest_failures(tx, f"{of_run}, {name}"), values)
-    completed = tx.rows(latest_tasks(tx, f"{of_task}, {worker}"), values | {"state": State.COMPLETED.value})
+    failed = tx.rows(latest_failures(f"{of_run}, {name}"), values)
+    completed = tx.rows(latest_tasks(f"{of_task}, {worker}"), values | {"state": State.COMPLETED.value})
     cut = max((str(rows[-1]["at"]) for rows in (failed, completed) if len(rows) == _SAMPLE), default="")
     ends = [row for row in completed + failed if str(row["at"]) > cut and not tx.truncated]
     return sorted(ends, key=lambda row: str(row["at"]), reverse=True)

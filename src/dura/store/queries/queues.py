@@ -1,7 +1,6 @@
 """Counts tasks by queue, name and state, and measures each queue's ready work and throughput.
 
-The store's counters make this equally cheap at any size. A file of dura 1.3.0 has no counters, so its tasks
-are counted state by state. If that hits the time limit, the counts are lower bounds.
+The store's counters make this equally cheap at any size.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from typing import Final
 
 from dura.base.clock import add_seconds
 from dura.base.reserved import StateNamespace
-from dura.base.states import LIVE, TERMINAL, State
+from dura.base.states import TERMINAL, State
 from dura.db.connection import Row
 from dura.db.counts import COUNTERS, parse_key
 from dura.db.marks import Mark
@@ -27,12 +26,6 @@ from dura.store.lookup import SLOTS_IN_USE
 from dura.store.queries.recent import RATE_SECONDS, rate_of, rate_period, tasks_ended_by
 from dura.store.queries.rows import distinct, json_of, moment_of, name_of
 
-_BATCH: Final = 20_000
-"""Number of tasks that one query counts in a file without counters, so that a timeout loses little work."""
-
-_COUNTING_ORDER: Final = (*LIVE, State.FAILED, State.CANCELLED, State.COMPLETED)
-"""The most important states, which also have the fewest tasks, come first."""
-
 _MAX_PRIORITIES: Final = 1_000
 """Maximum number of priorities, over all queues, whose oldest pending run is looked up."""
 
@@ -42,7 +35,12 @@ _SAMPLE: Final = 2_000
 
 def counts(tx: ReadTransaction) -> tuple[CountRow, ...]:
     """Count tasks by queue, name and state, in that order."""
-    found = _counters(tx) if tx.has_counters else _counted(tx)
+    found: Counter[tuple[str, str, str]] = Counter()
+    for stored_key, count in tx.rows(COUNTERS):
+        if (key := parse_key(stored_key)) is None:
+            tx.truncated = True
+        else:
+            found[key] += count
     return tuple(
         CountRow(queue=queue, name=name, state=state, count=count)
         for (queue, name, state), count in sorted(found.items())
@@ -50,48 +48,12 @@ def counts(tx: ReadTransaction) -> tuple[CountRow, ...]:
     )
 
 
-def _counters(tx: ReadTransaction) -> Counter[tuple[str, str, str]]:
-    found: Counter[tuple[str, str, str]] = Counter()
-    for stored_key, count in tx.rows(COUNTERS):
-        key = parse_key(stored_key)
-        if key is None:
-            tx.truncated = True
-        else:
-            found[key] += count
-    return found
-
-
-def _counted(tx: ReadTransaction) -> Counter[tuple[str, str, str]]:
-    found: Counter[tuple[str, str, str]] = Counter()
-    for state in _COUNTING_ORDER:
-        last: int | None = -(2**63)
-        while last is not None:
-            groups = tx.rows(
-                """
-                SELECT queue, task_name, COUNT(*) AS tasks, MAX(seq) AS last
-                FROM (SELECT queue, task_name, rowid AS seq FROM tasks WHERE state = ? AND rowid > ?
-                      ORDER BY rowid LIMIT ?) t
-                GROUP BY queue, task_name
-                """,
-                (state.value, last, _BATCH),
-            )
-            if tx.truncated:
-                return found
-            for row in groups:
-                found[(row["queue"], row["task_name"], state.value)] += row["tasks"]
-            last = max((row["last"] for row in groups), default=None)
-    return found
-
-
 def ready(tx: ReadTransaction, known: tuple[CountRow, ...]) -> int:
     """Count the runs that can be claimed now, which are the pending runs and the sleeping runs that are due.
 
     `known` is the result of `counts`.
     """
-    if tx.has_counters:
-        pending = sum(row.count for row in known if row.state == State.PENDING)
-    else:
-        pending = tx.count("SELECT COUNT(*) FROM runs WHERE state = 'pending'")
+    pending = sum(row.count for row in known if row.state == State.PENDING)
     return pending + tx.count(
         "SELECT COUNT(*) FROM runs WHERE state = 'sleeping' AND available_at <= ?", (tx.now,)
     )
@@ -105,9 +67,6 @@ def oldest_due(tx: ReadTransaction) -> datetime | None:
 
 def _oldest_pending(tx: ReadTransaction) -> list[tuple[str, datetime | None]]:
     """Return the queue and due time of the oldest pending run for each combination of queue and priority."""
-    if "runs_pending" not in tx.indexes:
-        row = tx.first("SELECT MIN(available_at) FROM runs WHERE state = 'pending'")
-        return [("default", moment_of(row[0]))] if row else []
     oldest: list[tuple[str, datetime | None]] = []
     below = [
         (queue, math.inf) for queue in distinct(tx, "queue", "runs WHERE state = 'pending'", _MAX_PRIORITIES)

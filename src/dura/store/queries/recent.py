@@ -1,12 +1,7 @@
-"""Reads recently ended tasks and failed attempts, and computes rates, throughput and durations.
-
-A store of dura 1.3.0 has no indexes on the times of ends and failures. In such a store, the newest tasks and
-the attempts that were due last are sampled instead.
-"""
+"""Reads recently ended tasks and failed attempts, and computes rates, throughput and durations."""
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections import defaultdict
 from datetime import datetime
 from itertools import pairwise
@@ -35,7 +30,7 @@ _BUCKETS: Final[dict[Period, tuple[int, float]]] = {"10m": (60, 10.0), "1h": (60
 """For each period of the throughput chart, the number of buckets and the length of a bucket in seconds."""
 
 _SAMPLE: Final = 5_000
-"""Rows of each kind that `throughput` reads from a file without the indexes."""
+"""Maximum number of completed tasks from which `task_times` are computed."""
 
 _COMPLETED: Final = (
     "SELECT COUNT(*) FROM tasks WHERE state = 'completed' AND terminal_at > ? AND terminal_at <= ?"
@@ -43,49 +38,32 @@ _COMPLETED: Final = (
 _FAILED: Final = "SELECT COUNT(*) FROM runs WHERE state = 'failed' AND failed_at > ? AND failed_at <= ?"
 
 
-def ended_tasks(tx: ReadTransaction, columns: str, state: State, *, since: str = "", limit: int) -> list[Row]:
+def ended_tasks(tx: ReadTransaction, columns: str, state: State, *, limit: int) -> list[Row]:
     """Return `columns` and `terminal_at` of the tasks (alias `t`) that ended in `state`, latest first."""
-    rows = tx.rows(
-        latest_tasks(tx, f"{columns}, t.terminal_at"), {"state": state.value, "since": since, "limit": limit}
+    return tx.rows(
+        latest_tasks(f"{columns}, t.terminal_at"), {"state": state.value, "since": "", "limit": limit}
     )
-    return [row for row in rows if row["terminal_at"] >= since]
 
 
-def latest_tasks(tx: ReadTransaction, columns: str) -> str:
-    """Return SQL that selects `columns` of the latest `:limit` tasks (alias `t`) that ended in `:state`.
-
-    Tasks that ended before `:since` are left out only if the store has an index for that.
-    """
-    if "tasks_terminal" in tx.indexes:
-        order = "t.terminal_at >= :since ORDER BY t.terminal_at"
-    else:
-        order = "t.terminal_at IS NOT NULL ORDER BY t.rowid"
-    return f"SELECT {columns} FROM tasks t WHERE t.state = :state AND {order} DESC LIMIT :limit"  # noqa: S608 - constants
+def latest_tasks(columns: str) -> str:
+    """Return SQL for `columns` of the latest `:limit` tasks (alias `t`) that ended in `:state` since `:since`."""
+    return f"""
+        SELECT {columns} FROM tasks t WHERE t.state = :state AND t.terminal_at >= :since
+        ORDER BY t.terminal_at DESC LIMIT :limit
+    """  # noqa: S608 - constants
 
 
-def failed_attempts(
-    tx: ReadTransaction, columns: str, *, since: str = "", limit: int, sample: int | None = None
-) -> list[Row]:
-    """Return `columns` of runs `r` that failed, and `failed_at`, the latest failure first.
-
-    From a file without an index on `failed_at`, `sample` rows are read, by default `limit`.
-    """
-    most = limit if "runs_failed" in tx.indexes else sample or limit
-    rows = tx.rows(latest_failures(tx, f"{columns}, r.failed_at"), {"since": since, "limit": most})
-    found = [row for row in rows if row["failed_at"] >= since]
-    return sorted(found, key=lambda row: row["failed_at"], reverse=True)[:limit]
+def failed_attempts(tx: ReadTransaction, columns: str, *, limit: int) -> list[Row]:
+    """Return `columns` of runs `r` that failed, and `failed_at`, the latest failure first."""
+    return tx.rows(latest_failures(f"{columns}, r.failed_at"), {"since": "", "limit": limit})
 
 
-def latest_failures(tx: ReadTransaction, columns: str) -> str:
-    """Return SQL that selects `columns` of the latest `:limit` failed runs (alias `r`).
-
-    Runs that failed before `:since` are left out only if the store has an index for that.
-    """
-    if "runs_failed" in tx.indexes:
-        order = "r.failed_at >= :since ORDER BY r.failed_at"
-    else:
-        order = "r.failed_at IS NOT NULL ORDER BY r.available_at"
-    return f"SELECT {columns} FROM runs r WHERE r.state = 'failed' AND {order} DESC LIMIT :limit"  # noqa: S608 - constants
+def latest_failures(columns: str) -> str:
+    """Return SQL for `columns` of the latest `:limit` runs (alias `r`) that failed since `:since`."""
+    return f"""
+        SELECT {columns} FROM runs r WHERE r.state = 'failed' AND r.failed_at >= :since
+        ORDER BY r.failed_at DESC LIMIT :limit
+    """  # noqa: S608 - constants
 
 
 def error_of(tx: ReadTransaction, run: str, *values: object) -> str:
@@ -111,7 +89,7 @@ def tasks_ended_by(
 
     Also return whether `limit` was reached, so that there may be more.
     """
-    latest = latest_tasks(tx, f"{key} AS key, t.terminal_at AS at")
+    latest = latest_tasks(f"{key} AS key, t.terminal_at AS at")
     return _ended_by(tx, latest, {"state": state.value, "since": since, "limit": limit})
 
 
@@ -120,7 +98,7 @@ def attempts_failed_by(tx: ReadTransaction, key: str, *, since: str, limit: int)
 
     Also return whether `limit` was reached, so that there may be more.
     """
-    latest = latest_failures(tx, f"{key} AS key, r.failed_at AS at")
+    latest = latest_failures(f"{key} AS key, r.failed_at AS at")
     return _ended_by(tx, latest, {"since": since, "limit": limit})
 
 
@@ -130,7 +108,7 @@ def _ended_by(tx: ReadTransaction, latest: str, values: dict[str, str | int]) ->
         SELECT key, count(*) AS count, min(at) AS first_at, max(at) AS last_at,
             count(CASE WHEN at >= :lately THEN 1 END) AS lately,
                count(CASE WHEN at > :minute THEN 1 END) AS last_minute
-        FROM ({latest}) latest WHERE at >= :since GROUP BY key
+        FROM ({latest}) latest GROUP BY key
         """,  # noqa: S608 - constants
         {**values, "lately": add_seconds(tx.now, -RATE_SECONDS), "minute": add_seconds(tx.now, -60)},
     )
@@ -172,13 +150,8 @@ def throughput(tx: ReadTransaction, period: Period = "10m") -> Throughput:
     if seconds == HOUR:
         # Align the buckets to whole hours, because the counts of removed tasks are stored by the hour.
         edges[1:] = [f"{edge[:13]}:00:00.000000{edge[26:]}" for edge in edges[:-1]]
-    if {"tasks_terminal", "runs_failed"} <= tx.indexes:
-        completed, failed = _counted(tx, _COMPLETED, edges), _counted(tx, _FAILED, edges)
-    else:
-        tasks = ended_tasks(tx, "t.state", State.COMPLETED, since=edges[-1], limit=_SAMPLE)
-        completed = _sampled(tx, [row["terminal_at"] for row in tasks], edges)
-        attempts = failed_attempts(tx, "r.state", since=edges[-1], limit=_SAMPLE)
-        failed = _sampled(tx, [row["failed_at"] for row in attempts], edges)
+    spans = [(start, end) for end, start in pairwise(edges)]
+    completed, failed = tx.counts(_COMPLETED, spans), tx.counts(_FAILED, spans)
     removed = _removed_by_hour if seconds == HOUR else _removed_lately
     for bucket, value in removed(tx, edges):
         good, bad = decode(value)
@@ -278,8 +251,7 @@ def timed_tasks(tx: ReadTransaction, since: str, limit: int) -> list[TimedTask]:
                CASE WHEN r.available_at > r.started_at THEN (SELECT CAST(sum(c.microseconds) AS INTEGER) {of_task}) END,
                CASE WHEN r.available_at > t.first_started_at
                    THEN (SELECT count(*) - count(c.microseconds) {of_task}) END
-        FROM ({latest_tasks(tx, columns)}) t CROSS JOIN runs r ON r.run_id = t.last_attempt_run
-            WHERE t.terminal_at >= :since
+        FROM ({latest_tasks(columns)}) t CROSS JOIN runs r ON r.run_id = t.last_attempt_run
         """,  # noqa: S608 - constants
         {"state": State.COMPLETED.value, "since": since, "limit": limit},
     )
@@ -302,18 +274,3 @@ def timed_tasks(tx: ReadTransaction, since: str, limit: int) -> list[TimedTask]:
 def _part(values: list[float], part: float) -> float:
     """Return the quantile `part` of the values, such as the median for 0.5."""
     return sorted(values)[min(int(part * len(values)), len(values) - 1)]
-
-
-def _counted(tx: ReadTransaction, sql: str, edges: list[str]) -> list[int | None]:
-    """Run a counting query for each bucket between `edges`, latest first. A count is None after a timeout."""
-    return tx.counts(sql, [(start, end) for end, start in pairwise(edges)])
-
-
-def _sampled(tx: ReadTransaction, ends: list[str], edges: list[str]) -> list[int | None]:
-    """Count the sampled times in each bucket between `edges`, with None for buckets that the sample misses."""
-    ends = sorted(ends)
-    first = min(ends, default=edges[0]) if tx.truncated or len(ends) == _SAMPLE else ""
-    return [
-        bisect_right(ends, end) - bisect_right(ends, start) if start >= first else None
-        for end, start in pairwise(edges)
-    ]

@@ -64,8 +64,6 @@ def failed_steps(tx: ReadTransaction, runs: Sequence[Row]) -> dict[str, StepRetr
 
 def retrying_tasks(tx: ReadTransaction) -> tuple[RetryingTasks, ...]:
     """Return the number of tasks that wait to retry a step, per task name and step, the largest first."""
-    if not tx.records_steps:
-        return ()
     runs = tx.rows(
         f"""
         SELECT r.task_id, r.resumes_at, (SELECT t.task_name FROM tasks t WHERE t.task_id = r.task_id) AS name
@@ -106,8 +104,6 @@ def retries_of(tx: ReadTransaction, task: TaskRow, waits: Sequence[Waiter]) -> t
 
 def abandoned_steps(tx: ReadTransaction, task_id: str) -> tuple[AbandonedStep, ...]:
     """Return the steps of a task that have overrun their time and not returned."""
-    if not tx.records_steps:
-        return ()
     rows = tx.rows(
         """
         SELECT step_name, abandoned AS calls, abandoned_at AS at, COALESCE(abandoned_by, '') AS worker_id
@@ -121,7 +117,7 @@ def abandoned_steps(tx: ReadTransaction, task_id: str) -> tuple[AbandonedStep, .
 
 def supervised_calls(tx: ReadTransaction, task_ids: Sequence[str]) -> dict[str, Row]:
     """Return an abandoned step call that may still be running in a supervised process, by task id."""
-    if not task_ids or not tx.records_steps:
+    if not task_ids:
         return {}
     rows = tx.rows(
         """
@@ -138,8 +134,6 @@ def result_forms(tx: ReadTransaction, task_id: str) -> tuple[ResultForm, ...]:
 
     This includes steps whose result an operator has supplied.
     """
-    if not tx.records_steps:
-        return ()
     forms = (
         "SELECT step_name, result_form FROM dura_calls WHERE task_id = ? AND result_form IS NOT NULL "
         "AND tried = 1 "
@@ -182,7 +176,7 @@ def _unfinished(tx: ReadTransaction, task_ids: list[str]) -> defaultdict[str, li
     A task that is being undone calls only its undo steps.
     """
     found: defaultdict[str, list[Row]] = defaultdict(list)
-    if not task_ids or not tx.records_steps:
+    if not task_ids:
         return found
     chosen = (json.dumps(task_ids),)
     rows = tx.rows(

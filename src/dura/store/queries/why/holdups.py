@@ -21,7 +21,7 @@ from dura.base.states import State
 from dura.db.reading import ReadTransaction
 from dura.db.statement import with_fragments
 from dura.records import Cause, Holdup, Reason
-from dura.store.queries.conversation import has_conversations, unread_by_topic
+from dura.store.queries.conversation import unread_by_topic
 from dura.store.queries.pacing import RATE, rate_in, with_waiting_count
 from dura.store.queries.recent import error_of
 from dura.store.queries.rows import LAST_CHARACTER, moment_of
@@ -340,8 +340,6 @@ def _too_late(tx: ReadTransaction) -> list[Holdup]:
 
 def _not_reading(tx: ReadTransaction, live: LiveTasks) -> list[Holdup]:
     """Return one `Holdup` per name for tasks that wait for a message but leave many unread on other topics."""
-    if not has_conversations(tx):
-        return []
     rows = tx.rows(
         """
         SELECT t.task_id
