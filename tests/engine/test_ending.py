@@ -19,7 +19,6 @@ def test_a_change_keeps_the_text_of_the_reason():
         "is_undone": True,
         "undo_steps": ("refund",),
         "only_exits": True,
-        "replaced_by": "other",
     }
     for name, value in changes.items():
         text = Ending.changed_text(text, **{name: value})
@@ -40,5 +39,5 @@ def test_a_damaged_column_is_not_read_and_not_changed(text):
 
 
 def test_damaged_keys_count_as_missing():
-    ending = Ending.if_readable('{"undo_steps": 3, "may_run": [1, "new"], "replaced_by": ""}')
+    ending = Ending.if_readable('{"undo_steps": 3, "may_run": [1, "new"]}')
     assert ending == Ending(is_cancelled=False, reason={}, may_run=("new",))

@@ -23,7 +23,12 @@ _COLUMNS: Final[dict[str, tuple[dict[str, str], dict[str, str]]]] = {
     ),
     "failed": (
         {"first_started_at": "at", "terminal_at": "at", "idempotency_key": "task", "has_items": "1"},
-        {**_BEGUN, "failed_at": "at", "failure_reason": """'{"type":"OSError","message":"no"}'"""},
+        {
+            **_BEGUN,
+            "failed_at": "at",
+            "error_type": "'OSError'",
+            "failure_reason": """'{"type":"OSError","message":"no"}'""",
+        },
     ),
 }
 """What is special about a task, and about its run, by their state."""

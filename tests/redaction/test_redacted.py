@@ -105,7 +105,7 @@ def test_what_the_engine_keeps_for_itself_is_not_hidden_by_names_of_tasks(
 ) -> None:
     engine.spawn_task(name="refresh_token", params=None, queue="session")
     engine.pause_queue("session")
-    namespace = "dura.paused" if is_server(engine.db_path) else "dura.counts"
+    namespace = "dura.schema" if is_server(engine.db_path) else "dura.counts"
     with Monitor(path, redaction=Redaction()) as monitor:
         counts = monitor.snapshot(Want(namespace=namespace))
     assert counts.state
@@ -142,7 +142,7 @@ NAMES = {
     "needs", "unknown", "description", "error_type", "subject", "pool_id", "worker_ids", "queues", "task_names", "async_names",
     "undo_question", "undo_questions", "undo_steps",
     "schedules", "function", "notice_of", "task_ids", "removed_schedules", "topic", "stream", "sent_by",
-    "given_by", "replaced_by", "undone_parent", "with_undone_parent", "in_doubt",
+    "given_by", "replaced_by", "unfit_kind", "undone_parent", "with_undone_parent", "in_doubt",
     "example_task_id", "child_id", "latest_step", "left_names", "unfinished_since", "part",
 }  # fmt: skip
 """Fields that hold ids, names, or words of the engine's own."""

@@ -123,6 +123,7 @@ TABLES = (
     "waits",
     "state",
     "dura_meta",
+    "dura_queues",
     "dura_calls",
     "dura_rate_slots",
     "dura_schedules",

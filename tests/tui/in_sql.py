@@ -100,7 +100,7 @@ def tabs(store: Store) -> str:
 
 def overview(store: Store) -> Lines:
     problems, changes = _failing(store)
-    paused = store.one("SELECT updated_at FROM state WHERE namespace = 'dura.paused'")
+    paused = store.one("SELECT paused_at FROM dura_queues WHERE paused_at IS NOT NULL")
     waiting = store.tasks("state = 'pending' AND queue = 'images'")
     asked = store.one("SELECT min(asked_at) FROM waits WHERE question IS NOT NULL")
     for action, target, at in store.all("SELECT action, target, at FROM dura_audit ORDER BY entry_id"):

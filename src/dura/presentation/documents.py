@@ -24,6 +24,7 @@ from dura.records import (
     AttemptRow,
     AuditPage,
     CheckpointRow,
+    DeferredTasks,
     Descendant,
     Discrepancy,
     EventRow,
@@ -72,7 +73,9 @@ _STORED: Final[dict[type, frozenset[str]]] = {
 """For each record type, the fields that hold JSON text from the store."""
 
 _LEFT_OUT: Final[dict[type, tuple[str, ...]]] = {
+    DeferredTasks: ("unfit_kind",),
     FailureInfo: ("reason_text",),
+    Reason: ("unfit_kind",),
     NamespaceRow: ("updated_at",),
     OpenFailures: ("outdated",),
     SeenTask: ("is_outdated", "has_left_work", "can_finish", "left_undo"),

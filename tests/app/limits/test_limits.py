@@ -13,6 +13,7 @@ from dura.app.task import Task
 from dura.cli import main
 from dura.testing import Sandbox
 from support.claims import claim
+from support.stores import rows
 
 pytestmark = pytest.mark.core
 
@@ -171,9 +172,9 @@ def test_a_wrong_limit_is_refused_when_the_task_is_defined(
 
 def test_workers_store_the_limit_of_a_queue_and_imports_do_not(app: Dura, ship: AnyTask) -> None:
     app.queue("mail", concurrency=3)
-    assert app.engine.list_state("dura.concurrency") == {}
+    assert rows(app.engine.db_path, "SELECT queue FROM dura_queues") == []
     with app.workers(1):
-        assert app.engine.list_state("dura.concurrency") == {"mail": 3}
+        assert rows(app.engine.db_path, "SELECT queue, concurrency FROM dura_queues") == [("mail", 3)]
     with pytest.raises(InvalidValue, match="two limits"):
         app.queue("mail", concurrency=4)
 

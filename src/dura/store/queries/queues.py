@@ -15,7 +15,6 @@ from typing import Final
 from dura.base.clock import add_seconds
 from dura.base.reserved import StateNamespace
 from dura.base.states import TERMINAL, State
-from dura.db.connection import Row
 from dura.db.counts import COUNTERS, parse_key
 from dura.db.marks import Mark
 from dura.db.reading import LAST_ROWID, OutOfTimeError, ReadTransaction
@@ -24,7 +23,7 @@ from dura.records.pools import living
 from dura.records.rows import strangers
 from dura.store.lookup import SLOTS_IN_USE
 from dura.store.queries.recent import RATE_SECONDS, rate_of, rate_period, tasks_ended_by
-from dura.store.queries.rows import distinct, json_of, moment_of, name_of
+from dura.store.queries.rows import distinct, moment_of, name_of
 
 _MAX_PRIORITIES: Final = 1_000
 """Maximum number of priorities, over all queues, whose oldest pending run is looked up."""
@@ -155,40 +154,28 @@ def restrictions(tx: ReadTransaction) -> tuple[tuple[PausedQueue, ...], tuple[Qu
         The paused queues and the queues with a concurrency limit, both sorted by name, and the `Mark` that
             copying the store has left, if any.
     """
-    rows = tx.rows(
-        f"""
-        SELECT namespace, key, value, updated_at FROM state
-            WHERE namespace IN ('{StateNamespace.CONCURRENCY}', '{StateNamespace.COPY}',
-            '{StateNamespace.PAUSED}')
-        ORDER BY namespace, key
-        """  # noqa: S608 - constants
+    rows = tx.rows("SELECT * FROM dura_queues ORDER BY queue")
+    paused = tuple(
+        PausedQueue(
+            queue=row["queue"],
+            at=moment_of(row["paused_at"]),
+            by=row["paused_by"],
+            reason=row["pause_reason"],
+        )
+        for row in rows
+        if row["paused_at"] is not None
     )
-    return (
-        tuple(_paused_queue(row) for row in rows if row["namespace"] == StateNamespace.PAUSED),
-        tuple(_queue_limit(tx, row) for row in rows if row["namespace"] == StateNamespace.CONCURRENCY),
-        next((Mark.parse(row["value"]) for row in rows if row["namespace"] == StateNamespace.COPY), None),
+    limits = tuple(
+        QueueLimit(
+            queue=row["queue"],
+            concurrency=row["concurrency"],
+            running=tx.count(SLOTS_IN_USE, (row["queue"],)),
+        )
+        for row in rows
+        if row["concurrency"] is not None
     )
-
-
-def _queue_limit(tx: ReadTransaction, row: Row) -> QueueLimit:
-    concurrency = json_of(row["value"])
-    return QueueLimit(
-        queue=str(row["key"]),
-        concurrency=concurrency if isinstance(concurrency, int) else 0,
-        running=tx.count(SLOTS_IN_USE, (row["key"],)),
-    )
-
-
-def _paused_queue(row: Row) -> PausedQueue:
-    found = json_of(row["value"])
-    paused = found if isinstance(found, dict) else {}
-    by, reason = paused.get("by"), paused.get("reason")
-    return PausedQueue(
-        queue=str(row["key"]),
-        at=moment_of(row["updated_at"]),
-        by=None if by is None else str(by),
-        reason=None if reason is None else str(reason),
-    )
+    mark = tx.first("SELECT value FROM state WHERE namespace = ?", (StateNamespace.COPY,))
+    return paused, limits, None if mark is None else Mark.parse(mark["value"])
 
 
 def _spawned_per_minute(tx: ReadTransaction) -> dict[str, float]:

@@ -448,3 +448,73 @@ CREATE INDEX dura_audit_targets_target ON dura_audit_targets (target) WHERE leng
 
 -- Which targets has this action changed?
 CREATE INDEX dura_audit_targets_entry ON dura_audit_targets (entry_id);
+
+-- A queue has a row while it is paused or has a limit.
+CREATE TABLE dura_queues (
+    queue        TEXT PRIMARY KEY,
+    concurrency  INTEGER,
+    paused_at    TEXT,
+    paused_by    TEXT,
+    pause_reason TEXT
+) STRICT;
+
+INSERT INTO dura_queues (queue, paused_at, paused_by, pause_reason)
+SELECT key, updated_at, CASE WHEN json_valid(value) THEN json_extract(value, '$.by') END,
+       CASE WHEN json_valid(value) THEN json_extract(value, '$.reason') END
+FROM state WHERE namespace = 'dura.paused';
+
+INSERT INTO dura_queues (queue, concurrency) SELECT key, CAST(value AS INTEGER) FROM state WHERE namespace = 'dura.concurrency'
+ON CONFLICT (queue) DO UPDATE SET concurrency = excluded.concurrency;
+
+DELETE FROM state WHERE namespace IN ('dura.paused', 'dura.concurrency');
+
+-- The task that a requeue has spawned in a task's place moves from its ending to a column.
+ALTER TABLE tasks ADD COLUMN replaced_by TEXT;
+
+UPDATE tasks SET replaced_by = json_extract(ending, '$.replaced_by'), ending = json_remove(ending, '$.replaced_by')
+WHERE state IN ('failed', 'cancelled') AND terminal_at IS NOT NULL
+  AND CASE WHEN json_valid(ending) THEN json_type(ending, '$.replaced_by') = 'text' END;
+
+-- What a worker could not read was known from the first words of runs.unfit.
+ALTER TABLE runs ADD COLUMN unfit_kind TEXT;
+
+UPDATE runs SET unfit_kind = CASE WHEN unfit LIKE 'the undo step%' THEN 'undo_step' ELSE 'payload' END
+WHERE run_id IN (SELECT last_attempt_run FROM tasks WHERE terminal_at IS NULL)
+  AND (unfit LIKE 'the undo step%' OR unfit LIKE 'the payload of its event%');
+
+-- The facts of a failure that queries need are columns. The reason keeps its text.
+ALTER TABLE runs ADD COLUMN error_type TEXT;
+ALTER TABLE runs ADD COLUMN error_origin TEXT;
+ALTER TABLE runs ADD COLUMN failed_step TEXT;
+ALTER TABLE runs ADD COLUMN uses_attempt INTEGER;
+ALTER TABLE runs ADD COLUMN is_final INTEGER;
+ALTER TABLE runs ADD COLUMN gave_up INTEGER;
+
+UPDATE runs SET
+    error_type = substr(json_extract(failure_reason, '$.type'), 1, 150),
+    error_origin = CASE json_type(failure_reason, '$.origin') WHEN 'text' THEN json_extract(failure_reason, '$.origin') END,
+    failed_step = CASE json_type(failure_reason, '$.step') WHEN 'text' THEN json_extract(failure_reason, '$.step') END,
+    uses_attempt = json_extract(failure_reason, '$.step') IS NULL AND json_extract(failure_reason, '$.retry_after') IS NULL,
+    is_final = json_type(failure_reason, '$.final') IS 'true', gave_up = 0
+WHERE state = 'failed' AND json_valid(failure_reason);
+
+-- A task gave up if its exception is a GiveUp, or only groups or wraps such errors.
+WITH RECURSIVE errors (run, error) AS (
+    SELECT rowid, json_extract(failure_reason, '$.exception') FROM runs WHERE state = 'failed' AND CASE
+        WHEN instr(failure_reason, 'dura.errors:GiveUp') > 0 AND json_valid(failure_reason)
+        THEN json_type(failure_reason, '$.exception') = 'object' END
+    UNION ALL
+    SELECT run, CASE inside.type WHEN 'object' THEN inside.value ELSE '{}' END FROM errors, json_each(CASE
+        WHEN json_type(error, '$.members') = 'array' THEN json_extract(error, '$.members')
+        WHEN instr(replace(json_extract(error, '$.classes'), 'StepFailed', 'TaskFailed'), '"dura.errors:TaskFailed"') > 0
+            THEN json_array(json_extract(error, '$.cause'))
+        END) inside
+)
+UPDATE runs SET gave_up = 1 WHERE rowid IN (
+    SELECT run FROM errors GROUP BY run HAVING min(CASE
+        WHEN json_type(error, '$.on_purpose') = 'false' THEN 0
+        WHEN json_type(error, '$.members') = 'array' THEN json_array_length(error, '$.members') > 0
+        WHEN instr(replace(json_extract(error, '$.classes'), 'StepFailed', 'TaskFailed'), '"dura.errors:TaskFailed"') > 0
+            THEN 1
+        WHEN instr(json_extract(error, '$.classes'), '"dura.app.running.suspects:PoisonRun"') > 0 THEN 0
+        WHEN instr(json_extract(error, '$.classes'), '"dura.errors:GiveUp"') > 0 THEN 1 ELSE 0 END) = 1);

@@ -16,7 +16,7 @@ CREATE TABLE tasks (                                   -- the intent: one row pe
 
     queue             TEXT NOT NULL DEFAULT 'default',
     steps             TEXT,                            -- JSON list of declared step names, for progress
-    max_reclaims      INTEGER, deadline_at TEXT, undoes INTEGER NOT NULL DEFAULT 0 CHECK (undoes = 0 OR undoes = 1), ending TEXT, parent_id TEXT, parent_step TEXT, limit_key TEXT, limit_count INTEGER CHECK (limit_count > 0), has_place INTEGER CHECK (has_place = 1), scheduled_for TEXT, restarts INTEGER NOT NULL DEFAULT 0, first_params TEXT, by_name INTEGER NOT NULL DEFAULT 0, kept_for TEXT, owed TEXT, acknowledged_run TEXT, meta TEXT, debounce_key TEXT, debounce_until TEXT, debounce_spawns INTEGER, has_items INTEGER, has_refusals INTEGER, limit_only_running INTEGER, spared INTEGER, cancellation TEXT, keeps_children INTEGER, earlier_calls TEXT, kept_times TEXT, independent INTEGER, requeued_from TEXT, first_claim INTEGER, former_key TEXT, defaults TEXT, copied_from TEXT, begun_before_3 INTEGER, finishes_for TEXT, undo_began_at TEXT, schedule TEXT, dropped_items TEXT,                         -- NULL: a lease may run out any number of times
+    max_reclaims      INTEGER, deadline_at TEXT, undoes INTEGER NOT NULL DEFAULT 0 CHECK (undoes = 0 OR undoes = 1), ending TEXT, parent_id TEXT, parent_step TEXT, limit_key TEXT, limit_count INTEGER CHECK (limit_count > 0), has_place INTEGER CHECK (has_place = 1), scheduled_for TEXT, restarts INTEGER NOT NULL DEFAULT 0, first_params TEXT, by_name INTEGER NOT NULL DEFAULT 0, kept_for TEXT, owed TEXT, acknowledged_run TEXT, meta TEXT, debounce_key TEXT, debounce_until TEXT, debounce_spawns INTEGER, has_items INTEGER, has_refusals INTEGER, limit_only_running INTEGER, spared INTEGER, cancellation TEXT, keeps_children INTEGER, earlier_calls TEXT, kept_times TEXT, independent INTEGER, requeued_from TEXT, first_claim INTEGER, former_key TEXT, defaults TEXT, copied_from TEXT, begun_before_3 INTEGER, finishes_for TEXT, undo_began_at TEXT, schedule TEXT, dropped_items TEXT, replaced_by TEXT,                         -- NULL: a lease may run out any number of times
 
     CHECK (state = 'pending' OR state = 'running' OR state = 'sleeping'
         OR state = 'completed' OR state = 'failed' OR state = 'cancelled'),
@@ -47,7 +47,7 @@ CREATE TABLE runs (                                    -- one row per attempt
     claim_token      INTEGER NOT NULL DEFAULT 0,       -- the fencing token: raised by every claim
     reclaims         INTEGER NOT NULL DEFAULT 0,       -- leases of this attempt that ran out
     sleep_cause      TEXT,                             -- delay, backoff, event, sleep, deferred; only while sleeping
-    deferrals        INTEGER NOT NULL DEFAULT 0, unfit TEXT, unreached TEXT, progress TEXT, log TEXT, lost TEXT, activity TEXT, stack_wanted_at TEXT, deaths TEXT, shared_claim INTEGER, unfit_payload TEXT,       -- times put back by a worker that has no handler for it
+    deferrals        INTEGER NOT NULL DEFAULT 0, unfit TEXT, unreached TEXT, progress TEXT, log TEXT, lost TEXT, activity TEXT, stack_wanted_at TEXT, deaths TEXT, shared_claim INTEGER, unfit_payload TEXT, unfit_kind TEXT, error_type TEXT, error_origin TEXT, failed_step TEXT, uses_attempt INTEGER, is_final INTEGER, gave_up INTEGER,       -- times put back by a worker that has no handler for it
 
     UNIQUE (task_id, attempt),                         -- and what belongs to this task; 1.3.0: runs_task_id
     CHECK (attempt >= 1),
@@ -306,3 +306,10 @@ CREATE TABLE dura_audit_targets (
 CREATE INDEX dura_audit_target ON dura_audit (target) WHERE length(target) <= 64;
 CREATE INDEX dura_audit_targets_target ON dura_audit_targets (target) WHERE length(target) <= 64;
 CREATE INDEX dura_audit_targets_entry ON dura_audit_targets (entry_id);
+CREATE TABLE dura_queues (
+    queue        TEXT PRIMARY KEY,
+    concurrency  INTEGER,
+    paused_at    TEXT,
+    paused_by    TEXT,
+    pause_reason TEXT
+) STRICT;

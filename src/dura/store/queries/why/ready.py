@@ -11,7 +11,7 @@ from typing import NamedTuple
 from dura.db.reading import ReadTransaction
 from dura.records import Cause, CountRow, DeferredTasks, Lease, PoolRow, QueueRow, Reason, WorkerRow
 from dura.records.pools import MAX_WAITING_ASYNC_TASKS, MAX_WAITING_THREADS, last_to_end, taking_tasks
-from dura.records.reasons import LATE_SECONDS, LONG_WAIT_SECONDS, ONE_OF_SEVERAL
+from dura.records.reasons import LATE_SECONDS, LONG_WAIT_SECONDS
 from dura.records.rows import strangers
 from dura.store.queries.why.chains import TROUBLE, Wait, rank
 from dura.store.queries.why.running import RunningTasks
@@ -103,8 +103,16 @@ class ReadyTasks:
             return None
         tasks, note = sum(each.tasks for each in groups), groups[0].unfit or ""
         if note and len(groups) > 1:
-            note = ONE_OF_SEVERAL + note
-        return Reason(cause=Cause.CANNOT_RUN, task_id="", name=name, queue=queue, note=note, count=tasks)
+            note = f"for example, {note}"
+        return Reason(
+            cause=Cause.CANNOT_RUN,
+            task_id="",
+            name=name,
+            queue=queue,
+            note=note,
+            count=tasks,
+            unfit_kind=groups[0].unfit_kind,
+        )
 
     def wait_of(self, task_id: str, name: str, queue: str, since: datetime | None) -> Wait:
         """Return what a due task waits for. An empty `name` means any task of the queue."""
