@@ -37,7 +37,7 @@ def test_status_says_what_the_file_is_and_what_to_do(dura: Command, old: Path) -
     assert f"dura upgrade {quoted(str(old))}" in dura("status", old).err
     report = dura("status", old, "--json").json
     assert report["file"]["origin"] == "1.3.0"
-    assert report["totals"]["completed"] == 6
+    assert report["totals"]["completed"] == 7
     assert report["counts_exact"] is True
 
 
