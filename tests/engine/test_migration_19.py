@@ -20,7 +20,7 @@ from dura.store import schedules
 from dura.store.failure_reasons import Origin, origin_in
 from dura.store.messages import NewMessage
 from dura.store.read_only import ReadOnlyDatabase
-from dura.store.retention_rules import Option, stored_rules
+from dura.store.retention import Option, stored_rules
 from dura.store.waits import UnfitPayload
 from released.dumps import restore
 from released.stored_schemas import schema_after_opening
@@ -418,11 +418,6 @@ def test_damaged_json_stays_as_it_is(path: Address, written_by: Restore) -> None
     damages = [upgradable, f"{upgradable}, }}", f"[{upgradable}}}]", "", "7", "null", "{}", "[" * 100_000]
     for number, text in enumerate(damages):
         add_task(path, f"damaged-{number}", text, kept_times=text, ending=text, owed=text)
-        for namespace in (
-            "dura.retentions",
-            "dura.schedules",
-        ):
-            add_state(path, namespace, f"damaged-{number}", text)
 
     def damaged_rows() -> dict[str, list[list[Any]]]:
         # NULLs are left out, because the migration adds a column.

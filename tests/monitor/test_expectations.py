@@ -13,7 +13,6 @@ import pytest
 from dura import Debounce, Dura, DurableEngine, Every, Expect, InvalidValue, Limit, Rate
 from dura.base.clock import system_clock
 from dura.cli import main as dura
-from dura.db import state
 from dura.filters import parse
 from dura.metrics import StoreCollector
 from dura.monitor import Monitor
@@ -21,6 +20,7 @@ from dura.presentation.cells import plain
 from dura.presentation.problems.problem import Kind, Problem, Severity
 from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import Cause, Holdup, Reason, Snapshot, Symptom, TaskQuery, Want
+from dura.store.definitions import Change, write
 from dura.store.recording import record
 from metrics.scrapes import scrape
 from support.claims import claim
@@ -335,9 +335,7 @@ def test_a_renamed_task_keeps_its_silence_and_its_old_tasks(shop: Shop) -> None:
 
 @pytest.mark.parametrize("damage", [[], {"seconds": {"every": 1}}, {"seconds": {"start_within": "x"}}])
 def test_a_damaged_declaration_is_ignored_until_a_pool_replaces_it(shop: Shop, damage: object) -> None:
-    shop.engine.database.write(
-        lambda tx: state.put(tx, "dura.expectations", [("ingest", json.dumps(damage))])
-    )
+    shop.engine.database.write(lambda tx: write(tx, Change("ingest", "expectation", json.dumps(damage))))
     assert shop.after(HOUR) == []
     shop.deploy(Expect(every="15m"))
     assert shop.after(HOUR) == silent("1h")

@@ -62,7 +62,7 @@ def test_a_day_has_the_same_numbers_after_a_cleanup(
     work(engine, clock, wait=0, run=1)
     clock.advance(3600)
     engine.cleanup(timedelta(0))
-    assert len(rows(path, "SELECT key FROM state WHERE namespace = 'dura.history'")) == 1
+    assert len(rows(path, "SELECT period FROM dura_removed_counts WHERE seconds = 3600")) == 1
 
 
 @pytest.mark.parametrize("period", ["10m", "1h"])
@@ -78,7 +78,7 @@ def test_a_shorter_chart_has_the_same_numbers_after_a_cleanup(
     clock.advance(2 * 3600)
     assert engine.cleanup(timedelta(0)) == 2
     assert ended(path, clock, period) == (0, 0)
-    assert not rows(path, "SELECT key FROM state WHERE namespace = 'dura.history.recent'")
+    assert not rows(path, "SELECT period FROM dura_removed_counts WHERE seconds = 10")
 
 
 def test_waiting_and_running_are_measured_by_name(

@@ -139,7 +139,7 @@ def test_the_series_stay_bounded_and_a_name_that_has_gone_is_forgotten(site, pat
         site.minute(9_600)
     [(name, count)] = rows(path, "SELECT task_name, count(*) FROM dura_series GROUP BY 1")
     assert (name, count) == ("mail", 9 * 9)
-    assert rows(path, "SELECT key FROM state WHERE namespace = 'dura.health'") == [("mail",)]
+    assert rows(path, "SELECT task_name FROM dura_health") == [("mail",)]
 
 
 def test_old_minutes_become_hours_that_keep_their_sums():
@@ -153,9 +153,7 @@ def test_old_minutes_become_hours_that_keep_their_sums():
 def test_recording_goes_on_after_the_clock_was_set_back_or_its_notes_were_damaged(site, path):
     for change in (
         lambda: site.clock.advance(-86_400),
-        lambda: rows(
-            path, "UPDATE state SET value = '[1]' WHERE namespace IN ('dura.health', 'dura.recording')"
-        ),
+        lambda: [rows(path, f"UPDATE {table} SET value = '[1]'") for table in ("dura_health", "dura_meta")],
     ):
         site.spawn()
         site.complete()

@@ -192,7 +192,14 @@ class LocalServer:
                 f"UPDATE state SET value = '{VERSION}'",
                 *(
                     f"DELETE FROM {table}"
-                    for table in {*TABLES, "dura_pools", "task_count_shards", "failure_count_shards"}
+                    for table in {
+                        *TABLES,
+                        "dura_pools",
+                        "dura_failing_jobs",
+                        "dura_stale_runs",
+                        "task_count_shards",
+                        "failure_count_shards",
+                    }
                     - {"state"}
                 ),
                 *(f"SELECT setval('{table}_rowid_seq', 1, {table == 'state'})" for table in TABLES),

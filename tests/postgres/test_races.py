@@ -202,7 +202,7 @@ def test_a_due_time_of_a_schedule_makes_one_task(engines: Engines, clock: Manual
     on_each(engines, scheduled)
     for day in range(1, min(ROUNDS, 60)):
         clock.advance(24 * HOUR)
-        on_each(engines, lambda each: each.database.write(partial(schedules.spawn_due, name="nightly")))
+        on_each(engines, lambda each: each.database.write(lambda tx: schedules.spawn_due(tx, "nightly")))
         assert engines[0].task_counts_by_state()["pending"] == 1
         engines[0].complete_run(run_id=claim(engines[0]).run_id, result=None)
         assert engines[0].task_counts_by_state() == {"completed": day}

@@ -35,7 +35,7 @@ _VALUES = re.compile(
 )
 """The places that hold the application's own values, or their JSON Schemas."""
 
-_TIMED = ("state.value dura.health", "state.value dura.jobs")
+_TIMED = ("dura_health.value", "dura_failing_jobs.error")
 """Whether a pool writes these depends on how long it runs."""
 
 _BY_NAME = re.compile(
@@ -129,11 +129,11 @@ def _stages_of_a_pool(app: Dura, path: Path) -> Iterator[None]:
             until(lambda: has("runs WHERE activity LIKE '%stack_at%'"))
             yield
             handle.cancel()
-            until(lambda: has("state WHERE namespace = 'dura.stale'"))
+            until(lambda: has("dura_stale_runs"))
             yield
         finally:
             released.set()
-        until(lambda: has("state WHERE namespace = 'dura.stale' AND value LIKE '{\"left%'"))
+        until(lambda: has("dura_stale_runs WHERE left_run IS NOT NULL"))
 
 
 def _stored_json(path: Path) -> Iterator[tuple[str, Any]]:

@@ -11,7 +11,7 @@ import pytest
 from dura import Context, Dura
 from dura.base.clock import FOREVER
 from dura.store import cleanup, erasure
-from dura.store.retention_rules import Cutoffs
+from dura.store.retention import Cutoffs
 from dura.testing import Sandbox
 from support.stores import plain
 

@@ -15,19 +15,17 @@ import pytest
 
 from dura import DurableEngine, Monitor
 from dura.app.maintenance.cleaner import Cleaner
-from dura.base.reserved import StateNamespace
-from dura.db import state
 from dura.presentation.cells import plain
 from dura.presentation.problems.problem import Kind, Severity
 from dura.presentation.problems.verdict import problems
 from dura.records import Want
 from dura.redaction import Redaction
-from dura.store.job_reports import JobTrouble, report
+from dura.store.pools import JobTrouble, report_jobs
 from dura.workers.maintenance import periodic
 from dura.workers.maintenance.periodic import Runner
 from support.clocks import ManualClock
 from support.pools import hurry
-from support.stores import Address
+from support.stores import Address, rows
 from support.waiting import wait_until
 
 PROCESS = f"{socket.gethostname()}:{os.getpid()}"
@@ -142,7 +140,7 @@ def test_the_report_of_a_process_that_is_gone_or_silent_does_not_count(
 ) -> None:
     def write(host: str, pid: int) -> None:
         troubles = [JobTrouble("pacer", 10, "KeyError")]
-        engine.database.write(partial(report, key=host, host=host, pid=pid, troubles=troubles))
+        engine.database.write(partial(report_jobs, key=host, host=host, pid=pid, troubles=troubles))
 
     write(socket.gethostname(), 2**31 - 4)
     assert warnings() == []
@@ -154,12 +152,4 @@ def test_the_report_of_a_process_that_is_gone_or_silent_does_not_count(
     clock.advance(91)
     assert warnings() == []
     write("web3", 7)
-    assert [key for key, _ in engine.database.read(partial(state.items, namespace=StateNamespace.JOBS))] == [
-        "web3"
-    ]
-
-
-def test_a_damaged_report_is_left_out(engine: DurableEngine, warnings: Warnings) -> None:
-    entries = [("a", "7"), ("b", '[null, {"name": 1}]')]
-    engine.database.write(lambda tx: state.put(tx, StateNamespace.JOBS, entries))
-    assert warnings() == []
+    assert rows(engine.db_path, "SELECT reporter FROM dura_failing_jobs") == [("web3",)]

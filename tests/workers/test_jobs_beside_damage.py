@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import logging
-from datetime import timedelta
 from types import SimpleNamespace
 
 import pytest
 
 from dura import Dura, DurableEngine, Rate
 from dura.app.maintenance.pacer import Pacer
-from dura.base.reserved import StateNamespace
 from dura.workers import journal
 from dura.workers.maintenance.lease_keeper import LeaseKeeper
 from support.claims import started
-from support.clocks import ManualClock
 from support.waiting import wait_until
 
 
@@ -51,16 +48,6 @@ def test_a_lease_is_renewed_beside_one_whose_end_is_damaged(engine: DurableEngin
     )
     assert sql(engine, end, good.run_id)[0][0] > before
     sql(engine, change, before, bad.run_id)
-
-
-def test_cleanup_goes_on_if_a_count_for_the_charts_is_damaged(
-    engine: DurableEngine, clock: ManualClock
-) -> None:
-    for _ in range(2):
-        sql(engine, "UPDATE state SET value = 'null' WHERE namespace = ?", StateNamespace.HISTORY)
-        engine.complete_run(run_id=started(engine).run_id, result=None)
-        clock.advance(10)
-        assert engine.cleanup(timedelta(seconds=1)) == 1
 
 
 def test_a_gap_is_closed_beside_a_line_whose_first_turn_has_no_time(engine: DurableEngine) -> None:

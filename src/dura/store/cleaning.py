@@ -21,7 +21,7 @@ from dura.db.sqlite.database import Database
 from dura.db.transaction import Transaction
 from dura.errors import DamagedValue, StoreError
 from dura.store import audit, cleanup, erasure
-from dura.store.retention_rules import Cutoffs
+from dura.store.retention import Cutoffs
 
 R = TypeVar("R")
 

@@ -25,7 +25,7 @@ from dura import (
     StoreError,
     current_context,
 )
-from dura.store.notices import store_rules
+from dura.store.definitions import Change, write
 from dura.testing import Sandbox
 from support.claims import claim
 from support.kinds import both_kinds, task_of
@@ -231,11 +231,11 @@ def test_failure_and_its_notice_are_one_transaction(
     "rule", ["[", '{"failure": {"name": 1, "parameter": "a", "queue": null, "priority": []}}']
 )
 def test_damaged_rule_does_not_keep_a_task_from_failing(app: Dura, rule: str) -> None:
-    app.engine.database.write(partial(store_rules, rules={"job": rule}))
+    app.engine.database.write(partial(write, change=Change("job", "notices", rule)))
     ref = app.engine.spawn_task(name="job", params={}, max_attempts=1)
     app.engine.fail_run(run_id=claim(app.engine).run_id, reason="no")
     assert app.info(ref.task_id).state == "failed"
-    app.engine.database.write(partial(store_rules, rules={"job": None}))
+    app.engine.database.write(partial(write, change=Change("job", "notices", None)))
 
 
 # --- questions ------------------------------------------------------------------------------------------------------------

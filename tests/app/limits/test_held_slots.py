@@ -229,7 +229,7 @@ class Sync:
         """Let time pass, serve the schedule, and return its tasks."""
         self._clock.advance(seconds)
         database = self._app.engine.database
-        database.write(partial(schedules.spawn_due, name="sync"))
+        database.write(lambda tx: schedules.spawn_due(tx, "sync"))
         schedule = database.read(partial(schedules.read, name="sync"))
         assert schedule is not None
         return [each["task_id"] for each in schedule.recent]

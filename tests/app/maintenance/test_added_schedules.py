@@ -248,7 +248,7 @@ def test_a_late_schedule_leaves_those_of_a_newer_pool_alone(path: Address, done:
     old.schedule("report", 24 * HOUR, note, "old")
     new.schedule("report", 24 * HOUR, same, "new")
     new.schedule("digest", 24 * HOUR, same, "new")
-    stored = "SELECT key, value FROM state WHERE namespace = 'dura.schedules' AND key != 'late' ORDER BY key"
+    stored = "SELECT name, value FROM dura_schedules WHERE name != 'late' ORDER BY name"
     with old.workers(1), new.workers(1):
         before = rows(path, stored)
         old.schedule("late", 0.1, note, "late")

@@ -11,10 +11,10 @@ import pytest
 
 from dura import Context, Dura, DurableEngine, InvalidValue
 from dura.app.maintenance.cleaner import Cleaner
-from dura.db.state import put
 from dura.monitor import Monitor
 from dura.records import Want
 from dura.store import cleanup
+from dura.store.definitions import Change, write
 from dura.testing import Sandbox
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows
@@ -199,7 +199,7 @@ def test_a_rule_of_an_earlier_release_keeps_its_tasks_when_it_is_removed(
     rule = json.dumps(
         {"app": "shop", "retention": 5.0 * DAY, "failure_retention": 10.0 * DAY, "options": options}
     )
-    engine.database.write(lambda tx: put(tx, "dura.retentions", [("order", rule)]))
+    engine.database.write(lambda tx: write(tx, Change("order", "retention", rule)))
     for state in ("completed", "failed"):
         end(engine, "order", state)
     app = deploy(engine, {"order": {}}, name="shop", retention="1h")
@@ -306,10 +306,7 @@ def test_tasks_that_end_after_the_clock_was_set_back_are_removed(
 
 
 def test_a_damaged_rule_keeps_its_tasks(engine: DurableEngine, clock: ManualClock) -> None:
-    damage = (
-        "INSERT INTO state (namespace, key, value, updated_at) VALUES ('dura.retentions', 'order', '[]', ?)"
-    )
-    engine.database.write(lambda tx: tx.changes(damage, (tx.now,)))
+    engine.database.write(lambda tx: write(tx, Change("order", "retention", "[]")))
     end(engine, "order")
     clock.advance(100 * DAY)
     assert engine.cleanup() == 0
@@ -326,7 +323,7 @@ def test_workers_apply_the_retention_of_a_task_and_its_history_stays(
     clock.advance(2 * HOUR)
     with app.workers(1):
         wait_until(lambda: names(path) == ["order"])
-    assert rows(path, "SELECT value FROM state WHERE namespace = 'dura.history'") == [("[1,0]",)]
+    assert rows(path, "SELECT completed, failed FROM dura_removed_counts WHERE seconds = 3600") == [(1, 0)]
 
 
 def test_a_needed_child_outlives_its_retention_and_goes_when_its_parent_has_completed(

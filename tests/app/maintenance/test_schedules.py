@@ -176,7 +176,7 @@ def test_a_damaged_schedule_stops_no_other_and_the_next_pool_repairs_it(
     sandbox.add(app := program(done, a=HOUR, b=HOUR))
     with plain(app.engine.db_path) as connection:
         connection.execute("PRAGMA ignore_check_constraints = ON")
-        connection.execute("UPDATE state SET value = ? WHERE key = 'a'", (value,))
+        connection.execute("UPDATE dura_schedules SET value = ? WHERE name = 'a'", (value,))
     assert (sandbox.advance(HOUR), names(app)) == (1, ["a", "b"])
     with pytest.raises(ActionRefused, match="cannot be read"):
         app.engine.run_schedule("a")
@@ -199,7 +199,7 @@ def test_a_scheduler_only_reads_while_nothing_is_due(engine: DurableEngine, cloc
     trace(engine, statements.append)
     statements.clear()
     assert scheduler.spawn_due() == 3600
-    assert [statement.split()[0] for statement in statements if " state" in statement] == ["SELECT"]
+    assert [statement.split()[0] for statement in statements if " dura_schedules" in statement] == ["SELECT"]
     assert not any(
         statement in ("BEGIN", "BEGIN IMMEDIATE") or "begin_writing" in statement for statement in statements
     )

@@ -18,7 +18,7 @@ from dura.db.pool_numbers import is_pool_number, lock_kind
 from dura.db.reading import ReadTransaction
 from dura.records import BlockedLoop, PoolRow, RegisteredTask, StackFrame, StepInProgress
 from dura.records.pools import living
-from dura.store.pools import SILENT_SECONDS, file_name, renews_leases
+from dura.store.pools import SILENT_SECONDS, file_name
 from dura.store.queries.rows import json_of, moment_of, record
 
 _read: Final[WeakKeyDictionary[ReadTransaction, tuple[PoolRow, ...]]] = WeakKeyDictionary()
@@ -90,12 +90,10 @@ def renewing_workers(tx: ReadTransaction, worker_ids: Set[str]) -> set[str]:
     """Return the ids among `worker_ids` whose pools renew their leases in the background."""
     if not worker_ids:
         return set()
+    renewing = {row[0] for row in tx.rows("SELECT pool_id FROM dura_pools WHERE renews_leases = 1")}
     return {
-        worker_id
-        for pool in living(pools(tx))
-        if (own := worker_ids & set(pool.worker_ids)) and renews_leases(_definitions(tx, pool))
-        for worker_id in own
-    }
+        each for pool in living(pools(tx)) if pool.pool_id in renewing for each in pool.worker_ids
+    } & worker_ids
 
 
 def is_renewed(tx: ReadTransaction, worker_id: str, expires_at: str, renewing: Set[str]) -> bool:

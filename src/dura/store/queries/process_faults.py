@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from typing import Final
 
 from dura.base.clock import add_seconds
-from dura.base.reserved import StateNamespace
 from dura.base.states import State
 from dura.base.system.processes import process_presence
 from dura.db.connection import Row
@@ -28,17 +27,16 @@ while the other processes have completed at least `_TASKS` tasks."""
 
 def failing_jobs(tx: ReadTransaction) -> tuple[FailingJob, ...]:
     """Return the periodic jobs that living processes report as failing."""
-    found = []
-    recent = "SELECT value FROM state WHERE namespace = ? AND updated_at >= ? ORDER BY key"
-    for (value,) in tx.rows(recent, (StateNamespace.JOBS, add_seconds(tx.now, -SILENT_SECONDS))):
-        for job in jobs if isinstance(jobs := json_of(value), list) else ():
-            match job:
-                case {"name": str(name), "host": str(host), "pid": int(pid), "error": str() | None as error}:
-                    since = moment_of(job.get("since"))
-                    found.append(FailingJob(name=name, host=host, pid=pid, since=since, error=error))
-                case _:
-                    pass  # The entry is damaged.
-    return tuple(job for job in found if process_presence(job.host, job.pid) != "gone")
+    rows = tx.rows(
+        "SELECT name, host, pid, began_at, error FROM dura_failing_jobs WHERE seen_at >= ? "
+        "ORDER BY reporter, position",
+        (add_seconds(tx.now, -SILENT_SECONDS),),
+    )
+    return tuple(
+        FailingJob(name=name, host=host, pid=pid, since=moment_of(began_at), error=json_of(error))
+        for name, host, pid, began_at, error in rows
+        if process_presence(host, pid) != "gone"
+    )
 
 
 def failing_processes(

@@ -8,7 +8,6 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from dura.base.clock import add_seconds
-from dura.base.reserved import StateNamespace
 from dura.base.states import State
 from dura.db.connection import Row
 from dura.db.counts import ERROR, MESSAGE
@@ -17,8 +16,7 @@ from dura.records import TaskTimes, Throughput
 from dura.records.requests import Period
 from dura.store.outcomes import IS_NO_WRITE
 from dura.store.queries.rows import moment_of
-from dura.store.series import HOUR
-from dura.stored_json.codec import decode
+from dura.store.series import HOUR, REMOVED_BY_HOUR, REMOVED_LATELY
 
 RATE_SECONDS: Final = 300.0
 """The longest period over which a rate is measured."""
@@ -35,6 +33,12 @@ _SAMPLE: Final = 5_000
 _COMPLETED: Final = (
     "SELECT COUNT(*) FROM tasks WHERE state = 'completed' AND terminal_at > ? AND terminal_at <= ?"
 )
+_REMOVED: Final = """
+    SELECT period, completed, failed FROM dura_removed_counts WHERE seconds = ? AND period >= ? AND period <= ?
+"""
+_FIRST_MOMENT: Final = "0000-00-00T00:00:00.000000+00:00"
+"""Completes the name of a period to the stored time at which it begins."""
+
 _FAILED: Final = "SELECT COUNT(*) FROM runs WHERE state = 'failed' AND failed_at > ? AND failed_at <= ?"
 
 
@@ -152,42 +156,19 @@ def throughput(tx: ReadTransaction, period: Period = "10m") -> Throughput:
         edges[1:] = [f"{edge[:13]}:00:00.000000{edge[26:]}" for edge in edges[:-1]]
     spans = [(start, end) for end, start in pairwise(edges)]
     completed, failed = tx.counts(_COMPLETED, spans), tx.counts(_FAILED, spans)
-    removed = _removed_by_hour if seconds == HOUR else _removed_lately
-    for bucket, value in removed(tx, edges):
-        good, bad = decode(value)
-        completed[bucket] = (completed[bucket] or 0) + good
-        failed[bucket] = (failed[bucket] or 0) + bad
+    counted = REMOVED_BY_HOUR if seconds == HOUR else REMOVED_LATELY
+    # A stored count belongs to the bucket in which its period begins.
+    for period, good, bad in tx.rows(_REMOVED, (counted.seconds, edges[-1][: counted.chars], edges[0])):
+        start = period + _FIRST_MOMENT[counted.chars :]
+        if (bucket := sum(edge > start for edge in edges[1:])) < buckets:
+            completed[bucket] = (completed[bucket] or 0) + good
+            failed[bucket] = (failed[bucket] or 0) + bad
     return Throughput(
         bucket_seconds=seconds,
         ends_at=tx.moment,
         completed=tuple(reversed(completed)),
         failed=tuple(reversed(failed)),
     )
-
-
-def _removed_by_hour(tx: ReadTransaction, edges: list[str]) -> list[tuple[int, str]]:
-    """Return the stored counts of what cleanup has removed (see `retention`), each with its bucket."""
-    rows = tx.rows(
-        (f"SELECT key, value FROM state WHERE namespace = '{StateNamespace.HISTORY}' AND key >= ?"),  # noqa: S608 - constants
-        (edges[-1][:13],),
-    )
-    buckets = {edge[:13]: bucket for bucket, edge in enumerate(edges[1:])}
-    return [(buckets[hour], value) for hour, value in rows if hour in buckets]
-
-
-def _removed_lately(tx: ReadTransaction, edges: list[str]) -> list[tuple[int, str]]:
-    """Like `_removed_by_hour`, but for buckets shorter than an hour.
-
-    A stored count covers ten seconds, and belongs to the bucket in which those seconds begin.
-    """
-    rows = tx.rows(
-        (
-            f"SELECT key, value FROM state WHERE namespace = '{StateNamespace.HISTORY_RECENT}' AND key > ? "  # noqa: S608
-            "AND key <= ?"
-        ),
-        (edges[-1], edges[0]),
-    )
-    return [(sum(edge >= start for edge in edges) - 1, value) for start, value in rows]
 
 
 def task_times(tx: ReadTransaction, period: Period) -> tuple[TaskTimes, ...]:

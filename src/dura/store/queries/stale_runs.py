@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from dura.base.reserved import StateNamespace
 from dura.base.states import State
 from dura.db.connection import Row
 from dura.db.pool_numbers import pool_number
@@ -23,8 +22,7 @@ from dura.store.queries.rows import json_of, moment_of
 
 def with_stale_runs(tx: ReadTransaction, workers: Sequence[WorkerRow]) -> tuple[WorkerRow, ...]:
     """Return the workers with `stale` set to the run that each no longer holds but may still be executing."""
-    rows = tx.rows("SELECT key, value, updated_at FROM state WHERE namespace = ?", (StateNamespace.STALE,))
-    reports = {row["key"]: row for row in rows}
+    reports = {row["worker_id"]: row for row in tx.rows("SELECT * FROM dura_stale_runs")}
     pool_of = {worker: pool for pool in living(pools(tx)) for worker in pool.worker_ids}
     found = {
         each.worker_id: run
@@ -39,27 +37,18 @@ def _stale_run(
     tx: ReadTransaction, worker: WorkerRow, pool: PoolRow | None, report: Row | None
 ) -> StaleRun | None:
     # Ignore a report from before the pool started, since an earlier process may have had the same worker id.
-    if report and pool and tx.age(moment_of(report["updated_at"])) <= tx.age(pool.started_at):
-        match json_of(report["value"]):
-            case {
-                "task": str(task),
-                "name": str(name),
-                "taken": bool(taken),
-                "step": str(step),
-                "stack": stack,
-            }:
-                return StaleRun(
-                    task_id=task,
-                    name=name,
-                    was_taken=taken,
-                    is_reported=True,
-                    step_name=step,
-                    stack=stack_in(stack),
-                )
-            case {"left": run_id} if worker.lost and worker.lost[0].run_id == run_id:
-                return None
-            case _:
-                pass  # The report is about an earlier run, or is damaged.
+    if report and pool and tx.age(moment_of(report["noted_at"])) <= tx.age(pool.started_at):
+        if report["task_id"] is not None:
+            return StaleRun(
+                task_id=report["task_id"],
+                name=report["task_name"],
+                was_taken=bool(report["was_taken"]),
+                is_reported=True,
+                step_name=report["step_name"],
+                stack=stack_in(json_of(report["stack"])),
+            )
+        if worker.lost and worker.lost[0].run_id == report["left_run"]:
+            return None
     return (
         _presumed(tx, worker, pool)
         if worker.lost and worker.presence == "alive" and not worker.leases

@@ -7,12 +7,11 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from dura.base.ids import new_id
-from dura.base.reserved import StateNamespace
-from dura.db import state
 from dura.db.transaction import Transaction
 from dura.engine import DurableEngine
 from dura.store import pools
 from dura.store.queries.health.judgements import Judgement
+from dura.store.recording import put_judgements
 from dura.store.series import LATEST, Durations, Period, periods_of, replace_periods, text_at
 from dura.workers.maintenance.registration import DURA_VERSION
 
@@ -36,10 +35,9 @@ def learn_anew(engine: DurableEngine) -> None:
     """
 
     def forget(tx: Transaction) -> None:
-        state.lock_key(tx, StateNamespace.RECORDING)
-        known = state.items(tx.connection, StateNamespace.HEALTH)
-        kept = [(name, Judgement(live=json.loads(value)["live"]).stored()) for name, value in known]
-        state.put(tx, StateNamespace.HEALTH, kept)
+        tx.lock_name("dura_health")
+        known = tx.execute("SELECT task_name, value FROM dura_health").fetchall()
+        put_judgements(tx, {name: Judgement(live=json.loads(value)["live"]) for name, value in known})
 
     engine.database.write(forget)
 

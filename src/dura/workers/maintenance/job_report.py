@@ -14,8 +14,7 @@ from functools import partial
 from dura.base.ids import new_id
 from dura.db.backend import PATIENCE, Backend
 from dura.errors import EngineError
-from dura.store.job_reports import JobTrouble, report
-from dura.store.pools import HEARTBEAT_SECONDS
+from dura.store.pools import HEARTBEAT_SECONDS, JobTrouble, report_jobs
 
 
 class JobReport:
@@ -33,7 +32,7 @@ class JobReport:
         is_due = bool(jobs) and abs(database.stopwatch() - self._stored_at) >= HEARTBEAT_SECONDS
         if is_due or jobs != self._stored:
             write = partial(
-                report, key=self._key, host=socket.gethostname(), pid=os.getpid(), troubles=troubles
+                report_jobs, key=self._key, host=socket.gethostname(), pid=os.getpid(), troubles=troubles
             )
             database.write(write, patience=PATIENCE)
             self._stored, self._stored_at = jobs, database.stopwatch()

@@ -70,6 +70,8 @@ class Registration:
             schedules=json.dumps(sorted(options.schedules)),
             definitions=json.dumps({name: each for name, each in definitions.items() if each is not None}),
             fingerprints=json.dumps(_fingerprints(options)),
+            # Only the handlers of applications describe themselves, and their pools renew leases.
+            renews_leases=int(any(handlers[name].describe for name in options.runnable_names)),
         )
         self._seen_at: str | None = None
         """The store's time when the row was last known to be current, or None if it has to be written."""

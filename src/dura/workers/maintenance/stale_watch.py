@@ -6,12 +6,12 @@ thread is reported separately. Nothing is written as long as no claim is lost.
 
 from __future__ import annotations
 
+import json
 from functools import partial
-from typing import Any
 
 from dura.current import CurrentClaim
 from dura.db.backend import PATIENCE
-from dura.store.stale_runs import ended_claims, report
+from dura.store.pools import StaleThread, ended_claims, report_stale
 from dura.workers.stacks import stack_of
 from dura.workers.worker import WorkerOptions
 
@@ -42,19 +42,19 @@ class StaleWatch:
                 id(task): taken for task, taken in self._database.read(partial(ended_claims, tasks=tasks))
             }
         stale = self._reported | {claim for claim in watched if id(claim.task) in ended}
-        entries = {watched[claim]: {"left": claim.task.run_id} for claim in stale - executing}
+        entries = {watched[claim]: StaleThread(left_run=claim.task.run_id) for claim in stale - executing}
         for claim in (stale & executing) - self._reported:
             entries[watched[claim]] = self._entry(claim, was_taken=ended[id(claim.task)])
         if entries:
-            self._database.write(partial(report, entries=entries), patience=PATIENCE)
+            self._database.write(partial(report_stale, threads=entries), patience=PATIENCE)
         self._seen, self._slow, self._reported = executing, slow, stale & executing
 
-    def _entry(self, claim: CurrentClaim, *, was_taken: bool) -> dict[str, Any]:
+    def _entry(self, claim: CurrentClaim, *, was_taken: bool) -> StaleThread:
         steps = (name for name, step in claim.steps.copy().items() if not step.has_returned)
-        return {
-            "task": claim.task.task_id,
-            "name": claim.task.name,
-            "taken": was_taken,
-            "step": next(steps, claim.notes.in_checkpoint),
-            "stack": stack_of(claim.thread, None, self._options.packages),
-        }
+        return StaleThread(
+            task_id=claim.task.task_id,
+            task_name=claim.task.name,
+            was_taken=int(was_taken),
+            step_name=next(steps, claim.notes.in_checkpoint),
+            stack=json.dumps(stack_of(claim.thread, None, self._options.packages)),
+        )

@@ -518,3 +518,104 @@ UPDATE runs SET gave_up = 1 WHERE rowid IN (
             THEN 1
         WHEN instr(json_extract(error, '$.classes'), '"dura.app.running.suspects:PoisonRun"') > 0 THEN 0
         WHEN instr(json_extract(error, '$.classes'), '"dura.errors:GiveUp"') > 0 THEN 1 ELSE 0 END) = 1);
+-- What applications declare about a task name has one row.
+CREATE TABLE dura_definitions (
+    task_name TEXT NOT NULL,
+    retention TEXT,
+    expectation TEXT,
+    notices TEXT,
+    PRIMARY KEY (task_name)
+) STRICT;
+
+INSERT INTO dura_definitions (task_name, retention, expectation, notices)
+SELECT key, max(CASE namespace WHEN 'dura.retentions' THEN value END), max(CASE namespace WHEN 'dura.expectations' THEN value END),
+       max(CASE namespace WHEN 'dura.notices' THEN value END)
+FROM state WHERE namespace IN ('dura.retentions', 'dura.expectations', 'dura.notices') GROUP BY key;
+
+-- What pools report about themselves has tables.
+CREATE TABLE dura_failing_jobs (
+    reporter TEXT NOT NULL,
+    position INTEGER NOT NULL,
+    name TEXT NOT NULL,
+    host TEXT NOT NULL,
+    pid INTEGER NOT NULL,
+    began_at TEXT NOT NULL,
+    seen_at TEXT NOT NULL,
+    error TEXT NOT NULL,
+    PRIMARY KEY (reporter, position)
+) STRICT;
+
+-- The reports matter only while their processes live, as they may when the monitor reads a migrated copy.
+INSERT OR IGNORE INTO dura_failing_jobs (reporter, position, name, host, pid, began_at, seen_at, error)
+SELECT s.key, j.key, json_extract(j.value, '$.name'), json_extract(j.value, '$.host'), CAST(json_extract(j.value, '$.pid') AS INTEGER),
+       json_extract(j.value, '$.since'), s.updated_at, json_quote(json_extract(j.value, '$.error'))
+FROM state s, json_each(CASE WHEN json_valid(s.value) THEN s.value END) j
+WHERE s.namespace = 'dura.jobs' AND j.type = 'object' AND typeof(j.key) = 'integer';
+
+CREATE TABLE dura_stale_runs (
+    worker_id TEXT NOT NULL,
+    noted_at TEXT NOT NULL,
+    left_run TEXT,
+    task_id TEXT,
+    task_name TEXT,
+    was_taken INTEGER,
+    step_name TEXT,
+    stack TEXT,
+    PRIMARY KEY (worker_id)
+) STRICT;
+
+INSERT INTO dura_stale_runs (worker_id, noted_at, left_run, task_id, task_name, was_taken, step_name, stack)
+SELECT key, updated_at, json_extract(value, '$.left'), json_extract(value, '$.task'), json_extract(value, '$.name'),
+       json_type(value, '$.taken') = 'true', json_extract(value, '$.step'), json_extract(value, '$.stack')
+FROM state WHERE namespace = 'dura.stale' AND json_valid(value);
+
+-- Only the pools of applications renew their leases, and only they have registered the forms of parameters.
+ALTER TABLE dura_pools ADD COLUMN renews_leases INTEGER NOT NULL DEFAULT 0;
+UPDATE dura_pools SET renews_leases = 1 WHERE instr(definitions, '"form": {') > 0;
+
+-- So have the statistics.
+CREATE TABLE dura_health (
+    task_name TEXT NOT NULL,
+    has_symptoms INTEGER NOT NULL,
+    value TEXT NOT NULL,
+    PRIMARY KEY (task_name)
+) STRICT;
+
+INSERT INTO dura_health (task_name, has_symptoms, value)
+SELECT key, instr(value, '"symptoms": []') = 0, value FROM state WHERE namespace = 'dura.health';
+
+CREATE TABLE dura_removed_counts (
+    seconds INTEGER NOT NULL,
+    period TEXT NOT NULL,
+    completed INTEGER NOT NULL,
+    failed INTEGER NOT NULL,
+    PRIMARY KEY (seconds, period)
+) STRICT;
+
+INSERT INTO dura_removed_counts (seconds, period, completed, failed)
+SELECT CASE namespace WHEN 'dura.history' THEN 3600 ELSE 10 END, key, json_extract(value, '$[0]'), json_extract(value, '$[1]')
+FROM state WHERE namespace IN ('dura.history', 'dura.history.recent') AND CASE WHEN json_valid(value) THEN
+    typeof(json_extract(value, '$[0]')) = 'integer' AND typeof(json_extract(value, '$[1]')) = 'integer' END;
+
+INSERT INTO dura_meta (key, value, updated_at)
+SELECT CASE namespace WHEN 'dura.recording' THEN 'recording.' ELSE 'cleanup.' END || key, value, updated_at FROM state
+WHERE namespace IN ('dura.recording', 'dura.retention');
+
+-- Declared schedules join the added ones. A damaged one is due, so that its pools report it.
+ALTER TABLE dura_schedules ADD COLUMN added INTEGER NOT NULL DEFAULT 1;
+DROP INDEX dura_schedules_due;
+CREATE INDEX dura_schedules_due ON dura_schedules (task_name, due_at) WHERE added = 1;
+CREATE INDEX dura_schedules_declared ON dura_schedules (name) WHERE added = 0;
+DELETE FROM dura_schedules WHERE name IN (SELECT key FROM state WHERE namespace = 'dura.schedules');
+
+INSERT INTO dura_schedules (name, task_name, due_at, value, stuck_on, added)
+SELECT key, COALESCE(json_extract(sound, '$.task.task_name'), ''),
+       CASE WHEN NOT is_paused THEN COALESCE(json_extract(sound, '$.next_at'), updated_at) END, value,
+       CASE WHEN NOT is_paused AND json_extract(sound, '$.overlap') = 'skip' AND json_type(sound, '$.skipped.is_stuck') = 'true'
+           THEN json_extract(sound, '$.skipped.task_id') END, 0
+FROM (SELECT *, json_type(sound, '$.paused') IS 'object' AS is_paused FROM (
+    SELECT key, value, updated_at, CASE WHEN json_valid(value) THEN value END AS sound FROM state WHERE namespace = 'dura.schedules'));
+
+DELETE FROM state WHERE namespace IN (
+    'dura.retentions', 'dura.expectations', 'dura.notices', 'dura.jobs', 'dura.stale', 'dura.health', 'dura.history',
+    'dura.history.recent', 'dura.recording', 'dura.retention', 'dura.schedules');

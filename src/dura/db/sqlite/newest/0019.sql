@@ -160,7 +160,7 @@ CREATE TABLE dura_pools (                         -- the workers of one process;
     missed_at   TEXT,                             -- when a new pool found it dead; the row goes some time later
     blocked     TEXT,                             -- JSON: since when, and by what, its event loop is blocked
     definitions TEXT NOT NULL                     -- JSON by name: what is needed to spawn it; last, since it is large
-, fingerprints TEXT, draining_at TEXT, stop_asked_at TEXT, serving_failure TEXT) STRICT;
+, fingerprints TEXT, draining_at TEXT, stop_asked_at TEXT, serving_failure TEXT, renews_leases INTEGER NOT NULL DEFAULT 0) STRICT;
 CREATE INDEX tasks_debounced ON tasks (debounce_key) WHERE debounce_key IS NOT NULL;
 CREATE TABLE dura_rate_slots (                         -- the recent calls under each rate limit
     rate_key TEXT NOT NULL,
@@ -176,8 +176,7 @@ CREATE TABLE dura_schedules (                          -- those that are added a
     task_name TEXT NOT NULL,                           -- the pools that have this task serve it
     due_at    TEXT,                                    -- NULL while it is paused
     value     TEXT NOT NULL                            -- JSON, as in the namespace dura.schedules
-, stuck_on TEXT, held_since TEXT) STRICT;
-CREATE INDEX dura_schedules_due ON dura_schedules (task_name, due_at);
+, stuck_on TEXT, held_since TEXT, added INTEGER NOT NULL DEFAULT 1) STRICT;
 CREATE TABLE dura_messages (
     task_id    TEXT NOT NULL,
     number     INTEGER NOT NULL,                  -- from 1, in the order of sending
@@ -313,3 +312,47 @@ CREATE TABLE dura_queues (
     paused_by    TEXT,
     pause_reason TEXT
 ) STRICT;
+CREATE TABLE dura_definitions (
+    task_name TEXT NOT NULL,
+    retention TEXT,
+    expectation TEXT,
+    notices TEXT,
+    PRIMARY KEY (task_name)
+) STRICT;
+CREATE TABLE dura_failing_jobs (
+    reporter TEXT NOT NULL,
+    position INTEGER NOT NULL,
+    name TEXT NOT NULL,
+    host TEXT NOT NULL,
+    pid INTEGER NOT NULL,
+    began_at TEXT NOT NULL,
+    seen_at TEXT NOT NULL,
+    error TEXT NOT NULL,
+    PRIMARY KEY (reporter, position)
+) STRICT;
+CREATE TABLE dura_stale_runs (
+    worker_id TEXT NOT NULL,
+    noted_at TEXT NOT NULL,
+    left_run TEXT,
+    task_id TEXT,
+    task_name TEXT,
+    was_taken INTEGER,
+    step_name TEXT,
+    stack TEXT,
+    PRIMARY KEY (worker_id)
+) STRICT;
+CREATE TABLE dura_health (
+    task_name TEXT NOT NULL,
+    has_symptoms INTEGER NOT NULL,
+    value TEXT NOT NULL,
+    PRIMARY KEY (task_name)
+) STRICT;
+CREATE TABLE dura_removed_counts (
+    seconds INTEGER NOT NULL,
+    period TEXT NOT NULL,
+    completed INTEGER NOT NULL,
+    failed INTEGER NOT NULL,
+    PRIMARY KEY (seconds, period)
+) STRICT;
+CREATE INDEX dura_schedules_due ON dura_schedules (task_name, due_at) WHERE added = 1;
+CREATE INDEX dura_schedules_declared ON dura_schedules (name) WHERE added = 0;

@@ -1,0 +1,106 @@
+"""Migration 19 moves what pools, schedules, cleanup and the statistics kept in `state` into tables."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from dura import DurableEngine
+from dura.store import cleanup
+from released.dumps import restore
+from support.stores import Address, plain, rows
+
+EARLIER = "2026-03-01T00:00:00.000000+00:00"
+
+MOVED = {
+    "dura.retentions": "SELECT task_name, retention FROM dura_definitions WHERE retention IS NOT NULL",
+    "dura.expectations": "SELECT task_name, expectation FROM dura_definitions WHERE expectation IS NOT NULL",
+    "dura.notices": "SELECT task_name, notices FROM dura_definitions WHERE notices IS NOT NULL",
+    "dura.schedules": "SELECT name, value FROM dura_schedules WHERE added = 0",
+    "dura.health": "SELECT task_name, value FROM dura_health",
+}
+
+
+@pytest.fixture(autouse=True)
+def _store_of_2_13_0(path: Address) -> None:
+    restore(f"store-2.13.0{'' if isinstance(path, Path) else '-postgres'}", path)
+
+
+def add_state(path: Address, namespace: str, key: str, value: Any) -> None:
+    with plain(path) as store:
+        store.execute("DELETE FROM state WHERE namespace = ? AND key = ?", (namespace, key))
+        store.execute(
+            "INSERT INTO state (namespace, key, value, updated_at) VALUES (?, ?, ?, ?)",
+            (namespace, key, value if isinstance(value, str) else json.dumps(value), EARLIER),
+        )
+
+
+def upgrade(path: Address) -> None:
+    DurableEngine(path).close()
+
+
+def test_rules_schedules_and_health_keep_their_text_even_if_it_is_damaged(path: Address) -> None:
+    for number, text in enumerate(['{"retention": 1, "task": {', "", "7", "null", "{}", "[" * 100_000]):
+        for namespace in (*MOVED, "dura.jobs", "dura.stale", "dura.history"):
+            add_state(path, namespace, f"damaged-{number}", text)
+    before = {
+        namespace: dict(rows(path, "SELECT key, value FROM state WHERE namespace = ?", namespace))
+        for namespace in MOVED
+    }
+    upgrade(path)
+    assert {namespace: dict(rows(path, query)) for namespace, query in MOVED.items()} == before
+    assert not rows(path, "SELECT key FROM state WHERE key LIKE 'damaged-%'")
+
+
+def test_a_declared_schedule_gets_its_task_and_its_due_time_unless_it_is_paused(path: Address) -> None:
+    stored = json.loads(rows(path, "SELECT value FROM state WHERE namespace = 'dura.schedules'")[0][0])
+    skipped = {"count": 3, "in_a_row": 3, "at": EARLIER, "task_id": "slow", "is_stuck": True}
+    stuck = stored | {"paused": None, "overlap": "skip", "skipped": skipped}
+    add_state(path, "dura.schedules", "new-1", stuck)
+    add_state(
+        path, "dura.schedules", "new-2", stuck | {"paused": {"at": EARLIER, "by": None, "reason": None}}
+    )
+    added = rows(path, "SELECT name FROM dura_schedules ORDER BY name")
+    upgrade(path)
+    found = "SELECT task_name, due_at, stuck_on FROM dura_schedules WHERE name LIKE 'new-%' ORDER BY name"
+    task = stored["task"]["task_name"]
+    assert rows(path, found) == [(task, stored["next_at"], "slow"), (task, None, None)]
+    assert rows(path, "SELECT name FROM dura_schedules WHERE added = 1 ORDER BY name") == added
+
+
+def test_cleanup_keeps_its_chores_its_counts_and_its_progress(path: Address) -> None:
+    add_state(path, "dura.removals", "large", True)
+    add_state(path, "dura.families", "parent", True)
+    add_state(path, "dura.history", "2030-01-01T09", "[7,2]")
+    add_state(path, "dura.history.recent", "2030-01-01T09:05:3", "[1,0]")
+    add_state(path, "dura.retention", "leased_until", json.dumps(EARLIER))
+    add_state(path, "dura.recording", "until", json.dumps(EARLIER))
+    upgrade(path)
+    assert {("removal", "large"), ("family", "parent")} <= {
+        *rows(path, "SELECT kind, subject FROM dura_chores")
+    }
+    counts = (
+        "SELECT seconds, completed, failed FROM dura_removed_counts WHERE period > '2030' ORDER BY seconds"
+    )
+    assert rows(path, counts) == [(10, 1, 0), (3600, 7, 2)]
+    assert rows(path, "SELECT value FROM dura_meta WHERE key = 'recording.until'") == [(json.dumps(EARLIER),)]
+    engine = DurableEngine(path)
+    assert engine.database.read(cleanup.leased_until) == EARLIER
+    engine.close()
+
+
+@pytest.mark.sqlite
+def test_the_reports_of_pools_are_kept_for_a_monitor_that_reads_a_copy(path: Address) -> None:
+    job = {"name": "pacer", "host": "web1", "pid": 7, "since": EARLIER, "error": "KeyError"}
+    add_state(path, "dura.jobs", "pool", [job, job | {"name": "cleaner", "error": None}])
+    add_state(path, "dura.stale", "w1", {"task": "t", "name": "job", "taken": True, "step": "", "stack": []})
+    add_state(path, "dura.stale", "w2", {"left": "run"})
+    upgrade(path)
+    jobs = "SELECT name, pid, error FROM dura_failing_jobs WHERE reporter = 'pool' ORDER BY position"
+    assert rows(path, jobs) == [("pacer", 7, '"KeyError"'), ("cleaner", 7, "null")]
+    stale = "SELECT left_run, task_id, was_taken, stack FROM dura_stale_runs WHERE worker_id IN ('w1', 'w2')"
+    assert rows(path, stale) == [(None, "t", 1, "[]"), ("run", None, None, None)]
+    assert (1,) in rows(path, "SELECT renews_leases FROM dura_pools")
