@@ -15,7 +15,7 @@ import pytest
 from dura.actions.events import Emit
 from dura.actions.tasks import Wake
 from dura.base import shell
-from dura.base.windows_shell import MAX_LINE_CHARS
+from dura.base.shell import MAX_LINE_CHARS
 from dura.cli.commands import COMMANDS
 from dura_tui.actions.requests import Target
 from dura_tui.actions.shell_commands import commands

@@ -11,8 +11,8 @@ import pytest
 
 from dura import DurableEngine
 from dura.base.address import read_address, short_name
-from dura.base.memory_use import usable_memory
-from dura.base.system.paths import file_uri
+from dura.base.system.files import file_uri
+from dura.base.system.memory import usable_memory
 from dura.db.sqlite.store_files import store_files
 from dura.monitor import Monitor
 

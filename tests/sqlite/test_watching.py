@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from dura import DurableEngine, run_workers
-from dura.base.system import watched_file
+from dura.base.system import descriptors
 from dura.db.sqlite.store_watcher import StoreWatcher
 from support.stores import file_of, plain
 from support.waiting import wait_until
@@ -26,7 +26,7 @@ def watcher(
 ) -> Iterator[StoreWatcher]:
     """Has seen all that was committed before."""
     if request.param == "polling":
-        monkeypatch.setattr(watched_file, "sys", SimpleNamespace(platform="elsewhere"))
+        monkeypatch.setattr(descriptors, "sys", SimpleNamespace(platform="elsewhere"))
     with StoreWatcher(store.database) as watcher:
         noticed(watcher)
         yield watcher

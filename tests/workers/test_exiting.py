@@ -105,7 +105,7 @@ def test_a_task_whose_executor_the_exit_kills_has_not_failed(tmp_path: Path) -> 
 
 _WITHOUT_TIMER = """
 import runpy
-from dura.base.system.thread_exit import poll_for_threads
+from dura.base.system.interpreter import poll_for_threads
 from dura.workers import exiting
 exiting.wait_for_threads = poll_for_threads
 runpy.run_path("hanging.py", run_name="__main__")

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from dura import AsyncContext, Context, Dura, InvalidValue, RetryStrategy, Step, StepFailed
-from dura.base.sizes import memory_size, parse_size
+from dura.base.numbers import memory_size, parse_size
 from dura.base.system.resident_memory import resident_bytes
 from dura.cli.program import main
 from dura.store import calls

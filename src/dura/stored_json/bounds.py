@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Callable, Collection, Iterable, Sized
+from collections.abc import Callable, Collection
 from typing import Any, Final, TypeVar
 
 from dura.base.locks import RLock
-from dura.base.memory_use import bytes_of, usable_memory
-from dura.errors import InvalidValue, NotStorable
+from dura.errors import NotStorable
 
 T = TypeVar("T")
 
@@ -26,15 +25,6 @@ MAX_DEPTH: Final = 1_000
 
 MAX_DIGITS: Final = 4_300
 """Maximum digits of an int. By default, Python cannot parse a longer one."""
-
-MAX_ITEMS: Final = 5_000_000
-"""Maximum number of items that `as_list` takes from an iterator."""
-
-_ITEMS_SHARE: Final = 3
-"""`as_list` may use the process's memory divided by this number. The tasks made from the items need even more."""
-
-_SPARE: Final = 10_000_000
-"""The bytes that `as_list` may use before it checks how much memory the process has."""
 
 _LARGEST_INT: Final = 10**MAX_DIGITS - 1
 _SMALLEST_INT: Final = -_LARGEST_INT
@@ -214,34 +204,3 @@ def with_deep_stack(function: Callable[..., T], /, *args: Any) -> T:
             return function(*args)
         finally:
             sys.setrecursionlimit(limit)
-
-
-def as_list(items: Iterable[T], what: str) -> list[T]:
-    """Collect the items in a list, and guard against an iterator that never ends.
-
-    Raises:
-        InvalidValue: `items` is an iterator or a range that has more than `MAX_ITEMS` items, or whose items
-            take more than a third of the memory that the process may use.
-    """
-    if isinstance(items, Sized) and not isinstance(items, range):
-        return list(items)
-    found: list[T] = []
-    size, room = 0, _SPARE
-    for item in items:
-        found.append(item)
-        if len(found) > MAX_ITEMS:
-            found.clear()  # Free the items, since the traceback keeps this frame alive.
-            raise InvalidValue(
-                f"{what} has more than {MAX_ITEMS:,} items, and may be infinite. Split the items into "
-                "batches, or pass a list."
-            )
-        size += bytes_of(item)
-        if size > room and size > (room := usable_memory() // _ITEMS_SHARE):
-            count = len(found)
-            found.clear()
-            raise InvalidValue(
-                f"{what} is too large, and may be infinite: the first {count:,} items take more than "
-                f"{room // 2**20:,} MiB, a third of the memory that this process may use. Split the items "
-                "into batches, or pass their ids instead of their data."
-            )
-    return found

@@ -12,7 +12,7 @@ from typing import Final
 
 from dura import records
 from dura.base.lazy import load_exports
-from dura.base.system.watched_file import c_library
+from dura.base.system.descriptors import c_library
 from dura.workers.task_handler import TaskHandler
 
 _LATE_MODULES: Final = (

@@ -18,8 +18,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from dura.base.system.signals import STOP_SIGNALS
-from dura.base.system.waits import slices
+from dura.base.system.signals import STOP_SIGNALS, slices
 
 _PROGRESS: Final = "progress"
 _READY: Final = "ready"

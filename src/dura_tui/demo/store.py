@@ -17,7 +17,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from dura import DurableEngine, EngineError
-from dura.base.system.own_files import remove_folder
+from dura.base.system.user_files import remove_folder
 from dura_tui.demo import back_office, figures, history, second_server, shop, warehouse, week
 from dura_tui.demo.feeder import Feeder
 from dura_tui.demo.shop import DemoClosedError, app, world

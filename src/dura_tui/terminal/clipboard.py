@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from dura.base.system.own_files import replace_file
+from dura.base.system.user_files import replace_file
 
 MAX_TEXT_BYTES: Final = 74_994
 _MAX_SEQUENCE_CHARS: Final = 100_000

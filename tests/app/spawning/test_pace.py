@@ -8,7 +8,7 @@ import pytest
 
 from dura import Dura
 from dura.app.endings import Endings
-from dura.base.system import watched_file
+from dura.base.system import descriptors
 from dura.db import pace as pace_module
 from dura.db.pace import Pace
 from support.waiting import wait_until
@@ -61,7 +61,7 @@ def test_a_watcher_of_a_busy_store_hurries_only_at_the_start_of_a_wait(
     store, server, time, pace, inotify, monkeypatch
 ):
     if not inotify:
-        monkeypatch.setattr(watched_file, "c_library", lambda: None)
+        monkeypatch.setattr(descriptors, "c_library", lambda: None)
     if server:
         # For the listener, the last notification stays recent.
         monkeypatch.setattr("dura.db.postgres.sessions.monotonic", lambda: 0.0)

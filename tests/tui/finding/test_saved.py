@@ -44,7 +44,7 @@ def test_a_file_is_replaced_although_a_reader_has_it_open_at_first(
     saved.save(path, MINE)
     with path.open("rb") as reader:
         monkeypatch.setattr(
-            "dura.base.system.own_files.time", SimpleNamespace(sleep=lambda _: reader.close())
+            "dura.base.system.user_files.time", SimpleNamespace(sleep=lambda _: reader.close())
         )
         saved.save(path, OTHER)
     assert saved.load(path) == (MINE, OTHER)

@@ -18,7 +18,7 @@ from weakref import WeakKeyDictionary
 
 from dura.app.running.claimed import ClaimedStore
 from dura.base.locks import Lock
-from dura.base.system.forks import at_fork
+from dura.base.system.processes import at_fork
 from dura.db.backend import Backend
 from dura.db.transaction import Transaction
 from dura.errors import CommitUnknown, EngineError, LeaseLost, StoreError

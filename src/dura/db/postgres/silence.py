@@ -21,7 +21,7 @@ from psycopg import pq
 from psycopg.conninfo import make_conninfo
 
 from dura.base.locks import Lock, let_greenlets_run
-from dura.base.system.forks import at_fork
+from dura.base.system.processes import at_fork
 from dura.db.credentials import current_credentials
 from dura.db.postgres.connection import ANSWER_SECONDS, LONG_ANSWER_SECONDS, ServerConnection
 from dura.errors import StoreError

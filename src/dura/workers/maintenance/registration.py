@@ -17,7 +17,6 @@ from typing import Any, Final
 
 from dura.base.address import is_server
 from dura.base.clock import seconds_between
-from dura.base.docstrings import first_line
 from dura.base.ids import new_id
 from dura.base.log import logger_of
 from dura.db.backend import PATIENCE, Backend, PoolLock
@@ -27,7 +26,7 @@ from dura.records.write_faults import WriteCause
 from dura.store import pools
 from dura.store.pools import HEARTBEAT_SECONDS, PoolFacts
 from dura.workers.maintenance.takeover import prune_pools
-from dura.workers.task_handler import TaskHandler
+from dura.workers.task_handler import TaskHandler, first_line
 from dura.workers.worker import WorkerOptions
 
 logger = logger_of("dura.workers")
