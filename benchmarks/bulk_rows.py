@@ -41,10 +41,7 @@ _INTO_WAITS: Final = """
     SELECT run, 'wait', task, 'event ' || task, far FROM made ORDER BY i
 """
 
-_COUNT: Final = """
-    INSERT OR IGNORE INTO state (namespace, key, value, updated_at)
-    VALUES ('dura.counts', json_array('default', 'plain', ?), ?, '')
-"""
+_COUNT: Final = "INSERT OR IGNORE INTO dura_counts VALUES ('default', 'plain', ?, ?)"
 
 
 def mixed(tasks: int) -> dict[str, int]:

@@ -95,7 +95,7 @@ def test_wrong_counters_are_found_and_repaired(dura: Command, shop: Shop) -> Non
         connection.execute(
             "UPDATE task_count_shards SET tasks = 99 WHERE state = 'failed'"
             if is_server(str(shop.path))
-            else "UPDATE state SET value = '99' WHERE namespace = 'dura.counts' AND key LIKE '%failed%'"
+            else "UPDATE dura_counts SET tasks = 99 WHERE state = 'failed'"
         )
     found = dura("check", shop.path)
     assert found.code == 1

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import random
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,7 +13,7 @@ import pytest
 
 from dura import DurableEngine, EngineError, RetryStrategy, process_task
 from dura.base.address import is_server
-from dura.db import counts, transaction
+from dura.db import counts
 from engine.counted_stores import seen
 from support.claims import claim, started
 from support.clocks import ManualClock
@@ -27,8 +26,7 @@ def counted(path: Address) -> dict[tuple[str, str, str], int]:
 
 
 def kept(path: Address) -> dict[tuple[str, str, str], int]:
-    found = rows(path, counts.STORED)
-    return {tuple(json.loads(key)): int(value) for key, value in found}
+    return {(queue, name, state): count for queue, name, state, count in rows(path, counts.COUNTERS)}
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -77,11 +75,9 @@ def test_a_claimed_task_that_its_caller_has_altered_is_counted_as_what_it_is(
     assert kept(path) == counted(path) == {("x", "a", "completed"): 1}
 
 
-@pytest.mark.parametrize("most", [1, 4096])
 def test_counters_go_by_every_name_that_a_task_or_queue_can_have(
-    engine: DurableEngine, path: Address, monkeypatch: pytest.MonkeyPatch, most: int
+    engine: DurableEngine, path: Address
 ) -> None:
-    monkeypatch.setattr(transaction, "_MAX_COUNTER_KEYS", most)
     names = ['"', "\\", "\x01\n\t\x7f", "\u2028", "/", "é", "😀", "[1, 2]", "null", "'"]
     if not is_server(str(path)):
         names += ["\x00a", "a\x00b"]
@@ -125,12 +121,12 @@ def test_ready_are_the_pending_and_the_sleepers_that_are_due(
 def test_a_counter_that_is_zero_goes_with_cleanup(engine: DurableEngine, clock: ManualClock) -> None:
     task = started(engine)
     engine.complete_run(run_id=task.run_id)
-    assert {counts.parse_key(key): tasks for key, tasks in rows(engine.db_path, counts.COUNTERS)} == {
-        ("default", "job", "completed"): 1, ("default", "job", "pending"): 0, ("default", "job", "running"): 0,
+    assert dict(rows(engine.db_path, "SELECT state, tasks FROM dura_counts")) == {
+        "completed": 1, "pending": 0, "running": 0,
     }  # fmt: skip
     clock.advance(10)
     assert engine.cleanup(timedelta(seconds=5)) == 1
-    assert rows(engine.db_path, counts.COUNTERS) == []
+    assert rows(engine.db_path, "SELECT * FROM dura_counts") == []
     assert engine.task_counts_by_state() == {}
 
 
@@ -138,23 +134,10 @@ def test_a_counter_that_is_zero_goes_with_cleanup(engine: DurableEngine, clock: 
     "damage",
     [
         counts.FORGET_TASKS,
-        pytest.param(
-            "UPDATE state SET value = '7' WHERE namespace = 'dura.counts'", marks=pytest.mark.sqlite
-        ),
-        pytest.param(
-            "UPDATE state SET value = '-1' WHERE namespace = 'dura.counts'", marks=pytest.mark.sqlite
-        ),
-        pytest.param(
-            "UPDATE state SET value = 'many' WHERE namespace = 'dura.counts'", marks=pytest.mark.sqlite
-        ),
-        pytest.param(
-            "INSERT INTO state VALUES ('dura.counts', '[\"q\",\"ghost\",\"pending\"]', '3', '2026-01-01T00:00:00.000000+00:00')",
-            marks=pytest.mark.sqlite,
-        ),
-        pytest.param(
-            "INSERT INTO state VALUES ('dura.counts', 'no key of ours', '3', '2026-01-01T00:00:00.000000+00:00')",
-            marks=pytest.mark.sqlite,
-        ),
+        pytest.param("UPDATE dura_counts SET tasks = 7", marks=pytest.mark.sqlite),
+        pytest.param("UPDATE dura_counts SET tasks = -1", marks=pytest.mark.sqlite),
+        pytest.param("INSERT INTO dura_counts VALUES ('q', 'ghost', 'pending', 3)", marks=pytest.mark.sqlite),
+        pytest.param("UPDATE dura_counts SET queue = CAST(x'ff' AS TEXT)", marks=pytest.mark.sqlite),
     ],
 )
 def test_wrong_counters_are_found_and_repaired_and_nothing_else_is(

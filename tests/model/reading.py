@@ -7,7 +7,7 @@ import sqlite3
 from collections import Counter
 from datetime import datetime
 
-from dura.db.counts import STORED
+from dura.db.counts import COUNTERS
 from model.rows import NEVER, TIMED_OUT, Checkpoint, Event, Run, Store, Task, Value, Wait
 
 _NEVER = "9999-12-31T23:59:59.999999+00:00"
@@ -132,7 +132,7 @@ def _check_mirror(connection: sqlite3.Connection, store: Store) -> None:
         assert (latest, attempts, state) == (run.run_id, run.attempt, run.state), (
             f"task {task_id} and its run disagree"
         )
-    counted = {tuple(json.loads(key)): int(value) for key, value in connection.execute(STORED)}
+    counted = {tuple(counter): tasks for *counter, tasks in connection.execute(COUNTERS)}
     found = Counter((task.queue, task.name, task.state) for task in store.tasks.values())
     assert counted == found, f"the counters say {counted}, there are {found}"
     assert connection.execute("SELECT key FROM state WHERE namespace = 'dura.wakes'").fetchall() == []

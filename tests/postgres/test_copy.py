@@ -82,7 +82,8 @@ def content(address: Any) -> dict[str, list[tuple[Any, ...]]]:
     found = {
         table: rows(address, f"SELECT rowid, {columns[table]} FROM {table} ORDER BY 1") for table in TABLES
     }
-    own = ("dura.schema", "dura.counts", "dura.copy")
+    own = ("dura.schema",)
+    found["dura_meta"] = [row for row in found["dura_meta"] if row[1] not in ("copy", "upgrade")]
     found["state"] = [row for row in found["state"] if row[1] not in own and '"action": "copy"' not in row[3]]
     return found
 
@@ -293,9 +294,7 @@ def test_copy_can_be_interrupted_at_any_transaction_and_repeated(
         if copy_until(pair, transaction):
             break
         assert not any(map(accepts_work, pair))
-        seen.update(
-            rows(pair[0], "SELECT json_extract(value, '$.stage') FROM state WHERE namespace = 'dura.copy'")
-        )
+        seen.update(rows(pair[0], "SELECT json_extract(value, '$.stage') FROM dura_meta WHERE key = 'copy'"))
         assert dura("copy", *pair).code == 0
         assert content(pair[0]) == content(pair[1])
         assert list(map(accepts_work, pair)) == [False, True]

@@ -14,7 +14,6 @@ import pytest
 
 import dura.records
 from dura import DurableEngine, InvalidValue
-from dura.base.address import is_server
 from dura.monitor import Monitor
 from dura.records import AuditQuery, Snapshot, TaskQuery, Want
 from dura.records.redacted import _VALUES, redacted
@@ -105,7 +104,7 @@ def test_what_the_engine_keeps_for_itself_is_not_hidden_by_names_of_tasks(
 ) -> None:
     engine.spawn_task(name="refresh_token", params=None, queue="session")
     engine.pause_queue("session")
-    namespace = "dura.schema" if is_server(engine.db_path) else "dura.counts"
+    namespace = "dura.schema"
     with Monitor(path, redaction=Redaction()) as monitor:
         counts = monitor.snapshot(Want(namespace=namespace))
     assert counts.state

@@ -132,12 +132,10 @@ def test_odd_data_crashes_no_look(path: Path, clock: ManualClock) -> None:
             "UPDATE events SET emitted_at = '24:00', payload = '{'",
             "UPDATE checkpoints SET updated_at = 'x'",
             "UPDATE state SET updated_at = '' WHERE namespace = 'poller'",
-            "UPDATE state SET key = key || '?' WHERE namespace = 'dura.counts' AND key LIKE '%fails%'",
         ):
             assert connection.execute(statement).rowcount > 0, statement
     with Monitor(path, clock=clock) as monitor:
         snapshot = monitor.snapshot(EVERYTHING)
-        assert not snapshot.counts_exact
         assert snapshot.leases[0].expires_at is None
         assert snapshot.leases[0].worker_id == ""
         assert snapshot.sleepers[0].due_at is None

@@ -13,21 +13,26 @@ Rows = dict[str, list[tuple[Any, ...]]]
 def keep(connection: Any) -> Rows:
     """Every row of the store."""
     if isinstance(connection, sqlite3.Connection):
-        tables, sql = ["failure_counts"], "SELECT rowid, * FROM {} ORDER BY rowid"
+        queries = {
+            table: f"SELECT rowid, * FROM {table} ORDER BY rowid" for table in (*TABLES, "failure_counts")
+        }
+        queries["dura_counts"] = "SELECT * FROM dura_counts"
     else:
-        tables, sql = ["failure_count_shards", "task_count_shards"], "SELECT * FROM {}"
-    return {table: connection.execute(sql.format(table)).fetchall() for table in (*TABLES, *tables)}
+        queries = {
+            table: f"SELECT * FROM {table}"
+            for table in (*TABLES, "failure_count_shards", "task_count_shards")
+        }
+    return {table: connection.execute(query).fetchall() for table, query in queries.items()}
 
 
 def restore(connection: Any, kept: Rows) -> None:
     """Make the store what it was."""
     connection.execute("BEGIN IMMEDIATE")
-    # `state` comes after the tables whose triggers count in it.
     for table, rows in kept.items():
         connection.execute(f"DELETE FROM {table}")
         if rows:
             columns = ""
-            if isinstance(connection, sqlite3.Connection):
+            if isinstance(connection, sqlite3.Connection) and table != "dura_counts":
                 names = connection.execute("SELECT group_concat(name) FROM pragma_table_info(?)", (table,))
                 columns = f"(rowid, {names.fetchone()[0]})"
             connection.executemany(

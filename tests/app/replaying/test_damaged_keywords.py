@@ -173,11 +173,11 @@ def test_a_schedule_with_an_unknown_rule_spawns_nothing_and_stops_no_other(app, 
 def test_an_unknown_stage_of_a_copy_lets_nothing_be_written(app, order):
     mark = json.dumps({"copy_id": "1", "stage": "novel", "other": "new.db"})
     path = app.engine.db_path
-    rows(path, "INSERT INTO state VALUES ('dura.copy', 'mark', ?, ?)", mark, app.engine.database.now())
+    rows(path, "INSERT INTO dura_meta VALUES ('copy', ?, ?)", mark, app.engine.database.now())
     with pytest.raises(DamagedValue):
         order.spawn("sleep")
     assert rows(path, "SELECT count(*) FROM tasks") == [(0,)]
-    rows(path, "DELETE FROM state WHERE namespace = 'dura.copy'")
+    rows(path, "DELETE FROM dura_meta WHERE key = 'copy'")
 
 
 def test_a_task_that_was_deferred_for_a_newer_release_is_shown_and_finishes(

@@ -33,7 +33,7 @@ DECLARE
     mark text;
 BEGIN
     SELECT (SELECT value FROM state WHERE namespace = 'dura.schema' AND key = 'version'),
-           (SELECT value FROM state WHERE namespace = 'dura.copy' AND key = 'mark') INTO version, mark;
+           (SELECT value FROM dura_meta WHERE key = 'copy') INTO version, mark;
     IF version::integer > known_version THEN
         RAISE USING ERRCODE = 'DU001', MESSAGE = version;
     ELSIF mark IS NOT NULL AND NOT ignores_mark THEN

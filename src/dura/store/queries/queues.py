@@ -13,10 +13,9 @@ from datetime import datetime
 from typing import Final
 
 from dura.base.clock import add_seconds
-from dura.base.reserved import StateNamespace
 from dura.base.states import TERMINAL, State
-from dura.db.counts import COUNTERS, parse_key
-from dura.db.marks import Mark
+from dura.db.counts import COUNTERS
+from dura.db.marks import STORED_MARK, Mark
 from dura.db.reading import LAST_ROWID, OutOfTimeError, ReadTransaction
 from dura.records import CountRow, PausedQueue, PoolRow, QueueLimit, QueueRow, WorkerRow
 from dura.records.pools import living
@@ -34,15 +33,9 @@ _SAMPLE: Final = 2_000
 
 def counts(tx: ReadTransaction) -> tuple[CountRow, ...]:
     """Count tasks by queue, name and state, in that order."""
-    found: Counter[tuple[str, str, str]] = Counter()
-    for stored_key, count in tx.rows(COUNTERS):
-        if (key := parse_key(stored_key)) is None:
-            tx.truncated = True
-        else:
-            found[key] += count
     return tuple(
         CountRow(queue=queue, name=name, state=state, count=count)
-        for (queue, name, state), count in sorted(found.items())
+        for queue, name, state, count in sorted(map(tuple, tx.rows(COUNTERS)))
         if count > 0
     )
 
@@ -174,7 +167,7 @@ def restrictions(tx: ReadTransaction) -> tuple[tuple[PausedQueue, ...], tuple[Qu
         for row in rows
         if row["concurrency"] is not None
     )
-    mark = tx.first("SELECT value FROM state WHERE namespace = ?", (StateNamespace.COPY,))
+    mark = tx.first(STORED_MARK)
     return paused, limits, None if mark is None else Mark.parse(mark["value"])
 
 

@@ -335,8 +335,11 @@ BEGIN
     FOR given IN
         SELECT pair.added, acl.* FROM (VALUES
             ('checkpoints', 'TABLE ' || new_table),
-            (pg_get_serial_sequence('checkpoints', 'rowid'), 'SEQUENCE ' || pg_get_serial_sequence(new_table, 'rowid'))
+            (pg_get_serial_sequence('checkpoints', 'rowid'), (
+                SELECT 'SEQUENCE ' || pg_get_serial_sequence(new_table, attname) FROM pg_attribute
+                WHERE attrelid = new_table::regclass AND attname = 'rowid'))
         ) pair (model, added) JOIN pg_class c ON c.oid = pair.model::regclass, aclexplode(c.relacl) acl
+        WHERE pair.added IS NOT NULL
     LOOP
         EXECUTE format('GRANT %s ON %s TO %s %s', given.privilege_type, given.added,
                        CASE given.grantee WHEN 0 THEN 'PUBLIC' ELSE given.grantee::regrole::text END,
@@ -608,3 +611,12 @@ END $$;
 DELETE FROM state WHERE namespace IN (
     'dura.retentions', 'dura.expectations', 'dura.notices', 'dura.jobs', 'dura.stale', 'dura.health', 'dura.history',
     'dura.history.recent', 'dura.recording', 'dura.retention', 'dura.schedules');
+
+-- The mark of `dura copy` is a fact about the store as a whole.
+INSERT INTO dura_meta (key, value, updated_at) SELECT 'copy', value, updated_at FROM state WHERE namespace = 'dura.copy' AND key = 'mark';
+DELETE FROM state WHERE namespace = 'dura.copy';
+
+-- Both databases show the counters of tasks in the same columns.
+CREATE VIEW dura_counts AS
+SELECT queue, task_name, state, sum(tasks)::bigint AS tasks FROM task_count_shards GROUP BY queue, task_name, state;
+SELECT share_new_table('dura_counts');

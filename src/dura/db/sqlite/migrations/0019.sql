@@ -619,3 +619,34 @@ FROM (SELECT *, json_type(sound, '$.paused') IS 'object' AS is_paused FROM (
 DELETE FROM state WHERE namespace IN (
     'dura.retentions', 'dura.expectations', 'dura.notices', 'dura.jobs', 'dura.stale', 'dura.health', 'dura.history',
     'dura.history.recent', 'dura.recording', 'dura.retention', 'dura.schedules');
+
+-- The mark of `dura copy` and the report of an upgrade from dura 1.3.0 are such facts.
+INSERT INTO dura_meta (key, value, updated_at)
+SELECT CASE key WHEN 'mark' THEN 'copy' ELSE key END, CAST(value AS TEXT), CAST(updated_at AS TEXT) FROM state
+WHERE (namespace = 'dura.copy' AND key = 'mark') OR (namespace = 'dura.schema' AND key = 'upgrade');
+DELETE FROM state WHERE namespace = 'dura.copy' OR (namespace = 'dura.schema' AND key = 'upgrade');
+
+-- The counters of tasks get columns. A damaged counter is dropped, and `dura check --repair` restores it.
+CREATE TABLE dura_counts (
+    queue     TEXT NOT NULL,
+    task_name TEXT NOT NULL,
+    state     TEXT NOT NULL,
+    tasks     INTEGER NOT NULL,
+
+    PRIMARY KEY (queue, task_name, state)
+) STRICT, WITHOUT ROWID;
+
+WITH readable AS MATERIALIZED (
+    SELECT key, value FROM state WHERE namespace = 'dura.counts' AND typeof(key) = 'text' AND json_valid(key) AND instr(key, '\u0000') = 0
+)
+INSERT OR IGNORE INTO dura_counts
+SELECT CAST(json_extract(key, '$[0]') AS TEXT), CAST(json_extract(key, '$[1]') AS TEXT), CAST(json_extract(key, '$[2]') AS TEXT), CAST(value AS INTEGER)
+FROM readable;
+
+-- json_extract cuts a name at a NUL, so the tasks of such names are counted again.
+WITH cut AS MATERIALIZED (SELECT key FROM state WHERE namespace = 'dura.counts' AND instr(key, '\u0000') > 0)
+INSERT OR IGNORE INTO dura_counts
+SELECT CAST(t.queue AS TEXT), CAST(t.task_name AS TEXT), CAST(t.state AS TEXT), count(*)
+FROM cut CROSS JOIN tasks t ON cut.key = json_array(CAST(t.queue AS TEXT), CAST(t.task_name AS TEXT), CAST(t.state AS TEXT)) GROUP BY 1, 2, 3;
+
+DELETE FROM state WHERE namespace = 'dura.counts';

@@ -356,3 +356,11 @@ CREATE TABLE dura_removed_counts (
 ) STRICT;
 CREATE INDEX dura_schedules_due ON dura_schedules (task_name, due_at) WHERE added = 1;
 CREATE INDEX dura_schedules_declared ON dura_schedules (name) WHERE added = 0;
+CREATE TABLE dura_counts (
+    queue     TEXT NOT NULL,
+    task_name TEXT NOT NULL,
+    state     TEXT NOT NULL,
+    tasks     INTEGER NOT NULL,
+
+    PRIMARY KEY (queue, task_name, state)
+) STRICT, WITHOUT ROWID;
