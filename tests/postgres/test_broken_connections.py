@@ -36,7 +36,7 @@ from support.waiting import wait_until
 @pytest.fixture(autouse=True)
 def unprepared(monkeypatch: pytest.MonkeyPatch) -> None:
     """The proxy recognises statements by their text, which is not sent for a prepared one."""
-    monkeypatch.setattr("dura.db.postgres.prepared._MAX_PREPARED_STATEMENTS", 0)
+    monkeypatch.setattr("dura.db.postgres.binding._MAX_PREPARED_STATEMENTS", 0)
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import psycopg
 import pytest
 
 from dura import AsyncContext, Dura, DurableEngine, InvalidValue, StoreBusy, StoreError, TransactionError
-from dura.db.postgres.permits import give_back
+from dura.db.postgres.connection_pool import give_back
 from dura.db.postgres.server import Server
 from dura.workers.pool import prepare_pool
 from postgres.pools import pool, reaches, spawn

@@ -19,7 +19,7 @@ from urllib.parse import quote
 import pytest
 
 from dura import DurableEngine, Monitor
-from dura.db.postgres import prepared
+from dura.db.postgres import binding
 from dura.db.settlement import Settlement
 from dura.filters import parse
 from dura.records import Want
@@ -164,9 +164,9 @@ def look(monitor: Monitor) -> None:
 @pytest.fixture(autouse=True)
 def prepared_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """A session then keeps the plans that it makes while the tables are small."""
-    monkeypatch.setattr(prepared, "_USES_BEFORE", 0)
-    monkeypatch.setattr(prepared, "_MAX_PREPARED_STATEMENTS", math.inf)
-    monkeypatch.setattr(prepared, "_LIFETIME", math.inf)
+    monkeypatch.setattr(binding, "_USES_BEFORE", 0)
+    monkeypatch.setattr(binding, "_MAX_PREPARED_STATEMENTS", math.inf)
+    monkeypatch.setattr(binding, "_LIFETIME", math.inf)
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from dura import DurableEngine, StoreError
-from dura.db.postgres import prepared
+from dura.db.postgres import binding
 from support.stores import plain
 
 FREQUENT = "SELECT count(*) + ? FROM tasks"
@@ -81,7 +81,7 @@ def test_a_session_plans_anew_after_many_statements(database, monkeypatch):
     use_often(database)
     [old] = names(database)
     with monkeypatch.context() as patch:
-        patch.setattr(prepared, "_LIFETIME", 5)
+        patch.setattr(binding, "_LIFETIME", 5)
         assert names(database) == []
     use_often(database)
     [new] = names(database)

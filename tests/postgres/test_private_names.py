@@ -9,7 +9,7 @@ from selectors import EVENT_READ, EVENT_WRITE
 import pytest
 from psycopg.waiting import Wait
 
-from dura.db.postgres import silence
+from dura.db.postgres import application
 from dura.db.postgres.connection import ServerConnection
 from dura.db.postgres.server import Server
 
@@ -36,10 +36,10 @@ def test_psycopg_holds_the_attribute_lock_during_a_statement(connection: ServerC
 def test_psycopg_waits_through_the_method_wait(
     connection: ServerConnection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    watched, watch = [], silence._Silence.watch
-    monkeypatch.setattr(silence._Silence, "watch", lambda *given: watched.append(given) or watch(*given))
+    watched, watch = [], application._Silence.watch
+    monkeypatch.setattr(application._Silence, "watch", lambda *given: watched.append(given) or watch(*given))
     for call in (lambda: connection.driver.execute("SELECT 1"), connection.driver.commit):
-        silence.bounded(connection, call)
+        application.bounded(connection, call)
         assert watched
         watched.clear()
 

@@ -14,7 +14,7 @@ import psycopg
 import pytest
 
 from dura import AsyncContext, Context, Dura, DurableEngine, InvalidValue, Transaction
-from dura.db.postgres import draining
+from dura.db.postgres.connection import _cancel_and_drain
 from dura.errors import CommitUnknown
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
@@ -171,10 +171,10 @@ def test_a_cut_call_is_repeated_unless_it_may_have_committed(
 def test_a_connection_that_cannot_be_drained_is_lost_to_the_application(
     running: RunningServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(draining, "DRAIN_SECONDS", 0)
+    monkeypatch.setattr("dura.db.postgres.connection.DRAIN_SECONDS", 0)
     with closing(psycopg.connect(running.url)) as connection:
         connection.pgconn.send_query(b"SELECT 1")
-        draining.cancel_and_drain(connection, lambda *_: False)
+        _cancel_and_drain(connection, lambda *_: False)
         assert connection.broken
 
 

@@ -62,7 +62,7 @@ def test_it_goes_on_reading_when_its_prepared_statements_expire(
     engine: DurableEngine, reader: DurableEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     task_id = spawn(engine)
-    monkeypatch.setattr("dura.db.postgres.prepared._LIFETIME", 20)
+    monkeypatch.setattr("dura.db.postgres.binding._LIFETIME", 20)
     assert {reader.get_task(task_id).state for _ in range(20)} == {"pending"}
 
 
