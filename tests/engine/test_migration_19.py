@@ -133,18 +133,14 @@ def test_a_former_key_moves_to_its_column_and_the_kept_times_stay(path: Address,
         "asleep_in": "a",
     }
     key = 'é "😀", "former_key": "\\u0000}'
-    add_task(path, "with-key", "completed", kept_times=json.dumps(kept | {"former_key": key}))
-    add_task(path, "without-key", "completed", kept_times=json.dumps(kept))
+    add_task(path, "with-key", "cancelled", kept_times=json.dumps(kept | {"former_key": key}))
+    add_task(path, "without-key", "cancelled", kept_times=json.dumps(kept))
     upgrade(path)
-    found = rows(
-        path, "SELECT former_key, kept_times FROM tasks WHERE former_key IS NOT NULL OR task_name = 'added'"
-    )
-    assert {key: times and json.loads(times) for key, times in found} == {
-        "key_passed_on": None,
-        "async_key_passed_on": None,
-        key: kept,
-        None: kept,
-    }
+    found = rows(path, "SELECT former_key FROM tasks WHERE former_key IS NOT NULL OR task_name = 'added'")
+    assert {key for (key,) in found} == {"key_passed_on", "async_key_passed_on", key, None}
+    for task_id in ("with-key", "without-key"):
+        sleeps = f"SELECT step_name, sleep_since, sleep_until FROM dura_calls WHERE task_id = '{task_id}'"
+        assert sorted(rows(path, sleeps)) == [("a", EARLIER, LATER), ("former_key", EARLIER, LATER)]
 
 
 @pytest.mark.sqlite
@@ -398,14 +394,14 @@ def test_undo_steps_and_marks_move_to_rows_of_calls(path: Address, written_by: R
     upgrade(path)
     calls = "SELECT step_name, undo_position, effect, doubt FROM dura_calls WHERE task_id = 'order' ORDER BY step_name"
     assert rows(path, calls) == [
+        ("", None, None, None),
         ("mail", None, "begun", "open"),
         ("post", None, "begun", "dismissed"),
         ("refund", 1, None, None),
         ("release", 2, None, None),
         ("ship", None, "begun", None),
     ]
-    [(original, left)] = rows(path, "SELECT copied_from, owed FROM tasks WHERE task_id = 'order'")
-    assert (original, json.loads(left)) == ("7", {"after": "ship", "open": [], "hung": False})
+    assert rows(path, "SELECT copied_from FROM tasks WHERE task_id = 'order'") == [("7",)]
     assert rows(path, "SELECT 1 FROM checkpoints WHERE checkpoint_name LIKE 'begins irreversible%'") == []
 
 

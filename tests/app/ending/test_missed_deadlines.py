@@ -181,7 +181,7 @@ def test_a_task_that_has_begun_needs_a_worker_only_for_undo_steps(
     assert done == ["refund"] * owes
 
 
-@pytest.mark.parametrize("owed", ["NULL", """'{"steps": [], "after": null}'""", "'[1]'"])
+@pytest.mark.parametrize("owed", ["open_calls = NULL", "last_finished = NULL", "open_calls = '[1'"])
 def test_undo_steps_are_kept_if_the_history_does_not_name_them(
     sandbox: Sandbox, app: Dura, done: list[object], owed: str
 ) -> None:
@@ -193,11 +193,11 @@ def test_undo_steps_are_kept_if_the_history_does_not_name_them(
 
     handle = order.spawn()
     sandbox.drain()
-    change(app, f"UPDATE tasks SET owed = {owed}")
+    change(app, f"UPDATE dura_calls SET {owed} WHERE step_name = ''")
     app.engine.pause_queue("default")
     sandbox.advance(60)
     assert handle.status() == "pending"
-    change(app, "UPDATE tasks SET owed = NULL")
+    change(app, "UPDATE dura_calls SET open_calls = NULL")
     app.engine.resume_queue("default")
     sandbox.drain()
     assert (is_late(handle), done) == (True, ["refund"])

@@ -105,8 +105,8 @@ def test_only_a_task_that_may_be_replayed_writes_that_it_owes_nothing(
 
     app.task(retry=HOURLY, deadline=60)(with_context if has_context else plain).spawn()
     sandbox.drain()
-    [(owed,)] = rows(app.engine.db_path, "SELECT owed FROM tasks")
-    assert (owed is not None) == is_written
+    owed = rows(app.engine.db_path, "SELECT 1 FROM dura_calls WHERE open_calls IS NOT NULL")
+    assert bool(owed) == is_written
 
 
 def test_a_write_that_the_store_always_refuses_uses_up_the_attempts(app, sandbox, monkeypatch):

@@ -42,7 +42,6 @@ FATAL = [
     "checkpoints.classes",
     "tasks.defaults",
     "tasks.ending",
-    "tasks.owed",
     "tasks.params",
 ]
 

@@ -3,9 +3,8 @@
 import pytest
 
 from dura import ActionRefused, AsyncContext, GiveUp
-from dura.records.open_calls import Source
+from dura.store import calls
 from dura.store.history import read_history
-from dura.store.open_calls import read_last_finished, read_open_calls
 from support.kinds import both_kinds, task_of
 
 
@@ -14,21 +13,30 @@ def refuse() -> str:
 
 
 def position_of(app, handle):
-    """Return the last finished call, and the current calls of each source that has some."""
+    """Return the last finished call, and the current calls of each record that has some."""
 
     def read(connection):
         (run_id,) = connection.execute(
             "SELECT last_attempt_run FROM tasks WHERE task_id = ?", (handle.task_id,)
         ).fetchone()
-        outcomes = read_history(connection, handle.task_id, run_id).outcomes
-        calls = read_open_calls(connection, handle.task_id, run_id, outcomes, list(Source))
-        assert read_last_finished(connection, handle.task_id)[0] == calls.last_finished()
-        return calls.last_finished(), {each.name: names for each in Source if (names := calls.current(each))}
+        history = read_history(connection, handle.task_id, run_id)
+        last = next(history.finished_calls(()), None)
+        assert calls.last_finished(connection, handle.task_id)[0] == last
+        assert calls.owed(connection, handle.task_id) == history.owed
+        found = {
+            "tried": [
+                step for step, is_open in calls.tried_steps(connection, handle.task_id).items() if is_open
+            ],
+            "waits": history.reached_waits(),
+            "owed": history.owed and list(history.owed.open),
+            "requeue": history.requeued_from and list(history.requeued_from.open),
+        }
+        return last, {record: names for record, names in found.items() if names}
 
     return app.engine.database.read(read)
 
 
-def test_the_sources_follow_a_task_through_a_failure_a_requeue_and_a_deploy(sandbox, app):
+def test_the_records_follow_a_task_through_a_failure_a_requeue_and_a_deploy(sandbox, app):
     code = {"ship": refuse, "event": "delivery"}
 
     @app.task
@@ -42,17 +50,17 @@ def test_the_sources_follow_a_task_through_a_failure_a_requeue_and_a_deploy(sand
     assert position_of(app, handle) == ("ship", {})
 
     app.engine.requeue_task(handle.task_id)
-    assert position_of(app, handle) == ("charge", {"FAILED_CALLS": ["ship"], "REQUEUE": ["ship"]})
+    assert position_of(app, handle) == ("charge", {"tried": ["ship"], "requeue": ["ship"]})
 
     code["ship"] = str
     sandbox.drain()
-    last, calls = position_of(app, handle)
-    assert (last, calls["WAITS"], calls["OWED"]) == ("ship", ["delivery"], ["delivery"])
-    assert "FAILED_CALLS" not in calls
+    last, found = position_of(app, handle)
+    assert (last, found["waits"], found["owed"]) == ("ship", ["delivery"], ["delivery"])
+    assert "tried" not in found
 
     code["event"] = "receipt"
     sandbox.advance(seconds=61)
-    assert position_of(app, handle)[1]["WAITS"] == ["receipt"]
+    assert position_of(app, handle)[1]["waits"] == ["receipt"]
 
     handle.cancel()
     sandbox.drain()

@@ -620,3 +620,42 @@ DELETE FROM state WHERE namespace = 'dura.copy';
 CREATE VIEW dura_counts AS
 SELECT queue, task_name, state, sum(tasks)::bigint AS tasks FROM task_count_shards GROUP BY queue, task_name, state;
 SELECT share_new_table('dura_counts');
+
+-- dura_calls takes in the saved delay and sleeps of tasks.kept_times, and tasks.owed.
+ALTER TABLE dura_calls ADD COLUMN sleep_since text COLLATE "C", ADD COLUMN sleep_until text COLLATE "C", ADD COLUMN is_asleep bigint,
+    ADD COLUMN last_finished text COLLATE "C", ADD COLUMN open_calls text COLLATE "C", ADD COLUMN hung bigint, ADD COLUMN may_hide_undo bigint;
+ALTER TABLE tasks ADD COLUMN requeued_for text COLLATE "C";
+
+DO $$ BEGIN
+    IF NOT EXISTS (SELECT FROM tasks) THEN
+        RETURN;
+    END IF;
+
+    WITH kept AS MATERIALIZED (
+        SELECT task_id, kept_times FROM tasks
+        WHERE state != 'completed' AND kept_times IS NOT NULL AND sqlite_json_type(kept_times, '$.sleeps') = 'object'
+    ), spans AS (
+        SELECT task_id, '' AS step, value_at(kept_times, '$.delay') AS span, NULL AS is_asleep FROM kept
+        UNION ALL SELECT task_id, s.key, s.value, CASE WHEN s.key = sqlite_json_extract(kept_times, '$.asleep_in') THEN 1 END
+        FROM kept, json_each(value_at(kept_times, '$.sleeps')) s
+    )
+    INSERT INTO dura_calls (task_id, step_name, tried, sleep_since, sleep_until, is_asleep)
+    SELECT DISTINCT ON (task_id, step) task_id, step, 0, span ->> 0, span ->> 1, is_asleep FROM spans
+    WHERE json_typeof(span) = 'array' AND octet_length(step) <= 2000
+    ON CONFLICT (task_id, step_name) DO UPDATE SET sleep_since = excluded.sleep_since, sleep_until = excluded.sleep_until, is_asleep = excluded.is_asleep;
+
+    UPDATE tasks SET requeued_for = sqlite_json_extract(kept_times, '$.requeued_for'), kept_times = NULL
+    WHERE kept_times IS NOT NULL AND sqlite_json_type(kept_times, '$.sleeps') = 'object';
+
+    WITH moved AS (
+        UPDATE tasks t SET owed = NULL FROM tasks before
+        WHERE before.task_id = t.task_id AND t.state != 'completed' AND t.owed IS NOT NULL AND json_typeof(value_at(t.owed, '$.after')) IN ('string', 'null')
+        RETURNING t.task_id, before.owed
+    )
+    INSERT INTO dura_calls (task_id, step_name, tried, last_finished, open_calls, hung, may_hide_undo)
+    SELECT task_id, '', 0, sqlite_json_extract(owed, '$.after'), COALESCE(value_at(owed, '$.open')::text, '[]'),
+           (value_at(owed, '$.hung')::text = 'true')::int, (value_at(owed, '$.may_hide')::text = 'true')::int
+    FROM moved
+    ON CONFLICT (task_id, step_name) DO UPDATE SET
+        last_finished = excluded.last_finished, open_calls = excluded.open_calls, hung = excluded.hung, may_hide_undo = excluded.may_hide_undo;
+END $$;

@@ -650,3 +650,38 @@ SELECT CAST(t.queue AS TEXT), CAST(t.task_name AS TEXT), CAST(t.state AS TEXT), 
 FROM cut CROSS JOIN tasks t ON cut.key = json_array(CAST(t.queue AS TEXT), CAST(t.task_name AS TEXT), CAST(t.state AS TEXT)) GROUP BY 1, 2, 3;
 
 DELETE FROM state WHERE namespace = 'dura.counts';
+
+-- dura_calls takes in the saved delay and sleeps of tasks.kept_times, and tasks.owed. The row without a name has the delay and the latter.
+ALTER TABLE dura_calls ADD COLUMN sleep_since TEXT;
+ALTER TABLE dura_calls ADD COLUMN sleep_until TEXT;
+ALTER TABLE dura_calls ADD COLUMN is_asleep INTEGER;
+ALTER TABLE dura_calls ADD COLUMN last_finished TEXT;
+ALTER TABLE dura_calls ADD COLUMN open_calls TEXT;
+ALTER TABLE dura_calls ADD COLUMN hung INTEGER;
+ALTER TABLE dura_calls ADD COLUMN may_hide_undo INTEGER;
+ALTER TABLE tasks ADD COLUMN requeued_for TEXT;
+
+WITH kept AS MATERIALIZED (
+    SELECT task_id, kept_times FROM tasks WHERE state != 'completed' AND CASE WHEN json_valid(kept_times) THEN json_type(kept_times, '$.sleeps') = 'object' END
+), spans AS MATERIALIZED (
+    SELECT task_id, '' AS step, json_extract(kept_times, '$.delay') AS span, NULL AS is_asleep FROM kept WHERE json_type(kept_times, '$.delay') = 'array'
+    UNION ALL SELECT task_id, s.key, s.value, CASE WHEN s.key = json_extract(kept_times, '$.asleep_in') THEN 1 END
+    FROM kept, json_each(kept_times, '$.sleeps') s WHERE s.type = 'array'
+)
+INSERT INTO dura_calls (task_id, step_name, tried, sleep_since, sleep_until, is_asleep)
+SELECT task_id, step, 0, json_extract(span, '$[0]'), json_extract(span, '$[1]'), is_asleep FROM spans WHERE true
+ON CONFLICT (task_id, step_name) DO UPDATE SET sleep_since = excluded.sleep_since, sleep_until = excluded.sleep_until, is_asleep = excluded.is_asleep;
+
+UPDATE tasks SET requeued_for = json_extract(kept_times, '$.requeued_for'), kept_times = NULL
+WHERE kept_times IS NOT NULL AND CASE WHEN json_valid(kept_times) THEN json_type(kept_times, '$.sleeps') = 'object' END;
+
+INSERT INTO dura_calls (task_id, step_name, tried, last_finished, open_calls, hung, may_hide_undo)
+SELECT task_id, '', 0, json_extract(owed, '$.after'), COALESCE(json_extract(owed, '$.open'), '[]'),
+       json_type(owed, '$.hung') IS 'true', json_type(owed, '$.may_hide') IS 'true'
+FROM tasks WHERE state != 'completed' AND CASE WHEN json_valid(owed) THEN json_type(owed, '$.after') IN ('text', 'null') END
+ON CONFLICT (task_id, step_name) DO UPDATE SET
+    last_finished = excluded.last_finished, open_calls = excluded.open_calls, hung = excluded.hung, may_hide_undo = excluded.may_hide_undo;
+
+-- Completed tasks keep their value, which nothing reads, since they may be most of the table.
+UPDATE tasks SET owed = NULL
+WHERE state != 'completed' AND CASE WHEN json_valid(owed) THEN json_type(owed, '$.after') IN ('text', 'null') END;

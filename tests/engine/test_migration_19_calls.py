@@ -1,0 +1,46 @@
+"""Migration 19 moves what a task's calls have recorded out of names and JSON, into columns."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from engine.test_migration_19 import EARLIER, LATER, add_task, upgrade, upgraded
+from released.dumps import restore
+from support.stores import Address, rows
+
+
+@pytest.fixture(autouse=True)
+def _old_store(path: Address) -> None:
+    restore("store-2.13.0-postgres" if isinstance(path, str) else "store-2.13.0", path)
+
+
+def test_kept_times_become_rows_of_calls(path: Address) -> None:
+    sleeps = {'a "1"': [EARLIER, LATER], "b": [EARLIER, LATER], "damaged": 7}
+    kept = {"delay": [EARLIER, LATER], "sleeps": sleeps, "asleep_in": 'a "1"', "requeued_for": EARLIER}
+    add_task(path, "cancelled", "cancelled", kept_times=json.dumps(kept))
+    add_task(path, "completed", "completed", kept_times=json.dumps(kept))
+    with upgraded(path) as engine:
+        saved = "SELECT task_id, step_name, sleep_since, sleep_until, is_asleep FROM dura_calls"
+        assert sorted(rows(path, f"{saved} WHERE task_id IN ('cancelled', 'completed')")) == [
+            ("cancelled", "", EARLIER, LATER, None),
+            ("cancelled", 'a "1"', EARLIER, LATER, 1),
+            ("cancelled", "b", EARLIER, LATER, None),
+        ]
+        added = "SELECT requeued_for, kept_times FROM tasks WHERE task_name = 'added'"
+        assert rows(path, added) == [(EARLIER, None)] * 2
+        engine.requeue_task("cancelled")
+    assert rows(path, "SELECT available_at FROM runs WHERE task_id = 'cancelled' AND attempt = 2") == [
+        (LATER,)
+    ]
+
+
+def test_where_a_function_was_moves_to_the_row_without_a_name(path: Address) -> None:
+    add_task(path, "hung", "{}", owed='{"steps": [], "after": "pay", "open": ["ship"], "hung": true}')
+    add_task(path, "early", "{}", owed='{"steps": [], "after": null}')
+    upgrade(path)
+    owed = "SELECT step_name, tried, last_finished, open_calls, COALESCE(hung, 0) FROM dura_calls"
+    assert rows(path, f"{owed} WHERE task_id = 'hung'") == [("", 0, "pay", '["ship"]', 1)]
+    assert rows(path, f"{owed} WHERE task_id = 'early'") == [("", 0, None, "[]", 0)]
+    assert rows(path, "SELECT 1 FROM tasks WHERE owed IS NOT NULL AND state != 'completed'") == []
