@@ -243,11 +243,10 @@ def test_a_filter_with_an_age_removes_nothing_that_the_age_alone_would_keep(
 KILLED = """
 import os, sys
 from dura.cli import main
-from dura.store import cleaning
-from dura.store import cleanup
+from dura.store import removal
 
-cleanup.BATCH, pauses = 1, iter(range(int(sys.argv[2]), -1, -1))
-cleaning.sleep = lambda _: next(pauses) or os._exit(9)
+removal.BATCH, pauses = 1, iter(range(int(sys.argv[2]), -1, -1))
+removal.sleep = lambda _: next(pauses) or os._exit(9)
 main(["cleanup", sys.argv[1], "--filter", "name:order"])
 """
 

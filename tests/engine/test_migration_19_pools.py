@@ -104,3 +104,10 @@ def test_the_reports_of_pools_are_kept_for_a_monitor_that_reads_a_copy(path: Add
     stale = "SELECT left_run, task_id, was_taken, stack FROM dura_stale_runs WHERE worker_id IN ('w1', 'w2')"
     assert rows(path, stale) == [(None, "t", 1, "[]"), ("run", None, None, None)]
     assert (1,) in rows(path, "SELECT renews_leases FROM dura_pools")
+
+
+def test_a_notice_gets_the_task_that_it_is_about(path: Address) -> None:
+    notices = rows(path, "SELECT task_id, meta FROM tasks WHERE meta LIKE '%dura.notice_of%'")
+    upgrade(path)
+    found = dict(rows(path, "SELECT task_id, notice_of FROM tasks WHERE notice_of IS NOT NULL"))
+    assert found == {task_id: json.loads(meta)["dura.notice_of"] for task_id, meta in notices} != {}

@@ -16,7 +16,7 @@ from dura import Context, Dura, DurableEngine, EngineError, Every, Limit, Notice
 from dura.app.maintenance.cleaner import Cleaner
 from dura.app.maintenance.scheduler import Scheduler
 from dura.base.reserved import LIMIT_EVENT
-from dura.store import cleanup, deadlines, messages, schedules
+from dura.store import deadlines, messages, removal, schedules
 from dura.workers.maintenance import deadline_watch
 from dura.workers.maintenance.offering import Offering
 from postgres.server import LocalServer
@@ -31,7 +31,7 @@ LONG = Random(0).randbytes(2000).hex()
 def app(engine: DurableEngine, monkeypatch: pytest.MonkeyPatch) -> Dura:
     monkeypatch.setattr(deadline_watch, "_GRACE_SECONDS", 0)
     monkeypatch.setattr(messages, "OFFER_BATCH", 2)
-    for module in (schedules, cleanup):
+    for module in (schedules, removal):
         monkeypatch.setattr(module, "BATCH", 2)
     app = Dura(engine.db_path)
     app.use(engine)

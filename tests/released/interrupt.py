@@ -14,7 +14,7 @@ from unittest.mock import patch
 from dura import DurableEngine
 from dura.store import erasure
 from dura.store.audit import Actor
-from dura.store.cleaning import erase
+from dura.store.erasure import erase
 from released.cases import CASES
 from released.program import application
 from released.world import World
@@ -40,7 +40,7 @@ def interrupt(engine: DurableEngine, world: World) -> None:
         app.emit("crowd", "at last")
 
     [parent] = [task.parent_id for task in app.find(name="erased") if task.parent_id]
-    with suppress(Killed), patch.multiple("dura.store.cleanup", BATCH=1, _MAX_DEPENDENT_ROWS=1):
+    with suppress(Killed), patch.multiple("dura.store.removal", BATCH=1, _MAX_DEPENDENT_ROWS=1):
         erase(engine.database, erasure.select(engine.database, [parent]), Actor(), "a filter on id", die)
 
     # On PostgreSQL, such a transaction only reserves the slot for the next task.

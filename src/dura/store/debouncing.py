@@ -28,7 +28,7 @@ _LATEST: Final = """
 _TASK_ID_COLUMN: Final = 0
 """Index of the task id in the rows of `_LATEST`."""
 
-_MERGED: Final = ("params", "defaults", "meta", *RULE_COLUMNS)
+_MERGED: Final = ("params", "defaults", "meta", "notice_of", *RULE_COLUMNS)
 """The columns of `tasks` that each further spawn overwrites."""
 
 _MERGED_WHEN_DUE: Final = tuple(column for column in _MERGED if column != "limit_only_running")

@@ -16,7 +16,7 @@ from dura.base.system.descriptors import c_library
 from dura.workers.task_handler import TaskHandler
 
 _LATE_MODULES: Final = (
-    "dura.store.cleaning",
+    "dura.store.cleanup",
     "dura.redaction.text",
     "dura.store.keys",
     "dura.db.sqlite.store_watcher",

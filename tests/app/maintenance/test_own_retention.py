@@ -13,7 +13,7 @@ from dura import Context, Dura, DurableEngine, InvalidValue
 from dura.app.maintenance.cleaner import Cleaner
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store import cleanup
+from dura.store import cleanup, removal
 from dura.store.definitions import Change, write
 from dura.testing import Sandbox
 from support.clocks import ManualClock
@@ -270,7 +270,7 @@ def test_tasks_that_stay_are_not_read_again(
     engine: DurableEngine, path: Address, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With one task to a transaction, the calls of `stopped` count the tasks that a cleanup reads."""
-    monkeypatch.setattr(cleanup, "BATCH", 1)
+    monkeypatch.setattr(removal, "BATCH", 1)
     monkeypatch.setattr(cleanup, "_TASKS_PER_SCAN", 5)
     app = deploy(engine, {"order": {}, "beat": {"retention": "1h"}})
 

@@ -164,7 +164,7 @@ async def test_on_a_low_terminal_a_dialog_begins_with_what_it_is_about_and_keeps
 def test_a_cleanup_is_stopped_between_two_transactions_and_says_what_is_left(
     path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dura.store.cleanup.BATCH", 2)
+    monkeypatch.setattr("dura.store.removal.BATCH", 2)
     for _ in range(7):
         engine.cancel_task(engine.spawn_task(name="job", params=None).task_id)
     clock.advance(1)

@@ -659,3 +659,9 @@ DO $$ BEGIN
     ON CONFLICT (task_id, step_name) DO UPDATE SET
         last_finished = excluded.last_finished, open_calls = excluded.open_calls, hung = excluded.hung, may_hide_undo = excluded.may_hide_undo;
 END $$;
+-- A notice and its descendants name the task that it is about.
+ALTER TABLE tasks ADD COLUMN notice_of text COLLATE "C";
+
+UPDATE tasks SET notice_of = substring(meta FROM '"dura[.]notice_of": ?"([^"]*)"') WHERE strpos(meta, '"dura.notice_of"') > 0;
+
+CREATE INDEX tasks_notices ON tasks (notice_of) WHERE notice_of IS NOT NULL;

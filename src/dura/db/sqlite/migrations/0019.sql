@@ -685,3 +685,10 @@ ON CONFLICT (task_id, step_name) DO UPDATE SET
 -- Completed tasks keep their value, which nothing reads, since they may be most of the table.
 UPDATE tasks SET owed = NULL
 WHERE state != 'completed' AND CASE WHEN json_valid(owed) THEN json_type(owed, '$.after') IN ('text', 'null') END;
+-- A notice and its descendants name the task that it is about.
+ALTER TABLE tasks ADD COLUMN notice_of TEXT;
+
+UPDATE tasks SET notice_of = json_extract(meta, '$."dura.notice_of"')
+WHERE CASE WHEN instr(meta, '"dura.notice_of"') > 0 AND json_valid(meta) THEN json_type(meta, '$."dura.notice_of"') = 'text' END;
+
+CREATE INDEX tasks_notices ON tasks (notice_of) WHERE notice_of IS NOT NULL;

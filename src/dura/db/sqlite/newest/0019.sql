@@ -16,7 +16,7 @@ CREATE TABLE tasks (                                   -- the intent: one row pe
 
     queue             TEXT NOT NULL DEFAULT 'default',
     steps             TEXT,                            -- JSON list of declared step names, for progress
-    max_reclaims      INTEGER, deadline_at TEXT, undoes INTEGER NOT NULL DEFAULT 0 CHECK (undoes = 0 OR undoes = 1), ending TEXT, parent_id TEXT, parent_step TEXT, limit_key TEXT, limit_count INTEGER CHECK (limit_count > 0), has_place INTEGER CHECK (has_place = 1), scheduled_for TEXT, restarts INTEGER NOT NULL DEFAULT 0, first_params TEXT, by_name INTEGER NOT NULL DEFAULT 0, kept_for TEXT, owed TEXT, acknowledged_run TEXT, meta TEXT, debounce_key TEXT, debounce_until TEXT, debounce_spawns INTEGER, has_items INTEGER, has_refusals INTEGER, limit_only_running INTEGER, spared INTEGER, cancellation TEXT, keeps_children INTEGER, earlier_calls TEXT, kept_times TEXT, independent INTEGER, requeued_from TEXT, first_claim INTEGER, former_key TEXT, defaults TEXT, copied_from TEXT, begun_before_3 INTEGER, finishes_for TEXT, undo_began_at TEXT, schedule TEXT, dropped_items TEXT, replaced_by TEXT, requeued_for TEXT,                         -- NULL: a lease may run out any number of times
+    max_reclaims      INTEGER, deadline_at TEXT, undoes INTEGER NOT NULL DEFAULT 0 CHECK (undoes = 0 OR undoes = 1), ending TEXT, parent_id TEXT, parent_step TEXT, limit_key TEXT, limit_count INTEGER CHECK (limit_count > 0), has_place INTEGER CHECK (has_place = 1), scheduled_for TEXT, restarts INTEGER NOT NULL DEFAULT 0, first_params TEXT, by_name INTEGER NOT NULL DEFAULT 0, kept_for TEXT, owed TEXT, acknowledged_run TEXT, meta TEXT, debounce_key TEXT, debounce_until TEXT, debounce_spawns INTEGER, has_items INTEGER, has_refusals INTEGER, limit_only_running INTEGER, spared INTEGER, cancellation TEXT, keeps_children INTEGER, earlier_calls TEXT, kept_times TEXT, independent INTEGER, requeued_from TEXT, first_claim INTEGER, former_key TEXT, defaults TEXT, copied_from TEXT, begun_before_3 INTEGER, finishes_for TEXT, undo_began_at TEXT, schedule TEXT, dropped_items TEXT, replaced_by TEXT, requeued_for TEXT, notice_of TEXT,                         -- NULL: a lease may run out any number of times
 
     CHECK (state = 'pending' OR state = 'running' OR state = 'sleeping'
         OR state = 'completed' OR state = 'failed' OR state = 'cancelled'),
@@ -364,3 +364,4 @@ CREATE TABLE dura_counts (
 
     PRIMARY KEY (queue, task_name, state)
 ) STRICT, WITHOUT ROWID;
+CREATE INDEX tasks_notices ON tasks (notice_of) WHERE notice_of IS NOT NULL;
