@@ -252,8 +252,9 @@ def test_a_rerun_that_could_repeat_an_earlier_effect_is_refused(sandbox, app, be
 
     add_other_work()
     original = order.spawn()
-    with app.transaction() as tx:  # Only such a task makes calls in transactions without a record.
-        tx.execute("UPDATE tasks SET begun_before_3 = 1 WHERE task_id = ?", [original.task_id])
+    # Only such a task makes calls in transactions without a record.
+    as_old = "UPDATE tasks SET begun_before_3 = 1 WHERE task_id = ?"
+    app.engine.database.write(lambda tx: tx.execute(as_old, [original.task_id]))
     original.result()
     sandbox.advance(600)
     add_other_work()
@@ -273,8 +274,9 @@ def test_a_rerun_keeps_the_calls_of_an_earlier_transaction(sandbox, app, before)
         ctx.step("invoice", int)
 
     def calls():
-        with app.transaction() as tx:
-            return len(app.find(name="child")), tx.execute("SELECT count(*) FROM dura_messages")
+        count = "SELECT count(*) FROM dura_messages"
+        messages = app.engine.database.read(lambda connection: connection.execute(count).fetchone()[0])
+        return len(app.find(name="child")), messages
 
     (original := order.spawn()).result()
     sandbox.advance(days=2)
