@@ -24,7 +24,7 @@ NOT_EXPORTED = {"dura.Writer": "dura.app.transactions.Writer"}
 INTERNAL = {
     "dura.Dura": {"endings", "hooks", "importer", "module", "queue_limits", "task_modules"},
     "dura.DurableEngine": {
-        "claim_next", "database", "return_claim", "seconds_until_due", "settle", "settle_and_claim",
+        "claim_next", "database", "seconds_until_due", "settle_and_claim",
     },
     "dura.Expect": {"seconds"},
     "dura.Handle": {"awaited", "read_in"},

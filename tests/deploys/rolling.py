@@ -14,7 +14,7 @@ from itertools import count
 from pathlib import Path
 
 from dura import AsyncContext, Dura, GiveUp
-from dura.current import current
+from dura.store.current import current
 from support.kinds import task_of
 from support.stores import rows
 from support.waiting import wait_until

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 import pytest
 
 from dura import AsyncContext, Dura, GiveUp, Step, StepFailed
-from dura.current import current
+from dura.store.current import current
 from dura.testing import Sandbox, UnsafeDeploy, check_deploy
 from support.kinds import task_of
 from support.sandboxes import sandbox_on

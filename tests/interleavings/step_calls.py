@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from dura import ClaimedTask, DurableEngine, EngineError, current
-from dura.current import CurrentClaim
+from dura import ClaimedTask, DurableEngine, EngineError
+from dura.store import current
+from dura.store.current import CurrentClaim
 from interleavings.call import (
     LEASE,
     Call,
@@ -94,9 +95,13 @@ def _checkpoint(stage: Stage, task: ClaimedTask, name: str, value: Any, how: str
 
     def real(engine: DurableEngine) -> Any:
         # Threads of a handler share what one step has shown of its claim. Another engine has no part in that.
-        claim = stage.claims.setdefault(task.run_id, CurrentClaim(engine, task)) if how == "context" else None
+        claim = (
+            stage.claims.setdefault(task.run_id, CurrentClaim(engine.database, task))
+            if how == "context"
+            else None
+        )
         told: dict[str, Any] = {"owner_run_id": task.run_id, "claim_token": task.claim_token}
-        if how == "nobody" or (claim is not None and claim.engine is engine):
+        if how == "nobody" or (claim is not None and claim.database is engine.database):
             told = {}
         before = current.current.set(claim)
         try:
@@ -126,7 +131,7 @@ def claim_and_steps(stage: Stage, worker: str, names: list[str], value: Any) -> 
     def real(engine: DurableEngine) -> ClaimedTask | None:
         task = engine.claim_task(worker_id=worker, timeout_secs=LEASE)
         if task is not None:
-            stage.claims[worker] = current.CurrentClaim(engine, task)
+            stage.claims[worker] = current.CurrentClaim(engine.database, task)
         return task
 
     claims = claims_by(worker, LEASE, None)

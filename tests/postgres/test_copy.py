@@ -34,13 +34,13 @@ from dura import (
 )
 from dura.app.maintenance.scheduler import Scheduler
 from dura.base.address import is_server
-from dura.current import CurrentClaim
 from dura.db.backend import Backend
 from dura.db.damage import columns_of
 from dura.db.sqlite.versions import newest_schema
-from dura.store import series
+from dura.store import series, turns
 from dura.store.audit import Actor
 from dura.store.copy import Copy
+from dura.store.current import CurrentClaim
 from dura.workers.executor import process_task, run_handler
 from dura_tui.app import DuraApp
 from postgres import moving_app
@@ -340,10 +340,12 @@ def test_a_handler_that_a_copy_refuses_keeps_its_attempt(dura: Command, pair: Pa
     with closing(DurableEngine(pair[0])) as engine:
         task = started(engine, max_attempts=1)
         copy_until(pair, 3)
-        settlement = run_handler(CurrentClaim(engine, task), lambda *_: engine.emit_event(event_name="go"))
+        settlement = run_handler(
+            engine, CurrentClaim(engine.database, task), lambda *_: engine.emit_event(event_name="go")
+        )
         assert settlement is not None
         dura("copy", pair[0], "--abort")
-        engine.settle(settlement)
+        turns.settle(engine.database, settlement)
         assert claim(engine).run_id == task.run_id
 
 

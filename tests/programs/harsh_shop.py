@@ -12,8 +12,8 @@ from unittest.mock import patch
 
 from dura import AsyncContext, DurableEngine, GiveUp, Step, current_context
 from dura.app.async_handler import AsyncHandler
-from dura.current import CurrentClaim, current
 from dura.db.settlement import Settlement
+from dura.store.current import CurrentClaim, current
 from dura.testing import Sandbox
 from programs.shop import DeclinedError, ShopWithoutRecalls
 

@@ -10,7 +10,7 @@ from random import Random
 from typing import ClassVar, Final
 
 from dura import AsyncContext, Dura, GiveUp, RetryStrategy, Step, StepFailed, TaskFailed
-from dura.current import current
+from dura.store.current import current
 from dura.testing import Sandbox
 from support.kinds import task_of
 

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from dura import ClaimedTask, DurableEngine
-from dura.current import CurrentClaim, current
+from dura.store.current import CurrentClaim, current
 
 R = TypeVar("R")
 
@@ -37,7 +37,7 @@ def at_once(engine: DurableEngine, call: Callable[[], R]) -> R:
 @contextmanager
 def holding(engine, task):
     """Make the task's claim the current one inside the block, as it is for a handler."""
-    before = current.set(held := CurrentClaim(engine, task))
+    before = current.set(held := CurrentClaim(engine.database, task))
     try:
         yield held
     finally:

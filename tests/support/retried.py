@@ -9,7 +9,7 @@ from dura.base.clock import add_seconds
 from dura.db.settlement import Settlement
 from dura.db.transaction import Transaction
 from dura.records.outcomes import Attempts
-from dura.store import calls
+from dura.store import calls, turns
 from dura.store.checkpoints import Holder
 from dura.store.held import note_progress
 from support import stalled
@@ -54,7 +54,9 @@ def fail(
     reason = _fail_call(engine, task, "flight", number, error, took=took, delay=delay)
     line = f"{engine.now():%H:%M:%S} INFO asking airline {number}\n"
     engine.database.write(lambda tx: note_progress(tx, task.run_id, None, line))
-    engine.settle(Settlement.failure(task, json.dumps(reason | {"step": "flight"}), delay=delay))
+    turns.settle(
+        engine.database, Settlement.failure(task, json.dumps(reason | {"step": "flight"}), delay=delay)
+    )
 
 
 def restarted(engine: DurableEngine, clock: ManualClock) -> str:

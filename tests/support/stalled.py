@@ -10,10 +10,10 @@ from functools import partial
 from typing import Any
 
 from dura import AsyncContext, Context, Dura, DurableEngine, RetryAfter, process_task
-from dura.current import CurrentClaim
 from dura.records.discrepancy_kinds import DiscrepancyKind
-from dura.store import calls, discrepancies
+from dura.store import calls, discrepancies, turns
 from dura.store.checkpoints import Holder
+from dura.store.current import CurrentClaim
 from dura.store.discrepancies import NewDiscrepancy
 from dura.testing import _on_thread, _run_async
 
@@ -29,8 +29,10 @@ def work(engine: DurableEngine, app: Dura) -> None:
         handler = app.handlers()[task.name]
         if not handler.definition.is_async:
             process_task(engine, handlers=app.handlers(), task=task)
-        elif settlement := _on_thread([engine], partial(_run_async, CurrentClaim(engine, task), handler)):
-            engine.settle(settlement)
+        elif settlement := _on_thread(
+            [engine], partial(_run_async, engine, CurrentClaim(engine.database, task), handler)
+        ):
+            turns.settle(engine.database, settlement)
 
 
 def begin(engine: DurableEngine, function: Callable[..., Any], app: Dura | None = None) -> tuple[str, Dura]:

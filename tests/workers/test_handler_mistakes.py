@@ -10,6 +10,7 @@ import pytest
 import dura.engine
 from dura import Context, Dura, RetryStrategy, process_task, run_workers
 from dura.base.log import Once
+from dura.store import handler_steps
 from support.claims import claim, started
 
 pytestmark = pytest.mark.core
@@ -17,8 +18,8 @@ pytestmark = pytest.mark.core
 
 @pytest.fixture
 def warnings(caplog, monkeypatch):
-    for name in "_warned_of_retry", "_warned_of_step_name":
-        monkeypatch.setattr(dura.engine, name, Once())
+    for module in dura.engine, handler_steps:
+        monkeypatch.setattr(module, "_warned", Once())
     return lambda: [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING]
 
 

@@ -17,7 +17,7 @@ from dura import AsyncContext, Context, Dura, InvalidValue, RetryStrategy, Step,
 from dura.base.numbers import memory_size, parse_size
 from dura.base.system.resident_memory import resident_bytes
 from dura.cli.program import main
-from dura.store import calls
+from dura.store import calls, turns
 from dura.store.checkpoints import Holder
 from dura.store.deaths import excuse_blocking
 from dura.workers.pool import prepare_pool
@@ -402,7 +402,7 @@ def test_a_pool_without_a_supervisor_waits_for_a_process_that_holds_no_lock(app,
     claimed = engine.claim_task(worker_id="host:7:worker_0")
     holder = Holder(claimed.run_id, claimed.claim_token, False)
     engine.database.write(lambda tx: calls.abandon(tx, holder, "call", 3600))
-    engine.return_claim(claimed)
+    turns.return_claim(engine.database, claimed)
     with app.workers(1):
         engine.database.write(lambda tx: calls.note_death(tx, handle.task_id, "call", "host:70:"))
         wait_until_held_back(engine, path, clock)

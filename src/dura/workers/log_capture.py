@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial, wraps
 from typing import Any, Final, cast
 
-from dura.current import CurrentClaim, current
+from dura.store.current import CurrentClaim, current
 from dura.workers.journal import note_line
 
 Withholds = Callable[[logging.LogRecord, Callable[[], object]], bool]

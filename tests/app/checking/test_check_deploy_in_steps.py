@@ -7,7 +7,7 @@ from contextlib import contextmanager
 import pytest
 
 from dura import AsyncContext, Context, Dura, RetryStrategy, Step
-from dura.current import current
+from dura.store.current import current
 from dura.testing import UnsafeDeploy, check_deploy
 from dura.workers.maintenance import slow_steps
 from support.kinds import both_kinds, task_of

@@ -16,7 +16,7 @@ import pytest
 from dura import DurableEngine
 from dura.app.running.aio.async_gathering import _only_callback
 from dura.app.running.aio.async_timers import Activity
-from dura.current import current
+from dura.store.current import current
 from dura.stored_json import codec
 from dura.values import codec_of
 from dura.values.parts import parts_of

@@ -12,7 +12,8 @@ from dura import AsyncContext, Context, Step, StepFailed, StoreBusy, TaskFailed
 from dura.app.running.abandoned import Abandoned
 from dura.app.running.run_end import RunEnd
 from dura.app.running.undoing import Undoing
-from dura.current import current
+from dura.store import turns
+from dura.store.current import current
 from support.waiting import wait_until
 
 
@@ -168,15 +169,15 @@ def test_the_thread_that_ends_a_late_run_cannot_keep_the_process_alive(
 
 
 def test_a_timed_out_run_is_settled_when_the_store_is_free_again(real, release, monkeypatch):
-    settle, tries = real.engine.settle, []
+    settle, tries = turns.settle, []
 
-    def settle_at_a_lock(settlement):
+    def settle_at_a_lock(database, settlement):
         tries.append(settlement)
         if len(tries) == 1:
             raise StoreBusy("locked")
-        return settle(settlement)
+        return settle(database, settlement)
 
-    monkeypatch.setattr(real.engine, "settle", settle_at_a_lock)
+    monkeypatch.setattr(turns, "settle", settle_at_a_lock)
 
     @real.task
     def job(ctx: Context) -> None:

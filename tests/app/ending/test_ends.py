@@ -12,8 +12,8 @@ import pytest
 from dura import AsyncContext, Context, GiveUp
 from dura.app.replay.state import Stop
 from dura.app.running.ends import Fate, Way, fate_of
-from dura.current import CurrentClaim, current
 from dura.errors import Unfit
+from dura.store.current import CurrentClaim, current
 from support.kinds import both_kinds, task_of
 from support.stores import rows
 from support.waiting import wait_until
@@ -51,7 +51,7 @@ def execute(app, ending):
         raise Stop
 
     order.spawn()
-    claim = CurrentClaim(app.engine, app.engine.claim_task(worker_id="worker"))
+    claim = CurrentClaim(app.engine.database, app.engine.claim_task(worker_id="worker"))
     variables = copy_context()
     variables.run(current.set, claim)
     settlement = variables.run(app.handlers()["order"], app.engine, claim.task)

@@ -20,8 +20,8 @@ from dura import (
 )
 from dura.app.running import task_timeout
 from dura.cli import main
-from dura.current import current
 from dura.store import limits
+from dura.store.current import current
 from support.waiting import wait_until
 
 SHORT = 0.02

@@ -176,31 +176,16 @@ def test_aemit_returns_in_the_finally_block_of_a_run_that_has_ended(app, sandbox
 
 
 @pytest.mark.usefixtures("never_slow")
-def test_a_busy_store_names_the_awaitable_form_only_to_a_call_that_blocked_a_loop(tmp_path):
+def test_each_awaited_call_gets_its_own_error_from_a_busy_store(tmp_path):
     app = Dura(tmp_path / "store.db")
     DurableEngine(app.path).close()
     app.use(DurableEngine(app.path, busy_timeout_ms=20))
     job = app.task(name="job")(lambda number: None)
-    handle = job.spawn(0)
-    calls = {
-        "app.aemit": lambda: app.emit("e"),
-        "app.aanswer": lambda: app.answer(handle, True),
-        "task.aspawn": lambda: job.spawn(1),
-        "handle.asend": lambda: handle.send(1),
-        "handle.acancel": handle.cancel,
-    }
-
-    async def main():
-        for name, call in calls.items():
-            with pytest.raises(StoreBusy, match=f"use `await {name}"):
-                call()
-
     with locked(app, job):
-        asyncio.run(main())
         errors = gathered(app.aemit("e"), *map(job.aspawn, range(3)))
     app.engine.close()
     assert len(set(errors)) == 4
-    assert all(isinstance(each, StoreBusy) and each.path and "`await" not in str(each) for each in errors)
+    assert all(isinstance(each, StoreBusy) and each.path for each in errors)
 
 
 @pytest.mark.usefixtures("never_slow")

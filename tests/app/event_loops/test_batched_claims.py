@@ -13,10 +13,10 @@ import pytest
 
 from dura import Dura
 from dura.base.address import is_server
-from dura.current import CurrentClaim
-from dura.engine import claimed_task
 from dura.errors import CommitUnknown, StoreBusy
 from dura.store.claim import Turn
+from dura.store.current import CurrentClaim
+from dura.store.turns import claimed_task
 from dura.workers.aio.async_runs import AsyncRuns
 from dura.workers.aio.store_calls import StoreCalls
 from dura.workers.worker import Worker, WorkerOptions, default_worker_id
@@ -228,7 +228,7 @@ def test_a_worker_leaves_a_claim_that_is_on_its_way_to_another_pool_with_its_id(
             second._settle_and_claim()
         return claimed_task(*given)
 
-    monkeypatch.setattr("dura.engine.claimed_task", receive_late)
+    monkeypatch.setattr("dura.store.turns.claimed_task", receive_late)
     engine.spawn_task(name="job", params=None)
     first.work()
     assert second.task is None
@@ -256,7 +256,7 @@ def test_a_commit_without_new_work_is_signalled_only_beside_an_ordinary_run(engi
     options.workers.add(worker := Worker(options, worker_id="w", max_priority=None))
     engine.spawn_task(name="job", params=None)
     task = engine.claim_task(worker_id="w")
-    options.executing.add(CurrentClaim(engine, task))
+    options.executing.add(CurrentClaim(engine.database, task))
     options.note_commit()
     assert options.signal.version == 0
     worker.task = task

@@ -23,8 +23,8 @@ from dura import (
     TaskFailed,
     process_task,
 )
-from dura.current import CurrentClaim
 from dura.db import tables
+from dura.store.current import CurrentClaim
 from dura.testing import _run_async, check_deploy
 from dura.workers.executor import settle
 from support.stores import rows
@@ -97,8 +97,10 @@ class Shop:
             if (task := self.engine.claim_task(worker_id="w")) is None:
                 return
             if self.app.handlers()[task.name].definition.is_async:
-                claim = CurrentClaim(self.engine, task)
-                settle(claim, copy_context().run(_run_async, claim, self.app.handlers()[task.name]))
+                claim = CurrentClaim(self.engine.database, task)
+                settle(
+                    claim, copy_context().run(_run_async, self.engine, claim, self.app.handlers()[task.name])
+                )
             else:
                 process_task(self.engine, handlers=self.app.handlers(), task=task)
         pytest.fail("the worker never comes to an end")

@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, RetryAfter, Step, StepFailed, TaskFailed
-from dura.current import current
+from dura.store.current import current
 from dura.workers.maintenance import slow_steps
 from support.kinds import both_kinds, task_of
 from support.pools import hurry

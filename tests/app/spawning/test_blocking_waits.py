@@ -22,10 +22,10 @@ from dura import (
 )
 from dura.app.running import task_timeout
 from dura.cli import main
-from dura.current import current
 from dura.monitor import Monitor
 from dura.presentation.problems.verdict import problems
 from dura.records import Want
+from dura.store.current import current
 from dura.store.queries.why import ready
 from dura.workers import lending, pool
 from support.stores import rows

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 
 from dura import AsyncContext, Context, Dura, DurableEngine, RetryAfter, Step
-from dura.current import CurrentClaim
 from dura.presentation.cells import plain
 from dura.presentation.lists.runs import LEASES, SLEEPING
 from dura.presentation.table import CellContext, Table
 from dura.records import StepInProgress, Want
+from dura.store.current import CurrentClaim
 from dura.testing import Sandbox
 from dura.workers import journal
 from dura.workers.executor import run_handler
@@ -269,7 +269,9 @@ def test_a_handler_costs_a_write_when_it_hangs_and_none_while_it_moves_or_stays(
         journal.write_journals(engine)
         assert own_calls(seen(engine, Want(leases=1)).leases[0].in_progress[0]) == ["handler", "look_after"]
 
-    settlement = run_handler(CurrentClaim(engine, started(engine, lease=3600)), handler, options.executing)
+    settlement = run_handler(
+        engine, CurrentClaim(engine.database, started(engine, lease=3600)), handler, options.executing
+    )
     assert settlement is not None
     assert (settlement.result, written) == ("null", [1])
     watch.record_changes()
@@ -288,7 +290,7 @@ def test_many_slow_runs_are_written_a_part_at_a_time(
     )
     monkeypatch.setattr(slow_steps, "note_activity", written.__setitem__)
     for _ in range(700):
-        claim = CurrentClaim(engine, task)
+        claim = CurrentClaim(engine.database, task)
         claim.enter(options.executing, engine.database.stopwatch())
         claim.thread = 1
     watch, counts = slow_steps.SlowSteps(options), []

@@ -12,6 +12,7 @@ from dura.presentation.cells import plain
 from dura.presentation.task.detail import facts
 from dura.presentation.task.fact import step_key
 from dura.records import Want
+from dura.store import turns
 from support import stalled
 from support.claims import claim
 from support.retried import retried
@@ -142,7 +143,10 @@ async def test_a_task_without_steps_is_called_retrying_and_does_not_repeat_its_e
     task_id = engine.spawn_task(name="hook", params={}, max_attempts=5).task_id
     for _ in range(3):
         clock.advance(61)
-        engine.settle(Settlement.failure(claim(engine), '{"type": "OSError", "message": "gone"}', delay=60))
+        turns.settle(
+            engine.database,
+            Settlement.failure(claim(engine), '{"type": "OSError", "message": "gone"}', delay=60),
+        )
     async with running(path, clock, size=(120, 35)) as pilot:
         await open_task(pilot, task_id)
         await says(pilot, "↻ run 4 retrying", "the same")

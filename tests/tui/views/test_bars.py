@@ -18,6 +18,7 @@ from dura.presentation.lists.runs import LEASES_ON_NARROW_SCREEN, LEASES_ON_SCRE
 from dura.presentation.lists.tasks import steps_cell, steps_meter
 from dura.presentation.table import CellContext
 from dura.records import StepRetry, TaskQuery, Want
+from dura.store import turns
 from dura_tui.views.runs import MAX_LEASES_WITH_STEPS
 from support.claims import claim, started
 from tui.harness import running, says, text
@@ -120,7 +121,7 @@ async def test_a_run_that_resumes_is_not_shown_as_a_new_attempt(path, engine, cl
     failed_twice(engine, clock)
     clock.advance(600)
     # A worker does this with a task that needs newer code.
-    engine.settle(Settlement.interruption(claim(engine), 600))
+    turns.settle(engine.database, Settlement.interruption(claim(engine), 600))
     async with running(path, clock) as pilot:
         await pilot.press("3")
         await says(pilot, "its time to resume", " due ")

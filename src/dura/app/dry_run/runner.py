@@ -26,11 +26,11 @@ from dura.app.running.claimed import Owner
 from dura.app.running.policy import Policy
 from dura.app.running.run import TaskRun
 from dura.base.clock import monotonic
-from dura.current import CurrentClaim, current, is_dry_run
 from dura.engine import DurableEngine
 from dura.errors import Unfit
 from dura.records import ClaimedTask
 from dura.records.dry_run import FindingKind
+from dura.store.current import CurrentClaim, current, is_dry_run
 from dura.stored_json.codec import decode
 from dura.workers.aio.event_loop import EventLoop
 from dura.workers.aio.store_calls import call_at_once
@@ -142,7 +142,7 @@ class Runner:
             run_id=position.run_id, task_id=position.task_id, attempt=position.attempt, name=position.name,
             params=decode(position.params), claim_token=0, queue=position.queue,
         )  # fmt: skip
-        claim = CurrentClaim(self._engine, task)
+        claim = CurrentClaim(self._engine.database, task)
         claim.policy, claim.notes.meta, claim.notes.ending = policy, position.meta, position.ending
         claim.notes.defaults = position.defaults
         claim.outer_atomics = atomic_depth()

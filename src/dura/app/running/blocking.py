@@ -29,12 +29,12 @@ from dura.base.locks import Lock
 from dura.base.log import logger_of
 from dura.base.reserved import ENDED, next_result_step, result_step, wait_target
 from dura.base.states import OutcomeKind
-from dura.current import Lender
 from dura.db.transaction import Transaction
 from dura.errors import InvalidRunState, StoreError
 from dura.records.outcomes import Stored
 from dura.store import blocking
 from dura.store.blocking import Progress
+from dura.store.current import Lender
 from dura.store.held import renew_lease
 from dura.store.waits import Wait
 

@@ -12,8 +12,8 @@ from dura.app.replay.placeholders import Placeholder
 from dura.app.running.claimed import Owner
 from dura.app.running.store import RunStore
 from dura.base.clock import monotonic
-from dura.current import CurrentClaim
 from dura.engine import DurableEngine
+from dura.store.current import CurrentClaim
 
 
 class Policy:

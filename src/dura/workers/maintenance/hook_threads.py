@@ -10,7 +10,7 @@ from time import monotonic
 from typing import Final
 
 from dura.base.log import logger_of
-from dura.current import new_thread
+from dura.base.threads import new_thread
 from dura.engine import DurableEngine
 from dura.workers import django_connections
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 import json
 from functools import partial
 
-from dura.current import CurrentClaim
 from dura.db.backend import PATIENCE
+from dura.store.current import CurrentClaim
 from dura.store.pools import StaleThread, ended_claims, report_stale
 from dura.workers.stacks import stack_of
 from dura.workers.worker import WorkerOptions

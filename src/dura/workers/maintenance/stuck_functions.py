@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from dura.base.log import Once, logger_of
-from dura.current import CurrentClaim
+from dura.store.current import CurrentClaim
 from dura.workers.stacks import stack_of
 from dura.workers.worker import WorkerOptions
 
