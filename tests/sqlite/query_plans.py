@@ -9,10 +9,10 @@ from contextlib import closing
 from pathlib import Path
 
 from dura.db.connection import Row, Values
-from dura.db.reading import ReadStatus, ReadTransaction
+from dura.db.reading import ReadTransaction
 from dura.db.sqlite.file_reader import FileReadTransaction
 from dura.db.sqlite.reading import Reader
-from dura.records import Want
+from dura.records import StoreFile, Want
 from dura.store.queries.snapshot import snapshot
 from dura.store.queries.tasks import Caches
 from support.clocks import ManualClock
@@ -33,8 +33,8 @@ class Recording(FileReadTransaction):
 def plans(path: Path, clock: ManualClock, view: Callable[[ReadTransaction], object]) -> Plans:
     """Each statement that the view runs, with the lines of its plan."""
 
-    def explain(connection: sqlite3.Connection, _: ReadStatus) -> Plans:
-        with closing(Recording(connection, str(path), clock())) as look:
+    def explain(connection: sqlite3.Connection, file: StoreFile) -> Plans:
+        with closing(Recording(connection, file, clock())) as look:
             look.asked = {}
             view(look)
             return {
@@ -47,8 +47,7 @@ def plans(path: Path, clock: ManualClock, view: Callable[[ReadTransaction], obje
 
 
 def wanted(want: Want) -> Callable[[ReadTransaction], object]:
-    source = ReadStatus(reading="still", size=0, wal_size=0)
-    return lambda look: snapshot(look, source, want, Caches())
+    return lambda look: snapshot(look, want, Caches())
 
 
 def scans(found: Plans) -> list[str]:

@@ -13,12 +13,11 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine
-from dura.db.reading import ReadStatus
 from dura.db.sqlite.file_reader import FileReadTransaction
 from dura.db.sqlite.reading import Reader
 from dura.errors import NotADuraStore
 from dura.monitor import Monitor
-from dura.records import TaskPage, TaskQuery, Want
+from dura.records import StoreFile, TaskPage, TaskQuery, Want
 from dura.store.queries.task_list import task_page
 from dura.store.queries.tasks import Caches
 from dura_tui.views.all_views import make_views
@@ -168,8 +167,8 @@ class Impatient(FileReadTransaction):
 
 
 def look_briefly(path: Address, now: datetime, query: TaskQuery) -> TaskPage:
-    def view(connection: Any, source: ReadStatus) -> TaskPage:
-        with closing(Impatient(connection, str(path), now)) as look:
+    def view(connection: Any, source: StoreFile) -> TaskPage:
+        with closing(Impatient(connection, source, now)) as look:
             return task_page(look, query, Caches())
 
     with closing(Reader(str(path))) as reader:

@@ -17,10 +17,10 @@ from pathlib import Path
 
 import pytest
 
-from dura.db.reading import ReadStatus
 from dura.db.sqlite import reading
 from dura.db.sqlite.reading import Reader
 from dura.errors import NotADuraStore, StoreBusy, StoreError, StoreNotFound
+from dura.records import StoreFile
 
 NOBODY = 65534
 
@@ -49,7 +49,7 @@ def add(connection: sqlite3.Connection) -> None:
     connection.execute("INSERT INTO rows VALUES (1)")
 
 
-def count(connection: sqlite3.Connection, source: ReadStatus) -> tuple[str, int]:
+def count(connection: sqlite3.Connection, source: StoreFile) -> tuple[str, int]:
     return source.reading, connection.execute("SELECT COUNT(*) FROM rows").fetchone()[0]
 
 
@@ -102,7 +102,7 @@ def test_look_is_one_transaction_and_holds_nothing_afterwards(path: Path, reader
     with closing(connect(path)) as writer:
         add(writer)
 
-        def look(connection: sqlite3.Connection, source: ReadStatus) -> tuple[int, int]:
+        def look(connection: sqlite3.Connection, source: StoreFile) -> tuple[int, int]:
             before = count(connection, source)[1]
             add(writer)
             return before, count(connection, source)[1]
@@ -199,7 +199,7 @@ def test_look_that_a_writer_overtakes_is_repeated(path: Path, reader: Reader) ->
     make(path)
     looks = []
 
-    def look(connection: sqlite3.Connection, source: ReadStatus) -> tuple[str, int]:
+    def look(connection: sqlite3.Connection, source: StoreFile) -> tuple[str, int]:
         looks.append(source.reading)
         if len(looks) == 1:
             with closing(connect(path)) as writer:
@@ -214,7 +214,7 @@ def test_look_that_a_writer_overtakes_is_repeated(path: Path, reader: Reader) ->
 def test_file_that_changes_at_every_attempt_is_reported_busy(path: Path, reader: Reader) -> None:
     make(path)
 
-    def look(connection: sqlite3.Connection, source: ReadStatus) -> None:
+    def look(connection: sqlite3.Connection, source: StoreFile) -> None:
         with closing(connect(path)) as writer:
             add(writer)
 

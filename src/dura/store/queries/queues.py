@@ -10,13 +10,14 @@ from collections import Counter, defaultdict
 from collections.abc import Sequence
 from contextlib import closing
 from datetime import datetime
+from itertools import takewhile
 from typing import Final
 
 from dura.base.clock import add_seconds
 from dura.base.states import TERMINAL, State
 from dura.db.counts import COUNTERS
 from dura.db.marks import STORED_MARK, Mark
-from dura.db.reading import LAST_ROWID, OutOfTimeError, ReadTransaction
+from dura.db.reading import LAST_ROWID, ReadTransaction
 from dura.records import CountRow, PausedQueue, PoolRow, QueueLimit, QueueRow, WorkerRow
 from dura.records.pools import living
 from dura.records.rows import strangers
@@ -175,20 +176,15 @@ def _spawned_per_minute(tx: ReadTransaction) -> dict[str, float]:
     since, oldest = add_seconds(tx.now, -RATE_SECONDS), tx.now
     minute = add_seconds(tx.now, -60)
     spawned, last_minute = Counter[str](), Counter[str]()
-    newest = tx.stream(
+    newest = tx.scan(
         "SELECT queue, enqueue_at FROM tasks WHERE rowid < ? ORDER BY rowid DESC LIMIT ?",
         (LAST_ROWID, _SAMPLE),
     )
     with closing(newest) as rows:
-        try:
-            for row in rows:
-                if row["enqueue_at"] < since:
-                    break
-                spawned[row["queue"]] += 1
-                last_minute[row["queue"]] += row["enqueue_at"] > minute
-                oldest = min(oldest, row["enqueue_at"])
-        except OutOfTimeError:
-            pass
+        for row in takewhile(lambda row: row["enqueue_at"] >= since, rows):
+            spawned[row["queue"]] += 1
+            last_minute[row["queue"]] += row["enqueue_at"] > minute
+            oldest = min(oldest, row["enqueue_at"])
     period = rate_period(tx, oldest, sampled=spawned.total() == _SAMPLE)
     return {queue: rate_of(count, period, last_minute[queue]) for queue, count in spawned.items()}
 

@@ -10,8 +10,8 @@ from dataclasses import replace
 from typing import Any, Concatenate, Final, ParamSpec
 
 from dura.base.states import LIVE
-from dura.db.reading import ReadStatus, ReadTransaction
-from dura.records import Holdup, Snapshot, StoreFile, Want, WorkerRow
+from dura.db.reading import ReadTransaction
+from dura.records import Holdup, Snapshot, Want, WorkerRow
 from dura.store.queries.conditions import known_words
 from dura.store.queries.discrepancies import tasks_with_discrepancies
 from dura.store.queries.events import (
@@ -51,7 +51,7 @@ _NAMED_LOST: Final = 5
 """Number of each worker's lost runs for which the task's key and parameters are read."""
 
 
-def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, caches: Caches) -> Snapshot:
+def snapshot(tx: ReadTransaction, want: Want, caches: Caches) -> Snapshot:
     """Read the data that `want` asks for, plus the file's details, the task counts and the ready work.
 
     Raises:
@@ -70,17 +70,9 @@ def snapshot(tx: ReadTransaction, source: ReadStatus, want: Want, caches: Caches
     _read_tasks(parts, want)
     _read_state_and_audit(parts, want)
     _read_lookups(parts, want)
-    file = StoreFile(
-        path=tx.path,
-        origin=tx.origin,
-        size=source.size,
-        wal_size=source.wal_size,
-        reading=source.reading,
-        server=source.server,
-    )
     return Snapshot(
         taken_at=tx.moment,
-        file=file,
+        file=tx.file,
         records_pools=tx.records_pools,
         counts_exact="counts" not in tx.truncated_parts,
         truncated=tuple(dict.fromkeys(tx.truncated_parts)),
