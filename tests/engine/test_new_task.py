@@ -1,4 +1,4 @@
-"""Each field of `NewTask` has an entry in `USES`, and spawns, replacements and reruns do what that entry says."""
+"""Spawns store the fields of `NewTask`, and replacements and reruns inherit those that they declare."""
 
 from __future__ import annotations
 
@@ -9,13 +9,18 @@ import pytest
 
 from dura import DurableEngine, RetryStrategy
 from dura.base.ids import new_id
-from dura.store.new_task import USES, NewTask, Rules
-from dura.store.spawn import spawn
+from dura.store.rerun import REPLACEMENT_INHERITS, RERUN_INHERITS
+from dura.store.spawn import NewTask, Rules, spawn
 from support.stores import Address, rows
 
 pytestmark = pytest.mark.core
 
-COLUMNS: Final = (*(field for field, use in USES.items() if use.inserted), "kept_for", "meta", "priority")
+COLUMNS: Final = ("task_id", "last_attempt_run", *REPLACEMENT_INHERITS)
+
+ONLY_FOR_THE_SPAWN: Final = (
+    "delay_seconds", "not_before", "deadline_seconds", "former_name", "new_if_ended", "debounce_key",
+    "debounce_seconds", "debounce_at_most",
+)  # fmt: skip
 
 
 def stored(path: Address, task_id: str) -> dict[str, Any]:
@@ -43,7 +48,7 @@ def shared(one: dict[str, Any], other: dict[str, Any]) -> set[str]:
 
 
 def test_each_field_says_whether_a_replacement_and_a_rerun_inherit_it() -> None:
-    assert set(USES) == set(NewTask._fields), "decide this in USES, in store/new_task.py"
+    assert {*COLUMNS, *ONLY_FOR_THE_SPAWN} == set(NewTask._fields), "decide this in store/rerun.py"
 
 
 def test_each_rule_of_a_definition_is_a_field() -> None:
@@ -59,7 +64,7 @@ def test_a_rerun_inherits_the_declared_fields_and_no_others(engine: DurableEngin
     old = spawn_unusual(engine, by_name=0)
     copy = engine.rerun_task(old.task_id)
     same = shared(stored(path, old.task_id), stored(path, copy.task_id))
-    assert same == {field for field, use in USES.items() if use.rerun}
+    assert same == set(RERUN_INHERITS)
 
 
 def test_a_replacement_inherits_the_declared_fields_and_no_others(
@@ -73,6 +78,4 @@ def test_a_replacement_inherits_the_declared_fields_and_no_others(
     )
     before = stored(path, old.task_id)
     copy = engine.requeue_task(old.task_id)
-    assert shared(before, stored(path, copy.task_id)) == {
-        field for field, use in USES.items() if use.replacement
-    }
+    assert shared(before, stored(path, copy.task_id)) == set(REPLACEMENT_INHERITS)

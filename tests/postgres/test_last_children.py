@@ -6,7 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 from dura import DurableEngine
 from dura.db.settlement import Settlement
-from dura.store.claim import ClaimRequest, Turn, take_turns
+from dura.store.claim import ClaimRequest
+from dura.store.turns import Turn, take_turns
 from model.families import PARTS, Program
 from support.claims import claim
 from support.stores import rows

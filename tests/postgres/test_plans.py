@@ -24,9 +24,10 @@ from dura.db.settlement import Settlement
 from dura.filters import parse
 from dura.records import Want
 from dura.records.outcomes import Stored
-from dura.store.claim import ClaimRequest, Turn, take_turns
+from dura.store.claim import ClaimRequest
 from dura.store.queries import task_list  # noqa: F401 - `small_samples` only finds modules that are loaded.
 from dura.store.queries.tasks import StepTotals
+from dura.store.turns import Turn, take_turns
 from dura.store.waking import wake_waiting
 from model.families import QUESTIONS, Program
 from postgres import bulk_rows

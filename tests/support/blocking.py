@@ -5,9 +5,8 @@ from functools import partial
 
 from dura.base.reserved import ENDED
 from dura.store import blocking
-from dura.store.awaited import AwaitedRuns
 from dura.store.claim import ClaimRequest
-from dura.store.passing import ShortSearch
+from dura.store.passing import AwaitedRuns, ShortSearch
 from dura.store.waits import Wait
 
 REQUEST = ClaimRequest(worker_id="w", lease_seconds=3_600, queues=None, max_priority=None)

@@ -15,7 +15,7 @@ from dura.base.clock import FOREVER
 from dura.base.system import lock_files
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store.holders import LeaseHolder
+from dura.store.deaths import LeaseHolder
 from dura.workers.maintenance import takeover
 from support.clocks import ManualClock
 from support.stores import Address, commits, plain, rows

@@ -5,7 +5,8 @@ from functools import partial
 import pytest
 
 from dura import Dura, Limit
-from dura.store.claim import ClaimRequest, defer_best
+from dura.store.claim import ClaimRequest
+from dura.store.passing import defer_best
 from dura.workers import worker
 from support.claims import claim
 from support.stores import rows

@@ -14,9 +14,8 @@ import pytest
 from dura import Dura
 from dura.base.address import is_server
 from dura.errors import CommitUnknown, StoreBusy
-from dura.store.claim import Turn
 from dura.store.current import CurrentClaim
-from dura.store.turns import claimed_task
+from dura.store.turns import Turn, claimed_task
 from dura.workers.aio.async_runs import AsyncRuns
 from dura.workers.aio.store_calls import StoreCalls
 from dura.workers.worker import Worker, WorkerOptions, default_worker_id

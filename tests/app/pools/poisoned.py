@@ -10,12 +10,12 @@ from pathlib import Path
 
 from dura import AsyncContext, Context, Dura
 from dura.app.running import suspects
-from dura.store import holders
+from dura.store import deaths
 from dura.workers.maintenance import periodic
 
 folder, app = Path(sys.argv[1]), Dura(sys.argv[2])
 periodic.TURN_SECONDS, suspects._MAX_PAUSE_SECONDS = 0.02, 0.2
-holders.LeaseHolder.end_if_dead = lambda holder, now: now
+deaths.LeaseHolder.end_if_dead = lambda holder, now: now
 began = set()
 
 

@@ -19,12 +19,12 @@ import dura.app.async_handler  # noqa: F401 - loaded once for all workers
 from dura import AlreadyAnswered, AsyncContext, Dura, Step
 from dura.app.running.doubting import Doubts
 from dura.app.running.store import RunStore
-from dura.store import holders
+from dura.store import deaths
 from support.kinds import task_of
 from support.waiting import wait_until
 
 # The run is resumed at once after each kill.
-holders._MAX_DOUBLINGS = 0
+deaths._MAX_DOUBLINGS = 0
 
 folder, kind, store, points = Path(sys.argv[1]), sys.argv[2], sys.argv[3], sys.argv[4:]
 

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from dura.db.pool_numbers import pool_number
+from dura.db.pool_numbers import pool_number, presence_by_id
 from dura.db.reading import ReadTransaction
-from dura.store.holders import presence_by_id
 from dura.store.queries.pools import pools
 
 
