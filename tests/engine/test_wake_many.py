@@ -39,6 +39,10 @@ def sleeping(path: Address) -> int:
     return int(count)
 
 
+def has_chores(engine: DurableEngine) -> bool:
+    return bool(rows(engine.db_path, "SELECT 1 FROM dura_chores"))
+
+
 def emit_and_die(engine: DurableEngine, payload: str = '"payload"') -> waits.Emission:
     """The first transaction of an emit, after which the emitter is gone."""
     return engine.database.write(lambda tx: waits.emit(tx, "e", payload, None))
@@ -71,7 +75,7 @@ def test_an_emit_wakes_all_waiters_in_batches(engine: DurableEngine, batch: int,
     assert emitted.woken == tuple(task.task_id for task in tasks)
     assert signal.version == 3
     assert (sleeping(path), engine.ready_run_count()) == (0, 2 * batch + 20)
-    assert engine.list_state("dura.wakes") == {}
+    assert not has_chores(engine)
     assert [claim(engine).params for _ in range(20)] == list(range(20))
 
 
@@ -83,7 +87,7 @@ def test_no_waiter_is_left_out_at_the_edge_of_a_batch(
     park(engine, count)
     assert len(engine.emit_event(event_name="e").woken) == count
     assert sleeping(path) == 0
-    assert not engine.has_state("dura.wakes")
+    assert not has_chores(engine)
 
 
 def test_claims_finish_the_wake_of_an_emitter_that_died(
@@ -94,7 +98,7 @@ def test_claims_finish_the_wake_of_an_emitter_that_died(
     assert (len(emission.woken), emission.more, sleeping(path)) == (batch, True, batch + 20)
     assert engine.check() == ()
     assert drained(engine) == ["payload"] * (2 * batch + 20)
-    assert (sleeping(path), engine.has_state("dura.wakes")) == (0, False)
+    assert (sleeping(path), has_chores(engine)) == (0, False)
 
 
 def test_a_claim_of_any_queue_finishes_the_wake(engine: DurableEngine, batch: int, path: Address) -> None:
@@ -134,7 +138,7 @@ def test_unfinished_wakes_of_several_events_are_all_finished(
     assert sleeping(path) == 20
     at_once(engine, lambda: [claim(engine) for _ in range(2 * batch + 20)])
     assert sleeping(path) == 0
-    assert not engine.has_state("dura.wakes")
+    assert not has_chores(engine)
 
 
 def test_a_waiter_whose_deadline_passes_before_its_wake_still_has_the_event(

@@ -135,7 +135,7 @@ def _check_mirror(connection: sqlite3.Connection, store: Store) -> None:
     counted = {tuple(counter): tasks for *counter, tasks in connection.execute(COUNTERS)}
     found = Counter((task.queue, task.name, task.state) for task in store.tasks.values())
     assert counted == found, f"the counters say {counted}, there are {found}"
-    assert connection.execute("SELECT key FROM state WHERE namespace = 'dura.wakes'").fetchall() == []
+    assert connection.execute("SELECT subject FROM dura_chores WHERE kind = 'wake'").fetchall() == []
 
 
 def _at(text: str) -> datetime:

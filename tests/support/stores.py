@@ -125,6 +125,7 @@ TABLES = (
     "dura_meta",
     "dura_queues",
     "dura_calls",
+    "dura_slots",
     "dura_rate_slots",
     "dura_schedules",
     "dura_messages",

@@ -8,7 +8,7 @@ from dura.base.reserved import LIMIT_EVENT, LIMIT_STEP
 from dura.db.reading import ReadTransaction
 from dura.db.statement import with_fragments
 from dura.records import KeyLimit
-from dura.store.limits import HELD_FOR_KEY
+from dura.store.limits import SLOTS_OF_KEY
 from dura.store.queries.rows import record
 
 _MAX_HOLDERS: Final = 10
@@ -60,7 +60,7 @@ def cancelled_holders(tx: ReadTransaction, key: str) -> list[str]:
     A slot that is reserved for the next task appears as an empty id.
     """
     rows = tx.rows(
-        (f"SELECT json_extract(value, '$.task_id') FROM state WHERE {HELD_FOR_KEY} = ? LIMIT ?"),  # noqa: S608 - a constant
+        f"SELECT task_id {SLOTS_OF_KEY} = ? LIMIT ?",
         (key, _MAX_HOLDERS),
     )
     return sorted(str(row[0]) for row in rows)

@@ -692,3 +692,28 @@ UPDATE tasks SET notice_of = json_extract(meta, '$."dura.notice_of"')
 WHERE CASE WHEN instr(meta, '"dura.notice_of"') > 0 AND json_valid(meta) THEN json_type(meta, '$."dura.notice_of"') = 'text' END;
 
 CREATE INDEX tasks_notices ON tasks (notice_of) WHERE notice_of IS NOT NULL;
+
+
+-- Held and reserved slots get a table, and an unfinished emit is a chore, which may safely begin again.
+-- A slot with damaged JSON has held no key, and is dropped.
+CREATE TABLE dura_slots (
+    kind        TEXT NOT NULL,
+    holder      TEXT NOT NULL,
+    limit_key   TEXT NOT NULL,
+    task_id     TEXT NOT NULL DEFAULT '',
+    worker      TEXT NOT NULL DEFAULT '',
+    token       INTEGER NOT NULL DEFAULT 0,
+    renewed_at  TEXT NOT NULL,
+    has_skipped INTEGER NOT NULL DEFAULT 0,
+    PRIMARY KEY (kind, holder)
+) STRICT;
+
+INSERT INTO dura_slots (kind, holder, limit_key, task_id, worker, token, renewed_at, has_skipped)
+SELECT CASE WHEN json_extract(value, '$.worker') = '' THEN 'reserved' WHEN key LIKE '% for ancestors' THEN 'ancestors' ELSE 'held' END,
+       replace(key, ' for ancestors', ''), json_extract(value, '$.limit_key'), json_extract(value, '$.task_id'), json_extract(value, '$.worker'),
+       CAST(json_extract(value, '$.token') AS INTEGER), updated_at, CASE json_type(value, '$.has_skipped') WHEN 'true' THEN 1 ELSE 0 END
+FROM state WHERE CASE WHEN namespace = 'dura.slots' AND json_valid(value) THEN json_type(value, '$.limit_key') = 'text'
+    AND json_type(value, '$.task_id') = 'text' AND json_type(value, '$.worker') = 'text' AND json_type(value, '$.token') = 'integer' END;
+
+INSERT INTO dura_chores (kind, subject) SELECT 'wake', key FROM state WHERE namespace = 'dura.wakes';
+DELETE FROM state WHERE namespace IN ('dura.slots', 'dura.cancels', 'dura.wakes');

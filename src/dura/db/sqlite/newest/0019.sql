@@ -365,3 +365,14 @@ CREATE TABLE dura_counts (
     PRIMARY KEY (queue, task_name, state)
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX tasks_notices ON tasks (notice_of) WHERE notice_of IS NOT NULL;
+CREATE TABLE dura_slots (
+    kind        TEXT NOT NULL,
+    holder      TEXT NOT NULL,
+    limit_key   TEXT NOT NULL,
+    task_id     TEXT NOT NULL DEFAULT '',
+    worker      TEXT NOT NULL DEFAULT '',
+    token       INTEGER NOT NULL DEFAULT 0,
+    renewed_at  TEXT NOT NULL,
+    has_skipped INTEGER NOT NULL DEFAULT 0,
+    PRIMARY KEY (kind, holder)
+) STRICT;
