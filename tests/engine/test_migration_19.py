@@ -416,9 +416,11 @@ def test_damaged_json_stays_as_it_is(path: Address, written_by: Restore) -> None
         add_task(path, f"damaged-{number}", text, kept_times=text, ending=text, owed=text)
 
     def damaged_rows() -> dict[str, list[list[Any]]]:
-        # NULLs are left out, because the migration adds a column.
+        # Only texts are compared, because the migration adds columns with NULLs and flags.
         return {
-            table: [[cell for cell in row if cell is not None] for row in found if "damaged-" in str(row)]
+            table: [
+                [cell for cell in row if isinstance(cell, str)] for row in found if "damaged-" in str(row)
+            ]
             for table, found in dump(path).items()
             if "damaged-" in str(found)
         }

@@ -11,7 +11,6 @@ from dura.presentation.cells import plain
 from dura.presentation.problems.verdict import problems, with_verdict
 from dura.records import Want
 from dura.store import schedules
-from dura.store.failure_reasons import of_class
 from dura.store.queries import open_failures
 from dura.store.series import HOURS_KEPT, Period, replace_periods, text_at
 from support.clocks import ManualClock
@@ -35,7 +34,13 @@ class Shop:
             if error is None:
                 self.engine.complete_run(run_id=task.run_id, result=None)
             else:
-                reason = {"type": error.__name__, "message": "no"} | of_class(error, on_purpose=True)
+                reason = {
+                    "type": error.__name__,
+                    "message": "no",
+                    "exception": {
+                        "classes": [f"{each.__module__}:{each.__name__}" for each in error.__mro__]
+                    },
+                }
                 self.engine.fail_run(run_id=task.run_id, reason=reason)
 
     def failures(self):

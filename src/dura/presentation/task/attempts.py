@@ -21,7 +21,7 @@ from dura.presentation.task.waiting import Awaited, awaited_by
 from dura.presentation.text import at, attempt_of, failure, who_lost, worker_process
 from dura.records import AttemptRow, TaskDetail
 from dura.records.rows import is_out_of_reclaims
-from dura.store.failure_reasons import of_pause
+from dura.store.failure_reasons import RETRY_AFTER
 from dura.stored_json import jsontext
 
 
@@ -86,8 +86,8 @@ def awaited_attempt(detail: TaskDetail) -> tuple[int, int | None] | None:
         return (retry.failures + 1, retry.attempts) if is_known else None
     if len(detail.attempts) < 2 or detail.attempts[-1].started_at:
         return None
-    reason, [pause] = detail.attempts[-2].failure_reason, of_pause(0)
-    if reason is None or any(part.name == pause for part in jsontext.parts(reason)):
+    reason = detail.attempts[-2].failure_reason
+    if reason is None or any(part.name == RETRY_AFTER for part in jsontext.parts(reason)):
         return None
     attempt = _current_attempt(detail)
     return attempt if attempt and attempt[0] > 1 else None
