@@ -379,7 +379,14 @@ def test_row_that_a_server_cannot_hold_is_named_and_the_source_stays_open(
     assert not accepts_work(path)
 
 
-@pytest.mark.parametrize("change", ["UPDATE tasks SET params = '7'", "DELETE FROM tasks WHERE rowid = 8"])
+@pytest.mark.parametrize(
+    "change",
+    [
+        "UPDATE tasks SET params = '7'",
+        "UPDATE tasks SET former_key = 'new'",
+        "DELETE FROM tasks WHERE rowid = 8",
+    ],
+)
 def test_source_that_changes_despite_its_mark_is_noticed(
     dura: Command, tmp_path: Path, path: str, change: str
 ) -> None:
@@ -496,6 +503,17 @@ def test_a_caller_that_waits_for_a_result_is_told_that_the_store_has_moved(pair:
         assert copy_until(pair, 0)
         with pytest.raises(StoreMoved, match="has moved to"):
             waiting.result()
+
+
+def test_a_column_that_is_left_out_of_a_copy_stays_null(engine: DurableEngine, path: str) -> None:
+    optional = "SELECT table_name::text, column_name::text FROM information_schema.columns WHERE is_nullable = 'YES' "
+    assert rows(path, f"{optional} AND column_default IS NOT NULL AND table_schema = current_schema()") == []
+    with closing(newest_schema()) as schema:
+        for table in TABLES:
+            with_default = (
+                'SELECT name FROM pragma_table_info(?) WHERE NOT "notnull" AND dflt_value IS NOT NULL'
+            )
+            assert schema.execute(with_default, (table,)).fetchall() == []
 
 
 def test_many_tasks_reach_a_file_within_sqlites_default_limit_of_variables(path, tmp_path, dura):

@@ -24,12 +24,12 @@ TIMEOUTS: Final = (
 LIMITED: Final = "&options=-cstatement_timeout%3D41s%20-cidle_in_transaction_session_timeout%3D42s"
 
 LONG: Final = (
-    "SELECT count(*) FROM runs",
+    "SELECT count(rowid), count(run_id)",
     "FETCH",
     "EXCEPT",
     "ANALYZE",
     "INSERT INTO runs",
-    "count(*) FROM tasks GROUP",
+    "FROM tasks GROUP",
 )
 """Parts of statements that read or write a whole table, or megabytes."""
 

@@ -17,7 +17,7 @@ BEGIN
         || set_config('plan_cache_mode', 'force_generic_plan', true);
 END $$;
 
--- What begin_reading and checking.py change. A transaction of the application gets it back.
+-- What begin_reading and `dura check` change. A transaction of the application gets it back.
 CREATE OR REPLACE FUNCTION settings() RETURNS text LANGUAGE plpgsql AS $$ BEGIN
     RETURN (SELECT json_object_agg(name, current_setting(name))::text FROM unnest(ARRAY[
         'search_path', 'lock_timeout', 'enable_seqscan', 'enable_bitmapscan', 'enable_hashjoin', 'enable_mergejoin',

@@ -14,11 +14,11 @@ from dura.base.clock import add_seconds
 from dura.base.system import lock_files
 from dura.base.system.processes import process_presence
 from dura.db.connection import Row
-from dura.db.pool_numbers import is_pool_number, lock_kind
+from dura.db.pool_numbers import file_name, is_pool_number, lock_kind
 from dura.db.reading import ReadTransaction
 from dura.records import BlockedLoop, PoolRow, RegisteredTask, StackFrame, StepInProgress
 from dura.records.pools import living
-from dura.store.pools import SILENT_SECONDS, file_name
+from dura.store.pools import SILENT_SECONDS
 from dura.store.queries.rows import json_of, moment_of, record
 
 _read: Final[WeakKeyDictionary[ReadTransaction, tuple[PoolRow, ...]]] = WeakKeyDictionary()

@@ -20,6 +20,7 @@ from dura.base.clock import seconds_between
 from dura.base.ids import new_id
 from dura.base.log import logger_of
 from dura.db.backend import PATIENCE, Backend, PoolLock
+from dura.db.pool_numbers import file_name
 from dura.errors import EngineError, StoreBusy
 from dura.records import write_faults
 from dura.records.write_faults import WriteCause
@@ -61,7 +62,7 @@ class Registration:
             pid=os.getpid(),
             version=DURA_VERSION,
             lock_number=lock_suffix.removeprefix("~") or None,
-            file=None if is_server(database.path) else pools.file_name(database.path),
+            file=None if is_server(database.path) else file_name(database.path),
             workers=json.dumps(list(worker_ids)),
             concurrency=options.concurrency if options.async_names else None,
             queues=None if queues is None else json.dumps(sorted(set(queues))),
