@@ -6,7 +6,8 @@ import json
 
 import pytest
 
-from engine.test_migration_19 import EARLIER, LATER, add_task, upgrade, upgraded
+from dura.store import undo_question
+from engine.test_migration_19 import EARLIER, LATER, add_task, insert, upgrade, upgraded
 from released.dumps import restore
 from support.stores import Address, rows
 
@@ -44,3 +45,33 @@ def test_where_a_function_was_moves_to_the_row_without_a_name(path: Address) -> 
     assert rows(path, f"{owed} WHERE task_id = 'hung'") == [("", 0, "pay", '["ship"]', 1)]
     assert rows(path, f"{owed} WHERE task_id = 'early'") == [("", 0, None, "[]", 0)]
     assert rows(path, "SELECT 1 FROM tasks WHERE owed IS NOT NULL AND state != 'completed'") == []
+
+
+def test_outcomes_say_what_their_calls_were(path: Address) -> None:
+    task_id = "0123456789abcdef" * 2
+    add_task(path, task_id, "completed")
+    expected = {
+        ("emit('paid')", "write"): "emit",
+        ("patched('v2')", "write"): "patch",
+        ("cancel('7')", "write"): None,
+        ("send 'once' to 7", None): "send",
+        (f"paid:{task_id}", None): "event",
+        (f"late:{task_id[-8:]}", "timeout"): "event",
+        ("patched(by hand)", None): None,
+    }
+    for name, kind in expected:
+        insert(path, "checkpoints", task_id=task_id, checkpoint_name=name, kind=kind, updated_at=EARLIER)
+    upgrade(path)
+    found = rows(path, f"SELECT checkpoint_name, kind, call FROM checkpoints WHERE task_id = '{task_id}'")
+    assert {(name, kind): call for name, kind, call in found} == expected
+
+
+def test_a_question_gets_the_steps_in_doubt_of_its_failed_run(path: Address) -> None:
+    add_task(path, "order", {"type": "OSError", "in_doubt": ["order ship it", "child pay"]})
+    question = json.dumps({"question": "Has 'é' happened?", "failed_run": "order-1"})
+    wait = {"run_id": "order-1", "task_id": "order", "step_name": "dura.undo", "event_name": "dura.answer:1"}
+    insert(path, "waits", question=question, **wait)
+    with upgraded(path) as engine:
+        asking = engine.database.read(lambda connection: undo_question.find(connection, "order"))
+    assert asking is not None
+    assert asking.doubts == [("order", "ship it"), ("child", "pay")]

@@ -18,7 +18,7 @@ from dura.app.dry_run.trace import Trace
 from dura.app.replay.state import patch_name
 from dura.db.backend import Backend
 from dura.records.outcomes import History
-from dura.store.positions import FirstWrite, Position, first_writes, read_position
+from dura.store.positions import FirstPatch, Position, first_patches, read_position
 
 _MAX_PATCHES: Final = 100
 """Maximum number of patches checked per task name. Each task may use a different patch name."""
@@ -29,9 +29,9 @@ class RemovedPatches:
 
     def __init__(self, database: Backend) -> None:
         self._database = database
-        self._latest: dict[str, dict[str, FirstWrite]] = {}
+        self._latest: dict[str, dict[str, FirstPatch]] = {}
         """Cache of one stored answer for each patch, by task name and then by patch name."""
-        self._is_removed: dict[FirstWrite, bool] = {}
+        self._is_removed: dict[FirstPatch, bool] = {}
 
     def missed_by(self, trace: Trace, replay: Callable[[Position], Trace]) -> Iterator[str]:
         """Yield the names of patches that were deployed after the traced task began, and are now removed."""
@@ -47,12 +47,11 @@ class RemovedPatches:
                 if self._is_removed[write]:
                     yield name
 
-    def _first_patches(self, task_name: str) -> dict[str, FirstWrite]:
+    def _first_patches(self, task_name: str) -> dict[str, FirstPatch]:
         if task_name not in self._latest:
-            latest: dict[str, FirstWrite] = {}
-            for write in self._database.read(partial(first_writes, task_name=task_name)):
-                if (name := patch_name(write.step)) is not None:
-                    latest.setdefault(name, write)
+            latest: dict[str, FirstPatch] = {}
+            for write in self._database.read(partial(first_patches, task_name=task_name)):
+                latest.setdefault(patch_name(write.step), write)
             self._latest[task_name] = dict(islice(latest.items(), _MAX_PATCHES))
         return self._latest[task_name]
 
@@ -66,7 +65,7 @@ class RemovedPatches:
             return False
         # Replay without the task's history, so that the function stops at its first step or wait.
         beginning = replace(
-            position, history=History(writes=position.history.writes), ending="", waits={}, retrying=(),
-            tried=frozenset(), executing=frozenset(), unread=(),
+            position, history=History(writes=position.history.writes, patches=position.history.patches),
+            ending="", waits={}, retrying=(), tried=frozenset(), executing=frozenset(), unread=(),
         )  # fmt: skip
         return patch in replay(beginning).patches

@@ -147,7 +147,7 @@ def send_at_once(run: TaskRun, call: Call, new: NewMessage, write: Write | None)
         send(tx, new)
         made = call.record(made_in=write and run.effects.attempt)
         outcomes.write(
-            tx, run.task_id, call.step, of_write(returned=True), run.store.holder.run_id, call=made
+            tx, run.task_id, call.step, of_write(returned=True), run.store.holder.run_id, record=made
         )
 
     with _placing(run, [call], write):

@@ -696,3 +696,26 @@ END $$;
 
 INSERT INTO dura_chores (kind, subject) SELECT 'wake', key FROM state WHERE namespace = 'dura.wakes';
 DELETE FROM state WHERE namespace IN ('dura.slots', 'dura.cancels', 'dura.wakes');
+
+-- What a call was, its name said. The question whether to undo a task lists its steps in doubt.
+ALTER TABLE checkpoints ADD COLUMN call text COLLATE "C";
+
+DO $$ BEGIN
+    IF NOT EXISTS (SELECT FROM tasks) THEN
+        RETURN;
+    END IF;
+
+    UPDATE checkpoints SET call = CASE left(checkpoint_name, 4) WHEN 'emit' THEN 'emit' WHEN 'patc' THEN 'patch' ELSE 'send' END
+    WHERE CASE WHEN kind = 'write' THEN starts_with(checkpoint_name, 'emit(') OR starts_with(checkpoint_name, 'patched(')
+        ELSE left(checkpoint_name, 6) IN ('send ''', 'send "') END;
+
+    UPDATE checkpoints SET call = 'event'
+    WHERE COALESCE(kind, 'timeout') = 'timeout' AND microseconds IS NULL AND call IS NULL
+    AND (strpos(checkpoint_name, left(task_id, 8)) > 0 OR strpos(checkpoint_name, right(task_id, 8)) > 0);
+
+    UPDATE waits w SET question = left(question, -1) || ', "doubts": ' || COALESCE((
+        SELECT json_agg(json_build_array(split_part(s.value, ' ', 1), substr(s.value, strpos(s.value, ' ') + 1)) ORDER BY s.key)::text
+        FROM runs r, sqlite_json_each(value_at(r.failure_reason, '$.in_doubt')::text) s
+        WHERE r.run_id = sqlite_json_extract(w.question, '$.failed_run')), '[]') || '}'
+    WHERE step_name = 'dura.undo' AND right(question, 1) = '}' AND sqlite_json_type(question, '$.failed_run') = 'text';
+END $$;

@@ -717,3 +717,23 @@ FROM state WHERE CASE WHEN namespace = 'dura.slots' AND json_valid(value) THEN j
 
 INSERT INTO dura_chores (kind, subject) SELECT 'wake', key FROM state WHERE namespace = 'dura.wakes';
 DELETE FROM state WHERE namespace IN ('dura.slots', 'dura.cancels', 'dura.wakes');
+
+-- What a call was, its name said. A wait for an event was only known to have no duration, so of the many such outcomes, only
+-- those are marked that a rerun must warn of: their names have a part of the task's id.
+ALTER TABLE checkpoints ADD COLUMN call TEXT;
+
+UPDATE checkpoints SET call = CASE substr(checkpoint_name, 1, 4) WHEN 'emit' THEN 'emit' WHEN 'patc' THEN 'patch' ELSE 'send' END
+WHERE rowid IN (SELECT rowid FROM checkpoints WHERE checkpoint_name GLOB 'emit(*' OR checkpoint_name GLOB 'patched(*' OR checkpoint_name GLOB 'send [''"]*')
+AND (kind IS 'write') = (checkpoint_name NOT GLOB 'send *');
+
+UPDATE checkpoints SET call = 'event'
+WHERE rowid IN (SELECT rowid FROM checkpoints WHERE length(checkpoint_name) >= 8
+                AND (instr(checkpoint_name, substr(task_id, 1, 8)) > 0 OR instr(checkpoint_name, substr(task_id, -8)) > 0))
+AND COALESCE(kind, 'timeout') = 'timeout' AND microseconds IS NULL AND call IS NULL;
+
+-- The question whether to undo a task lists its steps in doubt. The reason of the failed run had them as "TASK_ID STEP".
+UPDATE waits SET question = json_set(question, '$.doubts', json((
+    SELECT json_group_array(json_array(substr(s.value, 1, instr(s.value, ' ') - 1), substr(s.value, instr(s.value, ' ') + 1)))
+    FROM runs r, json_each(CASE WHEN json_valid(r.failure_reason) THEN r.failure_reason END, '$.in_doubt') s
+    WHERE r.run_id = json_extract(waits.question, '$.failed_run'))))
+WHERE step_name = 'dura.undo' AND CASE WHEN json_valid(question) THEN json_type(question, '$.failed_run') = 'text' END;
