@@ -15,7 +15,7 @@ from typing import Any, Final
 import pytest
 
 from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended
-from dura.base.reserved import POLL_EVENT
+from dura.base.reserved import POLL
 from dura.db.settlement import Settlement
 from dura.store import schedules
 from dura.store.claim import ClaimRequest
@@ -218,7 +218,7 @@ def _complete(engine: DurableEngine, facts: Facts) -> None:
 
 def _poll(engine: DurableEngine, facts: Facts) -> object:
     wait = Wait(
-        run_id=facts["run_id"], token=facts["claim_token"], task_id=facts["task_id"], step="new", event=POLL_EVENT,
+        run_id=facts["run_id"], token=facts["claim_token"], task_id=facts["task_id"], step="new", **POLL._asdict(),
         timeout_seconds=30, lease_seconds=None, polled_at=engine.database.now(),
     )  # fmt: skip
     return engine.database.write(lambda tx: wait_for_any(tx, [wait]))

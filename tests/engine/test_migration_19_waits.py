@@ -52,3 +52,47 @@ def test_slots_and_unfinished_emits_leave_the_state(old: Address) -> None:
     assert not rows(
         old, "SELECT 1 FROM state WHERE namespace IN ('dura.slots', 'dura.cancels', 'dura.wakes')"
     )
+
+
+def test_each_wait_gets_the_kind_and_the_subject_that_its_event_names(old: Address) -> None:
+    [(run, task)] = rows(old, "SELECT run_id, task_id FROM waits ORDER BY rowid LIMIT 1")
+    expected = {
+        "dura.sleep": ("sleep", ""),
+        "dura.poll": ("poll", ""),
+        "dura.ended:abc": ("task", "abc"),
+        f"dura.children:{task}/round 1/resize": ("children", "round 1/resize"),
+        f"dura.message:{task}/a/b:c": ("message", "a/b:c"),
+        "dura.limit:user:7/8": ("limit", "user:7/8"),
+        "dura.rate:api": ("rate", "api"),
+        "paid:dura.ended:7": ("event", ""),
+    }
+    with plain(old) as store:
+        for event in expected:
+            sql = "INSERT INTO waits (run_id, step_name, task_id, event_name) VALUES (?, ?, ?, ?)"
+            store.execute(sql, (run, f"added {event}", task, event))
+    DurableEngine(old).close()
+    found = rows(old, "SELECT event_name, kind, subject FROM waits WHERE step_name LIKE 'added %'")
+    assert {event: (kind, subject) for event, kind, subject in found} == expected
+
+
+def test_the_limits_of_an_answer_leave_the_column_for_payloads(old: Address) -> None:
+    forms = "SELECT event_name, {} FROM waits WHERE {} IS NOT NULL AND question IS {} NULL"
+    answers = rows(old, forms.format("payload_form", "payload_form", "NOT"))
+    payloads = rows(old, forms.format("payload_form", "payload_form", ""))
+    DurableEngine(old).close()
+    assert answers
+    assert sorted(rows(old, forms.format("answer_form", "answer_form", "NOT"))) == sorted(answers)
+    left = rows(old, "SELECT event_name, payload_form FROM waits WHERE payload_form IS NOT NULL")
+    assert sorted(left) == sorted(payloads)
+
+
+def test_a_task_that_sent_a_message_is_told_from_an_operator(old: Address) -> None:
+    [(sender,)] = rows(
+        old, "SELECT DISTINCT substr(sent_by, 6) FROM dura_messages WHERE sent_by LIKE 'task %' LIMIT 1"
+    )
+    with plain(old) as store:
+        store.execute("UPDATE dura_messages SET sent_by = 'task force' WHERE sent_by = 'ada'")
+    DurableEngine(old).close()
+    senders = set(rows(old, "SELECT sent_by, sender_id FROM dura_messages"))
+    assert {("task force", None), (None, sender)} <= senders
+    assert {by for by, _ in senders} == {"task force", None}

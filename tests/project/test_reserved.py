@@ -10,8 +10,9 @@ import pytest
 from dura import InvalidValue
 from dura.base import reserved
 from dura.base.checks import check_wait_name
-from dura.base.reserved import RESERVED_STEPS, StateNamespace, wait_target
+from dura.base.reserved import RESERVED_STEPS, StateNamespace
 from dura.base.states import OutcomeKind
+from dura.presentation.text import shown_target
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "reference" / "schema.md").read_text("utf-8")
@@ -56,7 +57,7 @@ def test_the_schema_is_described_with_stored_names_only_and_with_every_kind_of_o
     ],
 )
 def test_the_name_of_an_event_has_a_kind_and_a_subject(event: str, kind: str, subject: str) -> None:
-    assert wait_target(event) == (kind, subject)
+    assert shown_target(event) == (event, kind, subject)
 
 
 @pytest.mark.parametrize("name", RESERVED_STEPS)

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from functools import partial
 
-from dura.base.reserved import ENDED
+from dura.base.reserved import end_of_task
 from dura.store import blocking
 from dura.store.claim import ClaimRequest
 from dura.store.passing import AwaitedRuns, ShortSearch
@@ -19,7 +19,7 @@ def begin_wait(engine, parent, child_id):
         token=parent.claim_token,
         task_id=parent.task_id,
         step=f"result of {child_id}",
-        event=f"{ENDED}{child_id}",
+        **end_of_task(child_id)._asdict(),
         timeout_seconds=None,
         lease_seconds=None,
     )

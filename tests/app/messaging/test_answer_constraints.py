@@ -264,7 +264,7 @@ def test_monitor_shows_the_constraints_that_the_stored_question_lacks(sandbox: S
 @pytest.mark.parametrize("kind", [int, int | None, Annotated[int, Field(description="Crates")], Refund])
 def test_question_without_constraints_stores_no_second_form(sandbox: Sandbox, kind: Any) -> None:
     asked(sandbox, kind)
-    assert rows(app.engine.db_path, "SELECT payload_form FROM waits") == [(None,)]
+    assert rows(app.engine.db_path, "SELECT answer_form FROM waits") == [(None,)]
 
 
 def test_unread_answer_is_asked_again_after_a_deploy_adds_a_constraint(sandbox: Sandbox) -> None:

@@ -27,7 +27,7 @@ from dura.base.clock import FOREVER, monotonic, seconds_between
 from dura.base.context_managers import contextmanager
 from dura.base.locks import Lock
 from dura.base.log import logger_of
-from dura.base.reserved import ENDED, next_result_step, result_step, wait_target
+from dura.base.reserved import end_of_task, next_result_step, result_step
 from dura.base.states import OutcomeKind
 from dura.db.transaction import Transaction
 from dura.errors import InvalidRunState, StoreError
@@ -141,7 +141,7 @@ class Blocking:
         run, timeout = self._run, self._run.parts.get(TaskTimeout)
         with self._lock:
             name = self._free_name(spawn)
-            wait = run.waits.wanted(run.begin(name, "result", again=True), f"{ENDED}{task_id}", seconds)
+            wait = run.waits.wanted(run.begin(name, "result", again=True), end_of_task(task_id), seconds)
             if timeout is not None and not self._open:
                 timeout.pause()
             self._open.add(name)
@@ -212,7 +212,7 @@ class Blocking:
 
     def _lend_until_over(self, lender: Lender, wait: Wait, progress: Progress) -> None:
         """Lend the run's place until the wait is over, and the run has its slots and a place again."""
-        claim, task_id, woken = self._run.claim, wait_target(wait.event).subject, Event()
+        claim, task_id, woken = self._run.claim, wait.subject, Event()
         lender.lend(claim, task_id)
         with self._ending(task_id) as ended:
             ended.add_done_callback(lambda _: woken.set())
@@ -251,7 +251,7 @@ class Blocking:
     ) -> None:
         import asyncio
 
-        claim, task_id = self._run.claim, wait_target(wait.event).subject
+        claim, task_id = self._run.claim, wait.subject
         # The pool interrupts the function of an async task itself, so thousands of waits need not poll.
         polls = self._run.loop is None or progress.timeout_at != FOREVER or providers.of_sandbox() is not None
         lender.lend(claim, task_id)
@@ -326,7 +326,7 @@ class Blocking:
             if (outcome := self._advance(wait).outcome) is not None:
                 return outcome
         self._prepare_parking(wait)
-        return self._run.waits.wait(wait.step, wait.event, wait.timeout_seconds)
+        return self._run.waits.wait(wait.step, end_of_task(wait.subject), wait.timeout_seconds)
 
     async def _await_without_pool(self, wait: Wait) -> Stored:
         import asyncio

@@ -9,7 +9,7 @@ from typing import Final
 from dura.actions.events import Emit
 from dura.actions.request import Target
 from dura.base.display import number, plural, printable
-from dura.base.reserved import RESERVED, WaitKind, wait_target
+from dura.base.reserved import RESERVED, WaitKind
 from dura.cli import arguments
 from dura.cli.acting import act
 from dura.cli.command import command
@@ -21,7 +21,7 @@ from dura.cli.output import complain, say
 from dura.cli.showing import print_list, read_snapshot
 from dura.presentation.documents import document
 from dura.presentation.lists.events import EVENTS
-from dura.presentation.text import ago
+from dura.presentation.text import ago, shown_target
 from dura.records import Want
 
 _MAX_LISTED_TASKS: Final = 20
@@ -97,7 +97,7 @@ def _emit_arguments(parser: ArgumentParser) -> None:
     ),
 )
 def emit(args: Namespace) -> Exit:
-    kind = wait_target(args.event).kind
+    kind = shown_target(args.event).kind
     if kind is WaitKind.ANSWER:
         raise CommandFailed(
             f"{args.event!r} is reserved for the answer to a question. Use `dura answer`, which checks the "

@@ -6,11 +6,11 @@ from enum import Enum, auto
 from typing import Final
 
 from dura.base.display import printable
-from dura.base.reserved import WaitKind, wait_target
+from dura.base.reserved import WaitKind
 from dura.base.states import SleepCause, State
 from dura.presentation.cells import CAUSE_GLYPHS, EMPTY, FAINT, GLYPHS, LIMITED, Cell, cell
 from dura.presentation.naming import task_name
-from dura.presentation.text import shown_cause
+from dura.presentation.text import shown_cause, shown_target
 from dura.records import Sleeper, TaskRow
 from dura.records.activity import AwaitedTask
 
@@ -86,7 +86,7 @@ def awaited_by(row: TaskRow | Sleeper) -> Awaited:
         return _BY_STATE.get(row.state, Awaited.NOTHING)
     if row.remaining is not None:
         return Awaited.SEVERAL
-    if (kind := wait_target(event or "").kind) in _BY_EVENT:
+    if (kind := shown_target(event).kind) in _BY_EVENT:
         return _BY_EVENT[kind]
     if cause == SleepCause.EVENT:
         return Awaited.EVENT
@@ -123,6 +123,6 @@ def cause_cell(row: TaskRow | Sleeper, *, piped: bool = False) -> Cell:
         word = (
             row.remaining.kind
             if row.remaining and is_uniform
-            else _OWN_EVENTS.get(wait_target(event or "").kind, word)
+            else _OWN_EVENTS.get(shown_target(event).kind, word)
         )
     return cell(f"{glyph} {printable(word)}", "yellow" if word == SleepCause.DEFERRED else "magenta")

@@ -67,7 +67,8 @@ def unread_by_topic(tx: ReadTransaction, task_id: str) -> dict[str, int]:
 def _messages(tx: ReadTransaction, task: TaskRow) -> tuple[MessageRow, ...]:
     rows = tx.rows(
         """
-        SELECT number, topic, key, sent_at, sent_by, read_at, step_name, refusal, substr(value, 1, ?) AS value
+        SELECT number, topic, key, sent_at, COALESCE('task ' || sender_id, sent_by) AS sent_by, read_at, step_name,
+               refusal, substr(value, 1, ?) AS value
         FROM dura_messages WHERE task_id = ? ORDER BY number DESC LIMIT ?
         """,
         (_MAX_MESSAGE_CHARS + 1, task.task_id, _MAX_MESSAGES),

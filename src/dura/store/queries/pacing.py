@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
-from dura.base.reserved import RATE_EVENT, RATE_STEP, WaitKind, wait_target
+from dura.base.reserved import RATE_EVENT, RATE_STEP, WaitKind
 from dura.db.connection import Row
 from dura.db.reading import ReadTransaction
 from dura.records.pacing import Debouncing, RateWait
@@ -16,10 +16,10 @@ _MAX_PERIOD_SECONDS: Final = 1e15
 """Upper bound for a stored rate period, in seconds. A longer period, or NaN, is treated as damaged."""
 
 RATE: Final = """
-    w.rate, w.timeout_at AS turn_at,
+    w.kind, w.subject, w.rate, w.timeout_at AS turn_at,
     CASE WHEN t.ending IS NULL AND t.deadline_at <= w.timeout_at THEN t.deadline_at END AS missed_deadline
 """
-"""The columns that `rate_in` needs of the wait `w` and its task `t`, besides `event_name` and `step_name`."""
+"""The columns that `rate_in` needs of the wait `w` and its task `t`, besides `step_name`."""
 
 DEBOUNCE: Final = """
     CASE WHEN t.first_started_at IS NULL AND t.terminal_at IS NULL
@@ -31,15 +31,14 @@ DEBOUNCE: Final = """
 
 def rate_in(row: Row) -> RateWait | None:
     """Return the details of a wait for a rate limit, or None if the row is another kind of wait."""
-    kind, key = wait_target(str(row["event_name"]))
-    if kind is not WaitKind.RATE:
+    if row["kind"] != WaitKind.RATE:
         return None
     stored = json_of(row["rate"])
     count, per, cost = (
         stored.get(name) if isinstance(stored, dict) else None for name in ("count", "per", "cost")
     )
     return RateWait(
-        key=key,
+        key=str(row["subject"]),
         count=_whole(count),
         per_seconds=float(per) if isinstance(per, int | float) and 0 < per < _MAX_PERIOD_SECONDS else None,
         cost=_whole(cost),

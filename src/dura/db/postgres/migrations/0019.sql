@@ -719,3 +719,24 @@ DO $$ BEGIN
         WHERE r.run_id = sqlite_json_extract(w.question, '$.failed_run')), '[]') || '}'
     WHERE step_name = 'dura.undo' AND right(question, 1) = '}' AND sqlite_json_type(question, '$.failed_run') = 'text';
 END $$;
+
+-- A wait says what it waits for. That was parsed from the name of its event: PREFIX, PREFIX:SUBJECT or PREFIX:TASK_ID/SUBJECT.
+ALTER TABLE waits ADD COLUMN kind text COLLATE "C" NOT NULL DEFAULT 'event';
+ALTER TABLE waits ADD COLUMN subject text COLLATE "C" NOT NULL DEFAULT '';
+ALTER TABLE waits ADD COLUMN answer_form text COLLATE "C";
+
+WITH prefixes (prefix, kind) AS (
+    VALUES ('dura.sleep', 'sleep'), ('dura.poll', 'poll'), ('dura.awaited', 'awaited'), ('dura.answer:', 'answer'), ('dura.ended:', 'task'),
+           ('dura.children:', 'children'), ('dura.limit:', 'limit'), ('dura.rate:', 'rate'), ('dura.message:', 'message')
+)
+UPDATE waits SET kind = CASE WHEN step_name = 'dura.family' AND p.kind = 'task' THEN 'family' ELSE p.kind END, subject = CASE
+    WHEN p.kind IN ('children', 'message') THEN substr(event_name, strpos(event_name, '/') + 1)
+    WHEN p.kind IN ('task', 'limit', 'rate') THEN substr(event_name, length(p.prefix) + 1) ELSE '' END
+FROM prefixes p WHERE event_name >= 'dura.' AND event_name < 'dura/' AND substr(event_name, 1, length(p.prefix)) = p.prefix;
+
+UPDATE waits SET answer_form = payload_form, payload_form = NULL WHERE kind = 'answer' AND payload_form IS NOT NULL;
+
+-- A task that has sent a message was named in sent_by, as `task ID`.
+ALTER TABLE dura_messages ADD COLUMN sender_id text COLLATE "C";
+UPDATE dura_messages SET sender_id = substr(sent_by, 6), sent_by = NULL
+WHERE sent_by ~ '^task [0-9a-f-]{32,36}$';

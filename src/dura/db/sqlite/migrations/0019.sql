@@ -737,3 +737,24 @@ UPDATE waits SET question = json_set(question, '$.doubts', json((
     FROM runs r, json_each(CASE WHEN json_valid(r.failure_reason) THEN r.failure_reason END, '$.in_doubt') s
     WHERE r.run_id = json_extract(waits.question, '$.failed_run'))))
 WHERE step_name = 'dura.undo' AND CASE WHEN json_valid(question) THEN json_type(question, '$.failed_run') = 'text' END;
+
+-- A wait says what it waits for. That was parsed from the name of its event: PREFIX, PREFIX:SUBJECT or PREFIX:TASK_ID/SUBJECT.
+ALTER TABLE waits ADD COLUMN kind TEXT NOT NULL DEFAULT 'event';
+ALTER TABLE waits ADD COLUMN subject TEXT NOT NULL DEFAULT '';
+ALTER TABLE waits ADD COLUMN answer_form TEXT;
+
+WITH prefixes (prefix, kind) AS (
+    VALUES ('dura.sleep', 'sleep'), ('dura.poll', 'poll'), ('dura.awaited', 'awaited'), ('dura.answer:', 'answer'), ('dura.ended:', 'task'),
+           ('dura.children:', 'children'), ('dura.limit:', 'limit'), ('dura.rate:', 'rate'), ('dura.message:', 'message')
+)
+UPDATE waits SET kind = CASE WHEN step_name = 'dura.family' AND p.kind = 'task' THEN 'family' ELSE p.kind END, subject = CASE
+    WHEN p.kind IN ('children', 'message') THEN substr(event_name, instr(event_name, '/') + 1)
+    WHEN p.kind IN ('task', 'limit', 'rate') THEN substr(event_name, length(p.prefix) + 1) ELSE '' END
+FROM prefixes p WHERE event_name >= 'dura.' AND event_name < 'dura/' AND substr(event_name, 1, length(p.prefix)) = p.prefix;
+
+UPDATE waits SET answer_form = payload_form, payload_form = NULL WHERE kind = 'answer' AND payload_form IS NOT NULL;
+
+-- A task that has sent a message was named in sent_by, as `task ID`.
+ALTER TABLE dura_messages ADD COLUMN sender_id TEXT;
+UPDATE dura_messages SET sender_id = substr(sent_by, 6), sent_by = NULL
+WHERE sent_by GLOB 'task *' AND length(sent_by) BETWEEN 37 AND 41 AND substr(sent_by, 6) NOT GLOB '*[^0-9a-f-]*';

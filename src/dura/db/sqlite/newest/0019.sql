@@ -87,7 +87,7 @@ CREATE TABLE waits (                                   -- a step that waits; at 
     step_name  TEXT NOT NULL,
     task_id    TEXT NOT NULL,
     event_name TEXT NOT NULL,                          -- dura.sleep: a durable sleep
-    timeout_at TEXT, question TEXT, asked_at TEXT, gives_up_at TEXT, unreached INTEGER, rate TEXT, gathered INTEGER, priority INTEGER, payload_form TEXT, line_queue TEXT, line_priority INTEGER, blocking_claim INTEGER, resuming INTEGER,                                   -- the step's deadline, set once; NULL: none
+    timeout_at TEXT, question TEXT, asked_at TEXT, gives_up_at TEXT, unreached INTEGER, rate TEXT, gathered INTEGER, priority INTEGER, payload_form TEXT, line_queue TEXT, line_priority INTEGER, blocking_claim INTEGER, resuming INTEGER, kind TEXT NOT NULL DEFAULT 'event', subject TEXT NOT NULL DEFAULT '', answer_form TEXT,                                   -- the step's deadline, set once; NULL: none
 
     PRIMARY KEY (run_id, step_name)
 ) STRICT;
@@ -188,7 +188,7 @@ CREATE TABLE dura_messages (
     step_name  TEXT,                              -- that receive, as long as it has the message as its outcome
     timeout_at TEXT,                              -- the deadline of that receive, which goes on if the message is refused
     refusal    TEXT,                              -- why it does not fit the type of the receive
-    value      TEXT NOT NULL, refused_by TEXT, offered_until TEXT, wake_at TEXT, wakes INTEGER NOT NULL DEFAULT 0, classes TEXT,                     -- JSON
+    value      TEXT NOT NULL, refused_by TEXT, offered_until TEXT, wake_at TEXT, wakes INTEGER NOT NULL DEFAULT 0, classes TEXT, sender_id TEXT,                     -- JSON
 
     PRIMARY KEY (task_id, number)
 ) STRICT;

@@ -311,8 +311,8 @@ def _too_late(tx: ReadTransaction) -> list[Holdup]:
     events = (RATE_EVENT, RATE_EVENT + LAST_CHARACTER)
     rows = tx.rows(
         f"""
-        SELECT t.task_id, t.task_name, t.queue, w.event_name, w.step_name, {RATE}
-        FROM (SELECT task_id, event_name, step_name, timeout_at, rate,
+        SELECT t.task_id, t.task_name, t.queue, w.step_name, {RATE}
+        FROM (SELECT task_id, kind, subject, step_name, timeout_at, rate,
             unreached {waits}) w CROSS JOIN tasks t ON t.task_id = w.task_id
         WHERE w.rate IS NOT NULL AND w.unreached IS NULL AND t.ending IS NULL AND t.deadline_at <= w.timeout_at LIMIT ?
         """,  # noqa: S608 - constants

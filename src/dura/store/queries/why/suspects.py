@@ -31,12 +31,9 @@ _LONG_LINE: Final = 10
 _MAX_GENERATIONS: Final = 100
 
 
-_WAITS_FOR_TASKS: Final = f"""
-    (SELECT 1 FROM waits x WHERE x.task_id = t.task_id AND (
-        substr(x.event_name, 1, {len(ENDED)}) = '{ENDED}'
-            OR substr(x.event_name, 1, {len(CHILDREN_ENDED)}) = '{CHILDREN_ENDED}'
-    ) LIMIT 1) IS NOT NULL
-"""  # noqa: S608 - constants
+_WAITS_FOR_TASKS: Final = """
+    (SELECT 1 FROM waits x WHERE x.task_id = t.task_id AND x.kind IN ('task', 'family', 'children') LIMIT 1) IS NOT NULL
+"""
 
 _IS_AWAITED: Final = (
     f"(SELECT 1 FROM waits x WHERE x.task_id = t.task_id AND x.step_name = '{AWAITED}') IS NOT NULL"  # noqa: S608
@@ -49,7 +46,8 @@ _KEYS: Final = f"""
     )
     SELECT name, CASE
         WHEN (SELECT 1 FROM waits WHERE event_name = found.name LIMIT 1 OFFSET {_LONG_LINE - 1}) IS NOT NULL THEN 1
-        WHEN (SELECT 1 FROM tasks t WHERE t.limit_key = substr(found.name, {len(LIMIT_EVENT) + 1})
+        WHEN (SELECT 1 FROM tasks t
+              WHERE t.limit_key = (SELECT subject FROM waits WHERE event_name = found.name LIMIT 1)
               AND t.has_place = 1 AND t.terminal_at IS NULL AND {_WAITS_FOR_TASKS} LIMIT 1) IS NOT NULL
         THEN (SELECT 1 FROM waits w CROSS JOIN tasks t ON t.task_id = w.task_id
               WHERE w.event_name = found.name AND (t.parent_id IS NOT NULL OR {_IS_AWAITED}) LIMIT 1) END
@@ -61,8 +59,7 @@ It is a skip scan from one key to the next, so its cost does not grow with the n
 """
 
 _WAITS: Final = (
-    "SELECT task_id, event_name FROM waits WHERE event_name >= ? AND event_name < ? ORDER BY event_name "
-    "LIMIT ?"
+    "SELECT task_id, subject FROM waits WHERE event_name >= ? AND event_name < ? ORDER BY event_name LIMIT ?"
 )
 
 _CHILDREN: Final = """
@@ -88,7 +85,7 @@ def waiting_for_non_children(tx: ReadTransaction) -> list[str]:
     """Return the tasks that wait for a task which is not their child, and which waits for tasks too."""
     rows = tx.rows(
         f"""
-        SELECT w.task_id FROM ({_WAITS}) w CROSS JOIN tasks t ON t.task_id = substr(w.event_name, {len(ENDED) + 1})
+        SELECT w.task_id FROM ({_WAITS}) w CROSS JOIN tasks t ON t.task_id = w.subject
         WHERE COALESCE(t.parent_id, '') != w.task_id AND {_WAITS_FOR_TASKS} LIMIT ?
         """,  # noqa: S608 - constants
         (ENDED, ENDED + LAST_CHARACTER, _MAX_SEARCHED_ROWS, _MAX_FOUND_TASKS + 1),
