@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Set
+from collections.abc import Iterator, Set
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -52,15 +52,7 @@ def pools(tx: ReadTransaction) -> tuple[PoolRow, ...]:
 
 def registered_tasks(tx: ReadTransaction) -> tuple[RegisteredTask, ...]:
     """Return the task definitions that pools have registered, sorted by name."""
-    found: dict[str, RegisteredTask] = {}
-    known: set[str] = set()
-    # Prefer living pools, because after a deployment is rolled back, the newest pool's code no longer runs.
-    for pool in sorted(pools(tx), key=lambda pool: pool.presence != "alive"):
-        if names := set(pool.task_names) - known:
-            known |= names
-            for name, stored in _definitions(tx, pool).items():
-                if name in names:
-                    found[name] = _registered(name, _object(stored), served=pool.presence == "alive")
+    found = {name: _registered(name, stored, pool) for pool, name, stored in _definitions(tx) if stored}
     return tuple(found[name] for name in sorted(found))
 
 
@@ -69,12 +61,11 @@ def allowed_attempts(tx: ReadTransaction, names: Set[str]) -> dict[str, int]:
 
     A name is missing from the result if no pool has registered that option for it.
     """
-    found: dict[str, int | None] = {}
-    for pool in sorted(pools(tx), key=lambda pool: pool.presence != "alive"):
-        if missing := set(pool.task_names).intersection(names) - found.keys():
-            stored = _definitions(tx, pool)
-            found |= {name: _integer(_object(stored.get(name)).get("attempts")) for name in missing}
-    return {name: attempts for name, attempts in found.items() if attempts}
+    return {
+        name: attempts
+        for _, name, stored in _definitions(tx, names)
+        if (attempts := _integer(stored.get("attempts")))
+    }
 
 
 def task_origins(stored: str | None) -> dict[str, tuple[str, dict[str, Any]]]:
@@ -124,9 +115,18 @@ def steps_in_progress(activity: str | None, claim_token: int) -> tuple[StepInPro
     )
 
 
-def _definitions(tx: ReadTransaction, pool: PoolRow) -> dict[str, Any]:
-    row = tx.first("SELECT definitions FROM dura_pools WHERE pool_id = ?", (pool.pool_id,))
-    return _object(json_of(row[0]) if row else None)
+def _definitions(
+    tx: ReadTransaction, names: Set[str] | None = None
+) -> Iterator[tuple[PoolRow, str, dict[str, Any]]]:
+    """Yield each task name, or each of `names`, with its definition and the pool that has registered it."""
+    known: set[str] = set()
+    # Prefer living pools, because after a deployment is rolled back, the newest pool's code no longer runs.
+    for pool in sorted(pools(tx), key=lambda pool: pool.presence != "alive"):
+        if new := {name for name in pool.task_names if names is None or name in names} - known:
+            known |= new
+            row = tx.first("SELECT definitions FROM dura_pools WHERE pool_id = ?", (pool.pool_id,))
+            stored = _object(json_of(row[0]) if row else None)
+            yield from ((pool, name, _object(stored.get(name))) for name in new)
 
 
 def _presence(tx: ReadTransaction, row: Row, has_lock: bool | None) -> str:
@@ -184,7 +184,7 @@ def _blocked(stored: dict[str, Any]) -> BlockedLoop:
     )
 
 
-def _registered(name: str, stored: dict[str, Any], *, served: bool) -> RegisteredTask:
+def _registered(name: str, stored: dict[str, Any], pool: PoolRow) -> RegisteredTask:
     form = stored.get("form")
     return RegisteredTask(
         name=name,
@@ -192,7 +192,7 @@ def _registered(name: str, stored: dict[str, Any], *, served: bool) -> Registere
         priority=_integer(stored.get("priority")) or 0,
         form=json.dumps(form) if isinstance(form, dict) else None,
         about=str(stored.get("about") or ""),
-        served=served,
+        served=pool.presence == "alive",
         app=str(stored["app"]) if stored.get("app") else None,
     )
 
