@@ -23,7 +23,6 @@ from hypothesis.internal.conjecture import providers
 
 from dura import DurableEngine
 from dura.app.declaring.steps import retry_delay
-from dura.db.reading import ReadTransaction
 from support.clocks import ManualClock
 from support.counts import Count, Counts, counter
 from support.cpu_time import CpuTime
@@ -91,7 +90,7 @@ def pytest_configure(config: pytest.Config) -> None:
         time.tzset()
     use_default_limits()
     # However busy the machine is, no look at a store is cut short; tests about that have watches of their own.
-    ReadTransaction.__init__.__defaults__ = (60.0,)
+    pytest.MonkeyPatch().setattr("dura.db.reading.PART_SECONDS", 60.0)
     # The default pauses have no jitter, except in the programs that tests start.
     retry_delay.__kwdefaults__ = {"spread": max}
     # Nor does a lock that a test holds become a problem.

@@ -2,10 +2,8 @@
 
 import pytest
 
-from dura.db.reading import ReadTransaction
-
 
 def limit_parts_to(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
     """Give each part of a snapshot this time. With a negative one, it is over before the part begins."""
-    monkeypatch.setattr(ReadTransaction.__init__, "__defaults__", (seconds,))
+    monkeypatch.setattr("dura.db.reading.PART_SECONDS", seconds)
     monkeypatch.setattr("dura.db.sqlite.file_reader._INSTRUCTIONS_BETWEEN_CHECKS", 10)
