@@ -13,6 +13,8 @@ from dura.db.sqlite import file_reader, private_copy
 from dura.errors import StoreError
 from dura.monitor import Monitor
 from dura.presentation.summary import file
+from dura_tui.actions.operators import Operator
+from released.dumps import restore
 from support.clocks import ManualClock
 from support.old_store import RELEASE_1_3_0
 from support.stores import plain
@@ -82,6 +84,17 @@ def test_the_monitor_says_so_and_leaves_no_file(
     assert "private copy" in str(file(monitor.snapshot()))
     assert "Please wait" in caplog.text
     assert [each.name for each in old.parent.iterdir()] == [old.name]
+
+
+def test_a_file_of_the_last_release_is_unchanged_and_read_only(tmp_path: Path) -> None:
+    restore("store-2.13.0", path := tmp_path / "old.db")
+    before, operator = path.read_bytes(), Operator(str(path))
+    with Monitor(path) as monitor:
+        operator.snapshot = monitor.snapshot()
+    assert operator.snapshot.counts
+    assert "dura 2.x: actions need `dura upgrade`" in str(file(operator.snapshot))
+    assert "dura upgrade" in str(operator.why_read_only)
+    assert (list(tmp_path.iterdir()), path.read_bytes()) == ([path], before)
 
 
 def test_a_copy_that_would_fill_its_disk_is_refused(
