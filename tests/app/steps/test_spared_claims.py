@@ -17,6 +17,7 @@ from dura.records.outcomes import Ending
 from dura.store import cancel as cancelling
 from dura.store import waits
 from dura.store.audit import Actor
+from dura.store.tasks import Seen
 from dura.store.waking import IS_STEP_WAIT
 from dura.workers.journal import write_journals
 from support.claims import claim
@@ -214,7 +215,7 @@ def test_a_cancellation_that_shares_a_batch_stops_the_next_step(real, done, orde
         ctx.step("first", done.append, "first")
         task_id, requests = ctx.task_id, {}
         operations = {
-            "cancel": lambda tx: cancelling.cancel(tx, task_id, cancelling.Seen(), Actor(), undo=False),
+            "cancel": lambda tx: cancelling.cancel(tx, task_id, Seen(), Actor(), undo=False),
             "spare": lambda _: None,
             "fail": lambda _: 1 / 0,
         }

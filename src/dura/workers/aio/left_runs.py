@@ -17,7 +17,7 @@ from dura.db.transaction import Transaction
 from dura.engine import DurableEngine
 from dura.errors import TaskNotFound
 from dura.records import ClaimedTask
-from dura.store.cancel import find_task
+from dura.store.tasks import find_task
 from dura.store.waking import make_pending
 
 _TRIES_AT_ONCE: Final = 5
