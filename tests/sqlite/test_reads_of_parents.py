@@ -58,8 +58,9 @@ def test_a_batch_of_children_reads_its_parent_a_few_times(path: Path, state: str
         with plain(app.engine.db_path) as store:
             store.backup(copy)
         note_reads(copy, reads)
-        plan = cleanup.plan(copy, Cutoffs.on_request({}, FOREVER, FOREVER), FOREVER)
-        assert cleanup.finds_tasks(copy, plan, cleanup.START) == (state != "sleeping", None)
+        cutoffs = Cutoffs.on_request({}, FOREVER, FOREVER)
+        scans = cleanup.plan(copy, cutoffs, FOREVER)
+        assert cleanup.finds_tasks(copy, scans, cutoffs) == (state != "sleeping", [])
         assert 0 < reads.count(parent_id) < CHILDREN / 3
         reads.clear()
         (children,) = copy.execute(

@@ -47,7 +47,7 @@ def two_nights(path: Address, kills: list[str], pools: tuple[int, ...]) -> list[
     engine.close()
     return rows(
         path,
-        "SELECT task_name, idempotency_key, t.state, result, params, attempts FROM tasks t "
+        "SELECT task_name, idempotency_key, t.state, completed_payload, params, attempts FROM tasks t "
         "JOIN runs ON run_id = last_attempt_run ORDER BY task_name, idempotency_key, params",
     )
 

@@ -93,7 +93,7 @@ def test_a_pool_calls_it_with_the_retention_before_anything_is_removed(
 
 @pytest.mark.parametrize("error", [OSError, SystemExit])
 def test_nothing_is_removed_while_it_raises(
-    engine: DurableEngine, clock: ManualClock, caplog: pytest.LogCaptureFixture, error: type[BaseException]
+    engine: DurableEngine, clock: ManualClock, error: type[BaseException]
 ) -> None:
     def fails(self: DurableEngine, *args: Any, **kwargs: Any) -> int:
         raise error("the archive is full")
@@ -104,9 +104,9 @@ def test_nothing_is_removed_while_it_raises(
     override(engine, fails)
     with pytest.raises(error, match="the archive is full"):
         cleaner.turn(bool)
-    assert cleaner.clean() == 0  # A sandbox only logs the error.
+    with pytest.raises(error, match="the archive is full"):
+        cleaner.clean()
     assert left(engine) == ["order"]
-    assert "the archive is full" in caplog.text
     override(engine, passes_all)
     cleaner.turn(bool)
     assert left(engine) == []

@@ -80,18 +80,18 @@ def test_other_pools_leave_a_cleanup_alone_until_its_lease_has_expired(
     end_tasks(engine, 3)
     clock.advance(2 * 86_400)
 
-    def dies() -> bool:
-        if tasks(path) < 3:
+    def hangs() -> bool:
+        if tasks(path) == 2:
+            before = dump(path)
+            Cleaner(engine, DAY).turn(bool)
+            assert dump(path) == before
+            clock.advance(61)
+            Cleaner(engine, DAY).turn(bool)
             raise SystemExit
         return False
 
     with pytest.raises(SystemExit):
-        Cleaner(engine, DAY).turn(dies)
-    before = dump(path)
-    Cleaner(engine, DAY).turn(bool)
-    assert (tasks(path), dump(path)) == (2, before)
-    clock.advance(61)
-    Cleaner(engine, DAY).turn(bool)
+        Cleaner(engine, DAY).turn(hangs)
     assert tasks(path) == 0
 
 

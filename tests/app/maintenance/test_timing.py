@@ -54,7 +54,7 @@ def test_an_expression_is_stored_as_cronsim_reads_it(
     path: Address, engine: DurableEngine, written: str, stored: str
 ) -> None:
     scheduled(engine, Cron(written, tz="europe/berlin"))
-    row = json.loads(rows(path, "SELECT value FROM state WHERE key = 'nightly'")[0][0])
+    row = json.loads(rows(path, "SELECT value FROM dura_schedules WHERE name = 'nightly'")[0][0])
     assert (row["cron"], row["tz"]) == (stored, "Europe/Berlin")
     assert next(CronSim(stored, engine.now().astimezone(ZoneInfo(row["tz"])))) == datetime.fromisoformat(
         row["next_at"]
