@@ -25,6 +25,13 @@ NAMES = {
 }
 LOCKS = {"dura.debounce", "dura.state", "dura.queue"}
 """They are not stored."""
+BEFORE_19 = {
+    "dura.audit.targets", "dura.cancels", "dura.concurrency", "dura.copy", "dura.counts", "dura.families",
+    "dura.health", "dura.history", "dura.history.recent", "dura.jobs", "dura.notices", "dura.paused",
+    "dura.recording", "dura.removals", "dura.retention", "dura.retentions", "dura.schedules", "dura.slots",
+    "dura.stale", "dura.wakes", "dura.errors", "dura.app.running.suspects",
+}  # fmt: skip
+"""Migration 19 alone reads these: the former namespaces of `state`, and two modules that old failures name."""
 
 
 def quoted_names(file: Path) -> set[str]:
@@ -38,7 +45,9 @@ def test_no_other_module_spells_a_reserved_name() -> None:
 
 
 def test_sql_files_use_only_listed_names() -> None:
-    assert {name for file in (ROOT / "src").rglob("*.sql") for name in quoted_names(file)} <= NAMES | LOCKS
+    for file in (ROOT / "src").rglob("*.sql"):
+        former = BEFORE_19 if file.match("migrations/0019.sql") else set()
+        assert quoted_names(file) <= NAMES | LOCKS | former, file
 
 
 def test_the_schema_is_described_with_stored_names_only_and_with_every_kind_of_outcome() -> None:

@@ -7,11 +7,9 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from dura.base.ids import new_id
-from dura.db.transaction import Transaction
 from dura.engine import DurableEngine
 from dura.store import pools
-from dura.store.queries.health.judgements import Judgement
-from dura.store.recording import put_judgements
+from dura.store.recording import reset_judgements
 from dura.store.series import LATEST, Durations, Period, periods_of, replace_periods, text_at
 from dura.workers.maintenance.registration import DURA_VERSION
 
@@ -33,13 +31,7 @@ def learn_anew(engine: DurableEngine) -> None:
 
     The recorder does so over the following minutes.
     """
-
-    def forget(tx: Transaction) -> None:
-        tx.lock_name("dura_health")
-        known = tx.execute("SELECT task_name, value FROM dura_health").fetchall()
-        put_judgements(tx, {name: Judgement(live=json.loads(value)["live"]) for name, value in known})
-
-    engine.database.write(forget)
+    engine.database.write(reset_judgements)
 
 
 def add_stopped_pool(
