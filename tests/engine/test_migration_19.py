@@ -8,13 +8,13 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from contextlib import closing
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from dura import DurableEngine, Monitor
+from dura import Monitor
 from dura.records import ON_TASKS, FailedCall, TaskDetail, Want
 from dura.store import schedules
 from dura.store.failure_reasons import Origin, origin_in
@@ -22,13 +22,11 @@ from dura.store.messages import NewMessage
 from dura.store.read_only import ReadOnlyDatabase
 from dura.store.retention import Option, stored_rules
 from dura.store.waits import UnfitPayload
+from engine.old_rows import EARLIER, LATER, NOW, add_task, insert, upgrade, upgraded
 from released.dumps import restore
 from released.stored_schemas import schema_after_opening
 from support.stores import Address, dump, plain, rows
 
-NOW = datetime(2026, 3, 1, 0, 10, tzinfo=UTC)
-EARLIER = "2026-03-01T00:00:00.000000+00:00"
-LATER = "2026-03-31T00:00:00.000000+00:00"
 NEVER = "9999-12-31T23:59:59.999999+00:00"
 
 Restore = Callable[[str], None]
@@ -40,59 +38,11 @@ def written_by(path: Address) -> Restore:
     return lambda release: restore(f"store-{release}{'' if isinstance(path, Path) else '-postgres'}", path)
 
 
-def upgraded(path: Address) -> closing[DurableEngine]:
-    return closing(DurableEngine(path, clock=lambda: NOW))
-
-
-def upgrade(path: Address) -> None:
-    with upgraded(path) as engine:
-        assert engine.upgrade_report
-
-
 def detail(path: Address, task_id: str) -> TaskDetail:
     with Monitor(path, clock=lambda: NOW) as monitor:
         found = monitor.snapshot(Want(task_id=task_id)).task
     assert found is not None
     return found
-
-
-def insert(path: Address, table: str, **values: object) -> None:
-    with plain(path) as store:
-        marks = ", ".join("?" * len(values))
-        store.execute(f"INSERT INTO {table} ({', '.join(values)}) VALUES ({marks})", tuple(values.values()))
-
-
-def add_task(path: Address, task_id: str, *ends: Any, due: str = EARLIER, **columns: object) -> None:
-    """Add a task that has ended. Each of its runs ends in a state, is deleted (None), or fails with a reason."""
-    state = ""
-    for attempt, end in enumerate(ends, 1):
-        if end is None:
-            continue
-        state = end if end in ("completed", "cancelled") else "failed"
-        facts = {
-            "completed": {"completed_at": EARLIER, "result": "null"},
-            "cancelled": {},
-            "failed": {
-                "failed_at": EARLIER,
-                "failure_reason": end if isinstance(end, str) else json.dumps(end),
-            },
-        }[state]
-        run = {"run_id": f"{task_id}-{attempt}", "attempt": attempt, "state": state, "available_at": due}
-        insert(path, "runs", task_id=task_id, **run, **facts)
-    insert(
-        path,
-        "tasks",
-        task_id=task_id,
-        task_name="added",
-        params="null",
-        state=state,
-        attempts=len(ends),
-        enqueue_at=EARLIER,
-        terminal_at=EARLIER,
-        last_attempt_run=f"{task_id}-{len(ends)}",
-        completed_payload="null" if state == "completed" else None,
-        **columns,
-    )
 
 
 def add_state(path: Address, namespace: str, key: str, value: Any) -> None:

@@ -13,7 +13,7 @@ from dura.db.counts import counts
 from dura.db.marks import Mark, mark_of
 from dura.errors import StoreMoved
 from dura.store.copy import abort
-from engine.test_migration_19 import EARLIER, insert, upgraded
+from engine.old_rows import EARLIER, insert, upgraded
 from released.dumps import restore
 from sqlite.earlier_formats import take_back
 from support.stores import Address, rows

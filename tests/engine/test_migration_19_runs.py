@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from dura.store.failure_reasons import columns_of
-from engine.test_migration_19 import EARLIER, add_task, insert, upgrade, upgraded
+from engine.old_rows import EARLIER, add_task, insert, upgrade, upgraded
 from released.dumps import restore
 from support.stores import Address, plain, rows
 
