@@ -6,7 +6,8 @@ import json
 
 import pytest
 
-from dura.store import undo_question
+from dura.store import doubts, undo_question
+from dura.store.checkpoints import Holder
 from engine.test_migration_19 import EARLIER, LATER, add_task, insert, upgrade, upgraded
 from released.dumps import restore
 from support.stores import Address, rows
@@ -75,3 +76,20 @@ def test_a_question_gets_the_steps_in_doubt_of_its_failed_run(path: Address) -> 
         asking = engine.database.read(lambda connection: undo_question.find(connection, "order"))
     assert asking is not None
     assert asking.doubts == [("order", "ship it"), ("child", "pay")]
+
+
+@pytest.mark.parametrize("keeps_steps", [True, False])
+def test_a_step_that_a_replaced_task_has_finished_is_in_doubt(path: Address, keeps_steps: bool) -> None:
+    add_task(path, "second", "cancelled", earlier_calls=json.dumps({"charge": ["first", EARLIER]}))
+    with upgraded(path) as engine:
+        engine.requeue_task("second", keep_checkpoints=keeps_steps)
+        rows(path, "UPDATE runs SET priority = 1000 WHERE task_id = 'second'")
+        task = engine.claim_task(worker_id="w")
+        assert task is not None
+        assert task.task_id == "second"
+        holder, names = Holder(task.run_id, task.claim_token or 0), ["charge", "pay"]
+        may_call = engine.database.write(lambda tx: doubts.begin(tx, holder, "pay", names, None))
+        doubt = engine.database.read(lambda connection: doubts.find(connection, "second", names))
+    assert doubt is not None
+    assert may_call != keeps_steps
+    assert (doubt.begun_at == EARLIER, "in task first" in str(doubt.error)) == (keeps_steps, keeps_steps)

@@ -225,7 +225,7 @@ def test_the_question_after_a_timeout_warns_of_the_call_that_still_executes(path
         wait_until(app.engine.open_questions)
         asked = question_of(app).question
         release.set()
-        wait_until(lambda: rows(path, "SELECT abandoned FROM dura_calls") == [(0,)])
+        wait_until(lambda: rows(path, "SELECT abandoned FROM dura_calls WHERE step_name != ''") == [(0,)])
         app.answer(handle, "done")
         handle.result()
     assert ("StepTimeout" in asked, "may still be executing" in asked, done) == (True, True, ["charge"])

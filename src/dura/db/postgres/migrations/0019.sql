@@ -740,3 +740,20 @@ UPDATE waits SET answer_form = payload_form, payload_form = NULL WHERE kind = 'a
 ALTER TABLE dura_messages ADD COLUMN sender_id text COLLATE "C";
 UPDATE dura_messages SET sender_id = substr(sent_by, 6), sent_by = NULL
 WHERE sent_by ~ '^task [0-9a-f-]{32,36}$';
+
+-- The steps that a replaced task had finished move from tasks.earlier_calls to rows.
+ALTER TABLE dura_calls ADD COLUMN finished_in text COLLATE "C", ADD COLUMN finished_at text COLLATE "C";
+
+DO $$ BEGIN
+    IF NOT EXISTS (SELECT FROM tasks) THEN
+        RETURN;
+    END IF;
+
+    INSERT INTO dura_calls (task_id, step_name, tried, finished_in, finished_at)
+    SELECT DISTINCT ON (t.task_id, s.key) t.task_id, s.key, 0, s.value ->> 0, COALESCE(s.value ->> 1, t.enqueue_at)
+    FROM tasks t, json_each(CASE WHEN sqlite_json_type(t.earlier_calls) = 'object' THEN value_at(t.earlier_calls, '$') END) s
+    WHERE t.state != 'completed' AND t.earlier_calls IS NOT NULL AND json_typeof(s.value) = 'array' AND octet_length(s.key) <= 2000
+    ON CONFLICT (task_id, step_name) DO UPDATE SET finished_in = excluded.finished_in, finished_at = excluded.finished_at;
+
+    UPDATE tasks SET earlier_calls = NULL WHERE task_id IN (SELECT task_id FROM dura_calls WHERE finished_in IS NOT NULL);
+END $$;

@@ -758,3 +758,16 @@ UPDATE waits SET answer_form = payload_form, payload_form = NULL WHERE kind = 'a
 ALTER TABLE dura_messages ADD COLUMN sender_id TEXT;
 UPDATE dura_messages SET sender_id = substr(sent_by, 6), sent_by = NULL
 WHERE sent_by GLOB 'task *' AND length(sent_by) BETWEEN 37 AND 41 AND substr(sent_by, 6) NOT GLOB '*[^0-9a-f-]*';
+
+-- The steps that a replaced task had finished move from tasks.earlier_calls to rows.
+ALTER TABLE dura_calls ADD COLUMN finished_in TEXT;
+ALTER TABLE dura_calls ADD COLUMN finished_at TEXT;
+
+INSERT INTO dura_calls (task_id, step_name, tried, finished_in, finished_at)
+SELECT t.task_id, s.key, 0, json_extract(s.value, '$[0]'), COALESCE(json_extract(s.value, '$[1]'), t.enqueue_at)
+FROM tasks t, json_each(CASE WHEN json_valid(t.earlier_calls) THEN t.earlier_calls END) s
+WHERE t.state != 'completed' AND t.earlier_calls IS NOT NULL AND s.type = 'array'
+ON CONFLICT (task_id, step_name) DO UPDATE SET finished_in = excluded.finished_in, finished_at = excluded.finished_at;
+
+UPDATE tasks SET earlier_calls = NULL
+WHERE task_id IN (SELECT task_id FROM dura_calls WHERE finished_in IS NOT NULL);
