@@ -19,6 +19,7 @@ from dura.base.reserved import POLL
 from dura.db.settlement import Settlement
 from dura.store import schedules
 from dura.store.claim import ClaimRequest
+from dura.store.held import require_held
 from dura.store.history import restart
 from dura.store.waits import Wait, wait_for_any
 from model.families import PARTS, Program
@@ -225,7 +226,9 @@ def _poll(engine: DurableEngine, facts: Facts) -> object:
 
 
 def _restart(engine: DurableEngine, facts: Facts) -> None:
-    engine.database.write(lambda tx: restart(tx, facts["run_id"], facts["claim_token"], f'"{LARGE}!"'))
+    engine.database.write(
+        lambda tx: restart(tx, require_held(tx, facts["run_id"], facts["claim_token"]), f'"{LARGE}!"')
+    )
 
 
 OPERATIONS: Final[dict[str, Operation]] = {

@@ -27,7 +27,7 @@ class FamilyStop:
 
     def __init__(self, run: TaskRun, undos: Sequence[Undo]) -> None:
         self._run = run
-        self._applies = not (_is_dry(run) or all(run.replay.is_exit(undo.step) for undo in undos))
+        self._applies = not (run.store.is_dry or all(run.replay.is_exit(undo.step) for undo in undos))
         self._cancels = self._applies and run.definition.undo_cancels_children
 
     def wait(self) -> dict[str, str]:
@@ -76,7 +76,7 @@ class FamilyStop:
                 family_stop.note_undo_call(tx, task_id, point.calls)
             return None
 
-        if (self._applies or is_first) and not _is_dry(run) and (end_run := run.store.write(operation)):
+        if (self._applies or is_first) and not run.store.is_dry and (end_run := run.store.write(operation)):
             raise end_run()
 
 
@@ -86,12 +86,8 @@ def times_out_beside_children(run: TaskRun, raised: BaseException) -> bool:
     For example, a wait for a child has timed out. Each retry would replay that stored timeout, while the child
     kept working.
     """
-    cancels = run.definition.undo_cancels_children and run.replay.takes_back_steps() and not _is_dry(run)
+    cancels = run.definition.undo_cancels_children and run.replay.takes_back_steps() and not run.store.is_dry
     if not (cancels and is_for_good(raised, ())):
         return False
     members = run.store.read(partial(family.descendants, task_id=run.task_id))
     return any(each.is_live and each.is_own for each in members)
-
-
-def _is_dry(run: TaskRun) -> bool:
-    return run.claim.policy is not None and run.claim.policy.is_dry
