@@ -18,12 +18,10 @@ from weakref import ref
 from dura.base.states import State
 from dura.db.backend import Backend
 from dura.db.connection import Connection
-from dura.db.transaction import Transaction, claims_version
-from dura.errors import LeaseLost
+from dura.db.transaction import Transaction
 from dura.records import ClaimedTask
-from dura.records.outcomes import Provenance, Stored
-from dura.store import checkpoints
-from dura.store.checkpoints import Holder, Result, keep_all
+from dura.records.outcomes import Provenance
+from dura.store.checkpoints import Holder, Result
 from dura.store.claim import Claim
 from dura.store.held import NO_LONGER_HELD, next_renewal, require_held
 from dura.store.waking import make_pending
@@ -183,79 +181,6 @@ def give_back_unreceived(tx: Transaction, claims: Sequence[tuple[str, int]]) -> 
 def claim_notes(run_id: str, token: int | None) -> ClaimNotes:
     """Return this process's notes for a claim, or empty notes if another process made the claim."""
     return _notes.get((run_id, token)) or ClaimNotes()
-
-
-class ClaimSteps:
-    """Reads and stores the step results of one task on behalf of the worker that has claimed it.
-
-    Args:
-        database: The store.
-        task_id: The task's id.
-        holder: The run id and token of the claim.
-        notes: The claim's in-memory state, or None for a caller outside the handler, which gets no step
-            cache.
-    """
-
-    __slots__ = ("_began", "_cached", "_database", "_holder", "_notes", "_task_id")
-
-    def __init__(self, database: Backend, task_id: str, holder: Holder, notes: ClaimNotes | None) -> None:
-        self._database = database
-        self._task_id = task_id
-        self._holder = holder
-        self._cached = notes is not None
-        self._notes = notes or claim_notes(holder.run_id, holder.token)
-        self._began: float | None = None
-        """The stopwatch time of the handler's last `find`, which counts as the start of the step."""
-
-    def read(self, step: str) -> Stored | None:
-        """Check in the store that a step may run, and return its stored outcome, or None if it has none."""
-        return self._database.read(
-            lambda connection: checkpoints.check_and_read_outcome(
-                connection, self._task_id, step, self._holder
-            )
-        )
-
-    def find(self, step: str) -> Stored | None:
-        """Return a step's stored outcome or None, without a read if the step cache shows that it has not run.
-
-        A read that finds no outcome also refills the cache for the next step.
-        """
-        database, notes, version = self._database, self._notes, claims_version.value
-        if self._cached:
-            self._began = notes.moved_at = database.stopwatch()
-        # Bypass the step cache, which lacks the uncommitted changes of this thread's open transaction.
-        if not self._cached or database.in_transaction():
-            return self.read(step)
-        if notes.knows_unused(step, version):
-            return None
-        last_kept = notes.last_kept
-        if (found := self.read(step)) is None:
-            steps = database.read(lambda connection: checkpoints.used(connection, self._task_id))
-            notes.cache_steps(steps, version=version, last_kept=last_kept)
-        return found
-
-    def keep(self, step: str, value: str) -> Stored:
-        """Store a step's result (JSON), and return the stored result, which differs if another caller was first."""
-        notes, version = self._notes, claims_version.value
-        result = result_of(
-            self._database, notes, self._task_id, self._holder, step, value, self._began, cached=self._cached
-        )
-        try:
-            kept = self._database.write_together(keep_all, result)
-        except BaseException:
-            # The result may be stored despite the error (Ctrl-C after the commit, or a disk failure during
-            # it), so the cache is unreliable.
-            notes.forget_steps()
-            raise
-        if isinstance(kept, LeaseLost):
-            raise kept
-        # Do not remember a lease renewal in this thread's open transaction, which may still be rolled back.
-        if kept.renew_at and kept.renew_at != notes.renew_at and not self._database.in_transaction():
-            notes.renew_at = kept.renew_at
-        if self._cached:
-            notes.add_step(step, version=version)
-        note_stored(self._database, notes, (step,))
-        return kept
 
 
 def result_of(
