@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from dura.errors import ActionRefused
 from dura.store import doubts, undo_question
 from dura.store.checkpoints import Holder
 from engine.test_migration_19 import EARLIER, LATER, add_task, insert, upgrade, upgraded
@@ -93,3 +94,20 @@ def test_a_step_that_a_replaced_task_has_finished_is_in_doubt(path: Address, kee
     assert doubt is not None
     assert may_call != keeps_steps
     assert (doubt.begun_at == EARLIER, "in task first" in str(doubt.error)) == (keeps_steps, keeps_steps)
+
+
+def test_a_copy_of_a_copy_names_its_own_original_and_its_kept_work_has_no_name(path: Address) -> None:
+    kept = "the work that this copy keeps from task "
+    ending = {"state": "cancelled", "reason": None, "undone": True, "irreversible": [f"{kept}second"]}
+    add_task(path, "third", "cancelled", ending=json.dumps(ending))
+    for original in ("second", "zeroth"):
+        mark = {"checkpoint_name": f"begins irreversible step: {kept}{original}", "kind": "write"}
+        insert(
+            path, "checkpoints", task_id="third", state='{"returned": "finished"}', updated_at=EARLIER, **mark
+        )
+    noted = {"kind": "irreversible", "step_name": f"{kept}second", "restarts": 0, "noted_at": EARLIER}
+    insert(path, "dura_discrepancies", task_id="third", **noted)
+    with upgraded(path) as engine, pytest.raises(ActionRefused, match="repeat the work of its original"):
+        engine.requeue_task("third", allow=["*"])
+    assert rows(path, "SELECT copied_from FROM tasks WHERE task_id = 'third'") == [("second",)]
+    assert rows(path, "SELECT step_name FROM dura_discrepancies WHERE task_id = 'third'") == [("",)]

@@ -94,8 +94,9 @@ def test_a_failed_copy_is_called_a_copy_and_undoes_nothing(sandbox, app, done, d
         copy.result()
     assert "refund" not in done
     for text in dura("task", copy.task_id).out, dura("status").out, caplog.text:
-        assert f"is a copy of task {original.task_id[-8:]}" in text
+        assert "is a copy of another task" in text
         assert "point of no return" not in text
+    assert f"copy of {original.task_id[-8:]}" in dura("task", copy.task_id).out
 
     from_scratch = Requeue(target=Target(task_id=copy.task_id), keep_checkpoints=False)
     assert "warning: It will run its original's step 'charge' with new idempotency keys" in words_of(

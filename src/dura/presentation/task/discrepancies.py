@@ -10,7 +10,7 @@ from dura.presentation.cells import EMPTY, FAINT, cell
 from dura.presentation.task.fact import Fact, section
 from dura.presentation.text import at, json_line, stored_size
 from dura.records import TaskDetail
-from dura.records.discrepancy_kinds import DiscrepancyKind, original_of, words_of
+from dura.records.discrepancy_kinds import DiscrepancyKind, is_of_copy, words_of
 
 
 def discrepancy_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
@@ -19,8 +19,10 @@ def discrepancy_facts(detail: TaskDetail, now: datetime) -> Iterator[Fact]:
         yield section("DISCREPANCIES")
     for each in detail.discrepancies:
         name, key = printable(each.step_name), f"discrepancy\0{each.kind}\0{each.step_name}"
-        what, is_copy = printable(words_of(each.kind, each.step_name).what), original_of(each.step_name)
-        name = "" if is_copy else name
+        what, is_copy = (
+            printable(words_of(each.kind, each.step_name).what),
+            is_of_copy(each.kind, each.step_name),
+        )
         if each.kind == DiscrepancyKind.WORK_LEFT and name:
             what = "took effect, but the task was left unfinished"
         subject = (("  ≠ ", "yellow"), (name or "the task", ""))

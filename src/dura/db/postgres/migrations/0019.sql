@@ -130,9 +130,17 @@ DO $$ BEGIN
     DELETE FROM dura_discrepancies d WHERE kind = 'may_have_happened'
         OR (kind = 'undo_left' AND (SELECT terminal_at IS NULL FROM tasks t WHERE t.task_id = d.task_id));
 
-    UPDATE tasks t SET copied_from = substr(c.checkpoint_name, 67) FROM checkpoints c
-    WHERE c.task_id = t.task_id AND c.kind = 'write'
-    AND starts_with(c.checkpoint_name, 'begins irreversible step: the work that this copy keeps from task ');
+    UPDATE tasks t SET copied_from = substr(c.checkpoint_name, 67) FROM (
+        SELECT DISTINCT ON (task_id) task_id, checkpoint_name FROM checkpoints
+        WHERE kind = 'write' AND starts_with(checkpoint_name, 'begins irreversible step: the work that this copy keeps from task ')
+        ORDER BY task_id, rowid) c
+    WHERE c.task_id = t.task_id;
+
+    UPDATE dura_discrepancies SET step_name = '' WHERE kind IN ('irreversible', 'work_left')
+    AND step_name = (SELECT 'the work that this copy keeps from task ' || t.copied_from FROM tasks t WHERE t.task_id = dura_discrepancies.task_id);
+
+    UPDATE tasks SET ending = replace(ending, '"the work that this copy keeps from task ' || copied_from || '"', '""')
+    WHERE task_id IN (SELECT task_id FROM dura_discrepancies WHERE kind = 'irreversible' AND step_name = '') AND copied_from IS NOT NULL;
 
     INSERT INTO dura_calls (task_id, step_name, tried, effect, doubt)
     SELECT task_id, substr(checkpoint_name, 27), 0,

@@ -169,9 +169,18 @@ DELETE FROM dura_discrepancies WHERE kind = 'may_have_happened'
     OR (kind = 'undo_left' AND (SELECT terminal_at IS NULL FROM tasks t WHERE t.task_id = dura_discrepancies.task_id));
 
 -- The marks of irreversible steps were outcomes with a prefixed name. So was the fact that a task is a copy from a step.
-UPDATE tasks SET copied_from = substr(c.checkpoint_name, 67) FROM checkpoints c
-WHERE c.task_id = tasks.task_id AND c.kind = 'write'
-AND c.checkpoint_name GLOB 'begins irreversible step: the work that this copy keeps from task *';
+-- A copy of a copy has several such marks, and the first one names its own original.
+UPDATE tasks SET copied_from = substr(c.checkpoint_name, 67) FROM (
+    SELECT task_id, checkpoint_name, min(rowid) FROM checkpoints
+    WHERE kind = 'write' AND checkpoint_name GLOB 'begins irreversible step: the work that this copy keeps from task *' GROUP BY +task_id) c
+WHERE c.task_id = tasks.task_id;
+
+-- Where a copy's kept work had a made-up name, it has none.
+UPDATE dura_discrepancies SET step_name = '' WHERE kind IN ('irreversible', 'work_left')
+AND step_name = (SELECT 'the work that this copy keeps from task ' || t.copied_from FROM tasks t WHERE t.task_id = dura_discrepancies.task_id);
+
+UPDATE tasks SET ending = replace(ending, '"the work that this copy keeps from task ' || copied_from || '"', '""')
+WHERE task_id IN (SELECT task_id FROM dura_discrepancies WHERE kind = 'irreversible' AND step_name = '') AND copied_from IS NOT NULL;
 
 INSERT INTO dura_calls (task_id, step_name, tried, effect, doubt)
 SELECT task_id, substr(checkpoint_name, 27), 0,
@@ -362,7 +371,7 @@ ALTER TABLE checkpoints ADD COLUMN place TEXT;
 
 UPDATE checkpoints SET role = 'handler' WHERE (task_id, owner_run_id) IN (
     SELECT t.task_id, r.run_id FROM tasks t
-    JOIN runs r ON r.run_id = (SELECT c.owner_run_id FROM checkpoints c WHERE c.task_id = t.task_id ORDER BY c.rowid DESC LIMIT 1)
+    CROSS JOIN runs r ON r.run_id = (SELECT c.owner_run_id FROM checkpoints c WHERE c.task_id = t.task_id ORDER BY c.rowid DESC LIMIT 1)
     WHERE t.begun_before_3 = 1 AND r.state = 'failed' AND instr(r.failure_reason, '"step"') = 0
       AND NOT EXISTS (SELECT 1 FROM waits w WHERE w.task_id = t.task_id AND w.step_name NOT LIKE 'dura.%'));
 
