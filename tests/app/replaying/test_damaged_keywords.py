@@ -159,11 +159,11 @@ def test_a_schedule_with_an_unknown_rule_spawns_nothing_and_stops_no_other(app, 
     def report(kind: str) -> None:
         done.append(kind)
 
-    make, column = (app.add_schedule, "dura_schedules.value") if added else (app.schedule, "state.value")
+    make = app.add_schedule if added else app.schedule
     make("damaged", Every(3600, missed="once", overlap="skip"), report, "damaged")
     make("sound", Every(3600, missed="all"), report, "sound")
     sandbox.add(app)
-    respell(app, column, word, "novel")
+    respell(app, "dura_schedules.value", word, "novel")
     sandbox.advance(3660)
     assert done == ["sound"]
     with pytest.raises(ActionRefused, match="cannot be read"):
