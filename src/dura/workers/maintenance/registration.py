@@ -9,8 +9,8 @@ from __future__ import annotations
 import json
 import os
 import socket
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from time import monotonic
 from typing import Any, Final
@@ -18,10 +18,9 @@ from typing import Any, Final
 from dura.base.address import is_server
 from dura.base.clock import seconds_between
 from dura.base.ids import new_id
-from dura.base.log import logger_of
 from dura.db.backend import PATIENCE, Backend, PoolLock
 from dura.db.pool_numbers import file_name
-from dura.errors import EngineError, StoreBusy
+from dura.errors import EngineError
 from dura.records import write_faults
 from dura.records.write_faults import WriteCause
 from dura.store import pools
@@ -29,8 +28,6 @@ from dura.store.pools import HEARTBEAT_SECONDS, PoolFacts
 from dura.workers.maintenance.takeover import prune_pools
 from dura.workers.task_handler import TaskHandler, first_line
 from dura.workers.worker import WorkerOptions
-
-logger = logger_of("dura.workers")
 
 DURA_VERSION: Final = "3.0.0.dev0"
 """dura's version.
@@ -73,104 +70,70 @@ class Registration:
             # Only the handlers of applications describe themselves, and their pools renew leases.
             renews_leases=int(any(handlers[name].describe for name in options.runnable_names)),
         )
-        self._seen_at: str | None = None
-        """The store's time when the row was last known to be current, or None if it has to be written."""
-        self._has_pruned = False
-        """Whether `_renew` has pruned the rows of old pools.
-
-        The pruning in `_begin` does not count, because the rows of this pool's predecessors become outdated
-        only once its own row exists.
-        """
+        self._stored: PoolFacts | None = None
+        """The facts that were last written."""
+        self._checked_at: str | None = None
+        """The store's time at the last heartbeat."""
         self._faults = FaultReport(database, self._test_writing)
-        self._failures = self._pause = 0
-        """The number of consecutive failed writes, and how many calls of `renew` to skip before the next try."""
 
     def start(self) -> None:
-        """Write the row, if the store can be written at once."""
-        self._briefly(self._begin, PATIENCE)
+        """Write the row, if the store can be written at once. Otherwise, `renew` writes it later."""
+        with _briefly(self._database, PATIENCE):
+            # A dead pool's time of death is read from the runs that it has left behind. Record that time now,
+            # because it is lost once this pool's workers take those runs.
+            prune_pools(self._database, self._database.now())
+            self.renew()
 
     def renew(self, blocked: str | None = None) -> None:
         """Update the pool's row if it has changed or a heartbeat is due. Call this about once a second.
 
         `blocked` is JSON that describes what blocks the pool's event loop, if anything does.
+
+        Raises:
+            StoreError: The store cannot be used. The next call tries again.
         """
-        facts = self._facts._replace(blocked=blocked, schedules=json.dumps(sorted(self._schedules)))
-        facts = facts._replace(serving_failure=self._outage.stored())
-        if facts.draining_at is None and self._is_draining():
-            now = self._database.now()
+        database, now = self._database, self._database.now()
+        self._facts = self._facts._replace(
+            blocked=blocked,
+            schedules=json.dumps(sorted(self._schedules)),
+            serving_failure=self._outage.stored(),
+        )
+        if self._facts.draining_at is None and self._is_draining():
             # A supervisor records the stop too, but it finds no row if this process has not been able to register yet.
             is_stop = self._supervision is None or self._supervision.is_asked_to_stop
-            facts = facts._replace(draining_at=now, stop_asked_at=now if is_stop else None)
-        if facts != self._facts:
-            self._facts, self._seen_at = facts, None
+            self._facts = self._facts._replace(draining_at=now, stop_asked_at=now if is_stop else None)
         with suppress(EngineError):
             self._faults.renew()
-        if self._pause:
-            self._pause -= 1
-        else:
-            self._try(self._renew)
+        is_due = self._checked_at is None or abs(seconds_between(self._checked_at, now)) >= HEARTBEAT_SECONDS
+        if self._facts != self._stored or (is_due and not self._is_seen_alive()):
+            self._write()
+        if is_due:
+            # Only this notices a pool that has died while it was idle. It comes after the write, because the
+            # rows of this pool's predecessors become outdated only once its own row exists.
+            prune_pools(database, now)
+            self._checked_at = now
 
     def stop(self, patience: float = STOP_SECONDS) -> None:
         """Record that the pool has stopped cleanly, if that is possible within `patience` seconds."""
         self._faults.stop()
         self._facts = self._facts._replace(blocked=None)
-        self._briefly(partial(self._write, patience, stopped=True), patience)
+        with _briefly(self._database, patience):
+            self._write(patience, stopped=True)
 
-    def _begin(self) -> None:
-        # A dead pool's time of death is read from the runs that it has left behind. Record that time now,
-        # because it is lost once this pool's workers take those runs.
-        prune_pools(self._database, self._database.now())
-        self._write()
+    def _is_seen_alive(self) -> bool:
+        """Whether the pool needs no heartbeat: it has a lock, and no failover or restored backup has lost its row."""
+        is_registered = partial(pools.is_registered, pool_id=self._facts.pool_id)
+        return self._facts.lock_number is not None and self._database.read(is_registered)
 
     def _test_writing(self) -> None:
         # Ignore the error here, since the workers log their own failed writes.
         with suppress(EngineError):
             self._write()
 
-    def _briefly(self, write: Callable[[], None], seconds: float) -> None:
-        deadline = monotonic() + seconds
-        with self._database.reconnecting_until(lambda: monotonic() >= deadline):
-            self._try(write)
-
-    def _try(self, write: Callable[[], None]) -> None:
-        try:
-            write()
-        except EngineError as error:
-            # Warn only once, and not about a locked or unreachable store, which the workers report.
-            if not (self._failures or isinstance(error, StoreBusy) or self._database.was_unavailable(error)):
-                logger.warning(
-                    "this pool is running, but could not register itself in the store, so the monitor may "
-                    "not show it: %s",
-                    error,
-                )
-            self._pause = min(2**self._failures - 1, int(HEARTBEAT_SECONDS))
-            self._failures += 1
-        else:
-            self._failures = 0
-
-    def _renew(self) -> None:
-        database, now = self._database, self._database.now()
-        if self._seen_at is None:
-            self._write()
-        elif abs(seconds_between(self._seen_at, now)) >= HEARTBEAT_SECONDS:
-            # A failover or a restored backup may have lost the row.
-            if self._facts.lock_number and database.read(
-                partial(pools.is_registered, pool_id=self._facts.pool_id)
-            ):
-                self._seen_at = now
-            else:
-                self._write()
-            # Prune again, because that is the only way to notice a pool that has died while it was idle.
-            self._has_pruned = False
-        if not self._has_pruned:
-            prune_pools(database, now)
-            self._has_pruned = True
-
     def _write(self, patience: float = PATIENCE, *, stopped: bool = False) -> None:
-        now = self._database.now()
-        self._facts = self._facts._replace(started_at=self._facts.started_at or now)
+        self._facts = self._facts._replace(started_at=self._facts.started_at or self._database.now())
         self._database.write(partial(pools.register, pool=self._facts, stopped=stopped), patience=patience)
-        self._seen_at = now
+        self._stored = self._facts
 
 
 class FaultReport:
@@ -234,10 +197,18 @@ def register_stop(database: Backend, pids: Sequence[int]) -> bool:
 
     They cannot be relied on to do that themselves, since a step may keep the interpreter lock.
     """
-    with suppress(EngineError), database.reconnecting_until(lambda: True):
+    with _briefly(database, 0):
         database.write(partial(pools.note_stop, host=socket.gethostname(), pids=pids), patience=PATIENCE)
         return True
     return False
+
+
+@contextmanager
+def _briefly(database: Backend, seconds: float) -> Iterator[None]:
+    """Let the block wait only so long for a lost connection, and ignore the errors of the store."""
+    deadline = monotonic() + seconds
+    with suppress(EngineError), database.reconnecting_until(lambda: monotonic() >= deadline):
+        yield
 
 
 def _fingerprints(options: WorkerOptions) -> dict[str, str]:
