@@ -50,13 +50,14 @@ def test_an_ordinary_entry_is_stored_only_in_columns(path: Address) -> None:
 
 def test_an_entry_that_columns_cannot_reproduce_keeps_its_text(path: Address) -> None:
     changes = [{"reason": "a\0b"}, {"target": "\udc80"}, {"after": "\ud800"}, {"at": "earlier"}, {"more": 1}]
+    changes += [{"reason": "data\udc80"}, {"reason": "\ud83d\n"}]
     texts = [json.dumps(ENTRY | each) for each in changes]
     texts += ["not json", "", "[1]", "7", '{"actor": 7, "target": null, "total": 1e999}']
     entries = {f"z{number:02}": text for number, text in enumerate(texts)}
     upgraded_with(path, entries, {})
     assert {key: entry.value for key, entry in found(path).items() if key in entries} == entries
     assert found(path)["z00"].reason == "a\ufffdb"
-    assert [found(path)[key].actor for key in ("z01", "z05", "z09")] == ["zoë", "", "7"]
+    assert [found(path)[key].actor for key in ("z01", "z07", "z11")] == ["zoë", "", "7"]
     assert rows(path, "SELECT * FROM dura_audit")  # Every value can be decoded.
 
 

@@ -421,13 +421,15 @@ CREATE TABLE dura_audit_targets (
 ) STRICT;
 
 -- A column can hold neither a NUL nor half a surrogate pair, so their escapes become that of U+FFFD.
+-- GLOB reads half a pair as U+FFFD.
 WITH escaped AS (
     SELECT key, value, updated_at,
            CASE WHEN json_valid(value) THEN replace(replace(value, '\\', '\u005c'), '\u0000', '\ufffd') ELSE '{}' END AS text
     FROM state WHERE namespace = 'dura.audit'
 ), entries AS MATERIALIZED (
     SELECT key, value, updated_at,
-           CASE WHEN text GLOB '*\ud[89ab]??[^\]*' OR text GLOB '*[^d]???\ud[c-f]*' THEN replace(text, '\ud', '\ufffd') ELSE text END AS entry
+           CASE WHEN instr(text, '\ud') AND EXISTS (SELECT 1 FROM json_each(text) j WHERE j.atom GLOB '*' || char(65533) || '*')
+           THEN replace(text, '\ud', '\ufffd') ELSE text END AS entry
     FROM escaped
 )
 INSERT INTO dura_audit
