@@ -98,9 +98,7 @@ def test_a_cancelled_task_does_not_stop_the_others_but_a_failing_store_does(engi
     ]  # fmt: skip
     told: list[Status] = []
     with pytest.raises(StoreBusy):
-        perform_all(
-            engine, requests, "ann", about="4 tasks", report=lambda _, each, __: told.append(each.status)
-        )
+        perform_all(engine, requests, "ann", about="4 tasks", report=lambda _, each: told.append(each.status))
     assert told == [Status.SKIPPED, Status.DONE]
     assert engine.get_task(last.task_id).state == "pending"
     assert [entry.after for entry in entries(engine)] == ["changed 1 of 4, skipped 1, cancel failed: busy"]

@@ -132,7 +132,7 @@ def test_children_that_are_named_after_their_parent_count_as_requeued(shop: Shop
     shop.broken = False
     requests = [Requeue(target=Target(task_id=task_id)) for task_id in shop.ids("failed")]
     counts = perform_all(shop.app.engine, requests, "ann", about="all", report=lambda *_: None)
-    assert (counts.changed, tree.result()) == (7, 15)
+    assert (counts[Status.DONE], tree.result()) == (7, 15)
 
 
 @pytest.mark.parametrize("how", ["map", "handles", "no context"])

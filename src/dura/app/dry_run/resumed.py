@@ -17,6 +17,7 @@ from dura.store import undo_question
 from dura.store.failure_reasons import handled_in
 from dura.store.positions import Position, read_position
 from dura.store.rewinding import Past, Rewind
+from dura.store.tasks import read_tasks
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -49,7 +50,8 @@ def position_to_judge(connection: Connection, task_id: str) -> Position | None:
     # After a cancellation, the task runs its undo steps whatever the answer is.
     if position.ending or (asking := undo_question.find(connection, task_id)) is None:
         return position
-    past = Past.read(connection, task_id, asking.failed_run, takes_context=True)
+    [task] = read_tasks(connection, [task_id])
+    past = Past.read(connection, task, asking.failed_run)
     dropped = past.dropped(Rewind())
     for each in dropped:
         history.outcomes.pop(each.step, None)
