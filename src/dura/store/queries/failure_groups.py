@@ -27,12 +27,11 @@ from dura.store.queries.failures import (
     NO_TYPE,
     asking_attempts,
     attempts_with_tasks,
-    error_in,
     group_key,
     last_attempts,
     latest_attempts,
 )
-from dura.store.queries.rows import moment_of
+from dura.store.queries.rows import by_column, error_in, grouped, moment_of
 
 _SAMPLE: Final = 5_000
 """Maximum number of failed attempts, and of failed tasks, that are read."""
@@ -88,7 +87,7 @@ def _counted(tx: ReadTransaction, asking: Sequence[Row], *, describes: bool) -> 
     Return None if there are too many counters, or if reading them took too long.
     """
     totals = tx.rows(
-        "SELECT error, last_run, task_name, tasks, attempts, first_at, last_at, message FROM failure_counts "
+        "SELECT error, task_name, tasks, attempts, first_at, last_at, message, last_run FROM failure_counts "
         "WHERE period = '' AND attempts > 0 LIMIT ?",
         (_MAX_COUNTERS,),
     )
@@ -104,20 +103,14 @@ def _counted(tx: ReadTransaction, asking: Sequence[Row], *, describes: bool) -> 
         tx.truncated = False
         tx.restart_clock()
         return None
-    names: defaultdict[str, list[_Part]] = defaultdict(list)
-    periods: defaultdict[str, list[_Part]] = defaultdict(list)
-    latest: dict[str, tuple[str, str]] = {}
-    for error, run_id, *part in totals:
-        names[error].append(_Part(*part))
-        latest[error] = max(latest.get(error, ("", "")), (names[error][-1].last_at, run_id))
-    for error, *part in of_the_last_day:
-        periods[error].append(_Part(*part))
-    groups = []
-    for error, parts in names.items():
+    groups, names, days = [], {}, by_column(of_the_last_day, "error")
+    for error, rows in by_column(totals, "error").items():
+        names[error], periods = [_Part(*row[1:-1]) for row in rows], [_Part(*row[1:]) for row in days[error]]
+        _, run_id = max((row["last_at"], row["last_run"]) for row in rows)
         # The run may be missing, because cleanup can remove the latest attempt and leave earlier ones.
-        run = tx.first((f"SELECT r.task_id, {MESSAGE} FROM runs r WHERE r.run_id = ?"), latest[error][1:])  # noqa: S608 - a constant
+        run = tx.first(f"SELECT r.task_id, {MESSAGE} FROM runs r WHERE r.run_id = ?", (run_id,))  # noqa: S608
         task_id, message = run or ("", "")
-        groups.append(_group(tx, "error", error or NO_TYPE, parts, periods[error], task_id, (error, message)))
+        groups.append(_group(tx, "error", error or NO_TYPE, names[error], periods, task_id, (error, message)))
     oldest = tx.first("SELECT min(failed_at) FROM runs WHERE state = 'failed'")
     if describes:
         rows_of = _by_group("error", (*_latest_of_each(tx, names), *asking))
@@ -156,7 +149,7 @@ def _sampled(
     rows_of = _by_group(by, (*attempts, *tasks, *asking))
     groups = [
         _group(
-            tx, by, key, _parts(rows, "task_name"), _parts(rows, "period"), rows[0]["task_id"],
+            tx, by, key, _parts(rows, "name"), _parts(rows, "period"), rows[0]["task_id"],
             (rows[0]["type"], rows[0]["message"]), since if capped else None,
         )
         for key, rows in rows_of.items()
@@ -166,10 +159,7 @@ def _sampled(
     return _groups(by, groups, len(attempts), since, capped=capped, tasks_capped=tasks_capped)
 
 
-def _parts(rows: Iterable[Row], column: str) -> list[_Part]:
-    rows_of: defaultdict[str, list[Row]] = defaultdict(list)
-    for row in rows:
-        rows_of[str(row[column])].append(row)
+def _parts(attempts: Iterable[Row], column: str) -> list[_Part]:
     return [
         _Part(
             of,
@@ -179,7 +169,7 @@ def _parts(rows: Iterable[Row], column: str) -> list[_Part]:
             max(row["failed_at"] for row in rows),
             rows[0]["message"] if len({row["message"] for row in rows}) == 1 else None,
         )
-        for of, rows in rows_of.items()
+        for of, rows in by_column(attempts, column).items()
     ]
 
 
@@ -187,10 +177,7 @@ def _parts(rows: Iterable[Row], column: str) -> list[_Part]:
 
 
 def _by_group(by: str, rows: Iterable[Row]) -> defaultdict[str, list[Row]]:
-    rows_of: defaultdict[str, list[Row]] = defaultdict(list)
-    for row in {row["run_id"]: row for row in rows}.values():
-        rows_of[group_key(row, by)].append(row)
-    return rows_of
+    return grouped({row["run_id"]: row for row in rows}.values(), lambda row: group_key(row, by))
 
 
 def _described(

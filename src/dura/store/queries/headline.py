@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Final
@@ -23,8 +22,6 @@ _OLDEST: Final = with_fragments("""
 def unfinished_since(tx: ReadTransaction, counts: Sequence[CountRow]) -> tuple[tuple[str, datetime], ...]:
     """Return for each name when its oldest unfinished task was spawned, the oldest first."""
     names = sorted({row.name for row in counts if row.state in LIVE})
-    if not names:
-        return ()
-    rows = tx.rows(_OLDEST, (json.dumps(names),))
+    rows = tx.rows_of(_OLDEST, names)
     found = [(str(name), since) for name, stored in rows if (since := moment_of(stored))]
     return tuple(sorted(found, key=lambda each: (each[1], each[0])))

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from dura.base.reserved import RATE_EVENT, RATE_STEP, WaitKind
 from dura.db.connection import Row
 from dura.db.reading import ReadTransaction
 from dura.records.pacing import Debouncing, RateWait
-from dura.store.queries.rows import json_of, moment_of
+from dura.store.queries.rows import field_of, json_of, moment_of
 
 _MAX_COUNTED_WAITS: Final = 10_000
 _MAX_PERIOD_SECONDS: Final = 1e15
@@ -34,14 +34,12 @@ def rate_in(row: Row) -> RateWait | None:
     if row["kind"] != WaitKind.RATE:
         return None
     stored = json_of(row["rate"])
-    count, per, cost = (
-        stored.get(name) if isinstance(stored, dict) else None for name in ("count", "per", "cost")
-    )
+    per = field_of(stored, "per", float) or field_of(stored, "per", int) or 0
     return RateWait(
         key=str(row["subject"]),
-        count=_whole(count),
-        per_seconds=float(per) if isinstance(per, int | float) and 0 < per < _MAX_PERIOD_SECONDS else None,
-        cost=_whole(cost),
+        count=field_of(stored, "count", int),
+        per_seconds=float(per) if 0 < per < _MAX_PERIOD_SECONDS else None,
+        cost=field_of(stored, "cost", int),
         step_name=None if row["step_name"] in (None, RATE_STEP) else str(row["step_name"]),
         turn_at=moment_of(row["turn_at"]),
         missed_deadline=moment_of(row["missed_deadline"]),
@@ -50,20 +48,13 @@ def rate_in(row: Row) -> RateWait | None:
 
 def with_waiting_count(tx: ReadTransaction, rate: RateWait) -> RateWait:
     """Return `rate` with the number of waits for the same rate key filled in."""
-    waiting = tx.count(
-        "SELECT count(*) FROM (SELECT 1 FROM waits WHERE event_name = ? LIMIT ?) w",
-        (f"{RATE_EVENT}{rate.key}", _MAX_COUNTED_WAITS),
-    )
+    waiting = tx.count_up_to(_MAX_COUNTED_WAITS, "waits WHERE event_name = ?", (f"{RATE_EVENT}{rate.key}",))
     return replace(rate, waiting=waiting or None, waiting_capped=waiting == _MAX_COUNTED_WAITS)
 
 
 def debounce_in(row: Row) -> Debouncing | None:
     """Return a task's debounce key, number of merged spawns and latest start, or None if it is not debounced."""
-    if (spawns := _whole(row["debounce_spawns"])) is None:
+    if not isinstance(spawns := row["debounce_spawns"], int):
         return None
     key = None if row["debounce_key"] is None else str(row["debounce_key"])
     return Debouncing(key=key, spawns=spawns, latest_start=moment_of(row["debounce_until"]))
-
-
-def _whole(value: Any) -> int | None:
-    return value if isinstance(value, int) else None

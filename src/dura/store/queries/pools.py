@@ -19,7 +19,7 @@ from dura.db.reading import ReadTransaction
 from dura.records import BlockedLoop, PoolRow, RegisteredTask, StackFrame, StepInProgress
 from dura.records.pools import living
 from dura.store.pools import SILENT_SECONDS
-from dura.store.queries.rows import json_of, moment_of, record
+from dura.store.queries.rows import field_of, json_of, moment_of, object_of, record
 
 _read: Final[WeakKeyDictionary[ReadTransaction, tuple[PoolRow, ...]]] = WeakKeyDictionary()
 """The cached result of `pools` for each transaction.
@@ -64,7 +64,7 @@ def allowed_attempts(tx: ReadTransaction, names: Set[str]) -> dict[str, int]:
     return {
         name: attempts
         for _, name, stored in _definitions(tx, names)
-        if (attempts := _integer(stored.get("attempts")))
+        if (attempts := field_of(stored, "attempts", int))
     }
 
 
@@ -73,7 +73,7 @@ def task_origins(stored: str | None) -> dict[str, tuple[str, dict[str, Any]]]:
 
     The checksums are keyed by the name of the compiler that produced the code.
     """
-    tasks = ((name, _object(each)) for name, each in _object(json_of(stored)).items())
+    tasks = ((name, _object(each)) for name, each in object_of(stored).items())
     return {name: (str(each.get("app_name") or ""), _object(each.get("code"))) for name, each in tasks}
 
 
@@ -97,15 +97,15 @@ def steps_in_progress(activity: str | None, claim_token: int) -> tuple[StepInPro
 
     The result is empty if the value was written under an earlier claim than `claim_token`.
     """
-    stored = _object(json_of(activity))
+    stored = object_of(activity)
     if stored.get("claim") != claim_token:
         return ()
     return tuple(
         StepInProgress(
             step_name=str(step.get("name", "")),
             since=moment_of(step.get("since")),
-            attempt=_integer(step.get("attempt")),
-            attempts=_integer(step.get("attempts")),
+            attempt=field_of(step, "attempt", int),
+            attempts=field_of(step, "attempts", int),
             stack=stack_in(step.get("stack")),
             stack_at=moment_of(step.get("stack_at")),
             sleep_seconds=sleeps if isinstance(sleeps := step.get("sleeps"), int | float) else None,
@@ -125,7 +125,7 @@ def _definitions(
         if new := {name for name in pool.task_names if names is None or name in names} - known:
             known |= new
             row = tx.first("SELECT definitions FROM dura_pools WHERE pool_id = ?", (pool.pool_id,))
-            stored = _object(json_of(row[0]) if row else None)
+            stored = object_of(row[0] if row else None)
             yield from ((pool, name, _object(stored.get(name))) for name in new)
 
 
@@ -146,17 +146,22 @@ def _presence(tx: ReadTransaction, row: Row, has_lock: bool | None) -> str:
             # The pool ran on another operating system, whose process ids mean nothing here even if the host
             # name is the same.
             return "unknown"
-    process = process_presence(str(row["host"]), _integer(row["pid"]) or 0)
+    process = process_presence(str(row["host"]), row["pid"] if isinstance(row["pid"], int) else 0)
     if row["lock_number"] is not None or process == "gone":
         return process
     return "alive" if str(row["seen_at"]) >= add_seconds(tx.now, -SILENT_SECONDS) else "gone"
 
 
 def _pool(row: Row, presence: str) -> PoolRow:
-    tasks, blocked = _object(json_of(row["tasks"])), _object(json_of(row["blocked"]))
+    tasks, blocked = object_of(row["tasks"]), object_of(row["blocked"])
     lives = presence in ("alive", "unknown")
     is_lost = presence == "gone" and row["stop_asked_at"] is None
-    failure = _object(json_of(row["serving_failure"])) if lives else {}
+    failure = object_of(row["serving_failure"]) if lives else {}
+    loop = BlockedLoop(
+        since=moment_of(blocked.get("since")),
+        task_id=field_of(blocked, "task", str),
+        stack=stack_in(blocked.get("stack")),
+    )
     return record(
         PoolRow,
         row,
@@ -168,19 +173,10 @@ def _pool(row: Row, presence: str) -> PoolRow:
         task_names=tuple(tasks),
         async_names=tuple(name for name, is_async in tasks.items() if is_async),
         schedules=_names(row["schedules"]),
-        blocked=_blocked(blocked) if blocked and lives else None,
+        blocked=loop if blocked and lives else None,
         serving_error=str(failure.get("error")) if failure else None,
         serving_failed_at=moment_of(failure.get("since")),
         left_names=tuple(map(str, _list(failure.get("tasks")))),
-    )
-
-
-def _blocked(stored: dict[str, Any]) -> BlockedLoop:
-    task_id = stored.get("task")
-    return BlockedLoop(
-        since=moment_of(stored.get("since")),
-        task_id=task_id if isinstance(task_id, str) else None,
-        stack=stack_in(stored.get("stack")),
     )
 
 
@@ -189,7 +185,7 @@ def _registered(name: str, stored: dict[str, Any], pool: PoolRow) -> RegisteredT
     return RegisteredTask(
         name=name,
         queue=str(stored.get("queue") or "default"),
-        priority=_integer(stored.get("priority")) or 0,
+        priority=field_of(stored, "priority", int) or 0,
         form=json.dumps(form) if isinstance(form, dict) else None,
         about=str(stored.get("about") or ""),
         served=pool.presence == "alive",
@@ -219,7 +215,3 @@ def _object(value: Any) -> dict[str, Any]:
 
 def _list(value: Any) -> list[Any]:
     return value if isinstance(value, list) else []
-
-
-def _integer(value: Any) -> int | None:
-    return value if type(value) is int else None

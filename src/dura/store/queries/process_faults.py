@@ -17,6 +17,7 @@ from dura.records.process_faults import FailingJob, FailingProcess
 from dura.store.pools import SILENT_SECONDS
 from dura.store.queries.recent import error_of, latest_failures, latest_tasks
 from dura.store.queries.rows import json_of, moment_of
+from dura.store.series import HOUR
 
 _SAMPLE: Final = 2_000
 _FAILURES: Final = 10
@@ -93,9 +94,9 @@ def _latest_ends(tx: ReadTransaction) -> list[Row]:
     name = "(SELECT t.task_name FROM tasks t WHERE t.task_id = r.task_id) AS task_name"
     of_task = "0 AS failed, t.terminal_at AS at, t.queue, t.task_name"
     worker = "(SELECT r.claimed_by FROM runs r WHERE r.run_id = t.last_attempt_run) AS worker"
-    values = {"since": add_seconds(tx.now, -3_600), "limit": _SAMPLE}
+    values = {"since": add_seconds(tx.now, -HOUR), "limit": _SAMPLE}
     failed = tx.rows(latest_failures(f"{of_run}, {name}"), values)
-    completed = tx.rows(latest_tasks(f"{of_task}, {worker}"), values | {"state": State.COMPLETED.value})
+    completed = tx.rows(latest_tasks(f"{of_task}, {worker}", State.COMPLETED), values)
     cut = max((str(rows[-1]["at"]) for rows in (failed, completed) if len(rows) == _SAMPLE), default="")
     ends = [row for row in completed + failed if str(row["at"]) > cut and not tx.truncated]
     return sorted(ends, key=lambda row: str(row["at"]), reverse=True)

@@ -6,7 +6,7 @@ The store's counters make this equally cheap at any size.
 from __future__ import annotations
 
 import math
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Sequence
 from contextlib import closing
 from datetime import datetime
@@ -22,14 +22,16 @@ from dura.records import CountRow, PausedQueue, PoolRow, QueueLimit, QueueRow, W
 from dura.records.pools import living
 from dura.records.rows import strangers
 from dura.store.lookup import SLOTS_IN_USE
-from dura.store.queries.recent import RATE_SECONDS, rate_of, rate_period, tasks_ended_by
-from dura.store.queries.rows import distinct, moment_of, name_of
+from dura.store.queries.recent import RATE_SECONDS, ended_by, latest_tasks, rate_of, rate_period
+from dura.store.queries.rows import distinct, grouped, moment_of, name_of
 
 _MAX_PRIORITIES: Final = 1_000
 """Maximum number of priorities, over all queues, whose oldest pending run is looked up."""
 
 _SAMPLE: Final = 2_000
 """Maximum number of rows read of each kind: new tasks, ended tasks of one state, and due sleeping runs."""
+
+_ENDED: Final = [latest_tasks("t.queue AS key, t.terminal_at AS at", state) for state in TERMINAL]
 
 
 def counts(tx: ReadTransaction) -> tuple[CountRow, ...]:
@@ -90,36 +92,34 @@ def queues(
     tx: ReadTransaction, known: tuple[CountRow, ...], pools: Sequence[PoolRow], workers: Sequence[WorkerRow]
 ) -> tuple[QueueRow, ...]:
     """Return a summary of each queue, sorted by name. `known` is the result of `counts`."""
-    tasks: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    tasks = Counter[tuple[str, str]]()
     for row in known:
-        tasks[row.queue][row.state] += row.count
+        tasks[row.queue, row.state] += row.count
     unserved = _unserved(known, pools, workers)
     sleepers = _due_sleepers(tx, _SAMPLE)
     due = Counter(queue for queue, _ in sleepers)
-    oldest: dict[str, datetime] = {}
-    for queue, moment in [*_oldest_pending(tx), *sleepers]:
-        if moment is not None:
-            oldest[queue] = min(oldest.get(queue, moment), moment)
+    waiting = grouped([*_oldest_pending(tx), *sleepers], lambda run: run[0])
     ready_capped = tx.truncated or len(sleepers) == _SAMPLE
-    spawned, ended = _spawned_per_minute(tx), _ended_per_minute(tx)
+    spawned, since = _spawned_per_minute(tx), add_seconds(tx.now, -RATE_SECONDS)
+    ended = [ended_by(tx, latest, since, _SAMPLE)[0] for latest in _ENDED]
     pauses, limits, _ = restrictions(tx)
     paused = {each.queue: each for each in pauses}
     concurrency = {each.queue: each.concurrency for each in limits}
     return tuple(
         QueueRow(
             queue=name,
-            **{state.value: tasks[name][state] for state in State},
-            ready=tasks[name][State.PENDING] + due[name],
+            **{state.value: tasks[name, state] for state in State},
+            ready=tasks[name, State.PENDING] + due[name],
             ready_capped=ready_capped,
-            oldest_due=oldest.get(name),
+            oldest_due=min((at for _, at in waiting[name] if at), default=None),
             in_per_minute=spawned.get(name, 0.0),
-            out_per_minute=ended.get(name, 0.0),
+            out_per_minute=sum((each[name].per_minute for each in ended if name in each), 0.0),
             paused_at=paused[name].at if name in paused else None,
             paused_by=paused[name].by if name in paused else None,
             concurrency=concurrency.get(name),
             unserved=name in unserved,
         )
-        for name in sorted({*tasks, *oldest, *due, *paused, *concurrency}, key=str)
+        for name in sorted({*(queue for queue, _ in tasks), *waiting, *paused, *concurrency}, key=str)
     )
 
 
@@ -187,13 +187,3 @@ def _spawned_per_minute(tx: ReadTransaction) -> dict[str, float]:
             oldest = min(oldest, row["enqueue_at"])
     period = rate_period(tx, oldest, sampled=spawned.total() == _SAMPLE)
     return {queue: rate_of(count, period, last_minute[queue]) for queue, count in spawned.items()}
-
-
-def _ended_per_minute(tx: ReadTransaction) -> dict[str, float]:
-    since = add_seconds(tx.now, -RATE_SECONDS)
-    total: defaultdict[str, float] = defaultdict(float)
-    for state in TERMINAL:
-        ended, _ = tasks_ended_by(tx, "t.queue", state, since=since, limit=_SAMPLE)
-        for queue in ended:
-            total[str(queue.key)] += queue.per_minute
-    return total

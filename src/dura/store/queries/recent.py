@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from datetime import datetime
 from itertools import pairwise
 from typing import Final, NamedTuple
 
 from dura.base.clock import add_seconds
 from dura.base.states import State
-from dura.db.connection import Row
 from dura.db.counts import ERROR, MESSAGE
 from dura.db.reading import ReadTransaction
 from dura.records import TaskTimes, Throughput
 from dura.records.requests import Period
 from dura.store.outcomes import IS_NO_WRITE
-from dura.store.queries.rows import moment_of
+from dura.store.queries.rows import error_in, grouped, moment_of
 from dura.store.series import HOUR, REMOVED_BY_HOUR, REMOVED_LATELY
 
 RATE_SECONDS: Final = 300.0
@@ -42,24 +40,12 @@ _FIRST_MOMENT: Final = "0000-00-00T00:00:00.000000+00:00"
 _FAILED: Final = "SELECT COUNT(*) FROM runs WHERE state = 'failed' AND failed_at > ? AND failed_at <= ?"
 
 
-def ended_tasks(tx: ReadTransaction, columns: str, state: State, *, limit: int) -> list[Row]:
-    """Return `columns` and `terminal_at` of the tasks (alias `t`) that ended in `state`, latest first."""
-    return tx.rows(
-        latest_tasks(f"{columns}, t.terminal_at"), {"state": state.value, "since": "", "limit": limit}
-    )
-
-
-def latest_tasks(columns: str) -> str:
-    """Return SQL for `columns` of the latest `:limit` tasks (alias `t`) that ended in `:state` since `:since`."""
+def latest_tasks(columns: str, state: State) -> str:
+    """Return SQL for `columns` of the latest `:limit` tasks `t` that ended in `state` since `:since`."""
     return f"""
-        SELECT {columns} FROM tasks t WHERE t.state = :state AND t.terminal_at >= :since
+        SELECT {columns} FROM tasks t WHERE t.state = '{state}' AND t.terminal_at >= :since
         ORDER BY t.terminal_at DESC LIMIT :limit
     """  # noqa: S608 - constants
-
-
-def failed_attempts(tx: ReadTransaction, columns: str, *, limit: int) -> list[Row]:
-    """Return `columns` of runs `r` that failed, and `failed_at`, the latest failure first."""
-    return tx.rows(latest_failures(f"{columns}, r.failed_at"), {"since": "", "limit": limit})
 
 
 def latest_failures(columns: str) -> str:
@@ -72,56 +58,42 @@ def latest_failures(columns: str) -> str:
 
 def error_of(tx: ReadTransaction, run: str, *values: object) -> str:
     """Return the type and message of a run's error in one line. `run` is a condition on the runs `r`."""
-    row = tx.first(f"SELECT {ERROR}, {MESSAGE} FROM runs r WHERE {run}", values)  # noqa: S608 - constants
-    return ": ".join(str(part) for part in row or () if part)
+    sql = f"SELECT {ERROR} AS type, {MESSAGE} AS message FROM runs r WHERE {run}"  # noqa: S608 - constants
+    row = tx.first(sql, values)
+    return error_in(row) if row else ""
 
 
 class Ended(NamedTuple):
-    """The number and rate of ended tasks or failed attempts for one `key`, such as a queue or a worker."""
+    """The number and rate of the ended tasks or failed attempts of one queue or one worker."""
 
-    key: str | None
     total: int
     first_at: str
     last_at: str
     per_minute: float
 
 
-def tasks_ended_by(
-    tx: ReadTransaction, key: str, state: State, *, since: str, limit: int
-) -> tuple[list[Ended], bool]:
-    """Count the latest tasks that ended in `state`, grouped by the SQL expression `key` on the task `t`.
+def ended_by(tx: ReadTransaction, latest: str, since: str, limit: int) -> tuple[dict[str, Ended], bool]:
+    """Count the rows of `latest_tasks` or `latest_failures`, which need the columns `key` and `at`, by key.
 
     Also return whether `limit` was reached, so that there may be more.
     """
-    latest = latest_tasks(f"{key} AS key, t.terminal_at AS at")
-    return _ended_by(tx, latest, {"state": state.value, "since": since, "limit": limit})
-
-
-def attempts_failed_by(tx: ReadTransaction, key: str, *, since: str, limit: int) -> tuple[list[Ended], bool]:
-    """Count the latest failed attempts, grouped by the SQL expression `key` on the run `r`.
-
-    Also return whether `limit` was reached, so that there may be more.
-    """
-    latest = latest_failures(f"{key} AS key, r.failed_at AS at")
-    return _ended_by(tx, latest, {"since": since, "limit": limit})
-
-
-def _ended_by(tx: ReadTransaction, latest: str, values: dict[str, str | int]) -> tuple[list[Ended], bool]:
+    times = {"since": since, "lately": add_seconds(tx.now, -RATE_SECONDS), "minute": add_seconds(tx.now, -60)}
     rows = tx.rows(
         f"""
         SELECT key, count(*) AS count, min(at) AS first_at, max(at) AS last_at,
-            count(CASE WHEN at >= :lately THEN 1 END) AS lately,
+               count(CASE WHEN at >= :lately THEN 1 END) AS lately,
                count(CASE WHEN at > :minute THEN 1 END) AS last_minute
         FROM ({latest}) latest GROUP BY key
         """,  # noqa: S608 - constants
-        {**values, "lately": add_seconds(tx.now, -RATE_SECONDS), "minute": add_seconds(tx.now, -60)},
+        {**times, "limit": limit},
     )
-    sampled = sum(row["count"] for row in rows) == values["limit"]
+    sampled = sum(row["count"] for row in rows) == limit
     period = rate_period(tx, min((row["first_at"] for row in rows), default=""), sampled=sampled)
-    ended = [
-        Ended(key, count, first, last, rate_of(lately, period, last_minute))
+    ended = {
+        str(key): Ended(count, first, last, rate_of(lately, period, last_minute))
         for key, count, first, last, lately, last_minute in rows
-    ]
+        if key is not None
+    }
     return ended, sampled
 
 
@@ -177,24 +149,18 @@ def task_times(tx: ReadTransaction, period: Period) -> tuple[TaskTimes, ...]:
     The names that used the most time in total come first.
     """
     buckets, seconds = _BUCKETS[period]
-    since = add_seconds(tx.now, -buckets * seconds)
-    tasks = timed_tasks(tx, since, _SAMPLE)
-    waits: defaultdict[str, list[float]] = defaultdict(list)
-    runs: defaultdict[str, list[float]] = defaultdict(list)
-    for task in tasks:
-        waits[task.name].append(task.waited)
-        runs[task.name].append(task.ran)
+    tasks = timed_tasks(tx, add_seconds(tx.now, -buckets * seconds), _SAMPLE)
     found = [
         TaskTimes(
             name=name,
-            completed=len(taken),
+            completed=len(alike),
             capped=len(tasks) == _SAMPLE,
-            wait_median=_part(waits[name], 0.5),
-            wait_p95=_part(waits[name], 0.95),
-            run_median=_part(taken, 0.5),
-            run_p95=_part(taken, 0.95),
+            wait_median=_part([task.waited for task in alike], 0.5),
+            wait_p95=_part([task.waited for task in alike], 0.95),
+            run_median=_part([task.ran for task in alike], 0.5),
+            run_p95=_part([task.ran for task in alike], 0.95),
         )
-        for name, taken in runs.items()
+        for name, alike in grouped(tasks, lambda task: task.name).items()
     ]
     return tuple(sorted(found, key=lambda times: times.run_median * times.completed, reverse=True))
 
@@ -232,9 +198,9 @@ def timed_tasks(tx: ReadTransaction, since: str, limit: int) -> list[TimedTask]:
                CASE WHEN r.available_at > r.started_at THEN (SELECT CAST(sum(c.microseconds) AS INTEGER) {of_task}) END,
                CASE WHEN r.available_at > t.first_started_at
                    THEN (SELECT count(*) - count(c.microseconds) {of_task}) END
-        FROM ({latest_tasks(columns)}) t CROSS JOIN runs r ON r.run_id = t.last_attempt_run
+        FROM ({latest_tasks(columns, State.COMPLETED)}) t CROSS JOIN runs r ON r.run_id = t.last_attempt_run
         """,  # noqa: S608 - constants
-        {"state": State.COMPLETED.value, "since": since, "limit": limit},
+        {"since": since, "limit": limit},
     )
     found = []
     for name, ended_at, *times, key, microseconds, waits in rows:

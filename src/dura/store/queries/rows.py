@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Iterable
 from dataclasses import fields
 from datetime import UTC, datetime
 from functools import cache
@@ -21,6 +22,7 @@ LAST_CHARACTER: Final = chr(0x10FFFF)
 """A prefix followed by this character is the upper bound of all names that begin with the prefix."""
 
 R = TypeVar("R")
+K = TypeVar("K")
 Text = TypeVar("Text", str, str | None)
 
 
@@ -42,6 +44,19 @@ def distinct(tx: ReadTransaction, column: str, table: str, limit: int) -> list[s
         (limit,),
     )
     return [str(row[0]) for row in rows]
+
+
+def grouped(items: Iterable[R], key: Callable[[R], K]) -> defaultdict[K, list[R]]:
+    """Group items by a key. The groups and their items keep the order in which they first occur."""
+    groups: defaultdict[K, list[R]] = defaultdict(list)
+    for item in items:
+        groups[key(item)].append(item)
+    return groups
+
+
+def by_column(rows: Iterable[Row], column: str | int) -> defaultdict[str, list[Row]]:
+    """Group rows by the text in one of their columns."""
+    return grouped(rows, lambda row: str(row[column]))
 
 
 def record(kind: type[R], row: Row, **others: Any) -> R:
@@ -108,16 +123,23 @@ def json_of(text: str | None) -> Any:
         return text
 
 
+def object_of(text: str | None) -> dict[str, Any]:
+    """Decode a stored JSON object. The result is empty for NULL, and for anything else that is no object."""
+    return found if isinstance(found := json_of(text), dict) else {}
+
+
+def field_of(document: Any, name: str, kind: type[R]) -> R | None:
+    """Return a field of a decoded JSON object, or None if it is missing or has another type."""
+    value = document.get(name) if isinstance(document, dict) else None
+    return value if type(value) is kind else None
+
+
+def error_in(row: Row) -> str:
+    """Return the columns `type` and `message` of a row as one text."""
+    return ": ".join(str(part) for part in (row["type"], row["message"]) if part)
+
+
 def declared_steps(text: str | None) -> tuple[str, ...] | None:
     """Return a task's declared step names; None if it declares none."""
     steps = json_of(text)
     return tuple(map(str, steps)) if isinstance(steps, list) else None
-
-
-def like(part: Text) -> Text:
-    r"""Return a LIKE pattern (ESCAPE '\') for text that contains `part`; None for None."""
-    if part is None:
-        return None
-    for special in "\\%_":
-        part = part.replace(special, f"\\{special}")
-    return f"%{part}%"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 from typing import Final
 
@@ -12,7 +11,6 @@ from dura.db.reading import LAST_ROWID, ReadTransaction
 from dura.records import StepInProgress
 from dura.store.queries.conditions import IS_STEP
 from dura.store.queries.pools import steps_in_progress
-from dura.store.queries.rows import declared_steps
 
 _MAX_STEPS_PER_TASK: Final = 500
 """How many steps of one task `latest_steps` reads."""
@@ -36,24 +34,6 @@ def unfinished_steps(tx: ReadTransaction, runs: Sequence[Row]) -> dict[str, tupl
     return {
         run["run_id"]: tuple(step for step in steps if (run["task_id"], step.step_name) not in finished)
         for run, steps in reported
-    }
-
-
-def next_declared_steps(tx: ReadTransaction, tasks: Sequence[Row]) -> dict[str, str]:
-    """Return the name of each task's first declared step that has not finished, by task id."""
-    declared = {task["task_id"]: steps for task in tasks if (steps := declared_steps(task["steps"]))}
-    rows = tx.rows_for_each(
-        f"""
-        SELECT c.task_id, c.checkpoint_name FROM json_each(?) pick
-        CROSS JOIN checkpoints c ON c.task_id = ? AND c.checkpoint_name = pick.value WHERE {IS_STEP}
-        """,  # noqa: S608 - a constant
-        [(json.dumps(steps), task_id) for task_id, steps in declared.items()],
-    )
-    finished = {(row[0], row[1]) for row in rows}
-    return {
-        task_id: following
-        for task_id, steps in declared.items()
-        if (following := next((step for step in steps if (task_id, step) not in finished), None))
     }
 
 

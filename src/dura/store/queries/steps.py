@@ -5,23 +5,23 @@ A row of `dura_calls` stays after its step has finished, so it counts only while
 
 from __future__ import annotations
 
-import json
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
-from dura.base.states import TERMINAL, SleepCause, State
+from dura.base.states import TERMINAL, State
 from dura.db.connection import Row
 from dura.db.reading import ReadTransaction
 from dura.records import AbandonedStep, ResultForm, RetryingTasks, StepRetry, TaskRow, Waiter
 from dura.store.queries.presence import presences
-from dura.store.queries.rows import json_of, record
+from dura.store.queries.rows import by_column, grouped, json_of, record
 from dura.store.waits import UNFIT_PAYLOAD_OF_RUN
 
-RESUMES_AT: Final = (
-    "CASE WHEN r.sleep_cause = 'backoff' AND r.started_at IS NOT NULL THEN r.available_at END AS resumes_at"
-)
-"""SQL for when the run `r` resumes, if it has started and now sleeps in a backoff, and otherwise NULL.
+BACKOFF: Final = """
+    r.sleep_cause = 'backoff' AS is_in_backoff,
+    CASE WHEN r.sleep_cause = 'backoff' AND r.started_at IS NOT NULL THEN r.available_at END AS resumes_at
+"""
+"""The columns that say whether the run `r` sleeps in a backoff, and when it resumes if it has started.
 
 The new run that follows a failed run also sleeps in a backoff, but has not started.
 """
@@ -33,32 +33,23 @@ _MAX_SLEEPERS: Final = 1_000
 """Maximum number of sleeping runs that `retrying_tasks` reads."""
 
 
-def next_retries(tx: ReadTransaction, runs: Sequence[Row]) -> dict[str, StepRetry]:
-    """Return the step that each run waits to retry, by task id. The rows need `task_id` and `RESUMES_AT`."""
-    resumes = {run["task_id"]: str(run["resumes_at"]) for run in runs if run["resumes_at"] is not None}
-    found = {}
-    for task_id, rows in _unfinished(tx, list(resumes)).items():
-        timed = [row for row in rows if row["due_at"] is not None]
-        # The run is due just after its step, unless a timer or the task's deadline comes first.
-        until_then = [row for row in timed if str(row["due_at"]) <= resumes[task_id]]
-        if timed:
-            found[task_id] = record(StepRetry, until_then[-1] if until_then else timed[0])
-    return found
+def retried_steps(tx: ReadTransaction, runs: Iterable[Row]) -> dict[str, StepRetry]:
+    """Return the step for which each run sleeps in a backoff, by task id.
 
-
-def failed_steps(tx: ReadTransaction, runs: Sequence[Row]) -> dict[str, StepRetry]:
-    """Return the step whose failure caused each run's backoff, by task id.
-
-    The rows need the columns `task_id`, `cause` and `RESUMES_AT`.
+    The rows need the columns `task_id` and `BACKOFF`.
     """
-    waiting = [
-        run["task_id"] for run in runs if run["cause"] == SleepCause.BACKOFF and run["resumes_at"] is None
-    ]
+    resumes = {run["task_id"]: run["resumes_at"] for run in runs if run["is_in_backoff"]}
     found = {}
-    for task_id, rows in _unfinished(tx, waiting).items():
-        # A step that is already due cannot be what the run waits for.
-        if failed := [row for row in rows if row["failures"] and str(row["due_at"] or "") > tx.now]:
-            found[task_id] = record(StepRetry, failed[0])
+    for task_id, rows in _unfinished(tx, resumes).items():
+        timed = [row for row in rows if row["due_at"] is not None]
+        if resumes[task_id] is None:
+            # The previous run has failed. A step that is already due cannot be what this run waits for.
+            steps = [row for row in timed if row["failures"] and str(row["due_at"]) > tx.now]
+        else:
+            # The run is due just after its step, unless a timer or the task's deadline comes first.
+            steps = [row for row in reversed(timed) if str(row["due_at"]) <= str(resumes[task_id])] or timed
+        if steps:
+            found[task_id] = record(StepRetry, steps[0])
     return found
 
 
@@ -66,23 +57,22 @@ def retrying_tasks(tx: ReadTransaction) -> tuple[RetryingTasks, ...]:
     """Return the number of tasks that wait to retry a step, per task name and step, the largest first."""
     runs = tx.rows(
         f"""
-        SELECT r.task_id, r.resumes_at, (SELECT t.task_name FROM tasks t WHERE t.task_id = r.task_id) AS name
-        FROM (SELECT r.task_id, {RESUMES_AT} FROM runs r WHERE r.state = 'sleeping' ORDER BY r.available_at LIMIT ?) r
+        SELECT r.*, (SELECT t.task_name FROM tasks t WHERE t.task_id = r.task_id) AS name
+        FROM (SELECT r.task_id, {BACKOFF} FROM runs r WHERE r.state = 'sleeping'
+              ORDER BY r.available_at LIMIT ?) r
         WHERE r.resumes_at IS NOT NULL
         """,  # noqa: S608 - constants
         (_MAX_SLEEPERS,),
     )
-    if not (retries := next_retries(tx, runs)):
+    if not (retries := retried_steps(tx, runs)):
         return ()
-    sleeping = "SELECT COUNT(*) FROM (SELECT 1 FROM runs WHERE state = 'sleeping' LIMIT ?) r"
-    capped = tx.count(sleeping, (_MAX_SLEEPERS + 1,)) > _MAX_SLEEPERS or tx.truncated
-    groups = defaultdict(list)
-    for run in runs:
-        if retry := retries.get(run["task_id"]):
-            groups[str(run["name"]), retry.step_name].append(retry)
+    capped = (
+        tx.count_up_to(_MAX_SLEEPERS + 1, "runs WHERE state = 'sleeping'") > _MAX_SLEEPERS or tx.truncated
+    )
+    waiting = [(str(run["name"]), retries[run["task_id"]]) for run in runs if run["task_id"] in retries]
     found = [
-        RetryingTasks(name=name, retry=alike[0], tasks=len(alike), capped=capped)
-        for (name, _), alike in groups.items()
+        RetryingTasks(name=name, retry=alike[0][1], tasks=len(alike), capped=capped)
+        for (name, _), alike in grouped(waiting, lambda each: (each[0], each[1].step_name)).items()
     ]
     return tuple(sorted(found, key=lambda each: -each.tasks))
 
@@ -111,20 +101,19 @@ def abandoned_steps(tx: ReadTransaction, task_id: str) -> tuple[AbandonedStep, .
         """,
         (task_id, _MAX_SHOWN_STEPS),
     )
-    present = presences(tx, {str(row["worker_id"]) for row in rows}) if rows else {}
+    present = presences(tx, {str(row["worker_id"]) for row in rows})
     return tuple(record(AbandonedStep, row, presence=present[str(row["worker_id"])]) for row in rows)
 
 
 def supervised_calls(tx: ReadTransaction, task_ids: Sequence[str]) -> dict[str, Row]:
     """Return an abandoned step call that may still be running in a supervised process, by task id."""
-    if not task_ids:
-        return {}
-    rows = tx.rows(
+    rows = tx.rows_of(
         """
         SELECT a.task_id, a.step_name, a.abandoned_at, a.abandoned_by, a.abandoned_until
         FROM json_each(?) pick CROSS JOIN dura_calls a ON a.task_id = pick.value WHERE a.abandoned_until > ?
         """,
-        (json.dumps(task_ids), tx.now),
+        task_ids,
+        tx.now,
     )
     return {row["task_id"]: row for row in rows}
 
@@ -170,16 +159,12 @@ def unfit_payload(tx: ReadTransaction, task: TaskRow) -> ResultForm | None:
             return None
 
 
-def _unfinished(tx: ReadTransaction, task_ids: list[str]) -> defaultdict[str, list[Row]]:
+def _unfinished(tx: ReadTransaction, task_ids: Collection[str]) -> defaultdict[str, list[Row]]:
     """Return the `dura_calls` rows of steps that wait to be called again, by task id, in order of due time.
 
     A task that is being undone calls only its undo steps.
     """
-    found: defaultdict[str, list[Row]] = defaultdict(list)
-    if not task_ids:
-        return found
-    chosen = (json.dumps(task_ids),)
-    rows = tx.rows(
+    rows = tx.rows_of(
         """
         SELECT a.task_id, a.step_name, a.failures, a.pauses, a.due_at, a.reason, a.allowed AS attempts
         FROM json_each(?) pick CROSS JOIN dura_calls a ON a.task_id = pick.value
@@ -187,18 +172,13 @@ def _unfinished(tx: ReadTransaction, task_ids: list[str]) -> defaultdict[str, li
         AND (a.undo_kind IS NOT NULL OR (SELECT t.ending FROM tasks t WHERE t.task_id = a.task_id) IS NULL)
         AND (SELECT 1 FROM checkpoints c WHERE c.task_id = a.task_id AND c.checkpoint_name = a.step_name) IS NULL
         """,
-        chosen,
+        task_ids,
     )
-    if not rows:
-        return found
     # The attempts of a renamed step are kept under its former name.
     former = (
         "SELECT c.task_id, c.was FROM json_each(?) pick CROSS JOIN checkpoints c ON c.task_id = pick.value "
         "WHERE c.was IS NOT NULL"
     )
-    finished = {tuple(row) for row in tx.rows(former, chosen)}
-    for row in sorted(rows, key=lambda row: (str(row["due_at"] or ""), str(row["step_name"]))):
-        task_id, step = row["task_id"], row["step_name"]
-        if (task_id, step) not in finished:
-            found[task_id].append(row)
-    return found
+    finished = {tuple(row) for row in tx.rows_of(former, {row["task_id"] for row in rows})}
+    rows.sort(key=lambda row: (str(row["due_at"] or ""), str(row["step_name"])))
+    return by_column((row for row in rows if (row["task_id"], row["step_name"]) not in finished), "task_id")

@@ -6,12 +6,12 @@ For example, a poll that failed once and has succeeded since should raise no ala
 from __future__ import annotations
 
 import json
-from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final
 
 from dura.db.connection import Row
 from dura.db.reading import ReadTransaction
+from dura.store.queries.rows import by_column
 from dura.store.queries.schedules import schedules_named
 
 _LATER: Final = 2
@@ -39,12 +39,13 @@ def superseded(tx: ReadTransaction, tasks: Iterable[Row]) -> set[str]:
     Each row needs `task_id` and `schedule`. Only scheduled tasks are known to repeat one job. Two other tasks
     with equal arguments may be two separate payments.
     """
-    failed = defaultdict(list)
-    for row in tasks:
-        if row["schedule"] is not None:
-            failed[str(row["schedule"])].append(str(row["task_id"]))
+    failed = by_column((row for row in tasks if row["schedule"] is not None), "schedule")
     values = [
-        (json.dumps(failed[each.name]), json.dumps([task.task_id for task in each.recent]), _LATER)
-        for each in (schedules_named(tx, list(failed)) if failed else ())
+        (
+            json.dumps([str(row["task_id"]) for row in failed[each.name]]),
+            json.dumps([task.task_id for task in each.recent]),
+            _LATER,
+        )
+        for each in schedules_named(tx, failed)
     ]
     return {row[0] for row in tx.rows_for_each(_COMPLETED_SINCE, values)}

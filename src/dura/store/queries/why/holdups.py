@@ -24,7 +24,7 @@ from dura.records import Cause, Holdup, Reason
 from dura.store.queries.conversation import unread_by_topic
 from dura.store.queries.pacing import RATE, rate_in, with_waiting_count
 from dura.store.queries.recent import error_of
-from dura.store.queries.rows import LAST_CHARACTER, moment_of
+from dura.store.queries.rows import LAST_CHARACTER, grouped, moment_of
 from dura.store.queries.runs import deferred_ids
 from dura.store.queries.why import suspects
 from dura.store.queries.why.chains import TROUBLE, Node, Wait, chain
@@ -285,10 +285,8 @@ def _retries(tx: ReadTransaction) -> list[Holdup]:
         """,
         (_MAX_SLEEPERS,),
     )
-    sleepers = (
-        "SELECT count(*) FROM (SELECT 1 FROM runs WHERE state = 'sleeping' ORDER BY available_at LIMIT ?) r"
-    )
-    capped = bool(rows) and tx.count(sleepers, (_MAX_SLEEPERS + 1,)) > _MAX_SLEEPERS
+    sleepers = "runs WHERE state = 'sleeping' ORDER BY available_at"
+    capped = bool(rows) and tx.count_up_to(_MAX_SLEEPERS + 1, sleepers) > _MAX_SLEEPERS
     sizes = Counter(row["task_name"] for row in rows)
     found = []
     for task_id, name, queue, attempts, due in {row["task_name"]: row for row in reversed(rows)}.values():
@@ -307,19 +305,18 @@ def _retries(tx: ReadTransaction) -> list[Holdup]:
 
 def _too_late(tx: ReadTransaction) -> list[Holdup]:
     """Return one `Holdup` per rate limit for the tasks that the limit delays beyond their deadline."""
-    waits = "FROM waits WHERE event_name >= ? AND event_name < ? ORDER BY event_name DESC LIMIT ?"
+    waits = "waits WHERE event_name >= ? AND event_name < ? ORDER BY event_name DESC"
     events = (RATE_EVENT, RATE_EVENT + LAST_CHARACTER)
     rows = tx.rows(
         f"""
         SELECT t.task_id, t.task_name, t.queue, w.step_name, {RATE}
-        FROM (SELECT task_id, kind, subject, step_name, timeout_at, rate,
-            unreached {waits}) w CROSS JOIN tasks t ON t.task_id = w.task_id
+        FROM (SELECT task_id, kind, subject, step_name, timeout_at, rate, unreached FROM {waits} LIMIT ?) w
+        CROSS JOIN tasks t ON t.task_id = w.task_id
         WHERE w.rate IS NOT NULL AND w.unreached IS NULL AND t.ending IS NULL AND t.deadline_at <= w.timeout_at LIMIT ?
         """,  # noqa: S608 - constants
         (*events, _MAX_RATE_WAITS, _MAX_LATE_TASKS),
     )
-    count = f"SELECT count(*) FROM (SELECT 1 {waits}) w"  # noqa: S608 - a constant
-    is_partial = tx.count(count, (*events, _MAX_RATE_WAITS + 1)) > _MAX_RATE_WAITS
+    is_partial = tx.count_up_to(_MAX_RATE_WAITS + 1, waits, events) > _MAX_RATE_WAITS
     tx.truncated |= is_partial
     capped = is_partial or len(rows) == _MAX_LATE_TASKS
     late: defaultdict[str, dict[str, Reason]] = defaultdict(dict)
@@ -352,10 +349,8 @@ def _not_reading(tx: ReadTransaction, live: LiveTasks) -> list[Holdup]:
     )
     if ids := sorted(str(row[0]) for row in rows):
         live.read(ids)
-    by_name = defaultdict(list)
-    for reason in (chain(live.nodes, each)[0] for each in ids if each in live.nodes):
-        if reason.cause is Cause.MESSAGE:
-            by_name[reason.name].append(reason)
+    reasons = (chain(live.nodes, each)[0] for each in ids if each in live.nodes)
+    by_name = grouped((each for each in reasons if each.cause is Cause.MESSAGE), lambda each: each.name)
     return [_holdup((_with_unread(tx, each[0]),), len(each), capped=False) for each in by_name.values()]
 
 

@@ -13,6 +13,7 @@ from dura.records import Cause, CountRow, DeferredTasks, Lease, PoolRow, QueueRo
 from dura.records.pools import MAX_WAITING_ASYNC_TASKS, MAX_WAITING_THREADS, last_to_end, taking_tasks
 from dura.records.reasons import LATE_SECONDS, LONG_WAIT_SECONDS
 from dura.records.rows import strangers
+from dura.store.queries.rows import grouped
 from dura.store.queries.why.chains import TROUBLE, Wait, rank
 from dura.store.queries.why.running import RunningTasks
 
@@ -52,23 +53,18 @@ class ReadyTasks:
             for each in around.workers
             if each.last_seen and self._tx.age(each.last_seen) < LONG_WAIT_SECONDS
         }
-        self._deferred: defaultdict[str, list[DeferredTasks]] = defaultdict(list)
-        for each in around.deferred:
-            self._deferred[each.name].append(each)
+        self._deferred = grouped(around.deferred, lambda each: each.name)
+        lending = [lease for lease, _ in held if lease.awaited_task is not None]
+        self._lending = grouped(lending, lambda lease: lease.worker_id)
+        """The leases of the tasks that wait for other tasks, by worker. They occupy no worker and no slot."""
+        self._lent_slots = Counter(lease.queue for lease in lending)
+        self._awaited = {lease.awaited_task.task_id for lease in lending if lease.awaited_task}
         self._by_worker: defaultdict[str, list[Reason]] = defaultdict(list)
         self._by_queue: defaultdict[str, list[Reason]] = defaultdict(list)
-        self._lending: defaultdict[str, list[Lease]] = defaultdict(list)
-        """The leases of the tasks that wait for other tasks, by worker. They occupy no worker and no slot."""
-        self._lent_slots = Counter[str]()
-        self._awaited: set[str] = set()
         for lease, wait in held:
-            if lease.awaited_task is not None:
-                self._lending[lease.worker_id].append(lease)
-                self._lent_slots[lease.queue] += 1
-                self._awaited.add(lease.awaited_task.task_id)
-                continue
-            self._by_worker[lease.worker_id].append(wait.reason)
-            self._by_queue[lease.queue].append(wait.reason)
+            if lease.awaited_task is None:
+                self._by_worker[lease.worker_id].append(wait.reason)
+                self._by_queue[lease.queue].append(wait.reason)
         reasons = {lease.task_id: wait.reason for lease, wait in held}
         for worker in around.workers:
             if worker.stale and worker.stale.task_id in reasons:

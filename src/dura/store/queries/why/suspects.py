@@ -90,9 +90,10 @@ def waiting_for_non_children(tx: ReadTransaction) -> list[str]:
         """,  # noqa: S608 - constants
         (ENDED, ENDED + LAST_CHARACTER, _MAX_SEARCHED_ROWS, _MAX_FOUND_TASKS + 1),
     )
-    searched = tx.count(
-        f"SELECT count(*) FROM ({_WAITS}) w",  # noqa: S608 - a constant
-        (ENDED, ENDED + LAST_CHARACTER, _MAX_SEARCHED_ROWS + 1),
+    searched = tx.count_up_to(
+        _MAX_SEARCHED_ROWS + 1,
+        "waits WHERE event_name >= ? AND event_name < ? ORDER BY event_name",
+        (ENDED, ENDED + LAST_CHARACTER),
     )
     tx.truncated |= searched > _MAX_SEARCHED_ROWS or len(rows) > _MAX_FOUND_TASKS
     return [row[0] for row in rows]
