@@ -41,7 +41,7 @@ def monitor(path: str, engine: DurableEngine, clock: ManualClock) -> Iterator[Mo
 
 
 def test_a_query_that_runs_out_of_time_keeps_its_rows_and_the_transaction(monitor: Monitor) -> None:
-    def query(tx: ReadTransaction, _: object) -> None:
+    def query(tx: ReadTransaction) -> None:
         before = tx.stream("SELECT generate_series(1, 1000)")
         assert next(before)[0] == 1
         tx._part_seconds = 2.0
@@ -58,9 +58,7 @@ def test_a_query_that_runs_out_of_time_keeps_its_rows_and_the_transaction(monito
 
 
 def test_a_scan_reads_only_as_far_as_it_is_used(monitor: Monitor) -> None:
-    assert (
-        monitor._read(lambda tx, _: tx.count("SELECT 1000 / (1000 - n) FROM generate_series(1, 1000) n")) == 1
-    )
+    assert monitor._read(lambda tx: tx.count("SELECT 1000 / (1000 - n) FROM generate_series(1, 1000) n")) == 1
 
 
 def test_only_a_star_is_special_in_a_pattern(engine: DurableEngine, monitor: Monitor) -> None:
