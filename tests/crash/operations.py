@@ -21,7 +21,7 @@ from dura.store import schedules
 from dura.store.claim import ClaimRequest
 from dura.store.held import require_held
 from dura.store.history import restart
-from dura.store.waits import Wait, wait_for_any
+from dura.store.waits import Wait, resolve_waits_or_park
 from model.families import PARTS, Program
 from model.limits import spawn_limited
 from support.claims import claim
@@ -222,7 +222,7 @@ def _poll(engine: DurableEngine, facts: Facts) -> object:
         run_id=facts["run_id"], token=facts["claim_token"], task_id=facts["task_id"], step="new", **POLL._asdict(),
         timeout_seconds=30, lease_seconds=None, polled_at=engine.database.now(),
     )  # fmt: skip
-    return engine.database.write(lambda tx: wait_for_any(tx, [wait]))
+    return engine.database.write(lambda tx: resolve_waits_or_park(tx, [wait])).parked
 
 
 def _restart(engine: DurableEngine, facts: Facts) -> None:

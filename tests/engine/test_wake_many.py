@@ -7,7 +7,7 @@ import pytest
 from dura import ClaimedTask, DurableEngine
 from dura.base.address import is_server
 from dura.db.work_signal import WorkSignal
-from dura.store import waits
+from dura.store import events
 from support.claims import at_once, claim, started
 from support.clocks import ManualClock
 from support.stores import Address, plain, rows
@@ -17,8 +17,8 @@ from support.stores import Address, plain, rows
 def batch(path: Address, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> int:
     """How many waiters one transaction wakes. Parking them takes long, so few, unless a test on a file asks for all."""
     if is_server(str(path)) or getattr(request, "param", None) != "full size":
-        monkeypatch.setattr(waits, "_WAKE_BATCH", 21)
-    return waits._WAKE_BATCH
+        monkeypatch.setattr(events, "_WAKE_BATCH", 21)
+    return events._WAKE_BATCH
 
 
 def park(
@@ -43,9 +43,9 @@ def has_chores(engine: DurableEngine) -> bool:
     return bool(rows(engine.db_path, "SELECT 1 FROM dura_chores"))
 
 
-def emit_and_die(engine: DurableEngine, payload: str = '"payload"') -> waits.Emission:
+def emit_and_die(engine: DurableEngine, payload: str = '"payload"') -> events.Emission:
     """The first transaction of an emit, after which the emitter is gone."""
-    return engine.database.write(lambda tx: waits.emit(tx, "e", payload, None))
+    return engine.database.write(lambda tx: events.emit(tx, "e", payload, None))
 
 
 def drained(engine: DurableEngine) -> list[object]:
@@ -133,7 +133,7 @@ def test_unfinished_wakes_of_several_events_are_all_finished(
 ) -> None:
     park(engine, batch + 10)
     park(engine, batch + 10, event="f")
-    engine.database.write(lambda tx: waits.emit(tx, "f", "1", None))
+    engine.database.write(lambda tx: events.emit(tx, "f", "1", None))
     emit_and_die(engine)
     assert sleeping(path) == 20
     at_once(engine, lambda: [claim(engine) for _ in range(2 * batch + 20)])
@@ -180,6 +180,18 @@ def test_rewriting_the_store_does_not_lose_the_place_of_an_unfinished_wake(
     emit_and_die(engine)
     engine.compact()
     assert drained(engine) == ["payload"] * (batch + 2)
+
+
+def test_an_unfinished_wake_ends_if_its_event_was_deleted(
+    engine: DurableEngine, batch: int, path: Address
+) -> None:
+    park(engine, batch + 2)
+    emit_and_die(engine)
+    with plain(path) as other:
+        other.execute("DELETE FROM events")
+    assert not engine.database.write(lambda tx: events.finish_wake(tx, "e")).woken
+    with plain(path) as other:
+        assert other.execute("SELECT count(*) FROM dura_chores").fetchone() == (0,)
 
 
 def test_a_wake_does_not_touch_runs_that_were_cancelled_between_its_transactions(

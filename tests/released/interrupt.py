@@ -35,7 +35,7 @@ def interrupt(engine: DurableEngine, world: World) -> None:
 
     with (
         suppress(Killed),
-        patch.multiple("dura.store.waits", _WAKE_BATCH=1, finish_wake=die),
+        patch.multiple("dura.store.events", _WAKE_BATCH=1, finish_wake=die),
     ):
         app.emit("crowd", "at last")
 

@@ -3,7 +3,7 @@
 import re
 
 from dura import Context, Dura, WorkflowSuspended, process_task
-from dura.store.waits import Wait, wait_for_any
+from dura.store.waits import Wait, resolve_waits_or_park
 from support.stores import rows
 from tui.harness import caught_up, in_dialog, monitor, text, until
 
@@ -59,7 +59,7 @@ def _post(engine, task):
     claim = {"run_id": task.run_id, "token": task.claim_token, "task_id": task.task_id, "lease_seconds": None}
     events = [f"{word}:{task.params['number']}" for word in ("approved", "rejected")]
     waits = [Wait(**claim, step=event, event=event, timeout_seconds=None) for event in events]
-    if engine.database.write(lambda tx: wait_for_any(tx, waits)) is None:
+    if engine.database.write(lambda tx: resolve_waits_or_park(tx, waits)).parked:
         raise WorkflowSuspended
 
 

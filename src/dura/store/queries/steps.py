@@ -13,9 +13,9 @@ from dura.base.states import TERMINAL, State
 from dura.db.connection import Row
 from dura.db.reading import ReadTransaction
 from dura.records import AbandonedStep, ResultForm, RetryingTasks, StepRetry, TaskRow, Waiter
+from dura.store.events import UNFIT_PAYLOAD_OF_RUN
 from dura.store.queries.presence import presences
 from dura.store.queries.rows import by_column, grouped, json_of, record
-from dura.store.waits import UNFIT_PAYLOAD_OF_RUN
 
 BACKOFF: Final = """
     r.sleep_cause = 'backoff' AS is_in_backoff,
