@@ -54,6 +54,17 @@ def test_slots_and_unfinished_emits_leave_the_state(old: Address) -> None:
     )
 
 
+def test_a_held_slot_keeps_a_key_with_unusual_characters(old: Address) -> None:
+    key = 'a "b" \\u0000 😀' + ("\0c" if isinstance(old, Path) else "")
+    [(run, task)] = rows(old, "SELECT run_id, task_id FROM runs WHERE state = 'cancelled' LIMIT 1")
+    with plain(old) as store:
+        store.execute("UPDATE tasks SET limit_key = ?, limit_count = 1 WHERE task_id = ?", (key, task))
+    slot = {"limit_key": key, "task_id": task, "worker": "w", "token": 1}
+    put_state(old, "dura.slots", {run: json.dumps(slot, ensure_ascii=False)})
+    DurableEngine(old).close()
+    assert rows(old, "SELECT holder, limit_key FROM dura_slots WHERE kind = 'held'") == [(run, key)]
+
+
 def test_each_wait_gets_the_kind_and_the_subject_that_its_event_names(old: Address) -> None:
     [(run, task)] = rows(old, "SELECT run_id, task_id FROM waits ORDER BY rowid LIMIT 1")
     expected = {
@@ -65,7 +76,11 @@ def test_each_wait_gets_the_kind_and_the_subject_that_its_event_names(old: Addre
         "dura.limit:user:7/8": ("limit", "user:7/8"),
         "dura.rate:api": ("rate", "api"),
         "paid:dura.ended:7": ("event", ""),
+        "dura.polling": ("event", ""),  # dura 1.3.0 reserved no names.
+        f"dura.children:{task}/größe: 100%_'/": ("children", "größe: 100%_'/"),
     }
+    if isinstance(old, Path):
+        expected |= {"dura.limit:ä\0b": ("limit", "ä\0b"), f"dura.children:{task}/ä\0b": ("children", "ä\0b")}
     with plain(old) as store:
         for event in expected:
             sql = "INSERT INTO waits (run_id, step_name, task_id, event_name) VALUES (?, ?, ?, ?)"

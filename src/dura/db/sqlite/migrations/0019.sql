@@ -706,7 +706,7 @@ CREATE INDEX tasks_notices ON tasks (notice_of) WHERE notice_of IS NOT NULL;
 
 
 -- Held and reserved slots get a table, and an unfinished emit is a chore, which may safely begin again.
--- A slot with damaged JSON has held no key, and is dropped.
+-- A slot with damaged JSON has held no key, and is dropped. json_extract cuts a key at a NUL, so such a key is taken from the task.
 CREATE TABLE dura_slots (
     kind        TEXT NOT NULL,
     holder      TEXT NOT NULL,
@@ -719,9 +719,12 @@ CREATE TABLE dura_slots (
     PRIMARY KEY (kind, holder)
 ) STRICT;
 
-INSERT INTO dura_slots (kind, holder, limit_key, task_id, worker, token, renewed_at, has_skipped)
+INSERT OR IGNORE INTO dura_slots (kind, holder, limit_key, task_id, worker, token, renewed_at, has_skipped)
 SELECT CASE WHEN json_extract(value, '$.worker') = '' THEN 'reserved' WHEN key LIKE '% for ancestors' THEN 'ancestors' ELSE 'held' END,
-       replace(key, ' for ancestors', ''), json_extract(value, '$.limit_key'), json_extract(value, '$.task_id'), json_extract(value, '$.worker'),
+       replace(key, ' for ancestors', ''), COALESCE((
+           SELECT t.limit_key FROM runs r JOIN tasks t ON t.task_id = r.task_id WHERE r.run_id = state.key AND instr(state.value, '\u0000') > 0
+       ), json_extract(value, '$.limit_key')),
+       json_extract(value, '$.task_id'), json_extract(value, '$.worker'),
        CAST(json_extract(value, '$.token') AS INTEGER), updated_at, CASE json_type(value, '$.has_skipped') WHEN 'true' THEN 1 ELSE 0 END
 FROM state WHERE CASE WHEN namespace = 'dura.slots' AND json_valid(value) THEN json_type(value, '$.limit_key') = 'text'
     AND json_type(value, '$.task_id') = 'text' AND json_type(value, '$.worker') = 'text' AND json_type(value, '$.token') = 'integer' END;
@@ -750,6 +753,7 @@ UPDATE waits SET question = json_set(question, '$.doubts', json((
 WHERE step_name = 'dura.undo' AND CASE WHEN json_valid(question) THEN json_type(question, '$.failed_run') = 'text' END;
 
 -- A wait says what it waits for. That was parsed from the name of its event: PREFIX, PREFIX:SUBJECT or PREFIX:TASK_ID/SUBJECT.
+-- The subject is cut from bytes, because substr ends a text at a NUL.
 ALTER TABLE waits ADD COLUMN kind TEXT NOT NULL DEFAULT 'event';
 ALTER TABLE waits ADD COLUMN subject TEXT NOT NULL DEFAULT '';
 ALTER TABLE waits ADD COLUMN answer_form TEXT;
@@ -759,9 +763,9 @@ WITH prefixes (prefix, kind) AS (
            ('dura.children:', 'children'), ('dura.limit:', 'limit'), ('dura.rate:', 'rate'), ('dura.message:', 'message')
 )
 UPDATE waits SET kind = CASE WHEN step_name = 'dura.family' AND p.kind = 'task' THEN 'family' ELSE p.kind END, subject = CASE
-    WHEN p.kind IN ('children', 'message') THEN substr(event_name, instr(event_name, '/') + 1)
-    WHEN p.kind IN ('task', 'limit', 'rate') THEN substr(event_name, length(p.prefix) + 1) ELSE '' END
-FROM prefixes p WHERE event_name >= 'dura.' AND event_name < 'dura/' AND substr(event_name, 1, length(p.prefix)) = p.prefix;
+    WHEN p.kind IN ('children', 'message') THEN CAST(substr(CAST(event_name AS BLOB), instr(CAST(event_name AS BLOB), x'2f') + 1) AS TEXT)
+    WHEN p.kind IN ('task', 'limit', 'rate') THEN CAST(substr(CAST(event_name AS BLOB), length(p.prefix) + 1) AS TEXT) ELSE '' END
+FROM prefixes p WHERE event_name >= 'dura.' AND event_name < 'dura/' AND p.prefix IN (event_name, substr(event_name, 1, instr(event_name, ':')));
 
 UPDATE waits SET answer_form = payload_form, payload_form = NULL WHERE kind = 'answer' AND payload_form IS NOT NULL;
 
