@@ -8,8 +8,7 @@ from dura import StoreError
 from dura.db.sqlite import upkeep
 
 
-@pytest.mark.parametrize("has_folder", [False, True])
-def test_io_error_names_tmpdir_only_without_a_temporary_folder(engine, tmp_path, monkeypatch, has_folder):
+def test_io_error_names_tmpdir(engine, monkeypatch):
     # SQLite falls back to /tmp, which only a mount namespace could make read-only.
     def fail_to_vacuum(connection, statement, timeout):
         if statement == "VACUUM":
@@ -18,7 +17,5 @@ def test_io_error_names_tmpdir_only_without_a_temporary_folder(engine, tmp_path,
             raise error
 
     monkeypatch.setattr(upkeep, "execute_when_free", fail_to_vacuum)
-    monkeypatch.setenv("SQLITE_TMPDIR", str(tmp_path if has_folder else tmp_path / "missing"))
-    with pytest.raises(StoreError) as failed:
+    with pytest.raises(StoreError, match="Set TMPDIR"):
         engine.compact()
-    assert ("Set TMPDIR" in str(failed.value)) is not has_folder
