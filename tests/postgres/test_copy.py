@@ -416,6 +416,15 @@ def test_store_of_1_3_0_moves_after_its_upgrade_and_keeps_no_password(
     assert "hunter2" not in repr((done, dump(file), dump(path)))
 
 
+@pytest.mark.parametrize("key", ['a"b', "a\\", "\\n", "a\nb", "\x01", "NULL", "{é,\u2028}", " "])
+def test_text_arrives_unchanged_beside_nulls(dura: Command, tmp_path: Path, path: str, key: str) -> None:
+    with closing(DurableEngine(file := tmp_path / "shop.db")) as source:
+        source.spawn_many({"name": "one", "params": key} for _ in range(2))
+    rows(file, "UPDATE tasks SET idempotency_key = ? WHERE rowid = 1", key)
+    assert dura("copy", file, path).code == 0
+    assert rows(path, "SELECT idempotency_key FROM tasks ORDER BY rowid") == [(key,), (None,)]
+
+
 def test_copy_is_not_taken_for_a_backup(dura: Command, tmp_path: Path, path: str) -> None:
     assert "VACUUM INTO" in dura("copy", tmp_path / "shop.db", tmp_path / "backup.db").err
     assert {dura("copy", path, *rest).code for rest in ([], [path], ["new.db", "--abort"])} == {2}

@@ -89,9 +89,8 @@ ILLEGAL = {
     "an attempt before the first": f"UPDATE runs SET attempt = 0 {of('pending')}",
     "fewer than no reclaims of a run": "UPDATE runs SET reclaims = -1",
     "fewer than no deferrals": "UPDATE runs SET deferrals = -1",
-    "one attempt twice": f"INSERT INTO runs SELECT 'twice', task_id, attempt, state, claimed_by, claim_expires_at, "
-    "available_at, wake_event, event_payload, started_at, completed_at, failed_at, result, failure_reason, priority, "
-    f"queue, claim_token, reclaims, sleep_cause, deferrals, unfit, unreached, progress, log, lost, NULL, NULL, NULL, NULL, NULL FROM runs {of('pending')}",
+    "one attempt twice": "INSERT INTO runs (run_id, task_id, attempt, state, available_at) "
+    f"SELECT 'twice', task_id, attempt, state, available_at FROM runs {of('pending')}",
     "a claim that does not raise the token": f"UPDATE runs SET state = 'running', claimed_by = 'old', claim_expires_at = "
     f"'2027-01-01T00:00:00.000000+00:00', started_at = '2026-01-01T00:00:00.000000+00:00' {of('pending')}",
     # the rest
@@ -145,7 +144,8 @@ RECEIVED = (
 
 BREACHES = {
     "no run sleeps although a message of its topic came in time": [
-        f"{message()} UPDATE waits SET event_name = 'dura.message:' || task_id || '/t'; "
+        f"{message()} UPDATE waits SET event_name = 'dura.message:' || task_id || '/t', "
+        "kind = 'message', subject = 't'; "
         f"UPDATE runs SET wake_event = 'dura.any' {of('waiting')}",
     ],
     "every message and item belongs to a task": [message(task_id="'ghost'"), item(task_id="'ghost'")],
@@ -187,14 +187,18 @@ BREACHES = {
         "INSERT INTO events (event_name, emitted_at) VALUES ('e', '2026-01-01T00:00:00.000000+00:00')",
     ],
     "no run sleeps on children that have all ended": [
-        "UPDATE waits SET event_name = 'dura.children:' || task_id || '/s'; "
+        "UPDATE waits SET event_name = 'dura.children:' || task_id || '/s', kind = 'children', subject = 's'; "
         f"UPDATE runs SET wake_event = 'dura.all' {of('waiting')}",
     ],
     "a task whose end a run sleeps on will wake it": [
-        f"UPDATE waits SET event_name = 'dura.ended:ghost'; UPDATE runs SET wake_event = 'dura.all' {of('waiting')}",
+        "UPDATE waits SET event_name = 'dura.ended:ghost', kind = 'task', subject = 'ghost'; "
+        f"UPDATE runs SET wake_event = 'dura.all' {of('waiting')}",
     ],
     "a child names its parent and the step that spawned it": ["UPDATE tasks SET parent_id = 'ghost'"],
-    "a poll knows when it has asked, and when it asks again": ["UPDATE waits SET event_name = 'dura.poll'"],
+    "a poll knows when it has asked, and when it asks again": [
+        "UPDATE waits SET event_name = 'dura.poll', kind = 'poll'"
+    ],
+    "the kind and the subject of a wait agree with its event": ["UPDATE waits SET event_name = 'dura.poll'"],
     "every wait belongs to its task's latest run": ["UPDATE waits SET run_id = 'other'"],
     "no wait outlives its task's end": [
         "INSERT INTO waits (run_id, step_name, task_id, event_name, timeout_at) SELECT last_attempt_run, 's', task_id, 'e', NULL FROM tasks WHERE task_name = 'failed'",

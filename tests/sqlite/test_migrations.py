@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -58,6 +59,30 @@ def make(path: Path, version: int) -> None:
     engine.spawn_task(name="pending", params=None)
     engine.close()
     take_back(path, version)
+
+
+def test_the_last_migration_takes_linear_time(tmp_path: Path) -> None:
+    def instructions(tasks: int) -> int:
+        with closing(DurableEngine(path := tmp_path / f"{tasks}.db", synchronous="NORMAL")) as engine:
+            for number in range(tasks):
+                task = started(engine, max_attempts=1)
+                engine.checkpoint(task_id=task.task_id, step_name="s", fn=list, owner_run_id=task.run_id)
+                if number % 2:
+                    engine.fail_run(run_id=task.run_id, reason={"type": "ValueError"})
+                else:
+                    engine.await_event(
+                        run_id=task.run_id, task_id=task.task_id, step_name="w", event_name="e"
+                    )
+        take_back(path, schema_version.VERSION - 1)
+        ticks: list[None] = []
+        with plain(path) as connection:
+            connection.set_progress_handler(lambda: ticks.append(None), 10)
+            connection.execute("BEGIN")
+            versions.migrate(connection, schema_version.VERSION - 1)
+        return len(ticks)
+
+    small, middle, large = map(instructions, (50, 100, 150))
+    assert large - middle < 1.1 * (middle - small)
 
 
 def schema(path: Path) -> dict[str, set[Any]]:

@@ -36,6 +36,5 @@ def test_outcomes_look_the_same_before_and_after_the_upgrade(
     restore(store, path)
     before = finished_steps(path, clock)
     DurableEngine(path, clock=clock).close()
-    rows(path, "DELETE FROM dura_failed_calls")  # Only the upgrade derives these from the runs.
     assert before
     assert finished_steps(path, clock) == before
