@@ -3,14 +3,22 @@
 from __future__ import annotations
 
 import json
+from contextlib import closing
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from dura import DurableEngine
-from dura.store import cleanup
+from dura import DurableEngine, Every
+from dura.app.maintenance.scheduler import Scheduler
+from dura.base.clock import from_text
+from dura.base.ids import new_ids
+from dura.db import tables
+from dura.engine import new_task
+from dura.store import cleanup, schedules
 from released.dumps import restore
+from support.clocks import ManualClock
 from support.stores import Address, plain, rows
 
 EARLIER = "2026-03-01T00:00:00.000000+00:00"
@@ -69,6 +77,66 @@ def test_a_declared_schedule_gets_its_task_and_its_due_time_unless_it_is_paused(
     task = stored["task"]["task_name"]
     assert rows(path, found) == [(task, stored["next_at"], "slow"), (task, None, None)]
     assert rows(path, "SELECT name FROM dura_schedules WHERE added = 1 ORDER BY name") == added
+
+
+@pytest.mark.parametrize("is_registered_again", [False, True])
+def test_a_declared_schedule_spawns_one_task_for_the_due_time_that_it_had(
+    path: Address, clock: ManualClock, is_registered_again: bool
+) -> None:
+    [(text,)] = rows(path, "SELECT value FROM state WHERE namespace = 'dura.schedules' AND key = 'nightly'")
+    due = json.loads(text)["next_at"]
+    clock.moment = from_text(due) + timedelta(hours=1)
+    with closing(DurableEngine(path, clock=clock)) as engine:
+        for (task_id,) in rows(
+            path, "SELECT task_id FROM tasks WHERE schedule = 'nightly' AND terminal_at IS NULL"
+        ):
+            engine.cancel_task(task_id, undo=False)
+        for _ in range(2):
+            if is_registered_again:
+                declared = {"nightly": (Every(86_400), new_task(new_ids(2), name="nightly", params={}))}
+                Scheduler(engine, "released", declared)
+            engine.database.write(lambda tx: schedules.spawn_due(tx, "nightly"))
+    assert rows(
+        path, "SELECT schedule FROM tasks WHERE scheduled_for >= ? AND task_name = 'nightly'", due
+    ) == [("nightly",)]
+
+
+def test_a_retention_still_protects_its_tasks_and_a_damaged_one_all_of_them(
+    path: Address, clock: ManualClock
+) -> None:
+    former = {"of_failed": False, "retention": 30 * 86_400, "until": "2026-03-03T00:00:00.000000+00:00"}
+    rule = {"app": "released", "retention": None, "failure_retention": None, "options": [], "former": []}
+    add_state(path, "dura.retentions", "kept_formerly", rule | {"former": [former]})
+    add_state(
+        path, "dura.retentions", "kept_own", rule | {"retention": 30 * 86_400, "options": ["retention"]}
+    )
+    add_state(path, "dura.retentions", "kept_damaged", '{"retention": ')
+    clock.moment = from_text("2026-03-02T00:00:00.000000+00:00")
+    with closing(DurableEngine(path, clock=clock)) as engine:
+        for name in ("kept_formerly", "kept_own", "kept_damaged", "kept_not"):
+            engine.cancel_task(engine.spawn_task(name=name, params=None).task_id)
+        clock.advance(10 * 86_400)
+        engine.cleanup(timedelta(days=1))
+    left = rows(path, "SELECT task_name FROM tasks WHERE task_name LIKE 'kept%' ORDER BY task_name")
+    assert left == [("kept_damaged",), ("kept_formerly",), ("kept_own",)]
+
+
+def test_the_next_cleanup_finishes_an_interrupted_erasure_in_every_table(
+    path: Address, clock: ManualClock
+) -> None:
+    [(erased,)] = rows(path, "SELECT key FROM state WHERE namespace = 'dura.removals'")
+    family = [
+        erased,
+        *(child for (child,) in rows(path, "SELECT task_id FROM tasks WHERE parent_id = ?", erased)),
+    ]
+    clock.moment = from_text(EARLIER) + timedelta(hours=1)
+    with closing(DurableEngine(path, clock=clock)) as engine:
+        assert engine.cleanup(timedelta(days=365)) == 0
+    assert len(family) > 1
+    with plain(path) as store:
+        for table in tables.ALL.keys() - {"dura_audit", "dura_audit_targets"}:
+            stored = repr(store.execute(f"SELECT * FROM {table}").fetchall())
+            assert not any(task_id in stored for task_id in family), table
 
 
 def test_cleanup_keeps_its_chores_its_counts_and_its_progress(path: Address) -> None:

@@ -54,7 +54,9 @@ def test_each_migration_adds_the_tables_and_the_column_that_are_listed_for_it(se
     assert names == (tables.IN_FILES if server is None else tables.ON_SERVERS) - tables.RENAMED
     for name, table in tables.ALL.items():
         assert {(name, column) for column in table.key + table.all_json} <= set(history[VERSION])
-        assert table.belongs_to_task == (name != "tasks" and (name, "task_id") in history[VERSION])
+        # A slot and a stale run describe a function that still executes, even if its task has been removed.
+        is_apart = name in ("tasks", "dura_slots", "dura_stale_runs")
+        assert table.belongs_to_task == (not is_apart and (name, "task_id") in history[VERSION])
 
 
 @pytest.mark.parametrize("name", tables.ALL)
