@@ -16,6 +16,7 @@ from cli.shop import Command, Shop
 from dura import Context, Dura, DurableEngine, GiveUp, Notice, process_task
 from dura.base.clock import system_clock
 from dura.cli import removing
+from dura.store.pools import StaleThread, report_stale
 from dura.testing import Sandbox
 from support import forked
 from support.clocks import ManualClock
@@ -98,7 +99,8 @@ def confirm(monkeypatch: pytest.MonkeyPatch, answer: str, meanwhile: Callable[[]
 def test_no_row_and_after_compaction_no_byte_holds_a_value_of_a_removed_task(
     dura: Command, orders: Orders, line: str
 ) -> None:
-    orders.fail(dura, SECRET, SECRET)
+    stale = StaleThread(task_id=orders.fail(dura, SECRET, SECRET), step_name=f"mail {SECRET}")
+    orders.app.engine.database.write(lambda tx: report_stale(tx, {"killed": stale}))
     orders.fail(dura, "8", "another")
     assert dura("acknowledge", orders.path, "--filter", "name:order", "--json").code == 0
     assert dura("requeue", orders.path, "--filter", line).code == 0
