@@ -8,7 +8,7 @@ change the store.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, fields
 
 from dura.base.reserved import UNDO_QUESTION
 from dura.base.states import OutcomeKind
@@ -42,9 +42,6 @@ def position_to_judge(connection: Connection, task_id: str) -> Position | None:
     position = read_position(connection, task_id)
     if position is None or UNDO_QUESTION not in position.history.waits:
         return position
-    position = replace(
-        position, waits={step: each for step, each in position.waits.items() if step != UNDO_QUESTION}
-    )
     history = position.history
     del history.waits[UNDO_QUESTION]
     # After a cancellation, the task runs its undo steps whatever the answer is.
