@@ -23,7 +23,7 @@ class Tree:
 
 
 def forms(app):
-    found = rows(app.engine.database.path, "SELECT step_name, result_form FROM dura_calls")
+    found = rows(app.engine.database.path, "SELECT step_name, result_form FROM dura_calls WHERE tried = 1")
     return {step: form and json.loads(form) for step, form in found}
 
 
