@@ -23,13 +23,9 @@ def failed_calls(tx: ReadTransaction, task_id: str) -> tuple[FailedCall, ...]:
         """,
         (task_id, MAX_CALLS_PER_TASK),
     )
+    renamed = "SELECT was, checkpoint_name FROM checkpoints WHERE task_id = ? AND was IS NOT NULL"
+    names = {row[0]: str(row[1]) for row in tx.rows(renamed, (task_id,))} if rows else {}
     calls = [record(FailedCall, row, **_error_fields(json_of(row["error"]))) for row in reversed(rows)]
-    if not calls:
-        return ()
-    renamed = tx.rows(
-        "SELECT was, checkpoint_name FROM checkpoints WHERE task_id = ? AND was IS NOT NULL", (task_id,)
-    )
-    names = {row[0]: str(row[1]) for row in renamed}
     return tuple(replace(call, step_name=names.get(call.step_name, call.step_name)) for call in calls)
 
 

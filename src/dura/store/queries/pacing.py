@@ -34,7 +34,7 @@ def rate_in(row: Row) -> RateWait | None:
     if row["kind"] != WaitKind.RATE:
         return None
     stored = json_of(row["rate"])
-    per = field_of(stored, "per", float) or field_of(stored, "per", int) or 0
+    per = field_of(stored, "per", float) or 0
     return RateWait(
         key=str(row["subject"]),
         count=field_of(stored, "count", int),

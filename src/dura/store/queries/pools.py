@@ -19,7 +19,7 @@ from dura.db.reading import ReadTransaction
 from dura.records import BlockedLoop, PoolRow, RegisteredTask, StackFrame, StepInProgress
 from dura.records.pools import living
 from dura.store.pools import SILENT_SECONDS
-from dura.store.queries.rows import field_of, json_of, moment_of, object_of, record
+from dura.store.queries.rows import field_of, moment_of, names_in, object_of, record
 
 _read: Final[WeakKeyDictionary[ReadTransaction, tuple[PoolRow, ...]]] = WeakKeyDictionary()
 """The cached result of `pools` for each transaction.
@@ -108,10 +108,10 @@ def steps_in_progress(activity: str | None, claim_token: int) -> tuple[StepInPro
             attempts=field_of(step, "attempts", int),
             stack=stack_in(step.get("stack")),
             stack_at=moment_of(step.get("stack_at")),
-            sleep_seconds=sleeps if isinstance(sleeps := step.get("sleeps"), int | float) else None,
+            sleep_seconds=field_of(step, "sleeps", float),
             logged_at=moment_of(step.get("logged_at")),
         )
-        for step in map(_object, _list(stored.get("steps")))
+        for step in map(_object, field_of(stored, "steps", list) or ())
     )
 
 
@@ -168,15 +168,15 @@ def _pool(row: Row, presence: str) -> PoolRow:
         presence=presence,
         lost_at=moment_of(row["seen_at" if row["lock_number"] is None else "missed_at"]) if is_lost else None,
         draining_at=moment_of(row["draining_at"] or row["stop_asked_at"]),
-        worker_ids=_names(row["workers"]),
-        queues=None if row["queues"] is None else _names(row["queues"]),
+        worker_ids=names_in(row["workers"]) or (),
+        queues=None if row["queues"] is None else names_in(row["queues"]) or (),
         task_names=tuple(tasks),
         async_names=tuple(name for name, is_async in tasks.items() if is_async),
-        schedules=_names(row["schedules"]),
+        schedules=names_in(row["schedules"]) or (),
         blocked=loop if blocked and lives else None,
         serving_error=str(failure.get("error")) if failure else None,
         serving_failed_at=moment_of(failure.get("since")),
-        left_names=tuple(map(str, _list(failure.get("tasks")))),
+        left_names=tuple(map(str, field_of(failure, "tasks", list) or ())),
     )
 
 
@@ -196,7 +196,7 @@ def _registered(name: str, stored: dict[str, Any], pool: PoolRow) -> RegisteredT
 def stack_in(stored: Any) -> tuple[StackFrame, ...]:
     """Convert a stored stack trace to `StackFrame` records, skipping damaged frames."""
     frames = []
-    for frame in _list(stored):
+    for frame in stored if isinstance(stored, list) else ():
         match frame:
             case [str(path), int(line), str(function), str(code), bool(own)]:
                 frames.append(StackFrame(path=path, line=line, function=function, code=code, own=own))
@@ -205,13 +205,5 @@ def stack_in(stored: Any) -> tuple[StackFrame, ...]:
     return tuple(frames)
 
 
-def _names(text: str | None) -> tuple[str, ...]:
-    return tuple(map(str, _list(json_of(text))))
-
-
 def _object(value: Any) -> dict[str, Any]:
     return value if isinstance(value, dict) else {}
-
-
-def _list(value: Any) -> list[Any]:
-    return value if isinstance(value, list) else []

@@ -130,8 +130,9 @@ def object_of(text: str | None) -> dict[str, Any]:
 
 def field_of(document: Any, name: str, kind: type[R]) -> R | None:
     """Return a field of a decoded JSON object, or None if it is missing or has another type."""
-    value = document.get(name) if isinstance(document, dict) else None
-    return value if type(value) is kind else None
+    value: Any = document.get(name) if isinstance(document, dict) else None
+    is_number = kind is float and type(value) is int  # JSON does not tell 60.0 from 60.
+    return value if is_number or type(value) is kind else None
 
 
 def error_in(row: Row) -> str:
@@ -139,7 +140,7 @@ def error_in(row: Row) -> str:
     return ": ".join(str(part) for part in (row["type"], row["message"]) if part)
 
 
-def declared_steps(text: str | None) -> tuple[str, ...] | None:
-    """Return a task's declared step names; None if it declares none."""
-    steps = json_of(text)
-    return tuple(map(str, steps)) if isinstance(steps, list) else None
+def names_in(text: str | None) -> tuple[str, ...] | None:
+    """Decode a stored list of names, such as a task's declared steps. Return None if there is no list."""
+    names = json_of(text)
+    return tuple(map(str, names)) if isinstance(names, list) else None
