@@ -101,6 +101,9 @@ class Store:
             self.connection.execute(
                 statement, {"size": size, "now": NOW.strftime("%Y-%m-%d %H:%M:%S"), "soon": soon}
             )
+        self.connection.execute(
+            "UPDATE runs SET error_type = json_extract(failure_reason, '$.type') WHERE state = 'failed'"
+        )
         for _, index in indexes:
             self.connection.execute(index)
         self.connection.execute("COMMIT")
