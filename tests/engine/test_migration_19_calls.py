@@ -111,3 +111,20 @@ def test_a_copy_of_a_copy_names_its_own_original_and_its_kept_work_has_no_name(p
         engine.requeue_task("third", allow=["*"])
     assert rows(path, "SELECT copied_from FROM tasks WHERE task_id = 'third'") == [("second",)]
     assert rows(path, "SELECT step_name FROM dura_discrepancies WHERE task_id = 'third'") == [("",)]
+
+
+def test_an_answer_about_a_step_does_not_hold_for_a_child_that_went_on(path: Address) -> None:
+    reason = {"type": "OSError", "in_doubt": ["stopped ship", "requeued ship"]}
+    add_task(path, "order", "{}", ending=json.dumps({"state": "failed", "reason": reason, "undone": True}))
+    add_task(path, "stopped", "cancelled", parent_id="order", parent_step="first")
+    add_task(path, "requeued", "{}", "cancelled", parent_id="order", parent_step="second")
+    rows(path, "UPDATE tasks SET state = 'pending', terminal_at = NULL WHERE task_id = 'requeued'")
+    rows(path, "UPDATE runs SET state = 'pending' WHERE run_id = 'requeued-2'")
+    mark = {"checkpoint_name": "begins irreversible step: ship", "state": '{"returned": "doubted"}'}
+    for child in ("stopped", "requeued"):
+        insert(path, "checkpoints", task_id=child, kind="write", updated_at=EARLIER, **mark)
+    upgrade(path)
+    doubted = (
+        "SELECT task_id, doubt FROM dura_calls WHERE task_id IN ('stopped', 'requeued') ORDER BY task_id"
+    )
+    assert rows(path, doubted) == [("requeued", "asked"), ("stopped", "dismissed")]

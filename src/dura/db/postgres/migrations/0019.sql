@@ -160,7 +160,8 @@ DO $$ BEGIN
 
     UPDATE dura_calls SET doubt = 'dismissed' WHERE effect IS NOT NULL AND task_id || ' ' || step_name IN (
         SELECT s.value FROM tasks t, sqlite_json_each(value_at(t.ending, '$.reason.in_doubt')::text) s
-        WHERE strpos(t.ending, '"in_doubt"') > 0);
+        WHERE strpos(t.ending, '"in_doubt"') > 0)
+    AND (SELECT d.ending IS NOT NULL OR d.terminal_at IS NOT NULL FROM tasks d WHERE d.task_id = dura_calls.task_id);
 END $$;
 
 -- A payload's classes have a column. A message had its class in a note inside its JSON, and an answer in a key beside it.

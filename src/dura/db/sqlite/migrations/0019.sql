@@ -200,8 +200,10 @@ UPDATE dura_calls SET doubt = 'asked' WHERE effect IS NOT NULL AND doubt IS NULL
     WHERE w.step_name = 'dura.undo');
 
 -- The answer that a step has not happened was known only from the reason in the ending of the task that had asked.
+-- It does not hold for a descendant that is still working, which may have called the step again since.
 UPDATE dura_calls SET doubt = 'dismissed' WHERE effect IS NOT NULL AND task_id || ' ' || step_name IN (
-    SELECT s.value FROM tasks t, json_each(CASE WHEN json_valid(t.ending) THEN t.ending END, '$.reason.in_doubt') s);
+    SELECT s.value FROM tasks t, json_each(CASE WHEN json_valid(t.ending) THEN t.ending END, '$.reason.in_doubt') s)
+AND (SELECT d.ending IS NOT NULL OR d.terminal_at IS NOT NULL FROM tasks d WHERE d.task_id = dura_calls.task_id);
 
 -- A payload's classes have a column. A message had its class in a note inside its JSON, and an answer in a key beside it.
 ALTER TABLE events ADD COLUMN classes TEXT;
