@@ -84,7 +84,8 @@ def content(address: Any) -> dict[str, list[tuple[Any, ...]]]:
     }
     own = ("dura.schema",)
     found["dura_meta"] = [row for row in found["dura_meta"] if row[1] not in ("copy", "upgrade")]
-    found["state"] = [row for row in found["state"] if row[1] not in own and '"action": "copy"' not in row[3]]
+    found["state"] = [row for row in found["state"] if row[1] not in own]
+    found["dura_audit"] = [row for row in found["dura_audit"] if row[4] != "copy"]
     return found
 
 
@@ -232,7 +233,7 @@ def test_the_history_of_steps_arrives_and_their_keys_stay(
         source.database.write(partial(series.replace_periods, name="bill", before=[], after=[minute]))
     before = content(pair[0])
     copied = dura("copy", *pair, "--json").json["rows"]
-    assert (copied["dura_calls"], copied["dura_failed_calls"], copied["dura_series"]) == (5, 2, 1)
+    assert (copied["dura_calls"], copied["dura_failed_calls"], copied["dura_series"]) == (8, 2, 1)
     assert content(pair[1]) == before
     with closing(DurableEngine(pair[1], clock=clock)) as target:
         app.use(target)

@@ -135,6 +135,10 @@ TABLES = (
     "dura_failed_calls",
     "dura_series",
     "dura_discrepancies",
+    "dura_chores",
+    "dura_definitions",
+    "dura_health",
+    "dura_removed_counts",
 )
 
 
