@@ -204,8 +204,10 @@ def result_of(
     if notes.lease_seconds is not None and not notes.renew_at:
         notes.renew_at = next_renewal(notes.expires_at, notes.lease_seconds)
     code, role, _ = provenance or (None, None, None)
-    lease = notes.lease_seconds, notes.renew_at
-    return Result(step, value, holder.run_id, task_id, holder.token, cached, *lease, took, code, role)
+    run_id, token, _ = holder
+    return Result(
+        step, value, run_id, task_id, token, cached, notes.lease_seconds, notes.renew_at, took, code, role
+    )
 
 
 def note_stored(database: Backend, notes: ClaimNotes, steps: Iterable[str]) -> None:

@@ -7,8 +7,9 @@ step's name. Other values do not count, since a setting or a host's name may dif
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import EnumType
+from functools import lru_cache, partial
 from inspect import getattr_static
 from types import FunctionType, ModuleType
 from typing import Any, Final
@@ -47,18 +48,23 @@ class StepChecksums:
                         self._names.append(name)
                     else:
                         self._texts += _texts_in(value, is_constant=name.isupper())
-        self._known: tuple[list[Any] | None, list[str]] = None, []
-        """The values that those globals had last, and the parts of all texts at that time."""
+        self._known: tuple[list[Any] | None, Callable[[str], str]] = None, str
+        """The values that those globals had last, and what computes a step's checksum for these values."""
 
     def of(self, step: str) -> str:
         """Return the checksum for the step with this name."""
-        values, (known, parts) = list(map(dict.get, self._modules, self._names)), self._known
+        values, (known, checksum) = list(map(dict.get, self._modules, self._names)), self._known
         if values != known:
             texts = [*self._texts, *(each for each in values if type(each) is str)]
             parts = sorted(part for text in texts for part in _FIELD.split(text) if part)
-            self._known = values, parts
-        spelled = "\0".join(filter(step.__contains__, parts))
-        return f"{crc32(spelled.encode(errors='replace'), self._code):08x}"
+            checksum = lru_cache(partial(_checksum, self._code, parts))
+            self._known = values, checksum
+        return checksum(step)
+
+
+def _checksum(code: int, parts: Sequence[str], step: str) -> str:
+    spelled = "\0".join(filter(step.__contains__, parts))
+    return f"{crc32(spelled.encode(errors='replace'), code):08x}"
 
 
 def _modules_of(functions: Sequence[FunctionType], names: set[str]) -> Iterator[dict[str, Any]]:
