@@ -448,6 +448,7 @@ async def test_a_stop_key_ends_a_long_order(
     path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bulks, "BATCH", 1)
+    monkeypatch.setattr(performing, "_MAX_TOGETHER", 1)
     for _ in range(40):
         fail(engine, "E")
     async with running(path, clock) as pilot:
