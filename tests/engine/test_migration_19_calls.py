@@ -9,7 +9,7 @@ import pytest
 from dura.errors import ActionRefused
 from dura.store import doubts, undo_question
 from dura.store.checkpoints import Holder
-from engine.test_migration_19 import EARLIER, LATER, add_task, insert, upgrade, upgraded
+from engine.old_rows import EARLIER, LATER, add_task, insert, upgrade, upgraded
 from released.dumps import restore
 from support.stores import Address, rows
 

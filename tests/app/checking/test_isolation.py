@@ -191,7 +191,7 @@ def test_each_task_comes_once_while_tasks_change(
     app: Dura, reader: DurableEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("dura.app.dry_run.isolation._IDS_IN_MEMORY", 100)
-    monkeypatch.setattr("dura.store.read_only._BATCH_ROWS", 4)
+    monkeypatch.setattr("dura.db.connection._BATCH_ROWS", 4)
     spawned, seen = [spawn(app.engine) for _ in range(10)], []
     total, ids = task_ids(reader)
     for task_id in ids:
