@@ -11,6 +11,7 @@ from dura.presentation.problems.verdict import verdict, with_verdict
 from dura.presentation.task.conversation import Transcript, conversation_lines
 from dura.records import Cause, TaskDetail, Want
 from dura.redaction.rules import BUILT_IN
+from dura.store.messages import NewMessage, send
 from dura.store.queries import conversation
 from support.chats import Chat, chatted, publish, publisher, withdraw
 from support.clocks import ManualClock
@@ -41,6 +42,16 @@ def test_messages_have_their_states_and_stand_before_their_answers(engine, path,
     chat.send("bye")
     chat.work()
     assert read(engine, path, chat.task_id).conversation.messages[2].state == "never_read"
+
+
+def test_a_sender_is_shown_by_its_whole_name_or_its_short_id(engine, path) -> None:
+    task_id = publisher(engine).task_id
+    engine.send_message(task_id=task_id, message=1, actor="task force commander")
+    engine.database.write(lambda tx: send(tx, NewMessage(task_id, "default", "2", sender_id=task_id)))
+    lines = [plain(line) for line in conversation_lines(read(engine, path, task_id), engine.now())]
+    by_person, by_task = (line for line in lines if line.startswith("▸"))
+    assert "from task force commander " in by_person
+    assert f"from task {task_id[-8:]} " in by_task
 
 
 def test_a_task_that_waits_for_a_message_is_healthy_and_waits_for_no_event(engine, path) -> None:

@@ -7,6 +7,7 @@ consecutive piece of a stream's output, shown either as text or as one JSON valu
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Final
@@ -19,6 +20,8 @@ from dura.presentation.text import at, is_cut, json_line, topic_of
 from dura.records import CheckpointRow, Conversation, MessageRow, MessageState, Passage, TaskDetail
 from dura.records.conversation import shared_length
 from dura.stored_json.notes import text_without_notes
+
+_WHOLE_ID: Final = re.compile(r"\b[0-9a-f]{32}\b")
 
 INDENT: Final = "  "
 """The indent of every content line, so that text from a message or stream cannot be mistaken for a heading."""
@@ -209,8 +212,7 @@ def _left_out(found: Conversation) -> Iterator[Cell]:
 
 
 def _message(message: MessageRow, now: datetime) -> list[Cell]:
-    kind, _, sender = (message.sent_by or "").partition(" ")
-    who = f"task {short_id(sender)}" if kind == "task" and sender else printable(message.sent_by or "")
+    who = printable(_WHOLE_ID.sub(lambda found: short_id(found[0]), message.sent_by or ""))
     heading = (
         (f"▸ message {message.number}", "bold cyan"),
         (f" from {who}" if who else "", "cyan"),
