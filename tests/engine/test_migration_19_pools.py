@@ -160,17 +160,17 @@ def test_cleanup_keeps_its_chores_its_counts_and_its_progress(path: Address) -> 
     engine.close()
 
 
-@pytest.mark.sqlite
-def test_the_reports_of_pools_are_kept_for_a_monitor_that_reads_a_copy(path: Address) -> None:
+def test_the_reports_of_pools_are_kept(path: Address) -> None:
     job = {"name": "pacer", "host": "web1", "pid": 7, "since": EARLIER, "error": "KeyError"}
     add_state(path, "dura.jobs", "pool", [job, job | {"name": "cleaner", "error": None}])
     add_state(path, "dura.stale", "w1", {"task": "t", "name": "job", "taken": True, "step": "", "stack": []})
     add_state(path, "dura.stale", "w2", {"left": "run"})
+    add_state(path, "dura.jobs", "damaged", [7, {"pid": "x"}])
     upgrade(path)
     jobs = "SELECT name, pid, error FROM dura_failing_jobs WHERE reporter = 'pool' ORDER BY position"
     assert rows(path, jobs) == [("pacer", 7, '"KeyError"'), ("cleaner", 7, "null")]
     stale = "SELECT left_run, task_id, was_taken, stack FROM dura_stale_runs WHERE worker_id IN ('w1', 'w2')"
-    assert rows(path, stale) == [(None, "t", 1, "[]"), ("run", None, None, None)]
+    assert rows(path, f"{stale} ORDER BY worker_id") == [(None, "t", 1, "[]"), ("run", None, None, None)]
     assert (1,) in rows(path, "SELECT renews_leases FROM dura_pools")
 
 

@@ -562,6 +562,26 @@ CREATE TABLE dura_stale_runs (
 );
 SELECT share_new_table('dura_stale_runs');
 
+-- The reports matter only while their processes live, so a damaged one is dropped.
+DO $$ BEGIN
+    IF NOT EXISTS (SELECT FROM state WHERE namespace IN ('dura.jobs', 'dura.stale')) THEN
+        RETURN;
+    END IF;
+
+    INSERT INTO dura_failing_jobs (reporter, position, name, host, pid, began_at, seen_at, error)
+    SELECT s.key, j.number - 1, j.job ->> 'name', j.job ->> 'host', (j.job ->> 'pid')::bigint, j.job ->> 'since',
+           s.updated_at, COALESCE((j.job -> 'error')::text, 'null')
+    FROM (SELECT key, updated_at, value_at(value, '$') AS jobs FROM state WHERE namespace = 'dura.jobs') s,
+         json_array_elements(CASE json_typeof(s.jobs) WHEN 'array' THEN s.jobs END) WITH ORDINALITY j (job, number)
+    WHERE j.job ->> 'pid' ~ '^[0-9]{1,18}$' AND (j.job ->> 'name', j.job ->> 'host', j.job ->> 'since') IS NOT NULL;
+
+    INSERT INTO dura_stale_runs (worker_id, noted_at, left_run, task_id, task_name, was_taken, step_name, stack)
+    SELECT key, updated_at, report ->> 'left', report ->> 'task', report ->> 'name',
+           ((report -> 'taken')::text = 'true')::int, report ->> 'step', (report -> 'stack')::text
+    FROM (SELECT key, updated_at, value_at(value, '$') AS report FROM state WHERE namespace = 'dura.stale') s
+    WHERE report IS NOT NULL;
+END $$;
+
 ALTER TABLE dura_pools ADD COLUMN renews_leases bigint NOT NULL DEFAULT 0;
 UPDATE dura_pools SET renews_leases = 1 WHERE strpos(definitions, '"form": {') > 0;
 
