@@ -9,8 +9,9 @@ import pytest
 
 from dura import DurableEngine, RetryStrategy
 from dura.base.ids import new_id
+from dura.store.new_task import NewTask, Rules
 from dura.store.rerun import REPLACEMENT_INHERITS, RERUN_INHERITS
-from dura.store.spawn import NewTask, Rules, spawn
+from dura.store.spawn import spawn
 from support.stores import Address, rows
 
 pytestmark = pytest.mark.core

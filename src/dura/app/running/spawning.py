@@ -33,7 +33,7 @@ from dura.records.outcomes import of_write
 from dura.store import children, outcomes
 from dura.store.children import Insert
 from dura.store.messages import NewMessage, send
-from dura.store.spawn import NewTask
+from dura.store.new_task import NewTask
 
 Prepare = Callable[[NewTask], NewTask]
 """Returns the final form of a task to spawn. It is only called if the spawn has no child yet."""
