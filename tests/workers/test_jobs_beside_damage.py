@@ -24,7 +24,7 @@ def sql(engine: DurableEngine, statement: str, *values: object) -> list:
 )
 def test_a_line_that_is_not_text_loses_no_log(engine: DurableEngine, text: str, stored: str) -> None:
     for message in (text, "plain"):
-        claim = SimpleNamespace(engine=engine, task=started(engine))
+        claim = SimpleNamespace(database=engine.database, task=started(engine))
         journal.note_line(claim, logging.makeLogRecord({"msg": message}))
         journal.report(engine, claim, 1, 2, message)
     journal.write_journals(engine)
