@@ -53,6 +53,8 @@ def test_it_is_upgraded_with_all_its_rows(
     with closing(DurableEngine(old)) as engine:
         assert f"version {version} to" in engine.upgrade_report[0]
         after = dump(old)
+        # The declared schedules come from `state`.
+        after["dura_schedules"] = rows(old, "SELECT rowid, * FROM dura_schedules WHERE added = 1 ORDER BY 1")
         for table, kept in before.items():
             assert [without_origin(row[: len(was)]) for row, was in zip(after[table], kept, strict=True)] == [
                 *map(without_origin, kept)
