@@ -21,7 +21,7 @@ def check_reads(engine: DurableEngine, store: Store, now: datetime) -> None:
     for task in store.tasks.values():
         info = engine.get_task(task.task_id)
         run = task.latest
-        result = json.loads(run.result) if run.result is not None else None
+        result = json.loads(task.result) if task.result is not None else None
         assert (info.state, info.attempts, info.result) == (run.state, run.attempt, result)
         if run.reason is None or run.state != "failed":
             assert info.failure_reason is None

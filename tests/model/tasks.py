@@ -175,7 +175,7 @@ def renew(run: Run, now: datetime) -> None:
 def complete(store: Store, now: datetime, run_id: str, token: int | None, result: str) -> None:
     """The run and its task are completed."""
     task, run = held(store, run_id, token)
-    run.result = task.result = result
+    run.result, task.result = "", result  # Only the task stores the result.
     end(task, "completed", now)
 
 
