@@ -6,6 +6,7 @@ that stay open from visit to visit). The answer says how each entry point ended.
 
 from __future__ import annotations
 
+import codecs
 import json
 import os
 import sys
@@ -42,6 +43,7 @@ def main(uid: int) -> None:
         path = Path(folder) / "store.db"
         DurableEngine(path).close()
         _all((*_READING, *_WRITING), path, "none")
+        codecs.lookup("unicode_escape")  # Only a store with control characters needs it.
     os.setgroups([])
     os.setgid(uid)
     os.setuid(uid)
