@@ -45,6 +45,9 @@ def test_no_task_takes_both_branches_through_kills_and_requeues(
 
         wait_until(look)
 
+    def all_completed() -> bool:
+        return all(each.status() == "completed" for each in handles)
+
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
     command = [sys.executable, rolling.__file__, str(path), kind, str(ledger), str(random.randint(3, MONTHS))]
     with pool(is_new=False) as old, pool(is_new=True) as new:
@@ -55,13 +58,20 @@ def test_no_task_takes_both_branches_through_kills_and_requeues(
                 wait_until(lambda: any(ledger.iterdir()))
                 old.free()
                 handles += [subscription.spawn(who, random.randrange(MONTHS + 2)) for who in people[2:]]
-                requeue_until(lambda: doomed.poll() is not None)
+                requeue_until(lambda: doomed.poll() is not None or all_completed())
+                if doomed.poll() is None:
+                    # The old pool was so fast that the doomed one did not come to its last payment.
+                    old.occupy()
+                    people.append("latecomer")
+                    handles.append(subscription.spawn("latecomer", MONTHS))
+                    wait_until(lambda: doomed.poll() is not None)
+                    old.free()
             finally:
                 doomed.kill()
         # Only the old pool is free, so it gets the task of the killed one.
         requeue_until(lambda: rows(path, "SELECT 1 FROM runs WHERE reclaims > 0 AND sleep_cause IS NOT NULL"))
         new.free()
-        requeue_until(lambda: all(each.status() == "completed" for each in handles))
+        requeue_until(all_completed)
     paid = sorted(each.name.rpartition(" ")[0] for each in ledger.iterdir())
     assert paid == sorted(f"{who} {month}" for who in people for month in range(MONTHS))
     assert rows(path, "SELECT 1 FROM runs WHERE unfit IS NOT NULL OR deferrals > 0") == []
