@@ -31,6 +31,7 @@ INTERNAL = {
     "dura.Rate": {"demand"},
     "dura.Task": {"definition", "new"},
     "dura.TaskNotFound": {"of"},
+    "dura.Unfit": {"delays_undo"},
     "dura.metrics.StoreCollector": {"measure"},
     "dura.records.OpenFailures": {"outdated"},
     "dura.records.SeenTask": {"is_outdated", "has_left_work", "can_finish", "left_undo"},

@@ -72,7 +72,7 @@ def test_the_readable_schema_is_that_of_a_new_store(store, path, server):
     database, read = ("sqlite", tables_of_a_file) if server is None else ("postgres", tables_of_a_server)
     heading = (
         f"-- The tables and indexes of a store of format {VERSION}. This file is only for reading: dura creates its stores itself.\n"
-        f"-- `make schema` generates it from the scripts in src/dura/store/{database}, which also have everything else.\n"
+        f"-- `make schema` generates it from the scripts in src/dura/db/{database}, which also have everything else.\n"
     )
     file, text = DOCS / f"schema-{database}.sql", "\n".join([heading, *read(path)])
     if os.environ.get("DURA_TEST_SCHEMA") == "record":

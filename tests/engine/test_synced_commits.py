@@ -15,7 +15,7 @@ from support.waiting import wait_until
 
 pytestmark = [pytest.mark.core, pytest.mark.session]
 
-WATCHED = ("tasks", "runs", "checkpoints", "events", "state")
+WATCHED = ("tasks", "runs", "checkpoints", "events", "state", "dura_audit")
 
 # A deferred trigger runs at the commit, which is when the setting counts.
 ON_A_SERVER = """
@@ -74,7 +74,7 @@ def test_the_calls_of_an_engine_are_synced_unless_it_is_told_otherwise(address, 
         task = engine.claim_task(worker_id="worker")
         engine.checkpoint(task_id=task.task_id, step_name="step", fn=int)
         engine.emit_event(event_name="done")
-        engine.set_state(namespace="shop", key="stock", value=1)
+        engine.set_state(namespace="shop", key="stock", value=1, actor="ada")
         engine.complete_run(run_id=task.run_id, result=None)
     assert writes(path) == {(table, is_synced) for table in WATCHED}
 
@@ -94,6 +94,7 @@ def test_all_writes_of_an_application_its_workers_and_its_operators_are_synced(a
         wait_until(lambda: placed.status() == "sleeping")
         assert main(["emit", address, "shipped", "--payload", "7"]) == 0
         assert placed.result(timeout=60) == 7
+    app.engine.set_state(namespace="shop", key="stock", value=1)
     app.engine.close()
     assert writes(path) == {(table, True) for table in WATCHED}
 

@@ -6,11 +6,11 @@ import hashlib
 import json
 from pathlib import Path
 
-import dura.store
+import dura.db
 from dura.db.schema_version import VERSION
 from released.world import FIXTURES
 
-_STORE = Path(dura.store.__file__).parent
+_SCRIPTS = Path(dura.db.__file__).parent
 
 _VERSIONS = {"compat_1_3_0": 2}
 """By folder, for scripts that only some files get."""
@@ -25,13 +25,13 @@ def recorded() -> dict[str, dict[str, str]]:
 def present() -> dict[str, dict[str, str]]:
     """The same for today's scripts. The server's functions belong to the newest version, since each upgrade replaces them."""
     found: dict[str, dict[str, str]] = {}
-    for script in sorted(_STORE.rglob("*.sql")):
+    for script in sorted(_SCRIPTS.rglob("*.sql")):
         folder = script.parent.name
         if folder == "newest":  # It is generated from the migrations, and a test compares it with them.
             continue
         version = int(script.stem) if folder == "migrations" else _VERSIONS.get(folder, VERSION)
         checksum = hashlib.sha256(script.read_text("utf-8").encode()).hexdigest()
-        found.setdefault(str(version), {})[script.relative_to(_STORE).as_posix()] = checksum
+        found.setdefault(str(version), {})[script.relative_to(_SCRIPTS).as_posix()] = checksum
     return found
 
 

@@ -122,8 +122,9 @@ def _stages_of_a_pool(app: Dura, path: Path) -> Iterator[None]:
     with app.workers(1, queues=["hanging"]):
         try:
             handle = hanging.spawn()
-            for rules in ("schedules", "notices", "retentions", "expectations"):
-                until(partial(has, f"state WHERE namespace = 'dura.{rules}'"))
+            for rule in ("notices", "retention", "expectation"):
+                until(partial(has, f"dura_definitions WHERE {rule} IS NOT NULL"))
+            until(lambda: has("dura_schedules WHERE added = 0"))
             until(lambda: handle.status() == "running" and has("dura_pools"))
             app.engine.request_stack(handle.task_id)
             until(lambda: has("runs WHERE activity LIKE '%stack_at%'"))

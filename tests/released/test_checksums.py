@@ -11,6 +11,7 @@ pytestmark = pytest.mark.core
 
 def test_migrations_and_functions_change_only_with_a_new_version() -> None:
     recorded, present = checksums.recorded(), checksums.present()
+    assert present.keys() == recorded.keys(), "run `make schema`"
     assert checksums.extended(recorded, present) == recorded, "run `make schema`"
     assert recorded.keys() == present.keys()
 

@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 
 from dura import AsyncContext, Context, Monitor, NotStorable
-from dura.presentation.task.why import task_advice
 from dura.records import Want
 from support.kinds import both_kinds, task_of
 
@@ -228,7 +227,7 @@ def test_new_work_waits_for_a_value_that_is_incomplete_or_rejected(app, sandbox,
     assert (handle.status(), len(done)) == ("completed", 1)
 
 
-def test_arguments_from_outside_are_checked_and_the_advice_names_the_method(app, sandbox, tmp_path, done):
+def test_arguments_from_outside_are_checked_and_the_reason_names_the_method(app, sandbox, tmp_path, done):
     @app.task(name="archive")
     def archive(upload: Upload | None) -> None:
         done.append(upload)
@@ -239,7 +238,7 @@ def test_arguments_from_outside_are_checked_and_the_advice_names_the_method(app,
     assert not done
     with Monitor(app.engine.db_path, clock=app.engine.now) as monitor:
         detail = monitor.snapshot(Want(task_id=task_id)).task
-    assert "`__post_init__`" in task_advice(detail, "app.db")
+    assert "__post_init__ raised FileNotFoundError" in detail.why[-1].note
 
 
 def test_a_check_refuses_a_value_that_was_changed_after_it_was_made(app):
