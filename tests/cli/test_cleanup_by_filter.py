@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from cli.shop import Command, Shop
-from dura import Context, Dura, DurableEngine, GiveUp, Notice, process_task
+from dura import Context, Debounce, Dura, DurableEngine, GiveUp, Notice, process_task
 from dura.base.clock import system_clock
 from dura.cli import removing
 from dura.store.pools import StaleThread, report_stale
@@ -121,6 +121,41 @@ def test_no_row_and_after_compaction_no_byte_holds_a_value_of_a_removed_task(
         assert dura("upgrade", file, "--compact").code == 0
         stored = b"".join(each.read_bytes() for each in file.parent.glob(f"{file.name}*"))
         assert (SECRET.encode() in stored, b"another" in stored) == (False, True)
+
+
+@pytest.mark.parametrize("notice_is_last", [True, False])
+def test_a_debounced_task_belongs_to_a_notice_while_it_has_that_notices_arguments(
+    dura: Command, orders: Orders, notice_is_last: bool
+) -> None:
+    app = Dura("digests.db")
+
+    @app.task(debounce=Debounce("digest", "1d"))
+    def digest(text: str) -> None:
+        pass
+
+    @app.on_failure
+    @app.task
+    def relay(notice: Notice) -> None:
+        digest.spawn(str(notice))
+
+    @app.task
+    def broken(text: str) -> None:
+        raise GiveUp(text)
+
+    if notice_is_last:
+        digest.spawn("another")
+    broken.spawn(SECRET)
+    orders.sandbox.drain()
+    if not notice_is_last:
+        digest.spawn("another")
+    orders.sandbox.advance(days=2)
+    path = app.engine.db_path
+    [(params,)] = rows(path, "SELECT params FROM tasks WHERE task_name = 'digest'")
+    assert (SECRET in params) is notice_is_last
+
+    assert dura("cleanup", path, "--filter", "name:broken").code == 0
+    assert rows(path, "SELECT task_name FROM tasks") == ([] if notice_is_last else [("digest",)])
+    assert SECRET not in str(dump(path))
 
 
 def test_live_tasks_their_families_and_what_they_need_stay_and_are_named(
