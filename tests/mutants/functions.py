@@ -56,7 +56,7 @@ SUBJECTS = {
     ],
     "fate": [
         *(f"dura.app.running.{name}" for name in ("ends", "run_end", "undoing", "no_return")),
-        *(f"dura.store.{name}" for name in ("irreversible", "undo_question", "settle", "limits")),
+        *(f"dura.store.{name}" for name in ("effects", "undo_question", "settle", "limits")),
     ],
 }
 COMMAND_DECORATOR = re.compile(r"^@command\(.*?(?=^def )", re.MULTILINE | re.DOTALL)
