@@ -269,6 +269,7 @@ CREATE TABLE dura_queues (
     PRIMARY KEY (queue),
     UNIQUE (rowid)
 );
+CREATE INDEX dura_queues_paused ON dura_queues (paused_at) WHERE paused_at IS NOT NULL;
 
 CREATE TABLE dura_rate_slots (
     rate_key text COLLATE "C" NOT NULL,

@@ -471,6 +471,8 @@ CREATE TABLE dura_queues (
     pause_reason TEXT
 ) STRICT;
 
+CREATE INDEX dura_queues_paused ON dura_queues (paused_at) WHERE paused_at IS NOT NULL;
+
 INSERT INTO dura_queues (queue, paused_at, paused_by, pause_reason)
 SELECT key, updated_at, CASE WHEN json_valid(value) THEN json_extract(value, '$.by') END,
        CASE WHEN json_valid(value) THEN json_extract(value, '$.reason') END

@@ -312,6 +312,7 @@ CREATE TABLE dura_queues (
     paused_by    TEXT,
     pause_reason TEXT
 ) STRICT;
+CREATE INDEX dura_queues_paused ON dura_queues (paused_at) WHERE paused_at IS NOT NULL;
 CREATE TABLE dura_definitions (
     task_name TEXT NOT NULL,
     retention TEXT,
