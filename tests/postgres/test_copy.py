@@ -426,6 +426,16 @@ def test_text_arrives_unchanged_beside_nulls(dura: Command, tmp_path: Path, path
     assert rows(path, "SELECT idempotency_key FROM tasks ORDER BY rowid") == [(key,), (None,)]
 
 
+def test_store_whose_state_was_emptied_moves(dura: Command, pair: Pair) -> None:
+    source, target = pair
+    with closing(DurableEngine(source)) as engine:
+        task = engine.spawn_task(name="one", params=None)
+    rows(source, "DELETE FROM state")
+    done = dura("copy", source, target)
+    assert done.code == 0, done.err
+    assert rows(target, "SELECT task_id FROM tasks") == [(task.task_id,)]
+
+
 def test_copy_is_not_taken_for_a_backup(dura: Command, tmp_path: Path, path: str) -> None:
     assert "VACUUM INTO" in dura("copy", tmp_path / "shop.db", tmp_path / "backup.db").err
     assert {dura("copy", path, *rest).code for rest in ([], [path], ["new.db", "--abort"])} == {2}
