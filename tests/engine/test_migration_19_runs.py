@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from dura.store.check import COUNTERS
 from dura.store.failure_reasons import columns_of
 from engine.old_rows import EARLIER, add_task, insert, upgrade, upgraded
 from released.dumps import restore
@@ -65,6 +66,16 @@ def test_a_failure_is_stored_whatever_characters_its_facts_have(path: Address) -
         engine.fail_run(run_id=task.run_id, reason={"type": "a\0", "step": "b\ud800"})
     found = rows(path, "SELECT error_type, failed_step FROM runs WHERE run_id = ?", task.run_id)
     assert found == [("a\ufffd", "b\ufffd")]
+
+
+def test_half_a_surrogate_pair_in_an_old_failure_does_not_become_damage(path: Address) -> None:
+    add_task(path, "odd", {"type": "a\ud800", "step": "b\udce9", "origin": "\udce9"})
+    add_task(path, "whole", {"type": "E", "step": "b\U0001f600", "message": "\udce9"})
+    with upgraded(path) as engine:
+        assert [each for each in engine.check() if each.rule != COUNTERS] == []
+    for task_id, step in [("odd", "b\ufffd"), ("whole", "b\U0001f600")]:
+        found = rows(path, "SELECT substr(failed_step, 1, 2) FROM runs WHERE task_id = ?", task_id)
+        assert found == [(step,)]
 
 
 def test_a_replacement_moves_from_the_ending_to_its_column(path: Address) -> None:

@@ -27,6 +27,7 @@ from dura import (
 )
 from dura.db import tables
 from dura.db.damage import columns_of
+from dura.db.postgres.schema import script_folder
 from dura.db.postgres.server import Server
 from released.dumps import restore
 from support import conversations, forked, stalled
@@ -202,6 +203,25 @@ def test_an_upgrade_gives_the_new_table_the_owner_and_the_grants_of_the_others(p
         task_id = stalled.throttled(engine)
         assert len(list(conversations.begin(engine).stream(follow=False))) == 4
     assert (task_id,) in rows(path, "SELECT task_id FROM dura_calls")
+
+
+def test_migration_19_does_not_read_all_outcomes_for_each_task(path: str) -> None:
+    restore("store-2.13.0-postgres", path)
+    outcomes = 40_000
+    with plain(path) as store:
+        # A few long tasks make the planner expect every task's last outcome near the end of the table.
+        store.execute(
+            "INSERT INTO checkpoints (task_id, checkpoint_name, state, updated_at) "
+            f"SELECT 'long ' || n / 2000, 'step ' || n, '1', '' FROM generate_series(1, {outcomes}) n"
+        )
+        store.execute("ANALYZE checkpoints")
+        store.execute("BEGIN")
+        store.execute_script((script_folder() / "migrations/0019.sql").read_text("utf-8"))
+        [(fetched,)] = store.execute(
+            "SELECT idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relid = 'checkpoints'::regclass"
+        ).fetchall()
+        store.execute("ROLLBACK")
+    assert fetched < outcomes
 
 
 def test_a_program_without_psycopg_is_told_what_to_install() -> None:

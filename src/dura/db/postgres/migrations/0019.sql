@@ -330,9 +330,10 @@ ALTER TABLE checkpoints ADD COLUMN code text COLLATE "C";
 ALTER TABLE checkpoints ADD COLUMN role text COLLATE "C";
 ALTER TABLE checkpoints ADD COLUMN place text COLLATE "C";
 
+-- Without `+ 0`, the planner may search the index of all rowids for each task.
 UPDATE checkpoints SET role = 'handler' WHERE (task_id, owner_run_id) IN (
     SELECT t.task_id, r.run_id FROM tasks t
-    JOIN runs r ON r.run_id = (SELECT c.owner_run_id FROM checkpoints c WHERE c.task_id = t.task_id ORDER BY c.rowid DESC LIMIT 1)
+    JOIN runs r ON r.run_id = (SELECT c.owner_run_id FROM checkpoints c WHERE c.task_id = t.task_id ORDER BY c.rowid + 0 DESC LIMIT 1)
     WHERE t.begun_before_3 = 1 AND r.state = 'failed' AND strpos(r.failure_reason, '"step"') = 0
       AND NOT EXISTS (SELECT 1 FROM waits w WHERE w.task_id = t.task_id AND w.step_name NOT LIKE 'dura.%'));
 

@@ -513,6 +513,19 @@ UPDATE runs SET
     is_final = json_type(failure_reason, '$.final') IS 'true', gave_up = 0
 WHERE state = 'failed' AND json_valid(failure_reason);
 
+-- Half a surrogate pair in one of these facts is not UTF-8, so it gets a U+FFFD as in the audit log.
+WITH unstorable AS MATERIALIZED (
+    SELECT run_id, replace(replace(failure_reason, '\\', '\u005c'), '\ud', '\ufffd') AS reason FROM runs
+    WHERE state = 'failed' AND printf('%s %s %s', error_type, error_origin, failed_step) GLOB '*' || char(65533) || '*'
+)
+UPDATE runs SET error_type = substr(json_extract(reason, '$.type'), 1, 150),
+    error_origin = CASE WHEN error_origin IS NOT NULL THEN json_extract(reason, '$.origin') END,
+    failed_step = CASE WHEN failed_step IS NOT NULL THEN json_extract(reason, '$.step') END
+FROM unstorable u WHERE runs.run_id = u.run_id;
+
+UPDATE dura_failed_calls SET step_name = COALESCE((SELECT failed_step FROM runs r WHERE r.run_id = dura_failed_calls.run_id), step_name)
+WHERE began_at IS NULL AND step_name GLOB '*' || char(65533) || '*';
+
 -- A task gave up if its exception is a GiveUp, or only groups or wraps such errors.
 WITH RECURSIVE errors (run, error) AS (
     SELECT rowid, json_extract(failure_reason, '$.exception') FROM runs WHERE state = 'failed' AND CASE
