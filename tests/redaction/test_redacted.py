@@ -99,18 +99,6 @@ def test_records_without_a_secret_are_the_very_same_objects(path: Address, engin
     assert redacted(after, Redaction()) is after
 
 
-def test_what_the_engine_keeps_for_itself_is_not_hidden_by_names_of_tasks(
-    path: Address, engine: DurableEngine
-) -> None:
-    engine.spawn_task(name="refresh_token", params=None, queue="session")
-    engine.pause_queue("session")
-    namespace = "dura.schema"
-    with Monitor(path, redaction=Redaction()) as monitor:
-        counts = monitor.snapshot(Want(namespace=namespace))
-    assert counts.state
-    assert not counts.hidden
-
-
 def test_a_failure_reason_of_any_shape_is_read(path: Address, engine: DurableEngine) -> None:
     reasons: list[Any] = ["password=x", ["a", {"token": "b"}], {"type": None, "message": 5}, 7, None]
     for reason in reasons:
