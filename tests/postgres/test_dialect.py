@@ -46,6 +46,7 @@ def test_no_rule_names_a_table_a_column_or_an_index() -> None:
     with closing(newest_schema()) as file:
         names = {name for (name,) in file.execute("SELECT name FROM sqlite_master")}
         names |= {"rowid", *(column.name for table in TABLES for column in columns_of(file, table))}
+    names.remove("each")  # A column of the audit log. The rule with this word is about `json_each`.
     assert not names & set(re.findall(r"\w+", " ".join(f"{rule.pattern} {word}" for rule, word in SPELLINGS)))
 
 

@@ -119,7 +119,7 @@ def test_a_task_whose_result_the_server_never_takes_fails_and_is_undone(app, pat
         return large(calls)
 
     handle = (concurrent if is_async else ordinary).spawn()
-    fail_large(path, "runs", "result")
+    fail_large(path, "tasks", "completed_payload")
     with app.workers(1), pytest.raises(TaskFailed, match="cannot be stored"):
         handle.result(60)
     assert (calls, undone) == ([1, 1], [1])  # The second call is the replay that registers the undo step.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import shutil
@@ -64,6 +65,8 @@ def histories(engine: DurableEngine, ids: list[str]) -> list[tuple[History, list
     found = engine.database.read(
         lambda store: [read_history(store, *store.execute(sql, (each,)).fetchone()) for each in ids]
     )
+    for history in found:  # The migrations of the two databases space a question's JSON differently.
+        history.questions.update({step: json.loads(text) for step, text in history.questions.items()})
     return [(history, list(history.outcomes)) for history in found]
 
 

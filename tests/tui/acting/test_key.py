@@ -234,11 +234,11 @@ async def test_what_was_typed_outlasts_a_refusal(
 @contextmanager
 def _closed(path: Address) -> Iterator[None]:
     """The store refuses new audit entries inside the block."""
-    close = "CREATE TRIGGER no BEFORE INSERT ON state BEGIN SELECT RAISE(ABORT, 'closed'); END"
+    close = "CREATE TRIGGER no BEFORE INSERT ON dura_audit BEGIN SELECT RAISE(ABORT, 'closed'); END"
     reopen = "DROP TRIGGER no"
     if is_server(str(path)):
-        close = "ALTER TABLE state ADD CONSTRAINT closed CHECK (FALSE) NOT VALID"
-        reopen = "ALTER TABLE state DROP CONSTRAINT closed"
+        close = "ALTER TABLE dura_audit ADD CONSTRAINT closed CHECK (FALSE) NOT VALID"
+        reopen = "ALTER TABLE dura_audit DROP CONSTRAINT closed"
     rows(path, close)
     try:
         yield

@@ -94,7 +94,7 @@ def test_the_verdict_reads_no_parameters(
     path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill_lists(engine)
-    monkeypatch.delattr(ParamsCache, "of")
+    monkeypatch.delattr(ParamsCache, "_read")
     with Monitor(path, clock=clock) as monitor:
         workers = monitor.snapshot(Want(holdups=True, open_failures=True)).workers
     assert [lease.params for worker in workers for lease in worker.holding] == [None, None]
