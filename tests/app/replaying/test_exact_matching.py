@@ -6,7 +6,7 @@ from itertools import count
 
 import pytest
 
-from dura import AsyncContext, Context, Dura, GiveUp, InvalidValue
+from dura import AsyncContext, Context, Dura, GiveUp, InvalidValue, RetryStrategy
 from dura.base.address import is_server
 from dura.testing import check_deploy
 from support.stores import own_connection, rows
@@ -294,3 +294,39 @@ def test_only_what_is_committed_is_spawned_and_only_once(real, path, transaction
         ({"to": "a"}, handle.task_id)
     ]
     assert real.engine.check() == ()
+
+
+@pytest.mark.parametrize("kind", ["ordinary", "async", "without a context", "async without a context"])
+def test_a_spawn_that_is_matched_by_position_gets_its_own_result(app, kind):
+    """Such a spawn is matched only when its handle is used, and the wait is named after the match."""
+    tokens, errors = count(), [ConnectionError()]
+    double = app.task(lambda number, token: number * 2, name="double").options(by_position=True)
+
+    def unless_first_attempt(results: list[int]) -> list[int]:
+        if errors:
+            raise errors.pop()
+        return results
+
+    def plain() -> list[int]:
+        return unless_first_attempt([double.spawn(each, next(tokens)).result() for each in (1, 2, 3)])
+
+    async def awaiting() -> list[int]:
+        return unless_first_attempt(
+            [await (await double.aspawn(each, next(tokens))).aresult() for each in (1, 2, 3)]
+        )
+
+    def ordinary(ctx: Context) -> list[int]:
+        return plain()
+
+    async def concurrent(ctx: AsyncContext) -> list[int]:
+        return await awaiting()
+
+    functions = {
+        "ordinary": ordinary,
+        "async": concurrent,
+        "without a context": plain,
+        "async without a context": awaiting,
+    }
+    parent = app.task(functions[kind], name="parent", retry=RetryStrategy(kind="none"))
+    with app.workers(2):
+        assert parent.spawn().result(60) == [2, 4, 6]
