@@ -23,7 +23,7 @@ def is_waiting():
     frame = sys._current_frames()[threading.main_thread().ident]
     while frame is not None and os.path.basename(frame.f_code.co_filename) == "threading.py":
         frame = frame.f_back
-    return os.path.basename(frame.f_code.co_filename) in ("waits.py", "work_signal.py")
+    return os.path.basename(frame.f_code.co_filename) in ("signals.py", "work_signal.py")
 
 def interrupt():
     seen = 0
