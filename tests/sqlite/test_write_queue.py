@@ -14,7 +14,17 @@ from typing import Any
 
 import pytest
 
-from dura import CommitUnknown, DurableEngine, InvalidRunState, StoreBusy, StoreError
+from dura import (
+    CommitUnknown,
+    Context,
+    Dura,
+    DurableEngine,
+    InvalidRunState,
+    Limit,
+    StoreBusy,
+    StoreError,
+    process_task,
+)
 from dura.base.clock import present
 from dura.db import backend, transaction, write_queue
 from dura.db.sqlite import database as database_module
@@ -161,6 +171,31 @@ def test_what_a_users_function_raises_comes_out_as_it_is(engine: DurableEngine, 
     with pytest.raises(type(error)) as raised:
         engine.update_state(namespace="n", key="k", fn=fails)
     assert raised.value is error
+
+
+def test_the_deadlock_of_a_task_is_not_raised_in_a_spawn_that_shares_its_commit(
+    engine: DurableEngine,
+) -> None:
+    app, has_spawned, may_wait = Dura(engine.db_path), threading.Event(), threading.Event()
+    app.use(engine)
+    invoice = app.task(lambda: None, name="invoice", limit=Limit("printer"))
+
+    @app.task(limit=Limit("printer"))
+    def order(ctx: Context) -> None:
+        child = ctx.spawn(invoice)
+        has_spawned.set()
+        assert may_wait.wait(60)
+        ctx.gather(child)
+
+    handle = order.spawn()
+    task = engine.claim_task(worker_id="worker")
+    worker = Caller(engine, lambda: process_task(engine, handlers=app.handlers(), task=task))
+    assert has_spawned.wait(60)
+    held = Held(engine)
+    other = held.call(spawner(engine, "other"))
+    held.call(may_wait.set)
+    held.release()
+    assert (other.error, worker.ended().error, handle.status()) == (None, None, "failed")
 
 
 def test_the_clock_is_read_for_each_operation(engine: DurableEngine, clock: ManualClock, path: Path) -> None:
