@@ -48,6 +48,12 @@ def test_no_task_takes_both_branches_through_kills_and_requeues(
     def all_completed() -> bool:
         return all(each.status() == "completed" for each in handles)
 
+    def add_person_if_idle() -> None:
+        """One may not be enough, since the event loop of a pool goes on claiming while its worker is busy."""
+        if all_completed():
+            people.append(f"p{len(people)}")
+            handles.append(subscription.spawn(people[-1], MONTHS))
+
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
     command = [sys.executable, rolling.__file__, str(path), kind, str(ledger), str(random.randint(3, MONTHS))]
     with pool(is_new=False) as old, pool(is_new=True) as new:
@@ -62,9 +68,7 @@ def test_no_task_takes_both_branches_through_kills_and_requeues(
                 if doomed.poll() is None:
                     # The old pool was so fast that the doomed one did not come to its last payment.
                     old.occupy()
-                    people.append("latecomer")
-                    handles.append(subscription.spawn("latecomer", MONTHS))
-                    wait_until(lambda: doomed.poll() is not None)
+                    wait_until(lambda: doomed.poll() is not None or add_person_if_idle())
                     old.free()
             finally:
                 doomed.kill()
