@@ -5,6 +5,8 @@ from functools import partial
 import pytest
 
 from dura import Dura, Limit
+from dura.base.states import UnfitKind
+from dura.store import settle
 from dura.store.claim import ClaimRequest
 from dura.store.passing import defer_best
 from dura.workers import worker
@@ -43,6 +45,18 @@ def test_a_batch_stores_what_a_claim_and_a_deferral_store(path, engine, clock):
         assert single == batched
         assert engine.claim_task(worker_id="w") is None
         clock.advance(2)
+
+
+def test_a_batch_forgets_why_an_earlier_worker_could_not_run_the_task(path, engine, clock):
+    spawn(engine, 1)
+    task = claim(engine)
+    engine.database.write(
+        lambda tx: settle.defer(tx, task.run_id, task.claim_token, "wrong payload", UnfitKind.PAYLOAD)
+    )
+    clock.advance(60)
+    assert engine.claim_task(worker_id="w", queue="other") is None  # This makes the run pending.
+    assert defer(engine) == 1
+    assert rows(path, "SELECT unfit, unfit_kind FROM runs") == [(None, None)]
 
 
 def test_a_batch_ends_at_a_known_or_limited_task_and_spares_a_paused_queue(app, engine):
