@@ -29,7 +29,7 @@ from dura.workers.executor import TaskHandler, first_line
 from dura.workers.leases import prune_pools
 from dura.workers.worker import WorkerOptions
 
-DURA_VERSION: Final = "3.0.0.dev0"
+DURA_VERSION: Final = "3.0.0"
 """dura's version.
 
 It is hard-coded because reading the package metadata takes as long as starting a pool. A test checks that the
