@@ -6,9 +6,11 @@ import json
 import os
 import socket
 import sys
+from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 from importlib.util import find_spec
+from typing import Any
 from unittest.mock import patch
 
 import dura
@@ -22,6 +24,8 @@ def begin_cases(engine: dura.DurableEngine, world: World, release: str, never_cl
 
     app = application(engine, world, CASES)
     possible = {name: case for name, case in CASES.items() if case.possible_in_3 or not HAS_3_0}
+
+    is_rebuilt = find_spec("dura.app.execution") is not None
 
     def spawn(when: str) -> int:
         chosen = {
@@ -77,6 +81,12 @@ def begin_cases(engine: dura.DurableEngine, world: World, release: str, never_cl
         rows = table if HAS_3_0 else f"state WHERE namespace = '{namespace}'"
         return bool(engine.database.read(lambda store: store.execute(f"SELECT 1 FROM {rows}").fetchall()))
 
+    def hang_between_batches(function: Callable[..., Any], *args: Any, **options: Any) -> Any:
+        """Stands in for `partial`, since a hang inside the batch's transaction would lock the store."""
+        if getattr(function, "__name__", "") == "continue_group":
+            world.hang("map")
+        return partial(function, *args, **options)
+
     if HAS_2_2:
         app.add_schedule("stocktaking", dura.Every(24 * HOUR, overlap="skip"), app.tasks["stocktaking"])
     scheduled = [name for name, case in CASES.items() if case.spawned in ("rerun", "scheduled")]
@@ -99,14 +109,17 @@ def begin_cases(engine: dura.DurableEngine, world: World, release: str, never_cl
         give_back(spawn("given back"))
         engine.pause_queue("paused", actor="ada", reason="repairs")
         engine.limit_queue("paused", 1)
-        recorder = "dura.workers.maintenance.recorder.Recorder"
+        recorder = f"dura.workers.{'jobs' if is_rebuilt else 'maintenance.recorder'}.Recorder"
         never_closed.enter_context(patch(f"{recorder}.turn", side_effect=OSError("out of order")))
 
     # The public API cannot stop between the transactions of a map, and their 500 tasks would make the fixture unreadable.
     # These are the paths in the releases, whose code runs here.
     run_store = "dura.app.running.store" if find_spec("dura.app.running") else "dura.app.run_store"
+    next_batch = "dura.app.children.partial" if is_rebuilt else f"{run_store}.RunStore.continue_group"
     never_closed.enter_context(patch("dura.app.children.BATCH", 2))
-    never_closed.enter_context(patch(f"{run_store}.RunStore.continue_group", lambda *_: world.hang("map")))
+    never_closed.enter_context(
+        patch(next_batch, hang_between_batches if is_rebuilt else lambda *_: world.hang("map"))
+    )
     killed = spawn("killed")
     never_closed.enter_context(app.workers(killed, queues=["killed"]))
     until(lambda: len(world.hanging) == killed)

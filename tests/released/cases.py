@@ -1502,6 +1502,42 @@ async def requeued_from_a_step_by_the_release(c: Calls) -> None:
     await c.do("x", GiveUp("no"), times=1)
 
 
+# --- what programs declare since 3.0 ------------------------------------------------------------------------
+
+case_of_3_0 = partial(case, possible=HAS_3_0, only_under="3.0.0")
+
+
+@case_of_3_0(
+    "pay",
+    "",
+    result="found at go",
+    spawned="killed",
+    has_context=False,
+    only_ordinary=True,
+    options={"once": True},
+    actions={"go": "resolve"},
+)
+async def killed_in_a_task_with_once(c: Calls) -> None:
+    c.hang("pay")
+
+
+@case_of_3_0("old", "", result="OLD")
+async def spawned_by_position(c: Calls) -> str:
+    child = c.tasks["child"].options(by_position=True)
+    handle = await c.spawn(child, *c.items("old" if c.world.recording else "new"))
+    await c.upgrade()
+    return await c.result(handle)
+
+
+@case_of_3_0("charge", "audit ship")
+async def with_an_inserted_step(c: Calls) -> None:
+    if not c.world.recording:
+        await c.do("audit", new=True)
+    await c.do("charge")
+    await c.upgrade()
+    await c.do("ship")
+
+
 # --- changes that the release has not finished (see interrupt.py) -------------------------------------------
 
 

@@ -26,6 +26,8 @@ from released.dumps import restore
 from released.world import World
 
 _LINES = """
+    dura task STORE @killed_in_a_task_with_once --json
+    dura task STORE @spawned_by_position --json
     dura task STORE @deadline_during_a_wait --json
     dura task STORE @asked_within_limits --json
     dura reschedule STORE @postponed --delay 2h --priority 1 --json

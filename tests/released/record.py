@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from released import checksums, dumps, history, stored_keys
+from released.documented import freezing
 from released.world import EARLY_RELEASES, FIXTURES
 
 TESTS = FIXTURES.parent
@@ -26,6 +27,7 @@ def main() -> None:
     for what, about in (
         ("stores", "stores with unfinished tasks"),
         ("surface", "names, flags, output and settings"),
+        ("programs", "the code of the manual and the examples"),
     ):
         commands.add_parser(what, help=about).add_argument("version", choices=history.COMMITS)
     commands.add_parser("checksums", help="the SQL of a version that has none yet")
@@ -43,6 +45,8 @@ def main() -> None:
         history.extract(arguments.version, Path(folder))
         if arguments.what == "stores":
             _record_stores(Path(folder), arguments.version)
+        elif arguments.what == "programs":
+            freezing.freeze(Path(folder), FIXTURES / f"documented-{arguments.version}")
         else:
             _write_json(f"surface-{arguments.version}", _run(Path(folder), "surface", arguments.version))
 

@@ -1,6 +1,6 @@
-"""The programs of the README, the manual and the examples: those of 2.13.0, and today's.
+"""The programs of the README, the manual and the examples: those of 2.13.0, those of 3.0.0, and today's.
 
-The frozen pages have the code blocks of 2.13.0 byte for byte, and the few lines of prose that name a file, an output or a
+The frozen pages have the code blocks of their release byte for byte, and the few lines of prose that name a file, an output or a
 command. Every frozen file ends in `.txt`, so that no tool formats it, checks it or collects its tests.
 """
 
@@ -13,14 +13,17 @@ from pathlib import Path
 import pytest
 
 from docs.pages import PAGES, ROOT, Block, blocks_in
+from released.documented.freezing import SUFFIXES
 from released.documented.upgrade_steps import EDITS, upgraded
 
-FOLDER = ROOT / "tests" / "fixtures" / "documented-2.13.0"
 FROZEN = {
-    file.relative_to(FOLDER).as_posix().removesuffix(".txt"): file.read_text("utf-8")
-    for file in FOLDER.rglob("*.txt")
+    folder.name.removeprefix("documented-"): {
+        file.relative_to(folder).as_posix().removesuffix(".txt"): file.read_text("utf-8")
+        for file in folder.rglob("*.txt")
+    }
+    for folder in (ROOT / "tests" / "fixtures").glob("documented-*")
 }
-"""The texts of the frozen files before any upgrade step, by their paths in 2.13.0."""
+"""By release, the texts of the frozen files before any upgrade step, by their paths in that release."""
 
 
 @dataclass(frozen=True)
@@ -55,8 +58,8 @@ class Manual:
 def manuals(*paths: str):
     """Make the fixture `manual` for the tests of some pages, examples or folders of examples.
 
-    The tests always run on the programs of 2.13.0. They also run on today's if one of the paths has a new one. If today's
-    programs no longer fit the tests, do not change the tests: remove the paths, and test the new programs in `tests/docs`.
+    The tests always run on the programs of 2.13.0. They also run on each later manual that has a new one in these paths. If
+    today's programs no longer fit the tests, do not change the tests: remove the paths, and test the new programs in `tests/docs`.
     """
 
     @pytest.fixture(params=manuals_with(*paths), ids=lambda each: each.name)
@@ -67,8 +70,12 @@ def manuals(*paths: str):
 
 
 def manuals_with(*paths: str) -> list[Manual]:
-    """The manual of 2.13.0, and today's if it has a new program in one of these paths."""
-    return [RELEASED] if have_same_programs(RELEASED, TODAY, paths) else [RELEASED, TODAY]
+    """The manual of 2.13.0, and each later one that has a new program in one of these paths."""
+    chosen = [RELEASED]
+    for later in (NEWEST, TODAY):
+        if not any(have_same_programs(each, later, paths) for each in chosen):
+            chosen.append(later)
+    return chosen
 
 
 def have_same_programs(frozen: Manual, other: Manual, paths: tuple[str, ...]) -> bool:
@@ -89,14 +96,19 @@ def have_same_programs(frozen: Manual, other: Manual, paths: tuple[str, ...]) ->
     return all(is_same(name) for name in frozen.files if name.startswith(paths))
 
 
-RELEASED = Manual("2.13.0", upgraded(FROZEN, EDITS, (ROOT / "CHANGELOG.md").read_text("utf-8")))
-"""The programs of 2.13.0, after the upgrade steps."""
+def _after_upgrade_steps(release: str) -> Manual:
+    changelog = (ROOT / "CHANGELOG.md").read_text("utf-8")
+    return Manual(release, upgraded(FROZEN[release], EDITS[release], changelog))
+
+
+RELEASED = _after_upgrade_steps("2.13.0")
+NEWEST = _after_upgrade_steps("3.0.0")
 
 TODAY = Manual(
     "today",
     {
         file.relative_to(ROOT).as_posix(): file.read_text("utf-8")
         for file in (*PAGES, *(ROOT / "examples").rglob("*"))
-        if file.suffix in (".md", ".py", ".html", ".ini", ".yml")
+        if file.suffix in SUFFIXES
     },
 )

@@ -1,4 +1,4 @@
-"""All code of 2.13.0's manual, whether or not a test runs it, uses public names, parameters and flags that still exist."""
+"""All code of the frozen manuals, whether or not a test runs it, uses public names, parameters and flags that still exist."""
 
 import re
 from pathlib import Path
@@ -9,9 +9,15 @@ import pytest
 from docs.calls import check_calls
 from docs.pages import PUBLIC_API
 from dura.cli import main
-from released.documented.manuals import RELEASED
+from released.documented.manuals import NEWEST, RELEASED
 
-BLOCKS = [block for name in sorted(RELEASED.files) if name.endswith(".md") for block in RELEASED.blocks(name)]
+BLOCKS = [
+    block
+    for manual in (RELEASED, NEWEST)
+    for name in sorted(manual.files)
+    if name.endswith(".md")
+    for block in manual.blocks(name)
+]
 COMMANDS = [
     (name, arguments)
     for block in BLOCKS
@@ -34,8 +40,12 @@ def imported_names(text):
 
 @pytest.mark.parametrize(
     "texts",
-    [RELEASED.files.values(), [file.read_text("utf-8") for file in Path(__file__).parent.rglob("*.py")]],
-    ids=["programs", "their tests"],
+    [
+        RELEASED.files.values(),
+        NEWEST.files.values(),
+        [file.read_text("utf-8") for file in Path(__file__).parent.rglob("*.py")],
+    ],
+    ids=[RELEASED.name, NEWEST.name, "their tests"],
 )
 def test_only_public_names_are_imported(texts):
     # The reference lists `Monitor` under its shorter name.

@@ -1,4 +1,4 @@
-"""A program of 2.13.0 changes only by an edit that names its upgrade step."""
+"""A program of a release changes only by an edit that names its upgrade step."""
 
 import hashlib
 import json
@@ -11,8 +11,11 @@ from released.documented.upgrade_steps import Edit, steps_in, upgraded
 
 pytestmark = pytest.mark.core
 
-CHECKSUM = "d8b8fa3a13c015ff58f63a95e06d10017ba39ddda378ef97058d9fdb5b0f409b"
-"""Of the frozen files. It never changes."""
+CHECKSUMS = {
+    "2.13.0": "d8b8fa3a13c015ff58f63a95e06d10017ba39ddda378ef97058d9fdb5b0f409b",
+    "3.0.0": "cda57d38e825d71f4284fb365b2a568612ba3c2aecaa8c7d2e70fabb69489c9b",
+}
+"""Of the frozen files. They never change."""
 
 CHANGELOG = """# Changelog
 
@@ -39,8 +42,11 @@ EDIT = Edit(step="Write `tries=` instead of `attempts=`.", file="page.md", old="
 
 
 def test_the_frozen_files_are_those_of_the_release():
-    found = hashlib.sha256(json.dumps(FROZEN, sort_keys=True).encode()).hexdigest()
-    assert found == CHECKSUM, (
+    found = {
+        release: hashlib.sha256(json.dumps(files, sort_keys=True).encode()).hexdigest()
+        for release, files in FROZEN.items()
+    }
+    assert found == CHECKSUMS, (
         "Restore the frozen files. To change a program, add an edit to upgrade_steps.py."
     )
 

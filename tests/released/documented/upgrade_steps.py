@@ -1,4 +1,4 @@
-"""The changes that a user has to make to the programs of 2.13.0, each with its upgrade step in the changelog."""
+"""The changes that a user has to make to the programs of a release, each with its upgrade step in the changelog."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class Edit:
     """The bold sentence with which the step begins in the changelog, without the asterisks."""
 
     file: str
-    """The file's path in 2.13.0, such as `docs/howto/undo.md` or `examples/booking.py`."""
+    """The file's path in its release, such as `docs/howto/undo.md` or `examples/booking.py`."""
 
     old: str
     """A text that the file has exactly once, after the earlier edits."""
@@ -23,7 +23,7 @@ class Edit:
     new: str
 
 
-EDITS: list[Edit] = [
+_OF_2_13 = [
     Edit(
         step="Decide what a retry may spawn twice.",
         file="docs/reference/rules.md",
@@ -54,6 +54,8 @@ UNSAFE  1 task of `order` would wait for corrected code, because the new call
 """,
     ),
 ]
+
+EDITS: dict[str, list[Edit]] = {"2.13.0": _OF_2_13, "3.0.0": []}
 
 
 def upgraded(files: dict[str, str], edits: Iterable[Edit], changelog: str) -> dict[str, str]:
