@@ -68,6 +68,23 @@ def test_a_lost_step_runs_again_before_its_task_ends(app, path, end):
     assert len(app.engine.recent_failures()) == (end == "gives up")
 
 
+def test_so_does_a_lost_map(app, path):
+    runs = []
+    double = app.task(name="double")(lambda number: 2 * number)
+
+    @app.task
+    def job(ctx: Context) -> None:
+        runs.append(ctx.attempt)
+        ctx.map("doubles", double, [])
+        if len(runs) == 1:
+            rows(path, "DELETE FROM checkpoints WHERE checkpoint_name = 'doubles'")
+
+    handle = job.spawn()
+    with app.workers(1):
+        handle.result(60)
+    assert runs == [1, 1]
+
+
 @pytest.mark.parametrize("completes_itself", [False, True])
 def test_so_does_that_of_a_handler_of_the_engine(engine, path, completes_itself):
     calls = []
