@@ -222,3 +222,8 @@ def test_no_descendant_has_an_irreversible_effect_after_the_undoing(seed):
 
 def test_the_advised_requeue_tries_the_child_again_that_the_task_has_failed_for():
     assert plan_judge.judge(operating.operate(986764263)) == []
+
+
+@pytest.mark.parametrize("seed", [668230350, 9100357], ids=["itself", "its ancestor"])
+def test_a_task_that_an_undoing_has_cancelled_goes_on_if_an_operator_cancels_too(seed):
+    assert plan_judge.judge(operating.operate(seed)) == []
