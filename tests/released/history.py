@@ -36,7 +36,7 @@ COMMITS = {
     "2.12.0": "dbae3724",
     "2.13.0": "d3d158d6",
     "format-19": "4fda8344",
-    "3.0.0": "249cd352",
+    "3.0.0": "046e6aab",
 }
 """The commit of each release. Users install from the main branch, so each format counts as a release.
 
