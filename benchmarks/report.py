@@ -288,6 +288,8 @@ def _written(found: Spread | None, unit: Unit) -> str:
 def _figures(value: float) -> str:
     if round(value, 1) >= 100:
         return f"{value:,.0f}"
+    if 0 < value < 0.01:
+        return f"{value:.1g}"
     return f"{value:.1f}" if round(value, 2) >= 10 else f"{value:.2f}"
 
 
