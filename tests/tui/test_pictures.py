@@ -155,6 +155,7 @@ def still(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(TextArea, "_toggle_cursor_blink_visible", lambda self: None)
     monkeypatch.setattr("textual.constants.COLOR_SYSTEM", "truecolor")  # Whatever terminal the tests run in.
     monkeypatch.setattr(DuraApp, "get_line_filters", lambda _: ())  # Colours keep their names.
+    monkeypatch.setattr("dura.workers.backfill.DURA_VERSION", "3.0.0")  # A release changes no picture.
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     for name in ("NO_COLOR", "SSH_CONNECTION", "SSH_CLIENT"):
         monkeypatch.delenv(name, raising=False)
