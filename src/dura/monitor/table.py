@@ -315,6 +315,7 @@ def latest_first(moment: datetime | None) -> float | None:
 
 def task_label(min_width: int = 0, **options: Any) -> Column:
     """The column with the label of the task."""
+    options.setdefault("sort_key", "name")
     return Column(
         "TASK",
         0,
@@ -322,7 +323,7 @@ def task_label(min_width: int = 0, **options: Any) -> Column:
         min_width=min_width,
         named=True,
         sort="name",
-        **{"sort_key": "name"} | options,
+        **options,
     )
 
 

@@ -265,9 +265,9 @@ def test_a_function_may_poll_with_timeouts_and_stores_none_of_them(real, clock, 
 
     with real.workers(1):
         handle = job.spawn()
-        for timeouts in range(3):
-            wait_until(lambda timeouts=timeouts: len(done) == timeouts and waiting(real))
-            clock.advance(25 * 60 if timeouts < 2 else 10 * 60)
+        for polls in range(3):
+            wait_until(lambda polls=polls: len(done) == polls and waiting(real))
+            clock.advance(25 * 60 if polls < 2 else 10 * 60)
         assert handle.result(60) == 8
     assert done == ["timed out"] * 2
     assert len(rows(real.engine.db_path, "SELECT 1 FROM checkpoints")) == 2

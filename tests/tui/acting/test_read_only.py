@@ -114,7 +114,7 @@ async def test_no_key_changes_the_store(path: Address, shop: Shop, clock: Manual
     before = files(path)
     async with running(path, clock, read_only=True) as pilot:
         await says(pilot, "READ-ONLY")
-        for number in (*(view.key for view in VIEW_SPECS), "detail"):
+        for number in (*(spec.key for spec in VIEW_SPECS), "detail"):
             await show(pilot, shop, number)
             for action in ACTIONS.values():
                 await pilot.press(action.hotkey)

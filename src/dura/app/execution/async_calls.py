@@ -468,8 +468,8 @@ class Calls:
                 results[function] = await self._call(function)
             except (Stop, Exception) as error:  # noqa: BLE001 - it belongs to the caller
                 results[function] = error
-        for function, (_, done) in zip(functions, self.spawning, strict=False):
-            _resolve(done, results.get(function))
+        for asked, (_, done) in zip(functions, self.spawning, strict=False):
+            _resolve(done, results.get(asked))
         del self.spawning[:count]
 
     def deliver(self, *, is_patient: bool) -> float | None:

@@ -68,6 +68,6 @@ class ServerMarkers:
 
 
 def _fate(own: psycopg.Connection[Any], marker: int) -> Fate:
-    fate: Fate
-    [(fate,)] = own.execute("SELECT pg_xact_status(%s::xid8)", (str(marker),)).fetchall()
+    [row] = own.execute("SELECT pg_xact_status(%s::xid8)", (str(marker),)).fetchall()
+    fate: Fate = row[0]
     return fate

@@ -118,11 +118,11 @@ class StepTotals:
             steps = iter(
                 tx.counts(f"SELECT {STEPS_DONE} FROM tasks t WHERE t.task_id = ?", tasks)  # noqa: S608
             )
-            for name, found in latest.items():
+            for task_name, found in latest.items():
                 taken = [next(steps) or 0 for _ in found] or [0]
-                self._totals[name] = median_high(taken) or None
+                self._totals[task_name] = median_high(taken) or None
                 if max(taken) > self._MAX_SPREAD_FACTOR * max(min(taken), 1):
-                    self.varying.add(name)
+                    self.varying.add(task_name)
         return self._totals
 
 

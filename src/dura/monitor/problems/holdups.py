@@ -417,7 +417,8 @@ def _problem(holdup: Holdup, about: str, sentence: str, **fields: Any) -> Proble
         "actions": why.actions(end),
         "subject": end.queue,
     } | fields
-    return Problem(sentence=sentence, **usual | {"kind": Kind(usual["kind"])})
+    usual["kind"] = Kind(usual["kind"])
+    return Problem(sentence=sentence, **usual)
 
 
 def _blocks(holdup: Holdup) -> str:
