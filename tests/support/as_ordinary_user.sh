@@ -3,14 +3,15 @@
 #
 #     tests/support/as_ordinary_user.sh test compat
 #
-# The copy is in a folder with a space in its name, the home folder cannot be written, and Python is the system's own if
-# dura supports that. Tests that only root has run miss what goes wrong there.
+# The copy is in a folder with a space in its name, and the home folder cannot be written. Tests that only root has
+# run miss what goes wrong there. Python is NEWEST_PYTHON if all users have it, and otherwise the system's own.
 set -eu
 cd "$(dirname "$0")/../.."
 command -v runuser >/dev/null || exec make "$@" # macOS has no runuser
 
-python=/usr/bin/python3
-"$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || python=python3
+path=/usr/local/bin:/usr/bin:/bin
+python=${NEWEST_PYTHON:-python3}
+runuser -u nobody -- env PATH=$path "$python" -c '' 2>/dev/null || python=python3
 
 home=$(mktemp -d "${TMPDIR:-/tmp}/dura check.XXXXXX")
 files=$(mktemp -d "$(tests/support/temporary_folder.sh)/dura check.XXXXXX")
@@ -24,4 +25,4 @@ chown -R nobody "$home/dura" "$files"
 cd "$home/dura"
 unset MAKEFLAGS XDG_CACHE_HOME XDG_CONFIG_HOME
 runuser -u nobody -- env -u SHELL USER=nobody LOGNAME=nobody HOME="$home" TMPDIR="$files" \
-    PATH=/usr/local/bin:/usr/bin:/bin PIP_NO_CACHE_DIR=1 make PYTHON="$python" "$@"
+    PATH=$path PIP_NO_CACHE_DIR=1 make PYTHON="$python" "$@"
