@@ -38,9 +38,9 @@ CUTS, BOOTS = (100, 3) if SOAK else (20, 1)
 
 @pytest.fixture(scope="module")
 def recorder(tmp_path_factory):
-    if not (shutil.which("cc") and shutil.which("sqlite3") and hasattr(os, "memfd_create")):
+    if not (shutil.which("cc") and shutil.which("sqlite3") and sys.platform == "linux"):
         give_up = pytest.fail if os.environ.get("DURA_TEST_POWER_CUTS") else pytest.skip
-        give_up("power cuts need cc, sqlite3 and a Python with os.memfd_create")
+        give_up("power cuts need Linux, cc and sqlite3")
     with compiled_recorder(tmp_path_factory.mktemp("recorder")) as library:
         yield library
 

@@ -11,6 +11,8 @@ from importlib.metadata import packages_distributions
 from pathlib import Path
 
 import pytest
+from PyInstaller.depend.bindepend import get_python_library_path
+from PyInstaller.exceptions import PythonLibraryNotFoundError
 
 import dura
 from support.waiting import wait_until
@@ -122,6 +124,10 @@ def test_the_guard_of_a_zipapp_ends_the_programs_of_a_dead_process(tmp_path: Pat
 
 
 def test_a_frozen_program_needs_no_list_of_hidden_imports_or_data(tmp_path: Path) -> None:
+    try:
+        get_python_library_path()
+    except PythonLibraryNotFoundError:
+        pytest.skip("PyInstaller needs Python as a shared library")
     (tmp_path / "shop.py").write_text(SHOP)
     # Analysing the other packages of the tests would take minutes.
     unused = packages_distributions().keys() - {"dura", "cronsim", "PyInstaller", *sys.stdlib_module_names}

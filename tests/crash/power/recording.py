@@ -1,5 +1,6 @@
 """Runs a scenario under `recorder.c`, and chooses the moments at which the power fails."""
 
+import ctypes
 import os
 import struct
 import subprocess
@@ -34,7 +35,8 @@ def compiled_recorder(folder):
     subprocess.run(
         ["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("recorder.c"), "-ldl"], check=True
     )
-    with open(os.memfd_create("recorder"), "wb") as memory:
+    # The Pythons of conda and uv have no `os.memfd_create`.
+    with open(ctypes.CDLL(None).memfd_create(b"recorder", 1), "wb") as memory:  # 1 is MFD_CLOEXEC.
         memory.write(library.read_bytes())
         memory.flush()
         yield f"{Path('/proc/self').resolve()}/fd/{memory.fileno()}"
