@@ -275,8 +275,11 @@ class _Trial:
         }
         if is_careful and (late := awaited & life.late_children):
             yield f"is undone, and its awaited children {_listed(late)} go on"
-        has_cancelled = any(row.state == "cancelled" for row in self._production.rows(life))
-        if has_cancelled and not (is_careful and life.owed and awaited):
+        rows = self._production.rows(life)
+        cancelled = [row for row in rows if row.state == "cancelled"]
+        # A child that nobody has waited for is cancelled only at its delay.
+        may_stop = awaited or all(row.due > rows[0].due for row in cancelled)
+        if cancelled and not (is_careful and life.owed and may_stop):
             yield "has cancelled a child that was to go on"
 
     def _fails_before(self, life: Life, step: str) -> bool:

@@ -51,6 +51,7 @@ QUICK_SEEDS: Final = (
     868818,
     421825900,
     494517061,
+    620788507,
 )
 """The last ones have rare histories."""
 SERVER_PROGRAMS: Final = 20 if SOAK else 4

@@ -224,6 +224,12 @@ def test_the_advised_requeue_tries_the_child_again_that_the_task_has_failed_for(
     assert plan_judge.judge(operating.operate(986764263)) == []
 
 
-@pytest.mark.parametrize("seed", [668230350, 9100357], ids=["itself", "its ancestor"])
+@pytest.mark.parametrize(
+    "seed", [668230350, 9100357, 101761639], ids=["itself", "its ancestor", "with its child"]
+)
 def test_a_task_that_an_undoing_has_cancelled_goes_on_if_an_operator_cancels_too(seed):
     assert plan_judge.judge(operating.operate(seed)) == []
+
+
+def test_a_requeued_child_returns_with_its_parent_although_the_parent_had_once_cancelled_it():
+    assert plan_judge.judge(operating.operate(101761611)) == []

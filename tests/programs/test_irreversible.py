@@ -11,7 +11,7 @@ from typing import Final
 
 import pytest
 
-from programs.irreversible import HARMLESS, judge, operate, source_of
+from programs.irreversible import HARMLESS, asks_before_undo, judge, operate, source_of
 from support.searching import batches
 
 pytestmark = pytest.mark.search
@@ -19,6 +19,8 @@ pytestmark = pytest.mark.search
 SEEDS: Final = range(60)
 SUCCESSOR_SHIPS: Final = range(148, 149)
 """The successor of a child finishes an irreversible step, and then the parent is cancelled."""
+HANDLER_SHIPS: Final = range(597052023, 597052024)
+"""A requeue leaves an irreversible handler behind, in a task that does not ask before undo."""
 
 
 @pytest.fixture(autouse=True)
@@ -26,12 +28,12 @@ def quiet(caplog):
     caplog.set_level(logging.CRITICAL, "dura")
 
 
-@pytest.mark.parametrize("seeds", batches(SEEDS, SUCCESSOR_SHIPS))
+@pytest.mark.parametrize("seeds", batches(SEEDS, SUCCESSOR_SHIPS, HANDLER_SHIPS))
 def test_only_the_undo_steps_before_an_irreversible_effect_are_left_out(seeds, server, count):
     seen = Counter()
     for seed in seeds if server is None else seeds[:15]:
         ledger = operate(source := source_of(seed), seed, server)
-        seen.update(judge(source, ledger))
+        seen.update(judge(source, ledger, asks=asks_before_undo(seed)))
         if faults := seen.keys() - HARMLESS:
             again = f"DURA_TEST_PROGRAMS={seed} pytest tests/programs/test_irreversible.py{' --postgres' * bool(server)}"
             pytest.fail("\n".join([again, *faults, "", source, "", *map(str, ledger)]), pytrace=False)
