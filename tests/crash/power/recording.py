@@ -35,7 +35,7 @@ def compiled_recorder(folder):
     subprocess.run(
         ["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("recorder.c"), "-ldl"], check=True
     )
-    # The Pythons of conda and uv have no `os.memfd_create`.
+    # The Python of conda-forge has no `os.memfd_create`.
     with open(ctypes.CDLL(None).memfd_create(b"recorder", 1), "wb") as memory:  # 1 is MFD_CLOEXEC.
         memory.write(library.read_bytes())
         memory.flush()
