@@ -3,8 +3,6 @@
 The rows are those that the engine would have left. Its CHECKs and indexes stay active.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from collections.abc import Mapping

@@ -6,8 +6,6 @@ For each PATH that is named, the functions are listed too. A count does not depe
 the async paths share more work when their batches are larger. The resumption of a coroutine is not a call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import multiprocessing

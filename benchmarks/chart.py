@@ -1,7 +1,5 @@
 """The bar chart at the top of docs/benchmarks.md, as SVG."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

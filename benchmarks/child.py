@@ -1,7 +1,5 @@
 """The measured process: `python -m benchmarks.child SPEC` runs one workload of one system and prints a line of JSON."""
 
-from __future__ import annotations
-
 import faulthandler
 import importlib
 import json

@@ -5,8 +5,6 @@ Usage: python -m benchmarks.finding TASKS [ADDRESS]
 ADDRESS is that of a PostgreSQL server on this Linux machine, on which a database is created. The server's time is then included.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 import time

@@ -1,7 +1,5 @@
 """The memory of a process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from contextlib import suppress

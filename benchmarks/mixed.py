@@ -1,7 +1,5 @@
 """The shape of mixed work, in which some tasks wait while others run their steps."""
 
-from __future__ import annotations
-
 from typing import Final
 
 SLEEP_SECONDS: Final = 0.01

@@ -1,7 +1,5 @@
 """Runs `dura-tui` on a pseudo-terminal."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pty

@@ -1,7 +1,5 @@
 """The results as Markdown: a chart of the main rows, all rows, and where they were measured."""
 
-from __future__ import annotations
-
 import math
 import textwrap
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """What a run has measured, and medians with quartiles over its rounds."""
 
-from __future__ import annotations
-
 import json
 import statistics
 from dataclasses import asdict, dataclass, field

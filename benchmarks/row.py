@@ -1,7 +1,5 @@
 """A row of the table: a workload with its options, the systems that run it, and what is measured."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 

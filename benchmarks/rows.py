@@ -1,7 +1,5 @@
 """The rows: those of benchmarks/README.md in its order, and those that only run when they are named."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

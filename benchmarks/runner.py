@@ -1,7 +1,5 @@
 """Runs rows: each system's workload in a process of its own, in rounds, with another system first in each."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

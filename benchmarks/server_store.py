@@ -1,7 +1,5 @@
 """A store on the server that the runner has started: a database of its own, named after the path that a file would have."""
 
-from __future__ import annotations
-
 import hashlib
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The store that a workload measures: filling it, opening it, and a second process that works on it."""
 
-from __future__ import annotations
-
 import copy
 import json
 import os

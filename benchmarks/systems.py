@@ -1,7 +1,5 @@
 """The systems that are compared."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Final
 

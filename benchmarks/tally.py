@@ -1,7 +1,5 @@
 """Counts the jobs that a pool runs, and measures their rate."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 import time

@@ -1,7 +1,5 @@
 """One turn of a long task, as in a conversation: a step that returns a reply, then a short sleep."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Times a new Python process from its start to its exit."""
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 import sys

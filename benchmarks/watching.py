@@ -4,8 +4,6 @@ It replaces `sqlite3.connect` in the measured process, so that it can set the le
 option for it, and read it back from the connections that did the work.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import sqlite3

@@ -4,8 +4,6 @@ The README, the changelog and the examples move into that folder too, so the hoo
 installed becomes text, which says where the file is in the repository.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 import tempfile

@@ -1,7 +1,5 @@
 """Updates the table of keys in docs/monitor.md: `make keys`."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

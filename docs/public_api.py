@@ -3,8 +3,6 @@
 `make reference` and `make site` describe these names, and the tests check their docstrings and that later releases keep them.
 """
 
-from __future__ import annotations
-
 import re
 from importlib import import_module
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Fills the site's reference with full texts, from the docstrings, the parsers of the commands, and a fresh store."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -3,8 +3,6 @@
 Signatures come from the source and options from the parsers' lists, because each Python formats them in its own way.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -1,7 +1,5 @@
 """Fixtures for all tests of the engine: a clock that only the test moves, and a store in a real file."""
 
-from __future__ import annotations
-
 import gc
 import os
 import shlex
@@ -15,7 +13,7 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import nullcontext
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import hypothesis
 import pytest
@@ -33,9 +31,7 @@ from support.searching import SOAK, SOAK_SEED
 from support.sqlite_limits import use_default_limits
 from support.stores import Address, NewStore, rows
 from support.suites import SERVER_CI, SUITES, belongs, covering, one_in
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
+lazy from postgres.server import LocalServer
 
 _EARLIER_THREADS = pytest.StashKey[list[threading.Thread]]()
 

@@ -1,7 +1,5 @@
 """One module per system. Each has the same few methods, so that the same workloads can run on all."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, ClassVar, Final, Protocol

@@ -3,8 +3,6 @@
 Each worker has a client, and so a connection, of its own. That is faster than the threads of one client, which share one.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager

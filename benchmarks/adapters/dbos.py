@@ -4,8 +4,6 @@ Its schema needs SQLite 3.42. If Python has an older one, that of the package py
 instead of every second, which makes DBOS faster.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 

@@ -1,7 +1,5 @@
 """DBOS's async workflows from a queue, on PostgreSQL or on a file that was switched to a write-ahead log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -3,8 +3,6 @@
 The workflows are async, so that they need no thread each, and are started directly, which is faster than a queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Conversations on DBOS, on a file with a write-ahead log, which it polls every 10 ms instead of every second."""
 
-from __future__ import annotations
-
 from benchmarks.adapters import dbos_chat, dbos_wal
 
 

@@ -1,7 +1,5 @@
 """DBOS's ordinary workflows, which wait for a child and sleep between their steps."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """DBOS's async workflows, of which some sleep between their steps."""
 
-from __future__ import annotations
-
 import itertools
 from contextlib import AbstractContextManager
 from functools import partial

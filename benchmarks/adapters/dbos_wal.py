@@ -1,7 +1,5 @@
 """DBOS on a file that was switched to a write-ahead log. DBOS has no option for it, but the file keeps the mode."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """dura, by its public API."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

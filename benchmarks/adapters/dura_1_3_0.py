@@ -1,7 +1,5 @@
 """dura 1.3.0. It has no option for `synchronous`, so the level is set on its connections."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

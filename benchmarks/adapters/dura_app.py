@@ -1,7 +1,5 @@
 """dura's functions with a context: the layer on the engine that applications use."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator, Sequence

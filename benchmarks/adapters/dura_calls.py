@@ -1,7 +1,5 @@
 """Callers that wait for the results of tasks on dura, with its defaults."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager

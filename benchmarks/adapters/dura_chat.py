@@ -1,7 +1,5 @@
 """Conversations on dura, with its defaults."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """dura with one task, all of whose spawns share the key of a `Limit`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from typing import Any

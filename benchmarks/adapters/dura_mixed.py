@@ -1,7 +1,5 @@
 """dura with tasks that wait between their steps. Each task calls the job once, at its end."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from contextlib import AbstractContextManager

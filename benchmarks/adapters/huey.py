@@ -1,7 +1,5 @@
 """huey on SQLite, with its own worker threads."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, ClassVar

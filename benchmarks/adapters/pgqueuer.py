@@ -1,7 +1,5 @@
 """pgqueuer with its defaults, on one connection of asyncpg. Its event loop is uvloop, as under its command `pgq run`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager

@@ -1,7 +1,5 @@
 """pgqueuer, claiming and completing tasks in batches of 100 instead of 10."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from benchmarks.adapters import pgqueuer

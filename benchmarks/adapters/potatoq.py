@@ -4,8 +4,6 @@ Its command forks worker processes from a supervisor. Here the threads of one su
 their reports to the supervisor are discarded, which makes potatoq faster.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterator

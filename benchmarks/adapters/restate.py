@@ -1,7 +1,5 @@
 """Restate: one server, and a service under Granian, which the server calls over HTTP/2 with streams in both directions."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What the adapters of dura and dura 1.3.0 share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any

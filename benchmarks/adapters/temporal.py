@@ -1,7 +1,5 @@
 """Temporal's development server on a SQLite file. The steps are local activities, in a workflow without the sandbox."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager

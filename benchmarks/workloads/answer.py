@@ -1,7 +1,5 @@
 """The median time from the call of send to the first token of the answer. Another process executes the conversation."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import statistics

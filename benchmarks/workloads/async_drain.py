@@ -1,7 +1,5 @@
 """A pool that works through async tasks, and for comparison through the same tasks as ordinary functions."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from benchmarks.adapters import AsyncStep, no_steps

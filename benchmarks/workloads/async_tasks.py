@@ -1,7 +1,5 @@
 """Async tasks that each wait for a server, all at the same time on one event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

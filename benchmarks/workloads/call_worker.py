@@ -1,7 +1,5 @@
 """A second process that executes the tasks of callers until it is killed. It answers one message with its memory and durability."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

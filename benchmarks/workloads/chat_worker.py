@@ -1,7 +1,5 @@
 """A second process that executes conversations. Each message starts so many, and is answered when they are idle."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The time of a claim in a large store, and in one that has only the tasks to be claimed."""
 
-from __future__ import annotations
-
 import statistics
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """A pool that works through the tasks in a store."""
 
-from __future__ import annotations
-
 from benchmarks.store import Store
 from benchmarks.tally import Tally
 

@@ -1,7 +1,5 @@
 """`dura replay` on tasks that wait after five steps, beside the time that workers took to run them so far."""
 
-from __future__ import annotations
-
 import time
 
 from benchmarks.store import Store

@@ -1,7 +1,5 @@
 """The time from the start of `dura-tui` to its first screen with data, on a large store and on an empty one."""
 
-from __future__ import annotations
-
 import statistics
 
 from benchmarks import bulk_rows

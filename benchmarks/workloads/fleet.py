@@ -1,7 +1,5 @@
 """Processes that work through a backlog across a network."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Second processes with a pool each, which reach the server through a proxy that delays each round trip."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

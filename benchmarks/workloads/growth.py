@@ -1,7 +1,5 @@
 """The time and memory of one task, and of one that is a tenth as long."""
 
-from __future__ import annotations
-
 import resource
 import sys
 import time

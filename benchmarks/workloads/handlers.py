@@ -1,7 +1,5 @@
 """Handlers that wait, for a network or a disk, as most handlers do."""
 
-from __future__ import annotations
-
 import random
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """The threads and the memory that a worker's process gains with conversations that wait for a message."""
 
-from __future__ import annotations
-
 from benchmarks.store import Store
 from benchmarks.workloads.chat_worker import with_worker
 

@@ -1,7 +1,5 @@
 """What processes cost the server once they have finished a few tasks, and have nothing more to do."""
 
-from __future__ import annotations
-
 import time
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ Each number includes everything that the process does until it is at rest again,
 countdowns.
 """
 
-from __future__ import annotations
-
 import statistics
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """A second process whose task reports when it has passed its first step, and then waits to be killed."""
 
-from __future__ import annotations
-
 import json
 import sys
 import threading

@@ -3,8 +3,6 @@
 All processes share the monotonic clock.
 """
 
-from __future__ import annotations
-
 import random
 import statistics
 import time

@@ -1,7 +1,5 @@
 """The rate of a pool on a large store while `dura-tui` shows its overview, and without it."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """A process across a network that works through tasks of six steps, an awaited child and a sleep."""
 
-from __future__ import annotations
-
 import time
 
 from benchmarks.server_store import ServerStore

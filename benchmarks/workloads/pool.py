@@ -1,7 +1,5 @@
 """A second process with a pool, which counts its jobs in a given period."""
 
-from __future__ import annotations
-
 import json
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Four processes of two workers on one file, against one process of eight."""
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack
 

@@ -3,8 +3,6 @@
 A ledger outside the store has the time at which each function began, and another has each run.
 """
 
-from __future__ import annotations
-
 import time
 from bisect import bisect_left
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """A second process with a pool for tasks and steps under rates. Each function notes in a ledger when it began."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """The time from `kill -9` of a worker until a new process has resumed its task, the start of that process included."""
 
-from __future__ import annotations
-
 import time
 
 from benchmarks.store import Store

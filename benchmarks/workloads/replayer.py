@@ -1,7 +1,5 @@
 """A second process that replays the store's tasks, and reports its time and the peak of its memory."""
 
-from __future__ import annotations
-
 import json
 import resource
 import time

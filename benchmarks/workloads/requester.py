@@ -1,7 +1,5 @@
 """A second process that sends requests. For each port and duration it says when it has warmed up, and then gives their times."""
 
-from __future__ import annotations
-
 import json
 import random
 import socket

@@ -1,7 +1,5 @@
 """How long an empty request to FastAPI under uvicorn takes while `aworkers` shares its event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -1,7 +1,5 @@
 """From a request to the result of a task with five steps, which another process executes: for one caller, and for many."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import statistics

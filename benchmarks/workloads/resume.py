@@ -1,7 +1,5 @@
 """A parked task with many finished steps, from the emit of its event to its next line."""
 
-from __future__ import annotations
-
 import time
 from queue import SimpleQueue
 

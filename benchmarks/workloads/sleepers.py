@@ -1,7 +1,5 @@
 """A pool that works through async tasks of five steps, of which one in ten also sleeps."""
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Tasks spawned one by one, by one thread."""
 
-from __future__ import annotations
-
 import time
 
 from benchmarks.store import Store

@@ -1,7 +1,5 @@
 """A second process that spawns a task for each message, with the time of the call as params."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

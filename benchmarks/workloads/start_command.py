@@ -1,7 +1,5 @@
 """The time that a system's command takes to print its help, in a new process."""
 
-from __future__ import annotations
-
 from benchmarks.store import Store
 from benchmarks.wall_time import median_seconds
 

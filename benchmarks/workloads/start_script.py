@@ -1,7 +1,5 @@
 """The time that a new process takes to import a system, spawn one task in an existing store, and exit."""
 
-from __future__ import annotations
-
 import runpy
 import sys
 from pathlib import Path

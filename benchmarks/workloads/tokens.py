@@ -1,7 +1,5 @@
 """Many conversations answer at the same time in another process, and each has a reader in this one."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import statistics

@@ -1,7 +1,5 @@
 """One async task of many turns, from its spawn to its result."""
 
-from __future__ import annotations
-
 import time
 
 from benchmarks.store import Store

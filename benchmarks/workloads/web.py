@@ -1,7 +1,5 @@
 """A second process that spawns tasks at random intervals, as a web process does, and reports how long each call took."""
 
-from __future__ import annotations
-
 import json
 import random
 import sys

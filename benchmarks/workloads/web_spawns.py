@@ -1,7 +1,5 @@
 """How long a spawn takes in web processes, while a pool works through a backlog on the same store."""
 
-from __future__ import annotations
-
 import math
 import statistics
 import time

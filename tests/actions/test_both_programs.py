@@ -1,7 +1,5 @@
 """The command and the monitor count, audit and describe an action alike."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import replace

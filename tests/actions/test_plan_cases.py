@@ -1,10 +1,8 @@
 """Cases in which the generated families of `tests/programs` have found a requeue or its plan to be wrong."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -13,10 +11,8 @@ from dura.actions.perform import perform
 from dura.actions.request import Outcome, Status, Target
 from dura.actions.tasks import Requeue
 from dura.testing import Sandbox
+from postgres.server import LocalServer
 from support.sandboxes import sandbox_on
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 pytestmark = pytest.mark.core
 

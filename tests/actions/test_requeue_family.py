@@ -1,10 +1,8 @@
 """A requeue brings along the children that would make its task fail again."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -18,11 +16,9 @@ from dura.monitor.task.error import error_lines
 from dura.records import AuditQuery, Want
 from dura.store import requeue
 from dura.testing import Sandbox
+from postgres.server import LocalServer
 from support.sandboxes import sandbox_on
 from support.stores import rows
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 pytestmark = pytest.mark.core
 

@@ -1,7 +1,5 @@
 """Reading the store of an application beside its engine."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dura import Dura

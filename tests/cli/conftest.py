@@ -1,7 +1,5 @@
 """Fixtures: the `dura` command, and a store for it."""
 
-from __future__ import annotations
-
 import shutil
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """A small store with a task in every situation that the command tells apart, and the command run on it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from dataclasses import dataclass

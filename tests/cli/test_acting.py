@@ -1,7 +1,5 @@
 """Commands that change tasks: success, refusal, comparison with what was seen, confirmation, and the audit entry."""
 
-from __future__ import annotations
-
 import getpass
 import json
 import os

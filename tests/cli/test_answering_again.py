@@ -1,7 +1,5 @@
 """The answer `again` has the warnings of a requeue, and advice that works for a task that asks."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

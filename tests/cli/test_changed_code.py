@@ -1,7 +1,5 @@
 """How the commands show tasks that an earlier version of the code has begun."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

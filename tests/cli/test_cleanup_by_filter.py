@@ -1,14 +1,11 @@
 """`dura cleanup --filter` removes chosen tasks with their families, and the copies of their values."""
 
-from __future__ import annotations
-
 import logging
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -18,13 +15,11 @@ from dura.base.clock import system_clock
 from dura.cli import acting, removing
 from dura.store.pools import StaleThread, report_stale
 from dura.testing import Sandbox
+from postgres.server import LocalServer
 from support import forked
 from support.clocks import ManualClock
 from support.sandboxes import sandbox_on
 from support.stores import Address, dump, rows
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 SECRET = "marker-of-user-seven"
 

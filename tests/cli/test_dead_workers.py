@@ -1,7 +1,5 @@
 """`dura extend` warns if the worker whose lease it extends has died."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

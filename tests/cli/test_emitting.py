@@ -1,7 +1,5 @@
 """`dura emit`: first and repeated events, valid and invalid payloads, and `--run`."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 

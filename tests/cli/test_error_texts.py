@@ -1,7 +1,5 @@
 """What the commands cut from the texts of errors, and by which clock they refuse a time."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """`dura task` for tasks whose steps have failed, and for tasks that have restarted."""
 
-from __future__ import annotations
-
 import re
 
 from cli.shop import Command

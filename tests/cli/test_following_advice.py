@@ -1,7 +1,5 @@
 """The advice in a message works if a user follows it word for word, and advice to look changes nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

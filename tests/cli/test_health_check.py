@@ -1,7 +1,5 @@
 """`dura status --check`, and `--limit`."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

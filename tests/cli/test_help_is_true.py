@@ -1,7 +1,5 @@
 """The commands exit with the codes that their help promises."""
 
-from __future__ import annotations
-
 import pytest
 
 from cli.shop import Command, Shop

@@ -1,7 +1,5 @@
 """All JSON that the programs print is valid UTF-8 in any locale, and equals what is stored, apart from secrets."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """A spawn by name warns of a delay that reaches the deadline which a pool has registered."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from datetime import timedelta
 

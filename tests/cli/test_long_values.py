@@ -1,7 +1,5 @@
 """A terminal gets the beginning of a long value, and the part of a long name that differs."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

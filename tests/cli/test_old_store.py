@@ -1,7 +1,5 @@
 """Stores of dura 1.3.0: commands can show them, refuse to change them, and upgrade them on request."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What `dura task` and `dura why` promise about the takeover of a dead worker's task."""
 
-from __future__ import annotations
-
 import re
 import socket
 import subprocess

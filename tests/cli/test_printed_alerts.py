@@ -1,7 +1,5 @@
 """`dura-tui --once` and `--json` report the alerts that are exceeded."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The `dura` program: help, versions, exit codes, broken streams, and what it imports."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """Pausing and resuming queues, and how lists show paused queues."""
 
-from __future__ import annotations
-
 import pytest
 
 from cli.shop import Command, Shop

@@ -1,7 +1,5 @@
 """Commands that show data: their output as text and as JSON. They change nothing."""
 
-from __future__ import annotations
-
 import os
 from datetime import datetime
 from pathlib import Path

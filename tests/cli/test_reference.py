@@ -1,7 +1,5 @@
 """`--help` is the reference of the commands: it explains every argument, and fits a terminal of 80 columns."""
 
-from __future__ import annotations
-
 from argparse import ArgumentParser
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Setting and deleting state by hand, naming a claim beside its run, and the audit entry of a cleanup."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`dura replay`: its options, its output and its exit codes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

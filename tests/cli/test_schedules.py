@@ -1,7 +1,5 @@
 """Listing schedules, and acting on them."""
 
-from __future__ import annotations
-
 import pytest
 
 from cli.shop import Command

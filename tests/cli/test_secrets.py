@@ -1,7 +1,5 @@
 """Commands show secrets only with `--reveal`, and refuse `[hidden]` as a value."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

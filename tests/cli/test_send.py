@@ -1,7 +1,5 @@
 """`dura send`, and what other commands say of a task that receives messages."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import time

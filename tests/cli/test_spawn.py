@@ -1,7 +1,5 @@
 """`dura spawn`, `rerun`, `acknowledge` and `stack`."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

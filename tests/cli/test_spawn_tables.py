@@ -1,7 +1,5 @@
 """`dura spawn --lines` with JSON arrays, CSV and the exports of pandas."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """How the commands show the kinds of outcomes, steps that wait for another attempt, and unfinished undo steps."""
 
-from __future__ import annotations
-
 import json
 import re
 

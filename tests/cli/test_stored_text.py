@@ -1,7 +1,5 @@
 """Both programs print values exactly as they are stored."""
 
-from __future__ import annotations
-
 import io
 from contextlib import redirect_stdout
 from pathlib import Path

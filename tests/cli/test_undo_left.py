@@ -1,7 +1,5 @@
 """What operators see of the warning `undo_left`, and how they end it."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -1,7 +1,5 @@
 """The commands claim no more undoing than has happened."""
 
-from __future__ import annotations
-
 from dura import Context, Dura
 
 

@@ -1,7 +1,5 @@
 """`dura cleanup`, `check` and `upgrade`: their effects, output and exit codes."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """The advice for a command that does not exist, and for an application in place of the monitor's store."""
 
-from __future__ import annotations
-
 import pytest
 
 from dura.cli.program import main

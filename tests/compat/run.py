@@ -7,8 +7,6 @@ they import.
     python tests/compat/run.py [pytest arguments]
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A program that uses Django without dura's backend, while its server cuts connections. Arguments: server, store, CONN_MAX_AGE."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -3,8 +3,6 @@
 Django 5.2 has only the first package. On Django 6, a project may use both.
 """
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from collections.abc import Iterator

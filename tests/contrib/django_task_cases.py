@@ -3,8 +3,6 @@
 They give `@task` none of dura's options, so that they also run on Django 6.0.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import json

@@ -1,7 +1,5 @@
 """Generated agents. A seed gives a `Plan`, and `build` makes the agent that follows it, with or without `Durability`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Tests of a Django project that spawns with `app.using`. `test_sandbox_in_django.py` runs them with pytest-django."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress

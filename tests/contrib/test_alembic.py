@@ -1,7 +1,5 @@
 """With the filter of the guide to transactions, Alembic's migrations change the application's tables, and none of dura's."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from contextlib import closing

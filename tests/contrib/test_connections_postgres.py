@@ -1,17 +1,13 @@
 """Django's connections on the threads of a pool. Its settings are global, so the programs run in processes of their own."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
+from postgres.server import LocalServer
 
 HERE = Path(__file__).parent
 

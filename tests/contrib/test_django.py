@@ -1,7 +1,5 @@
 """The backend for Django, in a project of its own. The programs in `django_project` have most of the assertions."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys
@@ -9,18 +7,15 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
 from dura import DurableEngine
 from dura.base.ids import new_ids
+from postgres.server import LocalServer
 from released.dumps import restore
 from support.stores import dump, own_connection, plain, rows
 from support.waiting import wait_until
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 
 @dataclass

@@ -1,7 +1,5 @@
 """The backend for Django on SQLite. Settings are global, so each case of `database_program.py` has a process of its own."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,19 +1,14 @@
 """The backend for Django on a server. Settings are global, so each case of `database_program.py` has a process of its own."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
+from postgres.server import LocalServer
 from support.stores import own_connection
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 PROGRAM = Path(__file__).with_name("database_program.py")
 

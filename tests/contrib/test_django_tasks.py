@@ -1,7 +1,5 @@
 """Django's tasks: their arguments, their two packages, their options in the settings, Sentry, and a sandbox in immediate mode."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

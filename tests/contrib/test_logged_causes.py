@@ -1,7 +1,5 @@
 """A replay can log the parts of an exception that are not stored through structlog and loguru, but cannot decide by them."""
 
-from __future__ import annotations
-
 import io
 import logging
 

@@ -1,7 +1,5 @@
 """Traces and metrics of tasks, as the real SDK records them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

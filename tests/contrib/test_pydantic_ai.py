@@ -1,7 +1,5 @@
 """Agents of Pydantic AI in tasks, with scripted models."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Callable, Iterator

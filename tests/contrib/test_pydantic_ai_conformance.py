@@ -1,7 +1,5 @@
 """Pydantic AI's own suite for durable engines, on real workers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any

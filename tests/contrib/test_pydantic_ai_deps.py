@@ -1,7 +1,5 @@
 """What tools change in an agent's `deps` is there in each replay."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 from collections import Counter, defaultdict, deque

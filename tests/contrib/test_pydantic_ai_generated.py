@@ -3,8 +3,6 @@
 `DURA_TEST_AGENTS=17` or `0-999` runs those seeds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Iterator

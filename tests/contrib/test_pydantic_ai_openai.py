@@ -1,7 +1,5 @@
 """Agents with the real client of OpenAI, against a local server that streams, limits and breaks."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -1,16 +1,13 @@
 """A sandbox follows the transactions of Django's test databases: in memory, in a file, and on a server."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
+from postgres.server import LocalServer
 
 
 def test_a_projects_tests_pass(server: LocalServer | None, tmp_path: Path) -> None:

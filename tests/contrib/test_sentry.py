@@ -1,7 +1,5 @@
 """What the real SDK of Sentry would send about tasks."""
 
-from __future__ import annotations
-
 import json
 import logging
 import threading

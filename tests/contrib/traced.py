@@ -1,7 +1,5 @@
 """A traced order, whose worker is killed inside a step the first time. Run as a program: traced.py FOLDER STORE."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

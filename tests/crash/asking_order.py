@@ -7,8 +7,6 @@ while it carries out the answer, and another one takes over. The file FOLDER/N i
 killed at point N. The program ends with the first worker that comes through.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

@@ -1,7 +1,5 @@
 """The contents of a store before and after an operation, and the checks after the operation was interrupted."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A store on a small disk that fills up: `unshare -rm python full_disk.py FOLDER`, in a mount namespace of its own."""
 
-from __future__ import annotations
-
 import sqlite3
 import subprocess
 import sys

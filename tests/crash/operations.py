@@ -3,8 +3,6 @@
 Apart from ids, everything is the same each time: the clock stands still, and random numbers are seeded.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Wherever its worker is killed, a paid order asks one question, and is then either shipped or refunded."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Changes of the application's tables happen exactly once, wherever the process is killed."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """A process is killed between the transactions in which it spawns, runs or cancels more children than fit into one."""
 
-from __future__ import annotations
-
 import signal
 import sys
 

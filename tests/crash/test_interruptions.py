@@ -4,8 +4,6 @@ Each is done completely or not at all, alone and in the middle of a batch. No ca
 that survives continues as soon as the cause is gone.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from contextlib import nullcontext

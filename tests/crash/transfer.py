@@ -4,8 +4,6 @@ It does so for each n, in a forked process, until one comes through. For each it
 has finished.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import closing

@@ -7,8 +7,6 @@ SQLite's limit on pages, and a lock of another connection. What the engine repor
 On a server, it is killed or loses its connection before it sends statements, or before it has their answer.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import resource

@@ -1,7 +1,5 @@
 """What a seed stands for: a program, its deploys, and where each task is left before each of them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from random import Random
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """What a developer does to a program between two deploys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Makes random programs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 from random import Random

@@ -1,7 +1,5 @@
 """Compares what a dry run predicts with what workers then do."""
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections import Counter

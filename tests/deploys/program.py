@@ -1,7 +1,5 @@
 """A program as a tree, whose nodes keep their identities through every edit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cached_property

@@ -3,8 +3,6 @@
 As a program, it is a pool of the second release that is killed in its Nth payment: rolling.py STORE KIND LEDGER N
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -3,8 +3,6 @@
 Each call is inside `with at(NODE, *ROUNDS) as call`, which tells the world where the task is, whatever the call is named.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from textwrap import indent
 from typing import Final, NamedTuple

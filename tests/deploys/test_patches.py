@@ -3,8 +3,6 @@
 The judge is the ledger of effects. `DURA_TEST_PATCHES=17` or `0-999` runs those seeds.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections import Counter
@@ -13,19 +11,17 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import pytest
 
 from dura import AsyncContext, Dura, GiveUp, Step, StepFailed
 from dura.store.current import current
 from dura.testing import Sandbox, UnsafeDeploy, check_deploy
+from postgres.server import LocalServer
 from support.kinds import task_of
 from support.sandboxes import sandbox_on
 from support.searching import usual_or_new
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 pytestmark = pytest.mark.search
 

@@ -1,7 +1,5 @@
 """An old pool runs beside a new one, and no task takes both branches of a patch."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack, contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Old and new pools compete for tasks that fail and are requeued, while one of the new pools is killed."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 `DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import shutil
@@ -13,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import pytest
 
@@ -21,13 +19,11 @@ from deploys.case import case_of
 from deploys.edits import RISKY, SAFE
 from deploys.generator import KINDS
 from deploys.judge import HARMS, Verdict, judge
+from postgres.server import LocalServer
 from support.counts import Count
 from support.pools import hurry
 from support.searching import SOAK, usual_or_new
 from support.stores import Address
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 pytestmark = pytest.mark.search
 

@@ -1,7 +1,5 @@
 """Compares the calls of dura in a piece of code with their signatures, without running the code."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A reader's checkout, in which a page's set-up commands run without installing anything."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

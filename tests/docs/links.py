@@ -1,7 +1,5 @@
 """Finds the links of Markdown pages, and what they lead to."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Reads the pages of the documentation, their code blocks, and their terminal sessions."""
 
-from __future__ import annotations
-
 import os
 import re
 import runpy

@@ -1,7 +1,5 @@
 """Finds the whole programs among the code blocks of a manual, and runs them."""
 
-from __future__ import annotations
-
 import re
 import signal
 import subprocess

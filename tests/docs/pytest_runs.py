@@ -1,7 +1,5 @@
 """Runs the tests that a page or an example contains."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -4,8 +4,6 @@ Only the waits differ, so that the test does not depend on the speed of the mach
 the output always names the same one.
 """
 
-from __future__ import annotations
-
 import re
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A model on the loopback address, which speaks OpenAI's formats for chat completions and for responses."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

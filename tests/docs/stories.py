@@ -1,7 +1,5 @@
 """Runs an example that ends by itself."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Every call of dura in the documentation matches its signature, also in fragments that are not run."""
 
-from __future__ import annotations
-
 import pytest
 
 from docs.calls import check_calls

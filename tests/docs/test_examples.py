@@ -1,7 +1,5 @@
 """Every example is short, and has a test of what it prints. Those of the released examples are in `tests/released`."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

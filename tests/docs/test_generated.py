@@ -1,7 +1,5 @@
 """The generated parts of the documentation are up to date: the images and the table of keys."""
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import os

@@ -1,7 +1,5 @@
 """The fragments and commands of the guides that are not whole programs have the effects that their pages describe."""
 
-from __future__ import annotations
-
 import shlex
 from unittest.mock import Mock
 

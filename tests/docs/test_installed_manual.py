@@ -1,7 +1,5 @@
 """The manual that the build hook writes has no dead links. `tests/builds/wheel_contents.py` checks the wheel itself."""
 
-from __future__ import annotations
-
 import runpy
 from pathlib import Path
 

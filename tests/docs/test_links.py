@@ -1,7 +1,5 @@
 """All links inside the documentation work, and every page can be reached from the index."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

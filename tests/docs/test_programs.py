@@ -1,7 +1,5 @@
 """Every program in the documentation runs, and prints what the page says."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The factory that the guide to a project's layout describes works, with workers in several processes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The sources of the generated reference are complete: the lists of names, the docstrings, the columns' descriptions."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import tomllib

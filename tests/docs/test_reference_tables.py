@@ -1,7 +1,5 @@
 """The short tables of the reference are current, and agree with what Python and `--help` say."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from importlib import import_module

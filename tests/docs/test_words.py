@@ -1,7 +1,5 @@
 """The states, folders, files and functions that the documentation names are those of the code."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

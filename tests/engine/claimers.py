@@ -1,7 +1,5 @@
 """Functions that other processes run in tests. `multiprocessing` imports them by name."""
 
-from __future__ import annotations
-
 from dura import DurableEngine
 
 

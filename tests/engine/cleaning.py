@@ -1,7 +1,5 @@
 """Finished tasks to clean up, and the statements that a cleanup sends."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

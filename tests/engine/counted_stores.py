@@ -1,7 +1,5 @@
 """The counts of tasks that the monitor shows."""
 
-from __future__ import annotations
-
 from dura.monitor import Monitor
 from support.stores import Address
 

@@ -1,7 +1,5 @@
 """Copies a store with SQLite's backup API."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from support.stores import plain

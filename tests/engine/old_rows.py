@@ -1,7 +1,5 @@
 """Adds rows to a store of an earlier format, and upgrades it, for the tests of migration 19."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from datetime import UTC, datetime

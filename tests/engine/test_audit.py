@@ -1,7 +1,5 @@
 """The audit: an operator's action and its entry are one transaction. A refused action leaves no entry."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """An action on many targets has one audit entry, which says how far it came, even if it was interrupted."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from dataclasses import replace

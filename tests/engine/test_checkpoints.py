@@ -1,7 +1,5 @@
 """Steps run once: the store is read before computing, the first result wins, and what a holder that lost its claim may store."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from datetime import timedelta

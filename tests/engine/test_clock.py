@@ -1,7 +1,5 @@
 """Times as text are written, and calculated with, like those of `datetime`."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime, timedelta
 

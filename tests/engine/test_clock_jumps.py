@@ -1,7 +1,5 @@
 """The clock jumps by years, as on a machine without a battery, which starts in 1970 until its clock is set."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Pausing a queue and waking sleepers cost nothing for work that they do not concern."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from itertools import count
 

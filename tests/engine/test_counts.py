@@ -1,7 +1,5 @@
 """The counters always equal the number of tasks, and can be rebuilt if another program has changed the tasks."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import suppress

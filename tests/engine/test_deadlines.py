@@ -1,7 +1,5 @@
 """The deadline of a wait is set when its step first waits. Only it decides, regardless of when a worker looks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Pausing a queue, and taking a task away from a worker that hangs."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Failed attempts: the delay before the next one, the limit, and the stored reason."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime, timedelta
 from typing import Any

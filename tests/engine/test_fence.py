@@ -1,7 +1,5 @@
 """The fencing token: a call by a holder whose claim has ended changes nothing, and raises an error that says why."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from itertools import product

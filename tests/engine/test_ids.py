@@ -1,7 +1,5 @@
 """Ids and keys of a wrong type raise `InvalidValue`, not an error of the store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

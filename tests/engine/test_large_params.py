@@ -1,7 +1,5 @@
 """A task whose arguments do not fit into a worker's memory holds up no other task."""
 
-from __future__ import annotations
-
 import pytest
 
 from dura.store import turns

@@ -1,7 +1,5 @@
 """Leases expire, are taken back, extended, given back and deferred, also when the clock is set."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """The locks of `dura.base.locks` are free after `with`, wherever Ctrl-C has interrupted it."""
 
-from __future__ import annotations
-
 import re
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count

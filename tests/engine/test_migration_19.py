@@ -3,8 +3,6 @@
 Each test begins with a store that a release has written. Shapes that no such store has are added with SQL.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from contextlib import closing

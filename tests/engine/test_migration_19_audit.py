@@ -1,7 +1,5 @@
 """Migration 19 moves the audit log into its own tables, and every entry reads as it did before."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from pathlib import Path

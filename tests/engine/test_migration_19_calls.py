@@ -1,7 +1,5 @@
 """Migration 19 moves what a task's calls have recorded out of names and JSON, into columns."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

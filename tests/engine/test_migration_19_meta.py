@@ -1,7 +1,5 @@
 """Migration 19 moves the counters of tasks and the mark of `dura copy` out of the table `state`."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Migration 19 moves what pools, schedules, cleanup and the statistics kept in `state` into tables."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from datetime import timedelta

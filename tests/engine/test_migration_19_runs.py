@@ -1,7 +1,5 @@
 """Migration 19 gives columns to the facts of failures, deferrals, replacements and queues."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Migration 19 gives slots, unfinished emits and the facts about waits and messages their own columns."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Migration 20 records the step in which each spawn was made."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

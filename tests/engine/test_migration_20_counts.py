@@ -1,7 +1,5 @@
 """Migration 20 stops counting the tasks that a requeue has replaced as failures."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Ids are sorted, valid, and never the same in a forked child."""
 
-from __future__ import annotations
-
 import os
 import re
 import threading

@@ -1,7 +1,5 @@
 """Spawns store the fields of `NewTask`, and replacements and reruns inherit those that they declare."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Operators edit state, which is compared with what they saw, and clean up old tasks, which are counted first."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Real threads and processes on one file: no run is claimed twice, and no wake-up or counter is lost."""
 
-from __future__ import annotations
-
 import multiprocessing
 from collections import Counter
 from collections.abc import Callable

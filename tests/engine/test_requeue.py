@@ -1,7 +1,5 @@
 """Requeueing gives a failed or cancelled task one more attempt, with or without its finished steps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A backup replaces the store while workers run: a claim from before the restore is never taken for a later one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

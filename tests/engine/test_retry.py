@@ -1,7 +1,5 @@
 """The delay before the next attempt, including its limits."""
 
-from __future__ import annotations
-
 import math
 import random
 from typing import Any

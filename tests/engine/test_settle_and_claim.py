@@ -1,7 +1,5 @@
 """A pool settles a run and claims the next one in one transaction. If the old claim is lost, the next run is claimed anyway."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Durable sleep: the wake-up time is set once, and stays the same after retries, reclaims and restarts."""
 
-from __future__ import annotations
-
 import pytest
 
 from dura import ClaimedTask, DurableEngine, InvalidValue, StepConflict, WorkflowSuspended

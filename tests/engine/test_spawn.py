@@ -1,7 +1,5 @@
 """Spawning creates one task with one run, one task per idempotency key, and nothing if an argument is invalid."""
 
-from __future__ import annotations
-
 import json
 import threading
 from datetime import timedelta

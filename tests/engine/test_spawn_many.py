@@ -1,7 +1,5 @@
 """`spawn_many` creates all tasks in one transaction or none, in order, and one task per idempotency key."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Which results a holder may store that lost its claim while it computed a step."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`full_info`: a task with its parameters, times and attempts."""
 
-from __future__ import annotations
-
 import json
 import logging
 from functools import partial

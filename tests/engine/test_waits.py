@@ -1,7 +1,5 @@
 """Waiting for an event: the run is parked without a worker, the event wakes it, and each step gets its outcome once."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

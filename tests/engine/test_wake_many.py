@@ -1,7 +1,5 @@
 """An event with thousands of waiters wakes them in short transactions, and all of them even if the emitting process dies."""
 
-from __future__ import annotations
-
 import pytest
 
 from dura import ClaimedTask, DurableEngine

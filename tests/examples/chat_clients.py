@@ -1,7 +1,5 @@
 """Starts and stops the server of `examples/chat`, and reads its events as a browser does."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

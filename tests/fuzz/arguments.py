@@ -1,7 +1,5 @@
 """Generated keyword arguments, and the calls that store a value."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Random command lines for both programs, drawn from their parsers, and the rule that each call must follow."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import unicodedata

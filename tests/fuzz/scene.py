@@ -1,7 +1,5 @@
 """The number of examples that the fuzz tests draw, and a store with a task in each state."""
 
-from __future__ import annotations
-
 import os
 from datetime import timedelta
 from typing import Any, Final

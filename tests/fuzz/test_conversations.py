@@ -1,7 +1,5 @@
 """Sending, receiving, publishing and reading, with arguments of all kinds."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

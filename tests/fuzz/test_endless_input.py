@@ -1,7 +1,5 @@
 """`dura emit` with payload files that are endless, unreadable or never written to: it ends with a reason."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

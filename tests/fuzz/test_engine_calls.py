@@ -1,7 +1,5 @@
 """All public calls of the engine, found by introspection, with arguments of all kinds."""
 
-from __future__ import annotations
-
 import shutil
 from collections import Counter
 from pathlib import Path

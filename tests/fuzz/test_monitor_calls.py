@@ -1,7 +1,5 @@
 """All public calls of the monitor with arguments of all kinds: each returns or raises a documented error, and none writes."""
 
-from __future__ import annotations
-
 import inspect
 import json
 from base64 import urlsafe_b64encode
@@ -11,7 +9,7 @@ from dataclasses import fields, is_dataclass
 from datetime import datetime
 from pathlib import Path
 from types import NoneType
-from typing import TYPE_CHECKING, Any, Final, get_args, get_origin, get_type_hints
+from typing import Any, Final, get_args, get_origin, get_type_hints
 
 import pytest
 from hypothesis import given, settings
@@ -23,12 +21,10 @@ from dura.records import FailureKey, TaskQuery, Want
 from fuzz.calls import Facts, obey
 from fuzz.scene import SETTINGS, THOROUGH, fill
 from fuzz.values import WILD, Values
+from postgres.server import LocalServer
 from support.clocks import ManualClock
 from support.counts import Count
 from support.stores import Address, dump
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 pytestmark = pytest.mark.search
 

@@ -1,7 +1,5 @@
 """Opening stores, retry strategies, rates, pools, and very large values, with arguments of all kinds."""
 
-from __future__ import annotations
-
 import json
 import math
 import threading

@@ -1,7 +1,5 @@
 """Both programs with command lines of all kinds: none causes a traceback."""
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The values that the fuzz tests pass as arguments: plausible and absurd ones."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Damaged values in a store, written in spite of the schema's rules, as a damaged page may hold them."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A store with tasks in every situation, and the ways in which their values can be damaged."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ It works, or it reports which file is at fault: by an error that names it, an ex
 monitor's screen. It never raises another exception. An entry point that reads changes no file.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable
 from contextlib import closing, redirect_stderr, redirect_stdout

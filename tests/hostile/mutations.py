@@ -1,7 +1,5 @@
 """Changes of the bytes of a store, drawn from a seed so that they can be repeated."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Runs a process of another user, who has no special rights, on a store."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

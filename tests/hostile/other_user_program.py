@@ -4,8 +4,6 @@ A line is a JSON object: `path`, `known` (the id of a task), `entries` (`look`, 
 that stay open from visit to visit). The answer says how each entry point ended.
 """
 
-from __future__ import annotations
-
 import codecs
 import json
 import os

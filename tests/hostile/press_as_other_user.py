@@ -3,8 +3,6 @@
 What the monitor needs is loaded by a first drive on a store of our own: this interpreter may lie where the user may not go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -4,8 +4,6 @@ Each dialog that opens is filled in, confirmed in every way that it offers, and 
 are included.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable, Iterator
 from importlib import import_module

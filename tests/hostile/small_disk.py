@@ -4,8 +4,6 @@ Prints the result of every entry point as JSON: on a full disk, on one that is m
 freed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

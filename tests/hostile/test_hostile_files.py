@@ -1,7 +1,5 @@
 """All entry points on stores that are locked, incomplete, replaced, not a store at all, or on a full or read-only disk."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """All entry points on thousands of damaged stores: each works or names the file, ends, and writes nothing if it only reads."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """A user who may only read a store sees everything that was committed, is told why actions fail, and leaves no files."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

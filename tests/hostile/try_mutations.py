@@ -6,8 +6,6 @@ looks; in a soak to all. A process of its own: a mutant that ends it, or keeps i
 of the tests.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import json
 import os

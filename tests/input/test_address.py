@@ -1,7 +1,5 @@
 """An address leads to the store that people mean, and its password is never shown, however it is written."""
 
-from __future__ import annotations
-
 import traceback
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The filter language: how lines are read and written, and the errors for invalid ones."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st

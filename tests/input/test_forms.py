@@ -1,7 +1,5 @@
 """Forms say what a question expects, and answers that the task could not read are refused."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 from datetime import date, datetime, time, timedelta

@@ -1,7 +1,5 @@
 """Durations, numbers and times: ordinary spellings are read, ambiguous ones are refused, and what dura prints reads back."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from email.utils import format_datetime

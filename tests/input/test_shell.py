@@ -1,7 +1,5 @@
 """A real shell, and then dura's own parser, read from every copied or suggested command what was meant."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

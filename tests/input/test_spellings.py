@@ -1,7 +1,5 @@
 """Booleans, dates at midnight, long fractions, periods and ages, wherever they are typed."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """cmd.exe and PowerShell read from a suggested or copied command what was meant. Each is asked where it is installed."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

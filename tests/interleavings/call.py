@@ -1,7 +1,5 @@
 """A call of one of the threads, and its expected effect at the one or two moments at which it takes place."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The calls that the threads make: on tasks, from inside and outside a worker, and on state."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from datetime import timedelta

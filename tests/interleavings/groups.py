@@ -1,7 +1,5 @@
 """The groups of threads that run together, and what each thread does. The seed varies it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random

@@ -4,8 +4,6 @@ A call that had returned before another one began comes first. A call that could
 On a server, a claim skips locked tasks, so it may miss any of them while another call is under way.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Iterator
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The contents of the store before a group starts."""
 
-from __future__ import annotations
-
 from dura import ClaimedTask
 from interleavings.stage import Stage
 from support.claims import claim as claimed

@@ -4,8 +4,6 @@ Threads are switched at the yield points that `stage` has put into the engine, a
 the scheduler which threads wait for it. Waiting takes no time. Whether a wait exceeds its timeout is chosen by the seed too.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The seeds with which interleavings are searched."""
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

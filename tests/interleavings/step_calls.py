@@ -1,7 +1,5 @@
 """Calls that handlers make: waits for events, and storing results of steps."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

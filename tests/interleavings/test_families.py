@@ -1,7 +1,5 @@
 """A parent is woken by the last thing that it waits for, and leaves no child behind when it is cancelled, in any order of the threads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 

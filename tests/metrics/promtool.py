@@ -1,7 +1,5 @@
 """Runs the tool with which Prometheus checks metrics and rules."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

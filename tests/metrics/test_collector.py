@@ -1,7 +1,5 @@
 """What the metrics say about a store, and about one that cannot be read."""
 
-from __future__ import annotations
-
 import logging
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """`dura metrics` without a server, and its alert rules."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

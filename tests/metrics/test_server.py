@@ -1,7 +1,5 @@
 """`dura metrics --serve`."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,19 +1,15 @@
 """The arguments, tasks, runs and claims that the random calls choose from."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from hypothesis import strategies as st
 
 from dura import ClaimedTask, RetryStrategy
 from model.outside import Operator
 from model.rows import NEVER, SLEEP, Run, Task
-
-if TYPE_CHECKING:
-    from model.side_by_side import SideBySide
+lazy from model.side_by_side import SideBySide
 
 NAMES: Final = st.sampled_from(("a", "b"))
 QUEUES: Final = st.sampled_from(("default", "bank", "mail"))

@@ -1,7 +1,5 @@
 """A parent that uses every way to wait for several things, for the model, crash and interleaving tests."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from dura import Context, Dura, DurableEngine, Question, process_task

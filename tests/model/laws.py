@@ -1,7 +1,5 @@
 """Rules about two successive snapshots of a store, whatever was done in between."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """The rules of limits in plain Python, for tasks that are known by their numbers. A lower number has a higher priority."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Final

@@ -1,7 +1,5 @@
 """Makes random calls of the engine in any order, and compares everything that can be read with the model after each."""
 
-from __future__ import annotations
-
 import shutil
 from copy import deepcopy
 from datetime import UTC, datetime

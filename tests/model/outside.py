@@ -4,8 +4,6 @@ Written from docs/reference. An operator's call first compares what was seen, an
 it leaves an entry in the audit.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Calls from outside of tasks, and on state, on the engine and the model."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from copy import deepcopy

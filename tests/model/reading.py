@@ -1,7 +1,5 @@
 """Reads what the engine has written into the objects of the model."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections import Counter

@@ -3,8 +3,6 @@
 The reference model uses these objects, and `reading` reads the engine's store into them, so that `==` compares the two.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import UTC, datetime

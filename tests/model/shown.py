@@ -1,7 +1,5 @@
 """Compares the results of the engine's and the monitor's reads with the model."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from datetime import datetime

@@ -1,14 +1,12 @@
 """Makes each call on the engine and on the model, and compares the results."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule
@@ -21,10 +19,6 @@ from model.rows import Store
 from support.claims import holding
 from support.clocks import ManualClock
 from support.stores import Address, NewStore, plain
-
-R = TypeVar("R")
-M = TypeVar("M")
-F = TypeVar("F", bound=Callable[..., None])
 
 MOVES: Final[dict[str, st.SearchStrategy[Move]]] = {}
 _WEIGHTED: Final[list[str]] = []
@@ -48,7 +42,7 @@ class BoomError(Exception):
     """What a user's function raises."""
 
 
-def move(weight: int = 2, /, **chosen: st.SearchStrategy[Any]) -> Callable[[F], F]:
+def move[F: Callable[..., None]](weight: int = 2, /, **chosen: st.SearchStrategy[Any]) -> Callable[[F], F]:
     """A call that the machine may make, also while a step's function runs or a state update is open."""
 
     def mark(function: F) -> F:
@@ -121,7 +115,7 @@ class SideBySide(RuleBasedStateMachine):
         self.done[what.name] += 1
         getattr(self, what.name)(**what.arguments)
 
-    def both(self, real: Callable[[], R], model: Callable[[], M]) -> tuple[R, M] | None:
+    def both[R, M](self, real: Callable[[], R], model: Callable[[], M]) -> tuple[R, M] | None:
         """Make the call on both. Returns what they returned; None if both raised the same error."""
         self.sound = False
         self.calls += 1
@@ -196,7 +190,7 @@ class SideBySide(RuleBasedStateMachine):
             self.depth -= 1
 
 
-def _outcome(call: Callable[[], R]) -> tuple[R | None, EngineError | None]:
+def _outcome[R](call: Callable[[], R]) -> tuple[R | None, EngineError | None]:
     try:
         return call(), None
     except EngineError as error:

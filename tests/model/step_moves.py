@@ -1,7 +1,5 @@
 """Calls that handlers make, on the engine and the model."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from datetime import timedelta

@@ -3,8 +3,6 @@
 Written from docs/reference and docs/explanation. Each function is one transaction at `now`.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Calls that spawn, claim and settle, on the engine and the model."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from datetime import timedelta

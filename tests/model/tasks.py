@@ -4,8 +4,6 @@ Written from docs/reference and docs/explanation. Each function is one transacti
 anything, or it succeeds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """A parent and its children have the states that a model in plain Python gives them, after any sequence of moves."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from random import Random
 from typing import Final

@@ -1,7 +1,5 @@
 """The engine and the reference model of limits agree after any sequence of calls."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

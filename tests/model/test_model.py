@@ -3,8 +3,6 @@
 `make soak` tries new and longer sequences. A failing example is printed as the calls that reproduce it.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import logging
 import os

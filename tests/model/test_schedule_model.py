@@ -1,7 +1,5 @@
 """A schedule agrees with a model that counts minutes, after any sequence of restarts, pauses and downtime."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

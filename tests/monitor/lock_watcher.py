@@ -1,7 +1,5 @@
 """A monitor that watches how long the write lock is held."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

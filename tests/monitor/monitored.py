@@ -1,7 +1,5 @@
 """A monitor, and tasks for it to read."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

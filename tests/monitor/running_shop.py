@@ -1,7 +1,5 @@
 """A shop with a pool, and the healthy work that surrounds its incidents."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """An application whose tasks run on the test's thread, with a monitor."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import closing

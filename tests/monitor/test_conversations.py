@@ -1,7 +1,5 @@
 """What the monitor reads of messages and streams, and how it tells what is new."""
 
-from __future__ import annotations
-
 import pytest
 
 from dura import DurableEngine

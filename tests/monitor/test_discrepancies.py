@@ -1,7 +1,5 @@
 """A discrepancy shows on the task's page, and as a notice. A spawn with other arguments stands for all kinds here."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 from functools import partial

@@ -1,7 +1,5 @@
 """What users declare with `Expect` raises alarms, and replaces what dura has learnt."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import replace

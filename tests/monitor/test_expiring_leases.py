@@ -1,7 +1,5 @@
 """A lease that nothing renews is a problem in its last quarter, but no alarm for programs until it has expired."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import closing
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """A process that fails the tasks which other processes complete is named. Failures that it does not cause are not."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from functools import partial

@@ -1,7 +1,5 @@
 """Refusals, and failed polls that later ones have made up for, are notices. All other failures warn."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

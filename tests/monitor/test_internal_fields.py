@@ -1,7 +1,5 @@
 """The fields of records that only dura's screens need stay out of the JSON."""
 
-from __future__ import annotations
-
 import ast
 from importlib import import_module
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Processes that end without being asked to stop are counted across pools, and a crash loop raises an alarm."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 from datetime import timedelta

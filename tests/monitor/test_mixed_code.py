@@ -1,7 +1,5 @@
 """Living pools that take one task with different code, or for different applications, are named in the verdict."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

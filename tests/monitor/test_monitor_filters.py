@@ -1,7 +1,5 @@
 """What filters find among tasks, leases, sleeping runs, approvals and failures, in new and old stores."""
 
-from __future__ import annotations
-
 import operator
 import shutil
 from datetime import datetime, timedelta

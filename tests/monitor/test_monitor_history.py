@@ -1,7 +1,5 @@
 """How many tasks ended in ten minutes, an hour and a day, and how long they took, even after a cleanup."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The task list and the details of a task: filters, orders and pages stay correct while others write."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """The history of a task name: how the rows of its series become points."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

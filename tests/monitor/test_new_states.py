@@ -1,7 +1,5 @@
 """How lists, the page and `why` show replaced children, attempts, and the waits for code, a family or a child."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

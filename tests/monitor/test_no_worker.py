@@ -1,7 +1,5 @@
 """The lack of a worker is one line for people, with figures that were measured, and a problem of each kind for programs."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

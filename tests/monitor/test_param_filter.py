@@ -1,7 +1,5 @@
 """`param:NAME=VALUE` finds the tasks whose top-level parameter has exactly that value."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, date, datetime, time
 from decimal import Decimal

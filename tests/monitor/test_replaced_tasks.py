@@ -1,7 +1,5 @@
 """A failed task that a requeue has replaced is no failure in any count or list that people read."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 

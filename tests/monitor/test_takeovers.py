@@ -1,7 +1,5 @@
 """What is said about a lost lease after the process that lost it has ended."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -3,8 +3,6 @@
 The test records events in random order, and compares them with what the monitor shows.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """What people see of the outcomes and facts that only a replay needs: writes between steps, and stored exceptions."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 

@@ -1,7 +1,5 @@
 """What a program has done: all that the judge compares."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

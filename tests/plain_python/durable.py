@@ -1,21 +1,17 @@
 """Runs a program as a task of dura, in a sandbox of its own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from dura import AsyncContext, Context, Dura, Handle, Step, StepFailed, TaskFailed
 from dura.testing import ReplayDiverged, Sandbox
 from plain_python.behaviour import Behaviour, store_text
 from plain_python.vocabulary import EVENT, SCHEDULE, Hopeless, Locals, World, load
+from postgres.server import LocalServer
 from support.sandboxes import sandbox_on
 from support.stores import rows
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 _ATTEMPTS: Final = 3
 

@@ -1,7 +1,5 @@
 """Makes a program from a seed, writes its source, and proposes smaller programs."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import textwrap

@@ -1,16 +1,11 @@
 """Compares what a program does on dura with what it does as plain Python, and shrinks a program that differs."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, dataclass
-from typing import TYPE_CHECKING
 
 from plain_python.durable import Mode, run_durable
 from plain_python.generator import generate, smaller, source_of
 from plain_python.plain import run_plain
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
+from postgres.server import LocalServer
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -3,8 +3,6 @@
 This is the specification. It follows the manual, and takes only the classes of errors and `Step` from dura.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import copy

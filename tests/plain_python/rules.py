@@ -4,8 +4,6 @@ Each value is the bold sentence of one paragraph in docs/explanation/how-replay-
 for it, and allows for nothing else.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 

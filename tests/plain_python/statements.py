@@ -8,8 +8,6 @@ No template has an effect between steps, except through dura (`Rule.CODE_RUNS_AG
 the function reads afterwards (`Rule.CHANGES_ARE_LOST`).
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 from dataclasses import dataclass

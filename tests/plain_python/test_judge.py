@@ -1,7 +1,5 @@
 """The judge notices differences, and allows only for those that the manual names."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Callable

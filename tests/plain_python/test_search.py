@@ -3,13 +3,11 @@
 `DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections import Counter
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import pytest
 
@@ -17,11 +15,9 @@ from plain_python.durable import Mode
 from plain_python.generator import generate, nodes_of, source_of
 from plain_python.judge import judge, report
 from plain_python.statements import STATEMENTS
+from postgres.server import LocalServer
 from support.counts import Count
 from support.searching import usual_or_new
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 pytestmark = pytest.mark.search
 

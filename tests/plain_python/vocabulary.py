@@ -1,7 +1,5 @@
 """The names that generated programs use. They mean the same in plain Python and on dura."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

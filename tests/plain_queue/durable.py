@@ -3,8 +3,6 @@
 A crash or a stop first takes the claim away, so that the function can store nothing more while it unwinds.
 """
 
-from __future__ import annotations
-
 import contextvars
 import itertools
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """What interrupts a program, and where."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from enum import StrEnum
 

@@ -1,7 +1,5 @@
 """Runs a program on the model and on dura with the same faults, and compares what they have processed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass, replace

@@ -36,7 +36,7 @@ class Duplicates(Enum):
 
 @dataclass(frozen=True, kw_only=True)
 class Program:
-    start: Callable[["Site"], None]
+    start: Callable[[Site], None]
     duplicates: Duplicates
     faults: tuple[Fault, ...]
 

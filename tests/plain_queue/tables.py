@@ -1,7 +1,5 @@
 """The application's own data, which the programs both read and change. It survives every fault."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A job whose worker is killed in the middle of its outbox still mails every user."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

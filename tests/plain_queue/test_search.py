@@ -1,21 +1,17 @@
 """dura processes every row that a plain at-least-once queue processes, wherever a fault interrupts the job."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import pytest
 
 from plain_queue.judge import RowsLostError, judge, trials
 from plain_queue.programs import PROGRAMS
+from postgres.server import LocalServer
 from support.counts import Count
 from support.sandboxes import sandbox_on
 from support.searching import SOAK, usual_or_new
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 pytestmark = pytest.mark.search
 

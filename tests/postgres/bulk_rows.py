@@ -1,7 +1,5 @@
 """Fills a store on a server by SQL, with the rows that the engine would have left."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import closing
 from typing import Final

@@ -1,7 +1,5 @@
 """The tests in this folder are about connections too, so dura opens and closes its sessions itself."""
 
-from __future__ import annotations
-
 import pytest
 
 from postgres.kept_sessions import kept_sessions

@@ -1,7 +1,5 @@
 """A server that is set up like a hosted one: no superuser, PgBouncer in transaction mode, timeouts and few connections."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ Only tests that take a ready store (`ready_store`, `engine`, `sandbox`, `shop`) 
 sessions, and none in this folder.
 """
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from collections.abc import Iterator

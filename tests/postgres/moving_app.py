@@ -1,7 +1,5 @@
 """An application with a task in every situation that a copy has to keep. Usage: moving_app.py ADDRESS [hold]"""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Pools and engines that stand for several machines."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

@@ -3,8 +3,6 @@
 The benchmarks use it too, in the environments of other systems, so it imports only the standard library.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import threading

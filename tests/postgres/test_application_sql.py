@@ -1,7 +1,5 @@
 """`tx.execute` gives what psycopg gives, also takes the placeholders of `sqlite3`, and does not wait for a server that hangs."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -1,7 +1,5 @@
 """A task or schedule that is locked, damaged or refused by the server does not keep a periodic job from the others."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """`info` on a connection of the application."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import psycopg

@@ -1,7 +1,5 @@
 """A call returns after its commit, or says whether its outcome is known. A pool loses neither runs nor attempts."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Iterator

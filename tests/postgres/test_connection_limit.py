@@ -1,7 +1,5 @@
 """A process keeps its maximum of connections, and `using` needs none besides the application's."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import ExitStack, closing
 from time import monotonic

@@ -1,7 +1,5 @@
 """`dura copy` moves everything, in both directions, and never leaves two stores that accept work."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Each word that is replaced for PostgreSQL means there what it means in SQLite."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 from typing import Final

@@ -1,7 +1,5 @@
 """A server that hangs, is full, is far away, or has unusual settings."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import closing
 

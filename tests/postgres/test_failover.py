@@ -1,7 +1,5 @@
 """A run whose steps a failover has lost does not end as if they were there."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import closing
 

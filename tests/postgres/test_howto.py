@@ -1,7 +1,5 @@
 """The commands of the how-to work as they are written: over TCP, with a password, and without a superuser."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """An exception from `PyThreadState_SetAsyncExc`, as libraries for timeouts send it, harms no other thread."""
 
-from __future__ import annotations
-
 import ctypes
 import threading
 from collections.abc import Iterator

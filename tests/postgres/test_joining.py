@@ -1,7 +1,5 @@
 """Calls in transactions of the application, and what else differs from a file for a caller."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg

@@ -1,7 +1,5 @@
 """The statement for turns completes children too, and leaves the last one to the shared operation, which wakes the parent."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 from dura import DurableEngine

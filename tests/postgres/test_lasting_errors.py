@@ -1,7 +1,5 @@
 """An outage is waited out, and an error that comes again and again is a failure. Neither repeats a function for a write."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Text that a server cannot index is refused before anything depends on it, or is cut."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

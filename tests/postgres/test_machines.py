@@ -1,7 +1,5 @@
 """Pools on several machines: how they wake each other, notice a death, and agree on the time. Also behind PgBouncer."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Iterator

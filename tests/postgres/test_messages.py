@@ -1,7 +1,5 @@
 """Messages between tasks whose transactions overlap."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import closing
 

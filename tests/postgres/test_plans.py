@@ -3,8 +3,6 @@
 The server logs what each statement has read, also inside functions (auto_explain). In a soak there are a million tasks.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """What dura needs of psycopg and PostgreSQL beyond their documentation. A failure here says which name has changed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, nullcontext
 from selectors import EVENT_READ, EVENT_WRITE

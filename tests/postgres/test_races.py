@@ -1,7 +1,5 @@
 """The rules hold with many writers. Each engine stands for a process: it has its own connections and its own write queue."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -9,7 +7,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
 import pytest
 
@@ -32,8 +30,6 @@ from support.stores import rows
 from support.threads import together
 from support.waiting import wait_until
 
-R = TypeVar("R")
-
 ROUNDS: Final = 300 if SOAK else 10
 
 Engines = list[DurableEngine]
@@ -44,7 +40,7 @@ def engines(engine: DurableEngine, path: str, clock: ManualClock) -> Engines:
     return [engine, *(DurableEngine(path, clock=clock) for _ in range(3))]
 
 
-def on_each(engines: Engines, call: Callable[[DurableEngine], R]) -> list[R]:
+def on_each[R](engines: Engines, call: Callable[[DurableEngine], R]) -> list[R]:
     """Make a call twice on each engine, all at once."""
     results: list[R] = []
     together(*(partial(lambda each: results.append(call(each)), each) for each in engines * 2))

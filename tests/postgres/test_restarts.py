@@ -1,7 +1,5 @@
 """The server is killed, restarted or replaced by its standby, while pools work. A ledger outside records what they did."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Creating, upgrading and refusing a store on a server."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """A store does not hide the application's tables, and does not receive its new ones."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The code of an error decides what happens to a task, in whatever language the server speaks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, suppress
 

@@ -1,7 +1,5 @@
 """The monitor and the commands on a server: time limits, roles, passwords, restarts and replicas."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Checking, repairing and copying take as long as the store is large, whatever timeouts the server has."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """A cell that is too long keeps what distinguishes it from the other rows, on the screen and when printed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """The report of a dry run in words."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

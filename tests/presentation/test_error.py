@@ -1,7 +1,5 @@
 """The line of the application's own code is found in tracebacks of all kinds."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 If a list only reads the latest rows, its number is a lower bound and is marked as one.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A task's label, with the parameters that tell it from the other tasks of its name."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

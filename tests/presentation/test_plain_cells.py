@@ -1,7 +1,5 @@
 """Lists say in words what their records hold in the engine's own form. A pipe still gets ids and keys in full."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Both programs print lists alike: on a terminal with the columns that fit, in a pipe with all of them."""
 
-from __future__ import annotations
-
 import pytest
 
 from dura import DurableEngine

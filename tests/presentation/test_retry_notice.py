@@ -1,7 +1,5 @@
 """The notice about tasks that wait to retry a step pairs an error with the attempt that raised it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

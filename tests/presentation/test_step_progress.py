@@ -1,7 +1,5 @@
 """What lists and a task's page say about the declared steps that the task has finished."""
 
-from __future__ import annotations
-
 import pytest
 
 from dura import DurableEngine

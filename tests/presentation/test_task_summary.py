@@ -1,7 +1,5 @@
 """The top of a task's page fills its width and counts the steps, and a copy's page names the original."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Facts as short text: exact enough to decide by, and safe for the terminal whatever a store contains."""
 
-from __future__ import annotations
-
 import json
 import unicodedata
 from datetime import UTC, datetime, timedelta

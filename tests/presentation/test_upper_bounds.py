@@ -1,7 +1,5 @@
 """A time that follows `≤` is never shorter than the time that it stands for."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

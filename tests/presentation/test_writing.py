@@ -1,7 +1,5 @@
 """Ordinary writing is shown as it was written; what could control a terminal or disguise a name is not."""
 
-from __future__ import annotations
-
 import pytest
 
 from dura.base.display import folded, printable, prose_lines

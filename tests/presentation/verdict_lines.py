@@ -1,7 +1,5 @@
 """Makes tasks fail, and reads the lines of the verdict."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable

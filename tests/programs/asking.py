@@ -14,26 +14,22 @@ more, and the operator answers `again` wherever that can help. The ledger has th
 | decision | `again` or `fail` | | The operator answers that question. |
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from dura import GiveUp
 from dura.actions.tasks import Cancel
 from dura.base.reserved import UNDO_QUESTION
 from dura.records import OpenQuestion
 from dura.records.plans import Fate
+from postgres.server import LocalServer
 from programs.families import generate
 from programs.ledger import Entry
 from programs.operating import World
 from programs.owing import named_in, silent_losses
 from support.sandboxes import sandbox_on
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 _ON_PURPOSE: Final = ("GiveUp", "EventTimeout")
 

@@ -3,8 +3,6 @@
 It replaces workers that have ended, emits events, answers questions, sends messages, reads streams, cancels tasks and cleans up.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import signal

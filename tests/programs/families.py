@@ -4,8 +4,6 @@ Each function is a task. It takes its context, a `Run` (operating.py), which wri
 Each step and each function has a name of its own, and each function is spawned by one statement.
 """
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import dataclass, field, replace
 from random import Random

@@ -4,8 +4,6 @@ Each function is a task. It takes its context and a `Run` (interpreter.py), whic
 users: between their calls, they depend only on what the calls have returned. Every program ends.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace

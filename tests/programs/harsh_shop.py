@@ -1,7 +1,5 @@
 """A shop whose bank finishes a charge after its caller has gone, and whose carrier refuses a repeated key."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

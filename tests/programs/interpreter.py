@@ -3,8 +3,6 @@
 Every task takes its job (`Entry.job`), and returns it. The job names the program and its function.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

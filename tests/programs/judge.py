@@ -3,8 +3,6 @@
 A fault begins with the name of its rule. SIGKILL excuses a repetition only in the last run of a task in that process, SIGTERM never.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import combinations, pairwise

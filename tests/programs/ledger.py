@@ -1,7 +1,5 @@
 """What a program has done and seen, in a file outside the store, to which all processes append."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from pathlib import Path

@@ -4,8 +4,6 @@ The operator acts between runs, while time passes, and inside steps. In the end 
 first task, and follows the advice of its plans, until it has completed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -18,7 +16,7 @@ from datetime import timedelta
 from inspect import iscoroutinefunction
 from itertools import takewhile
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from dura import (
     AsyncContext,
@@ -43,13 +41,11 @@ from dura.errors import ActionRefused
 from dura.records import OpenQuestion
 from dura.records.plans import Plan, TaskPlan
 from dura.testing import Sandbox
+from postgres.server import LocalServer
 from programs.families import generate
 from programs.ledger import Entry
 from programs.plan_judge import Action, Place
 from support.sandboxes import sandbox_on
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 _UNDO: Final = re.compile(r"undo\d+")
 

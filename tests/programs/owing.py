@@ -1,7 +1,5 @@
 """The rule that several judges share: an undo step that was registered runs, is waived, or is reported."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 

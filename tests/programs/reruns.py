@@ -12,8 +12,6 @@ always broken or never, so a copy takes the original's path. The ledger has the 
 | changed | table | | The rows of the original's family differ from those before the rerun. |
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -23,7 +21,7 @@ from datetime import timedelta
 from inspect import iscoroutinefunction
 from itertools import takewhile
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from dura import ActionRefused, AsyncContext, Context
 from dura.actions.request import Target
@@ -32,14 +30,12 @@ from dura.records import OpenQuestion
 from dura.records.constants import NOT_STEPS
 from dura.records.plans import TaskPlan
 from dura.testing import Sandbox
+from postgres.server import LocalServer
 from programs.families import generate
 from programs.ledger import Entry
 from programs.operating import Run, World
 from programs.plan_judge import Place
 from support.sandboxes import sandbox_on
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 MISHAPS: Final = ("fail", "cancel", "lose")
 

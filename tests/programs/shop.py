@@ -1,7 +1,5 @@
 """A shop that follows the manual, and the bank and the carrier around it. They keep the ledger."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextvars import Context as Variables

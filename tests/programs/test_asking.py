@@ -3,24 +3,20 @@
 `DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import pytest
 
 from dura import Dura
+from postgres.server import LocalServer
 from programs.asking import judge, operate, source_of
 from programs.ledger import Entry
 from support.counts import Count
 from support.searching import batches
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 pytestmark = pytest.mark.search
 

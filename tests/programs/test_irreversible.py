@@ -3,8 +3,6 @@
 `DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from typing import Final

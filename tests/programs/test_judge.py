@@ -1,7 +1,5 @@
 """The judge on made-up ledgers, and what the generator covers."""
 
-from __future__ import annotations
-
 import ast
 import json
 import re

@@ -3,27 +3,23 @@
 `DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from functools import cache
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import pytest
 
 from dura.records.plans import Fate, TaskPlan
+from postgres.server import LocalServer
 from programs.families import generate
 from programs.ledger import Entry
 from programs.operating import operate
 from programs.plan_judge import judge
 from support.counts import Count
 from support.searching import batches
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 pytestmark = pytest.mark.search
 

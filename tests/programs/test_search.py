@@ -7,8 +7,6 @@ A seed fixes the program, but not the timing of the processes. `DURA_TEST_WITHOU
 `generator.FEATURES`.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter, defaultdict

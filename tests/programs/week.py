@@ -1,7 +1,5 @@
 """Simulates a week of faults in a shop. The operator uses only the `dura` command, and cannot read the ledger."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

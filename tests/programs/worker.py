@@ -3,8 +3,6 @@
 The ending is due when it has written so many entries to the ledgers, so it hits running programs on a machine of any speed.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import os

@@ -1,7 +1,5 @@
 """The benchmarks run, their large stores are sound, and their page says what was measured. No test judges a time."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import os

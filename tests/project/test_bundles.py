@@ -1,7 +1,5 @@
 """A program works as a zipapp, and when PyInstaller has frozen it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """No task and no spawn costs more calls, statements or commits than `ceilings.json` allows. `make ceilings` records them."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

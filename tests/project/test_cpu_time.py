@@ -1,7 +1,5 @@
 """The table of CPU time with which each suite of `make check` ends."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

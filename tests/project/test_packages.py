@@ -1,7 +1,5 @@
 """The classes of a package keep their released module, in which `inspect` and `pickle` find them."""
 
-from __future__ import annotations
-
 import inspect
 import pickle
 from pathlib import Path

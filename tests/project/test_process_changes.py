@@ -1,7 +1,5 @@
 """dura changes nothing in a process but what the manual's table lists, and only at the times that it names."""
 
-from __future__ import annotations
-
 import decimal
 import json
 import re

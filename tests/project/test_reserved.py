@@ -1,7 +1,5 @@
 """The engine's own names are spelled in one module, and the descriptions of the schema use no others."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

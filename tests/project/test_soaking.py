@@ -1,7 +1,5 @@
 """How `make soak` spends its time, and what a round's seed changes."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The annotations of public names can be evaluated, as documentation tools and runtime checkers do."""
 
-from __future__ import annotations
-
 import inspect
 from dataclasses import is_dataclass
 from typing import get_type_hints

@@ -1,7 +1,5 @@
 """dura's log messages contain no secrets, escapes or forged lines, not even in the tracebacks of handlers."""
 
-from __future__ import annotations
-
 import logging
 import random
 import re

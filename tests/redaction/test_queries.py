@@ -1,7 +1,5 @@
 """Credentials in the query of a URL are hidden, are put back by a rerun, and do not change what is stored."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A monitor with a `Redaction` returns no secret, wherever it is in the store, and everything else unchanged."""
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import inspect

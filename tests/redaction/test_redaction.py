@@ -1,7 +1,5 @@
 """Secrets are hidden wherever they are in a text, even if it was cut. Everything else stays unchanged."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Run by record.py under a release: leaves tasks halfway in a store, prints the world as JSON, and dies."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

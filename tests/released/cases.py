@@ -4,8 +4,6 @@ Three events divide their time. The release emits `early` two seconds after they
 workers have gone. Today's code emits `go` five minutes later, and then lets a day pass.
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import time

@@ -1,7 +1,5 @@
 """Checksums of the SQL that ends up in stores."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What scripts rely on: commands, flags, exit codes, the fields of `--json`, and settings."""
 
-from __future__ import annotations
-
 import argparse
 import io
 import json

@@ -1,7 +1,5 @@
 """The application for `dura replay` in command_lines.py: two tasks of program.py, of which one has gained a step."""
 
-from __future__ import annotations
-
 from dura import Context, Dura
 
 app = Dura("released.db", name="released")

@@ -1,7 +1,5 @@
 """Stores as SQL scripts, which can be read and compared."""
 
-from __future__ import annotations
-
 import gzip
 import re
 import sqlite3

@@ -1,7 +1,5 @@
 """Tasks of the engine in every state. Every release since 2.0.0 can run this module."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

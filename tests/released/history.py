@@ -1,7 +1,5 @@
 """The files of a release, from git."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

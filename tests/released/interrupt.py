@@ -4,8 +4,6 @@ Any pool or claim would finish these changes, so they come last. The public API 
 transactions, so this module uses the private names of 2.13.0. The world comes as JSON on standard input.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """Drives the README's `shop.py`: `begin` under a release, then `finish` under today's code. The shop prints its effects."""
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 

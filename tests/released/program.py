@@ -1,7 +1,5 @@
 """The application that a release begins and today's code finishes. It uses only the public API. Its tasks are in cases.py."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
 from inspect import signature

@@ -1,7 +1,5 @@
 """Records the fixtures of this folder's tests. See `PYTHONPATH=src:tests python -m released.record --help`."""
 
-from __future__ import annotations
-
 import argparse
 import gzip
 import json

@@ -1,7 +1,5 @@
 """What a public call returns, or an attribute holds, in a spelling that only a change of the type changes."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import sys

@@ -4,8 +4,6 @@ The keys are collected from a store on which today's code runs the ordinary task
 another. So the result depends neither on timing nor on how the source builds its records.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sqlite3

@@ -1,16 +1,12 @@
 """The names of the releases' stores, and their schemas after an upgrade."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dura import DurableEngine
+from postgres.server import LocalServer
 from support.stores import Address, rows
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 _CATALOG = """
     WITH own AS (SELECT * FROM pg_class WHERE relnamespace = to_regnamespace(current_schema()))

@@ -1,7 +1,5 @@
 """Run by record.py in the tree of a release: prints what the release offers, as JSON."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -1,7 +1,5 @@
 """A store never runs a script twice, so an edit would make stores of the same version differ."""
 
-from __future__ import annotations
-
 import pytest
 
 from released import checksums

@@ -1,7 +1,5 @@
 """A dry run reads the stores of releases in their own formats, and leaves them as they are."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex
@@ -10,7 +8,6 @@ import sys
 from contextlib import closing
 from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -19,6 +16,7 @@ from dura import Dura, DurableEngine
 from dura.app.dry_run.isolation import read_only_engine, task_ids
 from dura.records.outcomes import History
 from dura.store.history import read_history
+from postgres.server import LocalServer
 from released.cases import CASES
 from released.dumps import restore
 from released.program import application
@@ -26,9 +24,6 @@ from released.stored_schemas import store_of
 from released.world import RELEASES, World
 from support.old_store import RELEASE_1_3_0
 from support.stores import Address, dump, files_beside, rows
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 FORMATS = [*(pytest.param(each, marks=pytest.mark.sqlite) for each in ("1.3.0", "2.0.0")), *RELEASES]
 

@@ -1,18 +1,13 @@
 """An upgraded store has the schema of a new one, whichever variant of version 7 it had."""
 
-from __future__ import annotations
-
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
+from postgres.server import LocalServer
 from released.dumps import restore
 from released.stored_schemas import schema_after_opening
 from support.stores import Address, plain
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 pytestmark = pytest.mark.core
 

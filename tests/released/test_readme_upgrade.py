@@ -1,7 +1,5 @@
 """The program in a release's README finishes its waiting orders after an upgrade. The release's code comes from git."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

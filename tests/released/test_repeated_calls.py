@@ -1,7 +1,5 @@
 """The upgrade doubles no spawn or message of a task that 2.13.0 has begun. The release's code comes from git."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

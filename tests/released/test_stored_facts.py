@@ -4,8 +4,6 @@ Migrations move these facts. If the store lacked one, no test would show that it
 queries run before any upgrade, so they never change with today's code.
 """
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """A program refuses a store of a newer format, and nothing else keeps it from misreading newer JSON."""
 
-from __future__ import annotations
-
 import pytest
 
 from released import stored_keys

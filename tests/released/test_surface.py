@@ -1,25 +1,21 @@
 """What a release's manual shows to programs, scripts and settings is kept. Additions are always allowed."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import pytest
 
 from dura.records import ClaimedTask, maker
 from dura_tui import config
+from postgres.server import LocalServer
 from released import command_lines, python_api, return_types
 from released.documented.upgrade_steps import steps_in
 from released.dumps import dump_file, restore
 from released.world import FIXTURES
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 GIVEN_UP = {
     "Say what each new step is.": [r"dura replay .* --allow audit .* no longer: exit 0"],

@@ -1,13 +1,11 @@
 """Today's code finishes the tasks that a release has begun, and repeats nothing that the release has recorded."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -17,6 +15,7 @@ from dura.monitor import Monitor
 from dura.monitor.problems.problem import Kind
 from dura.monitor.problems.verdict import problems, with_verdict
 from dura.records import Want
+from postgres.server import LocalServer
 from released import handlers
 from released.cases import CASES
 from released.dumps import restore
@@ -25,9 +24,6 @@ from released.stored_schemas import store_of
 from released.world import EARLY_RELEASES, HOUR, RELEASES, VALUE, World, until
 from support.claims import claim
 from support.stores import Address, dump, rows
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 pytestmark = pytest.mark.usefixtures("shared_sessions")
 

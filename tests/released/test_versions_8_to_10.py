@@ -1,25 +1,21 @@
 """Stores of the versions between two releases: 8 has no pools and steps in progress, 9 no rate limits, and 10 no messages."""
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import closing
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
 from dura import DurableEngine, Monitor
 from dura.db import schema_version
 from dura.records import Want
+from postgres.server import LocalServer
 from released.dumps import restore
 from released.stored_schemas import schema_after_opening
 from support import conversations, stalled
 from support.stores import Address, dump, rows
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 
 @pytest.fixture(params=[8, 9, 10])

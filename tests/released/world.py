@@ -1,7 +1,5 @@
 """What is outside the store: the clock, and a ledger of everything that tasks have done."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ It spawns the orders over so many seconds, each under a key of its own, and emit
 they wait. Started again it goes on a little before what it was told last: what it does twice counts once.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -1,7 +1,5 @@
 """Starts programs that share a store, kills them at random, and starts them again."""
 
-from __future__ import annotations
-
 import math
 import os
 import signal

@@ -10,8 +10,6 @@ has. Lines are words, the first of them says what:
     lost TASK STEP ATTEMPT TOKEN PID ERROR            the engine has refused it: the claim is over
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from pathlib import Path

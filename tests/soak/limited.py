@@ -4,8 +4,6 @@ The mail server has ten connections, which are locks on files, so the kernel fre
 file `sent`: which connection it had, and from when to when.
 """
 
-from __future__ import annotations
-
 import fcntl
 import sys
 import time

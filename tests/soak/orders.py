@@ -3,8 +3,6 @@
 Each effect is a line of the file `effects`: the task, the effect, and the process.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from concurrent.futures import ThreadPoolExecutor

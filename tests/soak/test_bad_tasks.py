@@ -5,8 +5,6 @@ its limit of memory can end its processes. A third has healthy tasks that one cr
 In all of them, the `serving` hook fails for stretches, and the periodic jobs raise exceptions.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Programs that share a store are killed again and again. A ledger outside the store records what they did."""
 
-from __future__ import annotations
-
 import faulthandler
 import os
 import sys

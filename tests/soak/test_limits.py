@@ -1,7 +1,5 @@
 """A limit holds over four processes that are killed again and again. The test prints how much of it was used."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from functools import partial

@@ -1,7 +1,5 @@
 """The workers of an application are killed again and again, and some of its tasks are cancelled."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

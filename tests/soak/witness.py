@@ -1,7 +1,5 @@
 """Compares the ledger with the store at the end."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter, defaultdict
 from pathlib import Path

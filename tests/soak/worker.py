@@ -4,8 +4,6 @@ Its tasks are orders of three steps with an effect outside, a sleep for some, a 
 another program emits for some.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import os

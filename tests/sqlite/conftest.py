@@ -1,7 +1,5 @@
 """A copy of a store that dura 1.3.0 wrote, and the time at which it was written."""
 
-from __future__ import annotations
-
 import shutil
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Cleans up stores on a small disk that is full: `unshare -rm python filled_disk.py FOLDER`, in a mount namespace of its own."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Functions that other processes run when several open a store at once. `multiprocessing` imports them by name."""
 
-from __future__ import annotations
-
 import threading
 import time
 

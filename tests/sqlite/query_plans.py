@@ -1,7 +1,5 @@
 """SQLite's plans for the statements of a view."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Callable, Generator

@@ -5,8 +5,6 @@ The bug needs a commit that restarts the log just after a checkpoint has read th
 SQLite's locks let it. It is a program because the methods are replaced for the whole process.
 """
 
-from __future__ import annotations
-
 import _sqlite3
 import json
 import os

@@ -1,7 +1,5 @@
 """An application's own database becomes a store only with `adopt=True`, and keeps its tables."""
 
-from __future__ import annotations
-
 import itertools
 import sqlite3
 import sys

@@ -1,7 +1,5 @@
 """An application's own transaction and dura's writes compete for the file's one write lock."""
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Exceptions from `PyThreadState_SetAsyncExc`, which Python 3.11 may deliver to a thread that their target has just started."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Restored backups work like the original store, however they were made and wherever they are restored."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import shutil

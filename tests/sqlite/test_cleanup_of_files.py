@@ -1,7 +1,5 @@
 """Cleanup gives pages back, leaves the write lock to others in between, and ends on a damaged file."""
 
-from __future__ import annotations
-
 import sqlite3
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Commands on a file: those that read change no byte, others adopt and compact it, and none crashes on damage."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """One connection per thread, none left open, and times that are read once the lock is held."""
 
-from __future__ import annotations
-
 import gc
 import os
 import sqlite3

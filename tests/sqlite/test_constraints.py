@@ -1,7 +1,5 @@
 """Illegal states cannot be written to a new store with any tool. In an upgraded store, `check` finds them."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 from collections.abc import Iterator

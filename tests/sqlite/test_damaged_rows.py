@@ -1,7 +1,5 @@
 """A row that cannot be read only affects its own task, which fails with a reason. `check` says where the value is."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 import traceback

@@ -1,7 +1,5 @@
 """A cleanup works on a full disk, and a store that is mounted in an unsafe way is refused or warned of."""
 
-from __future__ import annotations
-
 import io
 import os
 import subprocess

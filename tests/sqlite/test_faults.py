@@ -1,7 +1,5 @@
 """SQLite's errors become errors of dura, which name the file and say what to do."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import subprocess

@@ -1,7 +1,5 @@
 """`info` on a connection of the application."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Inserting many rows with one statement: results of steps, and very long values."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A store can be opened by any path that leads to its file."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The lock files of macOS and Windows. On Linux, the tests take the way of macOS."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -1,7 +1,5 @@
 """dura's own log stays short when an error lasts, or is huge."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

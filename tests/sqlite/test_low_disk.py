@@ -1,7 +1,5 @@
 """A file's disk is nearly full when little is free, both in bytes and as a share."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

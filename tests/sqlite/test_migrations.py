@@ -1,7 +1,5 @@
 """Numbered migrations, tested with an additional one: from every earlier version, with data, beside older programs."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from contextlib import closing

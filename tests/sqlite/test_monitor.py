@@ -1,7 +1,5 @@
 """The monitor leaves a file as it was, holds no lock on it, and reads foreign, old and damaged files."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 import sqlite3

@@ -1,7 +1,5 @@
 """The monitor shows a store without the kinds of outcomes as it shows that store after its upgrade."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

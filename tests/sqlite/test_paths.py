@@ -1,7 +1,5 @@
 """Paths as each system writes them, and the times that its file systems keep."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

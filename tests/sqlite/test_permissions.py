@@ -1,7 +1,5 @@
 """The permissions of a new store and of SQLite's files beside it, and what users without permission are told."""
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Expectations are judged along indexes, and cost nearly nothing in a store that has none."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

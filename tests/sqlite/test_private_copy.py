@@ -1,7 +1,5 @@
 """The monitor reads a file of an older format from a private copy, which follows the file."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from datetime import timedelta

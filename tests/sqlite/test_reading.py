@@ -1,7 +1,5 @@
 """Opening a file for reading only: all commits are visible, nothing is changed, and no files are left."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Cleanup does not read a parent's row once for each child, since SQLite has to read through its params to do so."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

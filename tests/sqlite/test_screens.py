@@ -1,7 +1,5 @@
 """The screens on a file that vanishes, is replaced, is locked, or was written by dura 1.3.0."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The upgrade repairs everything that dura 1.3.0 can leave behind, and reports each repair."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

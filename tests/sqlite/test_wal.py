@@ -1,7 +1,5 @@
 """No WAL checkpoint races with a writer, and the log stays short."""
 
-from __future__ import annotations
-
 import _sqlite3
 import ctypes
 import json

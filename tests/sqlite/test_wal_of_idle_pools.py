@@ -1,7 +1,5 @@
 """An idle pool checkpoints a write-ahead log that other programs have filled, and otherwise leaves the files alone."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

@@ -1,7 +1,5 @@
 """Commits of other processes to a file are noticed, by inotify or by polling."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -1,7 +1,5 @@
 """The write queue commits each operation once or not at all, whatever happens to the others in its transaction."""
 
-from __future__ import annotations
-
 import signal
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Tasks that ask questions, and other tasks that only functions with a context can have."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from typing import Any, Literal

@@ -1,7 +1,5 @@
 """Paid orders that meet a bug, for the tests of what operators see and do."""
 
-from __future__ import annotations
-
 from collections import Counter
 from copy import copy
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads the audit log with plain SQL."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from support.stores import Address, rows

@@ -1,7 +1,5 @@
 """`--borrowed-loop`: runs the tests' async tasks on a loop of asyncio or uvloop that dura has borrowed, as under `aworkers`."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, contextmanager
 from functools import partial, wraps
 

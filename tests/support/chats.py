@@ -1,7 +1,5 @@
 """Tasks that receive messages and publish items."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

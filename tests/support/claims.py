@@ -1,16 +1,12 @@
 """Short ways to claimed tasks."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from dura import ClaimedTask, DurableEngine
 from dura.store.current import claim_of, current
-
-R = TypeVar("R")
 
 
 def claim(engine: DurableEngine, **wanted: Any) -> ClaimedTask:
@@ -28,7 +24,7 @@ def started(engine: DurableEngine, *, lease: float = 60, **spawn: Any) -> Claime
     return task
 
 
-def at_once(engine: DurableEngine, call: Callable[[], R]) -> R:
+def at_once[R](engine: DurableEngine, call: Callable[[], R]) -> R:
     """Make all engine calls of `call` in one transaction: thousands of them are then quick."""
     result: list[R] = []
     engine.update_state(namespace="test", key="at once", fn=lambda _: result.append(call()))

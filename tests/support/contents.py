@@ -1,7 +1,5 @@
 """Keeps the rows of a store and puts them back, ids and all, for tests that begin with the same store many times."""
 
-from __future__ import annotations
-
 import sqlite3
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A task in the middle of a conversation."""
 
-from __future__ import annotations
-
 from dura import Context, Dura, DurableEngine, Handle
 from support import stalled
 from support.stores import rows

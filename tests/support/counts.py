@@ -4,8 +4,6 @@ A test calls `count("kills at statements", 12)`. `pytest --counts FILE` adds the
 tests that passed count.
 """
 
-from __future__ import annotations
-
 import json
 import platform
 import sqlite3

@@ -3,8 +3,6 @@
 The time includes the programs and servers that the tests start. A program that outlives its parent is left out.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

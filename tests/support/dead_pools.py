@@ -1,7 +1,5 @@
 """Leaves a task running in a store, held by a real pool whose process has been killed."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from datetime import datetime

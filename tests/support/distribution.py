@@ -1,7 +1,5 @@
 """Which tests run in the same process of pytest."""
 
-from __future__ import annotations
-
 from functools import cache
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What a monitor can be asked for, for the tests of its plans."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from dura.filters import parse

@@ -3,8 +3,6 @@
 pytest loads this plugin before the others, so it imports only pytest and the standard library.
 """
 
-from __future__ import annotations
-
 import os
 from importlib.util import find_spec
 from typing import Final

@@ -1,7 +1,5 @@
 """An idle pool in another process, which looks for work only when it is woken."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

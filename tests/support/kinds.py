@@ -1,7 +1,5 @@
 """One text of a task's function, which runs as an ordinary task or as an async one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial, wraps
 from typing import Any

@@ -1,7 +1,5 @@
 """An order that ends with the warning `undo_left`."""
 
-from __future__ import annotations
-
 from dura import Context, Dura, GiveUp, Step, StepFailed, process_task
 
 

@@ -1,7 +1,5 @@
 """Prints the lowest version of each dependency that pyproject.toml allows, as requirements for pip."""
 
-from __future__ import annotations
-
 import sys
 import tomllib
 from itertools import chain

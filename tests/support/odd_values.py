@@ -1,7 +1,5 @@
 """Random texts and JSON values that shells, argument parsers, terminals and encoders find hard."""
 
-from __future__ import annotations
-
 import math
 import struct
 from random import Random

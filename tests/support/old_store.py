@@ -1,7 +1,5 @@
 """The store that dura 1.3.0 wrote, whose tasks are known by their idempotency keys."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from support.stores import rows

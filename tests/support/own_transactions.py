@@ -1,7 +1,5 @@
 """An application with a table of its own, and transactions on it as each library opens them."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager

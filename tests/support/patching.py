@@ -1,7 +1,5 @@
 """Replaces one of dura's functions in every module that has imported it."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Pools whose main threads look often, and what the monitor reads of them."""
 
-from __future__ import annotations
-
 import pytest
 
 from dura import DurableEngine, Monitor

@@ -1,7 +1,5 @@
 """An application whose tasks a real pool has registered."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Tasks with failed calls and with rounds, whose times and tracebacks are always the same."""
 
-from __future__ import annotations
-
 import json
 
 from dura import ClaimedTask, Context, DurableEngine, RetryStrategy, Step

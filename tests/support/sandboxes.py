@@ -1,20 +1,15 @@
 """A `Sandbox` whose stores are ready made: files, or on the server if the tests run with one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING
 
 from dura import Dura, DurableEngine
 from dura.testing import Sandbox
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
+from postgres.server import LocalServer
 
 
 class _ServerSandbox(Sandbox):

@@ -1,7 +1,5 @@
 """Schedules in stores that have no application."""
 
-from __future__ import annotations
-
 from dura import Cron, DurableEngine, Every
 from dura.app.scheduling import Scheduler
 from dura.base.ids import new_ids

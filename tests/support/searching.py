@@ -1,7 +1,5 @@
 """The seeds of the searches. They are always the same, except in a soak, where each round has a seed of its own."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from typing import Final

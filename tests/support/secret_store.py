@@ -1,7 +1,5 @@
 """A store with a secret in every place that can hold a value."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Series of task names, written as a recorder would have written them."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Reading the commands that dura suggests."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

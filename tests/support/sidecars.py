@@ -1,7 +1,5 @@
 """Apple's SQLite leaves an empty `-wal` and its `-shm` beside a closed database. Other builds remove both."""
 
-from __future__ import annotations
-
 import sqlite3
 import tempfile
 from contextlib import closing

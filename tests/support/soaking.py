@@ -1,7 +1,5 @@
 """`make soak`: runs the searches in rounds, each with a new seed, until the time is over."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Tasks whose steps wait for another attempt, were cancelled or abandoned, or cannot be undone."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Reaching into a store beside the engine, on either database."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager

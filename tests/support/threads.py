@@ -1,7 +1,5 @@
 """Makes several calls at the same time, each on its own thread."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

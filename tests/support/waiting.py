@@ -1,7 +1,5 @@
 """Waiting for facts, and for the programs that tests start."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Clicks on words, wherever the screen shows them."""
 
-from __future__ import annotations
-
 from tui.harness import Screen, caught_up, text
 
 

@@ -1,7 +1,5 @@
 """Runs a program on a pseudo-terminal, and shows what its output would make a terminal display."""
 
-from __future__ import annotations
-
 import os
 import re
 import select

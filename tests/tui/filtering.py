@@ -1,7 +1,5 @@
 """Types filters, and reads which tasks they list."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

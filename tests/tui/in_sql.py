@@ -1,7 +1,5 @@
 """What the monitor's views have to show of a store from `storm`, asked in SQL: by widget, the lines with digits."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from datetime import datetime, timedelta

@@ -3,8 +3,6 @@
 Below the lines, there is for each of them how many cells have which style, and then what each style is in every theme.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from difflib import unified_diff
 from io import StringIO

@@ -1,7 +1,5 @@
 """Tasks and stores for the screens to show."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

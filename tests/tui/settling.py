@@ -8,8 +8,6 @@ A key causes several layouts in a row, and Textual renders a frame after each. A
 it has settled, and leaves out the frames on the way to what a test is about. The tests on terminals render every frame.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Reads from a store what the screens should show, and what their actions have changed."""
 
-from __future__ import annotations
-
 from dura.monitor import Monitor
 from dura.records import QueueRow, Snapshot, Want
 from support.audit import audit_entries

@@ -1,7 +1,5 @@
 """A store after a storm of failures, of any size. Most tasks are written by SQL; then the engine works on some of them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from datetime import timedelta

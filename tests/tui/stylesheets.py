@@ -3,8 +3,6 @@
 Textual keeps both for one app only.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from textual.css.model import RuleSet

@@ -1,7 +1,5 @@
 """An application that shows only a live table."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime

@@ -4,8 +4,6 @@ If a difference is intended, update the pictures with `make pictures`, and revie
 screen as text with the style of every cell in each theme (see `picture`).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

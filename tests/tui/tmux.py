@@ -1,7 +1,5 @@
 """A real terminal: tmux on its own socket, with one program in it."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Runs the monitor's command in a process that fails if it loads Textual, as none of the forked ones has before."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,11 +3,10 @@
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
-from typing import Any, Generic, TypeVar, TypeVarTuple
+from typing import Any, Generic, TypeAliasType, TypeVar, TypeVarTuple
 
 import pytest
 from pydantic import BaseModel
-from typing_extensions import TypeAliasType
 
 from dura.values.builder import codec_of
 

@@ -6,12 +6,11 @@ from datetime import date, timedelta
 from decimal import Decimal
 from enum import Enum
 from pathlib import Path
-from typing import Any, Generic, NamedTuple, TypedDict, TypeVar
+from typing import Any, Generic, NamedTuple, TypeAliasType, TypedDict, TypeVar
 from uuid import UUID
 
 import pytest
 from pydantic import BaseModel
-from typing_extensions import TypeAliasType
 
 from dura import Unfit
 from dura.values.builder import codec_of

@@ -1,7 +1,5 @@
 """Stored values are JSON, are the same at the first call and later, and anything else raises a clear error."""
 
-from __future__ import annotations
-
 import json
 import math
 from datetime import UTC, datetime

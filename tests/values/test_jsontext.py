@@ -1,7 +1,5 @@
 """Formatting JSON text for reading keeps every token exactly as it is stored."""
 
-from __future__ import annotations
-
 import json
 import re
 

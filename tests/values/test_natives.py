@@ -1,7 +1,5 @@
 """Scalars of numpy and pandas are stored as Python's own values, and other classes can be registered."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterator
 from datetime import date, datetime, timedelta

@@ -3,12 +3,21 @@
 from dataclasses import dataclass, field
 from datetime import date, timedelta
 from decimal import Decimal
-from typing import Annotated, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
+from typing import (
+    Annotated,
+    Generic,
+    Literal,
+    NamedTuple,
+    NewType,
+    NotRequired,
+    TypeAliasType,
+    TypedDict,
+    TypeVar,
+)
 
 import pytest
 from annotated_types import Le, MaxLen, MinLen, Predicate
 from pydantic import AfterValidator, BaseModel, Field
-from typing_extensions import TypeAliasType
 
 from dura import Unfit
 from dura.values import constraints as validating
@@ -38,7 +47,7 @@ class Box(Generic[T]):
 @dataclass
 class Part:
     share: Percent
-    parts: list["Part"]
+    parts: list[Part]
 
 
 class Offer(TypedDict):

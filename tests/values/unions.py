@@ -1,7 +1,5 @@
 """Unions as other people's programs have them, with generated values and the JSON that a person would type."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, is_dataclass, replace
 from enum import Enum

@@ -1,7 +1,5 @@
 """A PostgreSQL server on the Linux side, for the tests that run under Wine."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager

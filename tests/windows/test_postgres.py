@@ -1,7 +1,5 @@
 """A client on Windows, with the server whose URL is in `DURA_TEST_SERVER`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

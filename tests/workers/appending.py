@@ -1,7 +1,5 @@
 """Adding a line to a file that other processes add to as well. As a program, it notes itself in `ledger` and waits."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -1,7 +1,5 @@
 """Fixtures: a store on the machine's clock, programs that use it, and the ledger of their handlers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """An application whose steps start programs. `python converting.py PROCESSES` runs its workers, in the folder of its store."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

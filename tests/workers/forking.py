@@ -1,7 +1,5 @@
 """Programs that fork, or end, around an open engine: `python forking.py WHAT STORE`. They say what they found."""
 
-from __future__ import annotations
-
 import gc
 import multiprocessing
 import os
@@ -11,7 +9,7 @@ import threading
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from dura.db.connection import Connection
 
@@ -23,8 +21,6 @@ from dura.db.sqlite import connections, forks
 from dura.monitor import Monitor
 from support.threads import together
 from workers.storm import spawn_some
-
-R = TypeVar("R")
 
 CHILDREN: Final = 15
 TASKS: Final = 4
@@ -171,7 +167,7 @@ class Slow:
 
         sqlite3.connect = opened
 
-    def work(self, call: Callable[[], R]) -> R:
+    def work[R](self, call: Callable[[], R]) -> R:
         if not self.armed or self.inside.is_set():
             return call()
         self.inside.set()

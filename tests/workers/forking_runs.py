@@ -1,7 +1,5 @@
 """Runs a case of `forking.py` in a process of its own."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

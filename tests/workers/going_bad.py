@@ -1,7 +1,5 @@
 """An application for `test_replacing.py`, whose tasks spoil their processes. The environment names its store and its folder."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os

@@ -1,7 +1,5 @@
 """Default options of a pool's workers, for tests of parts of a pool."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from dura import DurableEngine

@@ -3,8 +3,6 @@
 The handlers write what they do to the file `ledger` in the folder that their params name: one line each, with the process id.
 """
 
-from __future__ import annotations
-
 import logging
 import multiprocessing
 import os

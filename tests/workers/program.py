@@ -1,7 +1,5 @@
 """Programs that tests start, signal and kill, each in its own session, with their logs and ledgers."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """Functions that many processes run on one store at once. `multiprocessing` imports them by name."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from random import Random

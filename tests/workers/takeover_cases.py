@@ -1,7 +1,5 @@
 """Tests of taking over a dead process's runs, which run with each kind of lock, and what they need."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable

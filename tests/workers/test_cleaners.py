@@ -1,7 +1,5 @@
 """The resource tracker of a killed process may remove its shared memory, but does not live on."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Every way in which a handler can end, and the run's outcome in the store."""
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import logging

@@ -1,7 +1,5 @@
 """A worker process exits after its grace period, whatever threads its tasks have left."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

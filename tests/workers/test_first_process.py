@@ -1,7 +1,5 @@
 """`dura worker` as the first process of a PID namespace, as in a container without an init process."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

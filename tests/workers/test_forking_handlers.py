@@ -1,7 +1,5 @@
 """A handler that forks: only the parent settles the run, however the child ends."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Programs that gevent patches, most of them after they have imported dura."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """While a handler computes, its process claims less often, and returns to normal afterwards."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """An idle pool wakes as many workers as there are due runs, and only those that may claim them."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from datetime import timedelta

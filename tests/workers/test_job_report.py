@@ -1,7 +1,5 @@
 """A periodic job that keeps failing, or that does not return, is a warning for as long as that lasts."""
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

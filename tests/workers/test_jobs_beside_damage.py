@@ -1,7 +1,5 @@
 """One value that cannot be read or stored does not keep a periodic job from the other tasks."""
 
-from __future__ import annotations
-
 import logging
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """`keep_alive` extends a lease for the time that the handler has set, and no longer."""
 
-from __future__ import annotations
-
 import logging
 import threading
 

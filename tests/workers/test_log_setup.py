@@ -1,7 +1,5 @@
 """The processes of `dura worker` log as the command does."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

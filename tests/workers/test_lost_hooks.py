@@ -1,7 +1,5 @@
 """A pool warns of the hooks that its supervised processes do not have."""
 
-from __future__ import annotations
-
 from support.waiting import ask_to_stop
 
 PROGRAM = """

@@ -1,7 +1,5 @@
 """Workers on a store that has moved exit, and say where it went."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Python's exit decides no outcome of a run that has outlived its pool, and a busy joblib cannot block it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

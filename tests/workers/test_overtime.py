@@ -1,7 +1,5 @@
 """When a supervisor ends the overtime of a process that is too large."""
 
-from __future__ import annotations
-
 import math
 from multiprocessing import Pipe
 

@@ -1,7 +1,5 @@
 """A pool's periodic jobs: an error in one harms nothing else, and slow ones hold up neither leases nor schedules."""
 
-from __future__ import annotations
-
 import signal
 import sys
 import threading

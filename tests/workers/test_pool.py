@@ -1,7 +1,5 @@
 """Pools of real threads on a real store: they find work, leave it to others, drain, and give runs back."""
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

@@ -1,7 +1,5 @@
 """Programs that fork with an open engine, or end while threads wait for the lock. Each runs in its own process."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

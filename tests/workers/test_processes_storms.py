@@ -1,7 +1,5 @@
 """Many processes on one file: each run is claimed once, and no commit is lost while others open and close the store."""
 
-from __future__ import annotations
-
 import multiprocessing
 import sys
 import time

@@ -1,7 +1,5 @@
 """A machine that wakes, or whose clock is set forward, does not run a step twice. A frozen pool still loses its runs."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Mapping

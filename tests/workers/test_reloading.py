@@ -1,7 +1,5 @@
 """`dura worker` with `--reload`, and what its processes import."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

@@ -1,7 +1,5 @@
 """A supervised process that has gone bad is replaced, and a task waits for the call that it has abandoned in such a process."""
 
-from __future__ import annotations
-
 import json
 import mmap
 import os

@@ -1,7 +1,5 @@
 """An idle pool in another process starts a rescheduled task at its new time, without polling."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Signals that stop a pool are counted, and end its wait, whatever the main thread was doing."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

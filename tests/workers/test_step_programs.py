@@ -1,7 +1,5 @@
 """Programs that steps start: they end with their supervised process, keep the terminal, and may die of the pool's stop signal."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """An idle pool sleeps until another process commits, or the stop event is set."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Runs of a dead process continue in another one long before their leases expire. Those of a live process do not."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A pool takes any callable as a handler, and asks it nothing that only an application's handlers can answer."""
 
-from __future__ import annotations
-
 import pickle
 from functools import partial
 from threading import Event

@@ -1,7 +1,5 @@
 """Workers exit when their store gets a newer format."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

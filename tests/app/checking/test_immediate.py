@@ -1,7 +1,5 @@
 """A sandbox in immediate mode runs each task as soon as it is spawned and committed."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import Iterator

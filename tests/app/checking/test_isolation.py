@@ -1,7 +1,5 @@
 """A dry run reads stores, and no code inside it can change one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing

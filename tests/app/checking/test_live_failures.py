@@ -1,7 +1,5 @@
 """In a sandbox, `result()` leads to the line of the application that has failed."""
 
-from __future__ import annotations
-
 import asyncio
 import traceback
 from typing import Any

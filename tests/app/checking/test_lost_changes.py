@@ -1,7 +1,5 @@
 """`check_replay` finds what a step changes outside its result, unless that outlives the run."""
 
-from __future__ import annotations
-
 import asyncio
 import decimal
 import io

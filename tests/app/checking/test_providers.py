@@ -1,7 +1,5 @@
 """A sandbox reaches applications through a provider, and replaces nothing in dura."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A sandbox keeps applications from their real stores, and follows the transactions of their connections."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, suppress

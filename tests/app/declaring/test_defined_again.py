@@ -1,7 +1,5 @@
 """A module or notebook cell that is executed again replaces what it has declared."""
 
-from __future__ import annotations
-
 import importlib
 import runpy
 import sys

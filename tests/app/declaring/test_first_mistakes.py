@@ -1,7 +1,5 @@
 """The common mistakes of a newcomer explain themselves."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A class of the application that is named `Context` is not dura's."""
 
-from __future__ import annotations
-
 import decimal
 from typing import Protocol, TypedDict
 

@@ -1,7 +1,5 @@
 """A definition finds out whether its function takes a context, whether it is async, and what it returns."""
 
-from __future__ import annotations
-
 import asyncio
 import decimal
 from collections.abc import Callable, Iterable, Iterator

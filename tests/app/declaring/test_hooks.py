@@ -1,7 +1,5 @@
 """Hooks around spawns, runs and steps, and after a task has ended."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

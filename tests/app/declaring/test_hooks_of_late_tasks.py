@@ -1,7 +1,5 @@
 """A pool that has the code of a task calls its `ended` hooks if the task misses its deadline without a worker."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Limits and undo steps that are accepted, but cannot do what they were written for."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from functools import partial, wraps

@@ -1,7 +1,5 @@
 """Setting an application up after it was made."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Private names of CPython and pydantic that dura reads. If one of them changes, dura would go on, and do something else."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

@@ -1,7 +1,5 @@
 """A `spawning` hook sees the arguments of the new tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import asdict
 from datetime import date

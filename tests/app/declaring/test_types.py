@@ -1,7 +1,5 @@
 """The types that a type checker infers are those that arrive. mypy checks this file, and the tests check the same at run time."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from typing import Any, Literal, assert_type

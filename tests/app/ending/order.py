@@ -5,8 +5,6 @@
 Each run of the program kills itself at the next place, which it finds in FOLDER, until none is left.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -1,7 +1,5 @@
 """The rules of `ask_before_undo`: which failures ask, what holds while a task asks, and what the answers do."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """A requeue retries the failure that stopped a task. To repeat or ignore a step, every way in needs consent."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

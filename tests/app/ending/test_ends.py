@@ -1,7 +1,5 @@
 """How an execution ends, and whether its task then fails, asks or undoes its steps."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextvars import copy_context

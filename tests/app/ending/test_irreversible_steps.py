@@ -1,7 +1,5 @@
 """The rules of `Step(..., irreversible=True)`: no order is both shipped and refunded."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """An order is killed after every call: it charges once, and refunds if the answer is no."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A bank books a charge even if its caller has gone, so the refund of an async order must not overtake it."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

@@ -1,7 +1,5 @@
 """A deadline ends a task that no worker takes, unless the task has steps to undo."""
 
-from __future__ import annotations
-
 import threading
 from datetime import timedelta
 from typing import Any

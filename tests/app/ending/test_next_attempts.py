@@ -1,7 +1,5 @@
 """When a task goes on after a failure, and what it then remembers."""
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import Context as Variables
 from datetime import timedelta

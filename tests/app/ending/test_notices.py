@@ -1,7 +1,5 @@
 """Notices: tasks that are spawned when another one fails for good or asks a question."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress

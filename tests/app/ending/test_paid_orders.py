@@ -1,7 +1,5 @@
 """A typo or an outage refunds no paid order, and a refusal refunds it once. A ledger outside the store is the judge."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter, defaultdict
 from collections.abc import Iterable

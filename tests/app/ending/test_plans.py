@@ -1,7 +1,5 @@
 """A requeue and a cancellation say what they will do to a family, and do just that."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shlex

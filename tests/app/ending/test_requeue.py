@@ -1,7 +1,5 @@
 """Requeueing a task repeats what ended it, but no failure that its function has handled."""
 
-from __future__ import annotations
-
 import pytest
 
 from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, Step, StepFailed

@@ -1,7 +1,5 @@
 """`sys.exit(0)`, with which each command of click or Typer ends, fails at once and gets advice."""
 
-from __future__ import annotations
-
 import signal
 import sys
 

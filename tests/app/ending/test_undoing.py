@@ -1,7 +1,5 @@
 """Steps that `on_failure` has registered run once if a task fails or is cancelled, the latest first."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """A task stops its family before its `on_failure` steps, and no requeue revives that family afterwards."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

@@ -1,7 +1,5 @@
 """What people learn about an order whose irreversible step may have happened, or has left work behind it."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """With the default settings, an accident undoes nothing, and a task that waits for a person holds up only its lock."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """What the question, the failure reason, the log and the monitor say about a task that cannot go on."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from contextvars import Context as Variables

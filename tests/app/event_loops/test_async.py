@@ -1,7 +1,5 @@
 """Async tasks share one event loop. Steps in progress are never lost, and code that blocks the loop is logged."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

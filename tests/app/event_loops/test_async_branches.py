@@ -1,7 +1,5 @@
 """Async tasks with several branches: whatever ends the run, no step is repeated or lost, and no branch waits for ever."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

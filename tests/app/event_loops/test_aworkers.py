@@ -1,7 +1,5 @@
 """`aworkers` runs async tasks on the caller's event loop, and leaves that loop as it was, however the block ends."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

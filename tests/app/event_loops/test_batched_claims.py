@@ -3,8 +3,6 @@
 Each pool has one worker, and its runs end only when the test lets them, so the batches do not depend on timing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Async tasks need no worker thread, so they run while all threads execute synchronous tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import contextmanager

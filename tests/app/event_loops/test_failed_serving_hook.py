@@ -1,7 +1,5 @@
 """A `serving` hook that cannot open is the trouble of its pool, and costs no task an attempt."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """`--borrowed-loop` decides on which loop the tests' async tasks run. If it had no effect, all other tests would still pass."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

@@ -1,7 +1,5 @@
 """Exceptions that derive directly from `BaseException`, as the panic of a Rust extension does."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

@@ -1,7 +1,5 @@
 """The hook `serving` opens async clients on the loop of the tasks, and closes them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Async runs store their results together and claim their successors, and a step's commit shows that the next one may begin."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A limit that a deploy adds or lowers applies to the tasks that have not begun."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The function of a cancelled task holds its slot until it returns or its process ends, for ten seconds at most."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

@@ -1,7 +1,5 @@
 """Limits per key and per queue, and what the commands say about them."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Limits per key together with damaged values, families, schedules and transactions."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

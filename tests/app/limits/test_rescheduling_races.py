@@ -4,8 +4,6 @@ Each pool and each thread has its own engine, as a process would. The clock adva
 no run is due or running, so the times in the ledger do not depend on the machine's speed.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Usage: nightly.py TIME PROCESSES STORE [PLACE]. At PLACE the process is killed.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from datetime import datetime

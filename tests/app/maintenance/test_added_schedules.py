@@ -1,7 +1,5 @@
 """Schedules that are added, changed and removed at run time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Schedules, children and crashes together, in real processes."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Any

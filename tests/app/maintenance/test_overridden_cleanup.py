@@ -1,7 +1,5 @@
 """Pools clean up through an overridden `cleanup`, which removes the same tasks as a pool without one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tasks with a retention of their own, and the children that a restart passes on."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 from itertools import count

@@ -1,7 +1,5 @@
 """Pools of an application with a retention clean up by themselves."""
 
-from __future__ import annotations
-
 import threading
 from datetime import timedelta
 from typing import Any

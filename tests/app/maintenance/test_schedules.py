@@ -1,7 +1,5 @@
 """Schedules: when they spawn tasks, and what downtime, deployments and operators do to them."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Cron expressions, time zones and intervals as people write them, and in words."""
 
-from __future__ import annotations
-
 import json
 import logging
 import re

@@ -1,7 +1,5 @@
 """Constraints in `Annotated` refuse new answers, and leave stored answers and other values alone."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -11,7 +9,7 @@ from datetime import date
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
-from typing import TYPE_CHECKING, Annotated, Any, ClassVar, NotRequired, TypedDict
+from typing import Annotated, Any, ClassVar, NotRequired, TypedDict
 
 import pytest
 from annotated_types import Ge, Gt, Le, Len, Lt, MultipleOf
@@ -24,12 +22,10 @@ from dura.records import Want
 from dura.store.asked import checksum
 from dura.testing import Sandbox
 from dura.values.builder import form_of
+from postgres.server import LocalServer
 from support.clocks import ManualClock
 from support.sandboxes import sandbox_on
 from support.stores import rows
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 Amount = Annotated[Decimal, Field(gt=0, le=50)]
 

@@ -1,7 +1,5 @@
 """Tasks that ask again and again, ask several people at once, or begin anew, keep a small history."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

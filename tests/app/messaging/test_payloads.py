@@ -1,7 +1,5 @@
 """Payloads that people give to events: the check against the waiting types, and the replacement of one that has got through."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Questions are asked once, answered once, and asked again if their details have changed."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from datetime import timedelta

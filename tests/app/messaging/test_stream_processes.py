@@ -1,7 +1,5 @@
 """Streams after a fork, and at the end of a process."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

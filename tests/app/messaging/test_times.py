@@ -1,7 +1,5 @@
 """Durations and times in the calls of an application, and in the answers to its questions."""
 
-from __future__ import annotations
-
 import json
 import pickle
 from datetime import UTC, datetime, time, timedelta

@@ -6,7 +6,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass, make_dataclass
 from datetime import datetime, timedelta, timezone
 from enum import Enum
-from typing import Any, Generic, Literal, TypeVar
+from typing import Any, Literal
 
 import pytest
 from pydantic import BaseModel, Field, model_validator
@@ -18,8 +18,6 @@ from dura.values.builder import codec_of, form_of
 from dura.values.codecs import as_new
 from dura.values.forms import describe
 from support.kinds import both_kinds, task_of
-
-T = TypeVar("T")
 
 
 class Settings(BaseModel):
@@ -54,20 +52,20 @@ class Delete:
 
 
 @dataclass
-class Ok(Generic[T]):
+class Ok[T]:
     value: T
 
 
 @dataclass
-class Err(Generic[T]):
+class Err[T]:
     value: T
 
 
-class Found(BaseModel, Generic[T]):
+class Found[T](BaseModel):
     value: T
 
 
-class Lost(BaseModel, Generic[T]):
+class Lost[T](BaseModel):
     value: T
 
 
@@ -81,7 +79,7 @@ class Refuse(BaseModel, title="Refuse the expense"):
 
 @dataclass
 class Thread:
-    replies: list["Thread"]
+    replies: list[Thread]
 
 
 def manager_of(kind, done):

@@ -1,7 +1,5 @@
 """A worker for `test_poison.py`: a task that kills its process, beside two that finish only if they are left alive for a while."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

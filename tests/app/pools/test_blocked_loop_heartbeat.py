@@ -1,7 +1,5 @@
 """The heartbeat of a pool whose event loop is blocked."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

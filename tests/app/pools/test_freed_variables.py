@@ -1,7 +1,5 @@
 """However an execution ends, the variables of its task and steps are freed without the garbage collector."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

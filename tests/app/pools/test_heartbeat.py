@@ -1,7 +1,5 @@
 """The workers of an application update a heartbeat."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

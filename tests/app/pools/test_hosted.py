@@ -1,7 +1,5 @@
 """With `--hosted`, the tests of this folder get what a provider gives its customers."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """The log shows where a first attempt has failed, and points out two common mistakes once."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from itertools import count

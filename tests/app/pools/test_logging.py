@@ -1,7 +1,5 @@
 """How failures are logged."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -1,7 +1,5 @@
 """A pool that works on long tasks keeps its heartbeat, and a task that freezes pools gets a longer lease."""
 
-from __future__ import annotations
-
 import threading
 from itertools import count
 

@@ -1,7 +1,5 @@
 """Messages name the type of an exception, and the parameter that the caller wrote."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A task that kills its process is given up after its `crashes`, and its neighbours finish and are not blamed."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from pathlib import Path

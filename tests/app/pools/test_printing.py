@@ -1,7 +1,5 @@
 """What a worker prints reaches a file before the worker is killed."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The progress and the last log lines of a task are stored with its run."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

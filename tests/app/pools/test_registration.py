@@ -1,7 +1,5 @@
 """Pools register, and the monitor knows which of them live and what they can run."""
 
-from __future__ import annotations
-
 import json
 import socket
 import sqlite3

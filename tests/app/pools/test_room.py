@@ -1,7 +1,5 @@
 """A pool claims only what it has room for."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

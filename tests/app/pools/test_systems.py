@@ -1,7 +1,5 @@
 """What works differently on Windows than on Linux, and has to come out the same."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Workers of an application: steps that hang or take long, several processes, and exceptions that end a function."""
 
-from __future__ import annotations
-
 import logging
 import os
 import subprocess

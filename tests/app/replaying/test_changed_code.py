@@ -1,7 +1,5 @@
 """Waiting tasks continue after a deployment with new, removed, reordered and renamed steps, unless their values do not fit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A stored keyword that dura does not know is damage. It is never replayed as a result, and decides no effect."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """A replay leaves out the log lines of earlier runs, and loses no new ones."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

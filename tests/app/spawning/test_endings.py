@@ -1,7 +1,5 @@
 """A program can wait for tasks after Ctrl-C has interrupted an earlier wait, in a forked child, and through an outage."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """`app.find`: exact, complete pages of tasks, newest first."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from datetime import timedelta

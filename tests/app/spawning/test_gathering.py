@@ -1,7 +1,5 @@
 """A parent that only collects the results of its children is not replayed for each, and still sees what plain asyncio would."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 from collections.abc import Awaitable, Callable, Coroutine

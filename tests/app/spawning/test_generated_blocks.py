@@ -4,8 +4,6 @@ A program spawns and sends, inside and outside of blocks and savepoints. Its sle
 dura replay it. `DURA_TEST_PROGRAMS=17` or `0-999` runs those seeds, and a failure shows the program.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
@@ -15,18 +13,16 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from random import Random
 from textwrap import indent
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import Any, Final, Literal
 
 import pytest
 
 from app.stored import stored
 from dura import AsyncContext, Context, Dura
+from postgres.server import LocalServer
 from support.counts import Count
 from support.sandboxes import sandbox_on
 from support.searching import batches
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 pytestmark = pytest.mark.search
 

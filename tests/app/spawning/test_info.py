@@ -1,7 +1,5 @@
 """`handle.info()`: what a program can learn about a task."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from json import JSONDecodeError, loads

@@ -1,7 +1,5 @@
 """The results and failures of a `map` are read in pages of a limited size."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

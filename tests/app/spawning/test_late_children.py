@@ -1,7 +1,5 @@
 """A cancellation takes the children that a running step still spawns, and spares those of undo steps."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 

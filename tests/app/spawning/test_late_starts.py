@@ -1,7 +1,5 @@
 """A delay or a debounce that reaches the deadline is a warning, once, and never a refusal."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

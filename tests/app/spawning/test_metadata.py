@@ -1,7 +1,5 @@
 """The metadata of a task, which its children inherit, and what `info` tells about it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta

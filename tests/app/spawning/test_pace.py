@@ -1,7 +1,5 @@
 """Watchers look often while an answer is likely, and otherwise no more than 40 times a second. Time is simulated."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

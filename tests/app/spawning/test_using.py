@@ -1,7 +1,5 @@
 """Spawning on the application's own connection: of the driver, Django and SQLAlchemy."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress

@@ -6,8 +6,6 @@ The first call of each task charges and raises, and every question is answered w
 and another one finishes the task. The file FOLDER/N tells what has happened.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import sys

@@ -1,7 +1,5 @@
 """A task with two parallel steps. As a program, it is killed in one of them once the other has failed."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """`Dura(attempts=..., retry=...)` applies wherever a step or a task does not set that option itself."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from itertools import pairwise
 from typing import Any

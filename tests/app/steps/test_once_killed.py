@@ -1,7 +1,5 @@
 """A worker is killed at every point around a step with `once`, which is never called again without a new answer."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

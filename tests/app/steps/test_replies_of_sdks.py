@@ -1,7 +1,7 @@
 """A result is stored as an SDK has made it. Input is validated all the same."""
 
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import httpx2
 import openai
@@ -17,14 +17,12 @@ from dura.values.codecs import leniently
 from dura.values.functions import parameters
 from dura.values.payloads import load_named
 
-T = TypeVar("T")
-
 
 class Order(BaseModel):
     number: str
 
 
-class Page(BaseModel, Generic[T]):
+class Page[T](BaseModel):
     items: list[T]
 
 

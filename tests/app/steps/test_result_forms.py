@@ -19,7 +19,7 @@ class Receipt:
 
 @dataclass
 class Tree:
-    branches: list["Tree"]
+    branches: list[Tree]
 
 
 def forms(app):

@@ -1,7 +1,5 @@
 """What the store knows of steps while they execute: which, since when, and where they hang."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator

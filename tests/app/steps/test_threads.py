@@ -1,7 +1,5 @@
 """Steps on threads that the function starts, and steps that exceed their timeout: none runs twice, and nothing hangs."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Iterator

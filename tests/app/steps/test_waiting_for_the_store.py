@@ -1,7 +1,5 @@
 """Code that has had an effect is not run again because the store was locked or full when it wrote."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

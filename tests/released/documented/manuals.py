@@ -4,8 +4,6 @@ The frozen pages have the code blocks of their release byte for byte, and the fe
 command. Every frozen file ends in `.txt`, so that no tool formats it, checks it or collects its tests.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from pathlib import Path

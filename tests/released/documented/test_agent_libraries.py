@@ -1,7 +1,5 @@
 """The recipes for agent libraries run as the page shows them. Only their workers import those libraries, which is slow."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The settings, the task and the test of the guide to Django work in a new project."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

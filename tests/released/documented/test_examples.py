@@ -1,7 +1,5 @@
 """The examples that end by themselves print what they promise, and leave a valid store."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import re

@@ -1,7 +1,5 @@
 """The recipe for gunicorn in the guide to deploying, with the real server."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """The remedy after a restore and the liveness probe work as the guides describe them."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 import subprocess

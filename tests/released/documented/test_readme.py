@@ -1,7 +1,5 @@
 """Follows the README: saves its files in the folder that it names, and runs its commands as written."""
 
-from __future__ import annotations
-
 import shlex
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The commands in the guide to undo steps get tasks going again after a typo."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from contextvars import Context as Variables

@@ -1,7 +1,5 @@
 """The web application of the documentation serves only the caller's reports, with workers in its process or in another one."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The recipes for web applications work with the real libraries, and after a replay."""
 
-from __future__ import annotations
-
 import runpy
 from contextlib import closing, suppress
 from types import SimpleNamespace

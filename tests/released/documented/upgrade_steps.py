@@ -1,7 +1,5 @@
 """The changes that a user has to make to the programs of a release, each with its upgrade step in the changelog."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass

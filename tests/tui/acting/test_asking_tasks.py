@@ -1,7 +1,5 @@
 """One action of the monitor resumes or undoes all tasks that ask before undo, wherever an operator finds them."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

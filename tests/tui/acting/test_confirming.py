@@ -1,7 +1,5 @@
 """How an action is confirmed: by its letter, by a word in the bottom border, and by the keys that pressed buttons."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

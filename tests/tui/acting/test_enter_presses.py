@@ -1,7 +1,5 @@
 """Enter alone never carries out an action, whichever dialog is open."""
 
-from __future__ import annotations
-
 import pytest
 from textual.widgets import Input
 

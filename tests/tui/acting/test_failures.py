@@ -1,7 +1,5 @@
 """Groups of failures, and requeueing a group: in batches, stopped, refused, with a report."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

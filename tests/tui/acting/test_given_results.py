@@ -1,7 +1,5 @@
 """On a task's page: giving a step its result, and the command that debugs the task."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

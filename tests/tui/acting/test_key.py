@@ -1,7 +1,5 @@
 """A state key that a program keeps changing can be edited and deleted, and no typed text is lost."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from threading import Event, Thread

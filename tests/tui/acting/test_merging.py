@@ -1,7 +1,5 @@
 """Merging two changes of a value loses nothing that only one of them changed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Starting a task, running one again, and the choices of a requeue."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

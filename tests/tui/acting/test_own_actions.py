@@ -1,7 +1,5 @@
 """After the operator's own action, the cursor and the status line go on to what comes next."""
 
-from __future__ import annotations
-
 import json
 
 from dura import DurableEngine

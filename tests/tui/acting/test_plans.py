@@ -1,7 +1,5 @@
 """The dialogs of requeue, cancel and set-result show the plan, and no key confirms a risk before it was on the screen."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """With `--read-only`, no key, command or click in any view changes the store."""
 
-from __future__ import annotations
-
 from dataclasses import MISSING, fields
 from pathlib import Path
 

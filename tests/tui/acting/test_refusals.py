@@ -1,7 +1,5 @@
 """What a dialog offers while its action would be refused."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The monitor moves waiting tasks to another time, and changes their priority."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta, timezone
 

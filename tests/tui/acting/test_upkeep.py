@@ -1,7 +1,5 @@
 """Editing and deleting state, and cleaning up, in the monitor. Actions on a store of dura 1.3.0 are refused."""
 
-from __future__ import annotations
-
 import pytest
 from textual.widgets import TextArea
 

@@ -1,7 +1,5 @@
 """The answer dialog shows the whole question, and Enter does what its bottom border says."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Approvals: which runs wait for people, until when, and answering them."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 

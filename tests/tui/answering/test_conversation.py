@@ -1,7 +1,5 @@
 """A task's conversation in the monitor, and the key that sends a message."""
 
-from __future__ import annotations
-
 import io
 
 from rich.console import Console

@@ -1,7 +1,5 @@
 """The emit dialog predicts exactly which runs an event will wake."""
 
-from __future__ import annotations
-
 import pytest
 from textual.widgets import Input
 

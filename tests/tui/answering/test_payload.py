@@ -1,7 +1,5 @@
 """A payload with a gap cannot be sent, by any dialog and with any template."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import replace

@@ -1,11 +1,8 @@
 """Questions in the monitor: listed first, answered in a form, and refused without losing the typed answer."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -17,15 +14,13 @@ from dura.records import Want
 from dura.testing import Sandbox
 from dura_tui.actions.operators import Operator
 from dura_tui.views.targets import target_of
+from postgres.server import LocalServer
 from support import asking
 from support.clocks import ManualClock
 from support.sandboxes import sandbox_on
 from support.shells import split
 from support.stores import Address, rows
 from tui.harness import Screen, go_to, gone, monitor, running, says, table, text, until
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 
 @pytest.fixture

@@ -1,22 +1,18 @@
 """The emit dialog of tasks that name the type of their payload, and the replacement of a payload that does not fit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
 from dura import Context, Dura, Handle
 from dura.testing import Sandbox
+from postgres.server import LocalServer
 from support.asking import Booking
 from support.clocks import ManualClock
 from support.sandboxes import sandbox_on
 from support.stores import rows
 from tui.harness import Screen, go_to, gone, in_dialog, running, says, table, until
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """The demo's store shows every ability of the monitor at once, is alive, and can be acted on."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

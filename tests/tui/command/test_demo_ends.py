@@ -1,7 +1,5 @@
 """The demo's store leaves nothing behind, however it ends."""
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

@@ -1,7 +1,5 @@
 """The first screen appears quickly: what is loaded before it, and what is loaded later."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

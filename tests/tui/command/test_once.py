@@ -1,7 +1,5 @@
 """`dura-tui --once` and `--json`: output, exit codes, and that Textual is not loaded."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

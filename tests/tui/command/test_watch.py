@@ -1,7 +1,5 @@
 """`dura-tui --watch` follows one task: its output, in a pipe and on a terminal, and its exit code."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

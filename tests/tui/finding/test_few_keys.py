@@ -1,7 +1,5 @@
 """Common questions are answered from the overview at 80x24 with at most four keys, besides typed text."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """The filter line: what Tab completes, the fields of each view, and counts that need no search."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Finding by keys: filters in every list, sorting by any column, saved filters, jumping to a task, and bookmarks."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

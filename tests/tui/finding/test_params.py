@@ -1,7 +1,5 @@
 """The filter field `param` in the monitor."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

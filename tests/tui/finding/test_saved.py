@@ -1,7 +1,5 @@
 """Saved filters: the file is replaced as a whole, and a damaged one is reported and not changed."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

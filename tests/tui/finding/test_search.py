@@ -1,7 +1,5 @@
 """Finding works as people expect: the prompt, the search of the state, `:`, the ways to quit, and the help."""
 
-from __future__ import annotations
-
 import pytest
 
 from dura import DurableEngine

@@ -1,7 +1,5 @@
 """Lists and the jump show what tells tasks of one name apart, on the smallest screen."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 

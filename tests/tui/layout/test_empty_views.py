@@ -1,7 +1,5 @@
 """An empty view says in its centre what would appear there."""
 
-from __future__ import annotations
-
 import pytest
 
 from dura_tui.view_specs import VIEW_SPECS

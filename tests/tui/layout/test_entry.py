@@ -1,7 +1,5 @@
 """Input fields keep names and pasted text exactly, and never send control characters to the terminal."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

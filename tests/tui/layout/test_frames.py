@@ -1,7 +1,5 @@
 """On a large screen every pane has a frame and a title, and the frames cost no content."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

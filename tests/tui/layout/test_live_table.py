@@ -1,7 +1,5 @@
 """Live tables: the cursor and the scroll position stay with their rows, and only changed rows are drawn."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from random import Random

@@ -1,7 +1,5 @@
 """Text from the store is never treated as markup, escape sequences or links."""
 
-from __future__ import annotations
-
 import pytest
 
 from dura import DurableEngine

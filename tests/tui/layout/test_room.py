@@ -1,7 +1,5 @@
 """Lists use their room: a short one has its task's page below it, and columns and names say what differs."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Wide screens can show the task under the cursor beside its list."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """The tabs: all twelve are shown, and each stays in its place."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Long lines are wrapped, between words where possible, and no text is lost."""
 
-from __future__ import annotations
-
 import pytest
 from rich.cells import cell_len
 from textual.app import App, ComposeResult

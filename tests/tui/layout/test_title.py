@@ -1,7 +1,5 @@
 """The title says the worst severity on every view, and claims neither a severity nor a live view that it has not measured."""
 
-from __future__ import annotations
-
 from threading import Event
 
 from dura import DurableEngine

@@ -1,7 +1,5 @@
 """Rows that may be out of date are dim, and their countdowns stand still."""
 
-from __future__ import annotations
-
 from threading import Event
 
 from rich.style import Style

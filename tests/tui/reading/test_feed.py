@@ -1,7 +1,5 @@
 """The feed checks for commits cheaply, never reads twice at once, and its thread ends when it is told to."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from dataclasses import replace

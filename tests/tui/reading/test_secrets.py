@@ -1,7 +1,5 @@
 """The monitor shows secrets only with `--reveal`, says that something is hidden, and never writes `[hidden]` to the store."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

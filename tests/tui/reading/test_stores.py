@@ -1,7 +1,5 @@
 """Several stores in one monitor. Each keeps its view, filter and dialogs, and none delays another."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator

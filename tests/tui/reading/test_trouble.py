@@ -1,7 +1,5 @@
 """If a store cannot be read, the screen says why and how old its data is, and recovers by itself."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from pathlib import Path

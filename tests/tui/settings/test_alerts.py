@@ -1,7 +1,5 @@
 """Alerts: values that exceed their limit are shown, and the bell rings once."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from random import Random
 

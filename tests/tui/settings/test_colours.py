@@ -1,7 +1,5 @@
 """Themes for colour-blind people, and screens without colours."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

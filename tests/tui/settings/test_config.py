@@ -1,7 +1,5 @@
 """The settings: their file, their effects, and the messages for errors in them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Screens show local time and name its zone; commands stay in UTC."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Iterator

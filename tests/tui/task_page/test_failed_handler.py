@@ -1,7 +1,5 @@
 """The page of a handler that has failed in a checkpoint."""
 
-from __future__ import annotations
-
 from dura import ClaimedTask, DurableEngine, process_task
 from dura.monitor.task.error import short_path
 from support.claims import claim

@@ -1,12 +1,9 @@
 """Parents and children in the monitor and in the commands."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -14,13 +11,11 @@ from dura import Context, Dura, GiveUp, Question
 from dura.cli import main
 from dura.redaction import MARK
 from dura.testing import Sandbox
+from postgres.server import LocalServer
 from support.clocks import ManualClock
 from support.sandboxes import sandbox_on
 from support.stores import Address, rows
 from tui.harness import Screen, caught_up, go_to, rows_shown, running, says, table, until
-
-if TYPE_CHECKING:
-    from postgres.server import LocalServer
 
 pytestmark = pytest.mark.server_screen
 

@@ -1,7 +1,5 @@
 """The details of a task begin with its error, and show progress and logs while it runs."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

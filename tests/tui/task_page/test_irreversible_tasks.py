@@ -1,7 +1,5 @@
 """What the monitor says about a task with an irreversible step."""
 
-from __future__ import annotations
-
 import pytest
 
 from dura import Context, Dura, DurableEngine, GiveUp, Step, process_task

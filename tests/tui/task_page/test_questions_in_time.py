@@ -1,7 +1,5 @@
 """The timeline draws each question from when it was asked to when it was answered."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from dura import Context, Dura, DurableEngine, Question, process_task

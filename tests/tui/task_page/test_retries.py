@@ -1,7 +1,5 @@
 """A task's page while its steps are retried: calls, rounds, what follows the cursor, and who gets the rows."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The timeline of a task: lines have the right length, whatever happened to the task."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from itertools import product
 from random import Random

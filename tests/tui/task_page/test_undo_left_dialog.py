@@ -1,7 +1,5 @@
 """Acknowledging the warning `undo_left` in the monitor."""
 
-from __future__ import annotations
-
 import pytest
 
 from dura import Dura

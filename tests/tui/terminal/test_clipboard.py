@@ -1,7 +1,5 @@
 """Copying text: the sequence for the terminal, its form for tmux, and the file."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

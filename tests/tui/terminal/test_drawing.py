@@ -1,7 +1,5 @@
 """Only the cells that differ are written to the terminal."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from rich.cells import cell_len

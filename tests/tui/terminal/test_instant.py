@@ -1,7 +1,5 @@
 """A move of the cursor does little work. These tests count that work; the rows `monitor-*` of the benchmarks time it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

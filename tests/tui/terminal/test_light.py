@@ -1,7 +1,5 @@
 """What an idle monitor writes to its terminal and reads from its store, measured on a real pseudo-terminal."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The monitor goes on after a busy machine has held it up at the start of a timer."""
 
-from __future__ import annotations
-
 import asyncio
 from weakref import WeakSet
 

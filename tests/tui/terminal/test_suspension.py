@@ -1,7 +1,5 @@
 """Ctrl-Z gives the terminal to the shell while no transaction is open, and `fg` brings the monitor back."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """The monitor ends when its terminal hangs up, with or without a signal."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -4,8 +4,6 @@ A release of Textual may change them at any time. Then one of the first tests he
 the monitor still works, and only sends more bytes.
 """
 
-from __future__ import annotations
-
 import inspect
 import pkgutil
 import re

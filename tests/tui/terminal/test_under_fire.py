@@ -1,7 +1,5 @@
 """The monitor in a real terminal, while its store's workers are killed, and the monitor too."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

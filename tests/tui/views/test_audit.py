@@ -1,7 +1,5 @@
 """The audit: finding operators' actions by person, action and reason, and opening their tasks."""
 
-from __future__ import annotations
-
 import pytest
 
 from dura import DurableEngine

@@ -1,7 +1,5 @@
 """The lists show how much of a lease or a wait is left, how far a task is, and which attempt has failed."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

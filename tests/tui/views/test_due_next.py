@@ -1,7 +1,5 @@
 """The overview shows what is due next, and a lease is extended and a retry woken without leaving it."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

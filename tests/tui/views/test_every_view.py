@@ -1,7 +1,5 @@
 """All views can be opened, explained, filtered, sorted and left by keys. The tests take them from the registries."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """A group of failures is described by all its tasks, and not by the latest one."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

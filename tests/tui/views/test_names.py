@@ -1,7 +1,5 @@
 """A task, its attempts and its waits have the same words in every view."""
 
-from __future__ import annotations
-
 import pytest
 
 from dura import Context, Dura, Limit, Step, process_task

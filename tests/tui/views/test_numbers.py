@@ -1,7 +1,5 @@
 """Every number on every screen is what SQL finds in the store, also after a storm of failures."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The overview puts the problems first, says what helps, and leaves out what has no room."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """The small charts of the view Queues."""
 
-from __future__ import annotations
-
 import pytest
 
 from support.series import living_pool, period, record

@@ -1,7 +1,5 @@
 """The list of queues: depth, oldest due run, rates, and when each will be empty."""
 
-from __future__ import annotations
-
 import re
 import sys
 from datetime import timedelta

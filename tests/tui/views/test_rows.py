@@ -1,7 +1,5 @@
 """A row in a list says what its task is doing, and the overview says each thing once."""
 
-from __future__ import annotations
-
 import json
 import threading
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The list of schedules, and its actions."""
 
-from __future__ import annotations
-
 import pytest
 
 from dura import Dura, DurableEngine, Monitor

@@ -1,7 +1,5 @@
 """The list of workers: which are alive, what each holds, and how fast it works."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The chat survives `kill -9`, and a client that reconnects ends with exactly the final text."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The Django example, with its server and a worker that is killed."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The import and the webhook receiver survive `kill -9`. `test_examples.py` runs them undisturbed."""
 
-from __future__ import annotations
-
 import runpy
 import subprocess
 import sys
