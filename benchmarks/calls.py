@@ -32,9 +32,6 @@ _CALLERS: Final = 100
 _STEPS: Final = 5
 _PATIENCE_SECONDS: Final = 120
 
-_INLINED: Final = ("<listcomp>", "<setcomp>", "<dictcomp>")
-"""Python 3.11 calls these, and later versions do not."""
-
 Calls = dict[CodeType, float]
 """How often each function is called for one piece of work."""
 
@@ -62,11 +59,7 @@ class Meter:
         if not self.is_over.wait(_PATIENCE_SECONDS):
             raise TimeoutError("the work was not done in time")
         sys.setprofile(None)
-        return {
-            code: count / _COUNTED
-            for code, count in self._calls.items()
-            if code.co_filename != __file__ and code.co_name not in _INLINED
-        }
+        return {code: count / _COUNTED for code, count in self._calls.items() if code.co_filename != __file__}
 
     def _note(self, frame: FrameType, event: str, _: object) -> None:
         if event == "call" and self._is_counting:

@@ -73,8 +73,6 @@ def main() -> int:
     """Run the release's tests beside our conftest, then its worker on a store that we have upgraded."""
     with tempfile.TemporaryDirectory(prefix="dura-compat-") as folder:
         with tarfile.open(release_source(Path(folder))) as archive:
-            # Python has this filter, and the argument `filter`, since 3.11.4.
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)
             archive.extractall(folder)
         release = Path(folder) / f"dura-{RELEASE}"
         tests = Path(folder) / "suite" / "tests"

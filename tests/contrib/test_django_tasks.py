@@ -24,7 +24,7 @@ def test_a_projects_tests_pass(tmp_path: Path, cases: str) -> None:
     (tmp_path / "site_settings.py").write_text(SETTINGS)
     shutil.copy(Path(__file__).with_name(cases), tmp_path / "site_tests.py")
     plugins = ["-p", "pytest_django.plugin", "-p", "dura.testing"]
-    # Django ignores `close` for a database in memory, and Python 3.13 warns of such connections.
+    # Django ignores `close` for a database in memory, and Python warns of such connections.
     warnings = ["-Werror", "-Wignore:unclosed database:ResourceWarning"]
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", *warnings, "--ds=site_settings", *plugins, "site_tests.py"],

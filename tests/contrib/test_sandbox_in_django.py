@@ -19,7 +19,7 @@ def test_a_projects_tests_pass(server: LocalServer | None, tmp_path: Path) -> No
     (tmp_path / "site_settings.py").write_text(f"DATABASES = {databases!r}")
     shutil.copy(Path(__file__).with_name("sandbox_cases.py"), tmp_path / "test_site.py")
     plugins = ["-p", "pytest_django.plugin", "-p", "dura.testing"]
-    # Django ignores `close` for a database in memory, and Python 3.13 warns of such connections.
+    # Django ignores `close` for a database in memory, and Python warns of such connections.
     warnings = ["-Werror", "-Wignore:unclosed database:ResourceWarning"]
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", *warnings, "--ds=site_settings", *plugins],

@@ -44,7 +44,7 @@ def test_a_boolean_is_read_alike_in_answers_json_and_messages(words: str, value:
         (date, "2026-01-31T00:00:00.000", "2026-01-31"),
         (date | datetime, "31.01.2026 0:00", "2026-01-31T00:00:00"),
     ],
-    ids=str,  # Python 3.14 gives every union the same name.
+    ids=str,  # Python gives every union the same name.
 )
 def test_a_loose_spelling_counts_only_if_no_other_type_takes_it(kind: Any, text: str, value: Any) -> None:
     assert repr(read_answer(form_of(kind), text)) == repr(value)

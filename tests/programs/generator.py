@@ -361,7 +361,6 @@ class _Writer:
             "async with asyncio.TaskGroup() as group:", [f"tasks = list(map(group.create_task, [{calls}]))"]
         )
         lines += _under(f"async def {name}():", [*group, "return [task.result() for task in tasks]"])
-        # Before Python 3.13, a group that fails leaves its task marked as cancelled, which breaks later timeouts.
         return lines + self.caught(name, self.seen(name, f"await asyncio.create_task({name}())"))
 
     def race(self) -> Lines:

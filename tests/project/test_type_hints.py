@@ -20,7 +20,7 @@ def test_the_hints_of_a_public_name_and_its_methods_resolve(name: str) -> None:
             if inspect.isfunction(function) and (member == "__init__" or not member.startswith("_")):
                 parts.append(function)
     for part in parts:
-        assert "__import__" not in repr(get_type_hints(part)), part
+        assert "lazy_import" not in repr(get_type_hints(part)), part
 
 
 def test_the_hints_of_the_constructors_of_records_resolve() -> None:

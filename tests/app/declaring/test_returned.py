@@ -117,9 +117,7 @@ def test_the_timeouts_and_task_groups_of_a_step_stay_inside_it(sandbox, app):
             async with asyncio.TaskGroup() as group:
                 group.create_task(fail())
                 await asyncio.Event().wait()
-        with suppress(
-            ExceptionGroup
-        ):  # On Python 3.11, this leaves the task with a cancellation on its count.
+        with suppress(ExceptionGroup):
             async with asyncio.TaskGroup() as group:
                 group.create_task(fail())
         return "done"

@@ -465,9 +465,7 @@ def test_several_steps_that_have_timed_out_all_run_again(app, sandbox):
 def test_eager_tasks_get_their_outcomes_one_at_a_time_too(app, sandbox, done):
     @app.task
     async def job(ctx: AsyncContext) -> None:
-        asyncio.get_running_loop().set_task_factory(
-            getattr(asyncio, "eager_task_factory", None)
-        )  # Python 3.12
+        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
         done.append(await first_of(a=ctx.step("a", asyncio.sleep, 0), b=ctx.step("b", asyncio.sleep, 0)))
         await ctx.sleep("later", 60)
 
