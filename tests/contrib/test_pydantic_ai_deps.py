@@ -107,7 +107,14 @@ def test_values_come_back_with_their_classes(sandbox: Sandbox) -> None:
         customer = Customer(name="Ada", size=Size.LARGE, nickname="A")  # type: ignore[call-arg]
         customer._visits = 2
         times = [date(2026, 1, 2), datetime(2026, 1, 2, tzinfo=ZoneInfo("Europe/Oslo")), timedelta(1.5)]
-        containers = [{(1, 2): {3}}, frozenset("a"), deque([1], 2), Counter("aa"), defaultdict(list, a=[1])]
+        containers = [
+            {(1, 2): {3}},
+            frozenset("a"),
+            frozendict(a=[1]),
+            deque([1], 2),
+            Counter("aa"),
+            defaultdict(list, a=[1]),
+        ]
         return [
             customer,
             Local(Point(1, 2)),
