@@ -9,9 +9,13 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine, StoreBusy, TaskCancelledError
+from dura.actions.cancel import Cancel
+from dura.actions.extend_lease import Extend
 from dura.actions.perform import perform, perform_all, write_objection
 from dura.actions.request import By, Outcome, Status
-from dura.actions.tasks import Cancel, Extend, Requeue, TaskRequest, Wake
+from dura.actions.requeue import Requeue
+from dura.actions.task_request import TaskRequest
+from dura.actions.tasks import Wake
 from dura.base.address import is_server
 from dura.cli import main
 from dura.db.marks import Mark, set_mark

@@ -9,7 +9,7 @@ import pytest
 from dura import AsyncContext, Context, Dura, GiveUp, Handle
 from dura.actions.perform import perform
 from dura.actions.request import Outcome, Status, Target
-from dura.actions.tasks import Requeue
+from dura.actions.requeue import Requeue
 from dura.testing import Sandbox
 from postgres.server import LocalServer
 from support.sandboxes import sandbox_on

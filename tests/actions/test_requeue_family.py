@@ -10,7 +10,7 @@ from dura import AsyncContext, Context, Dura, GiveUp, StoreBusy
 from dura import engine as calls
 from dura.actions.perform import perform, perform_all
 from dura.actions.request import Outcome, Status, Target
-from dura.actions.tasks import Requeue
+from dura.actions.requeue import Requeue
 from dura.monitor import Monitor
 from dura.monitor.task.error import error_lines
 from dura.records import AuditQuery, Want

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from dura import Dura, DurableEngine, Limit
-from dura.actions.tasks import read_when
+from dura.actions.parse_times import read_when
 from dura.base.clock import system_clock, to_text
 from dura.cli import acting
 from dura.cli.commands import task_actions

@@ -13,8 +13,8 @@ from dura import AsyncContext, Dura, DurableEngine
 from dura.app.declaring.code import fingerprint_of, reached_by
 from dura.base.clock import seconds_between
 from dura.store.pools import SILENT_SECONDS
+from dura.workers.pool_state import WorkerOptions
 from dura.workers.registration import Registration
-from dura.workers.worker import WorkerOptions
 from support.clocks import ManualClock
 from support.kinds import both_kinds, task_of
 from support.pools import hurry

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from functools import partial
 
 from dura.store.pools import PoolFacts, register
+from dura.workers.pool_state import WorkerOptions
 from dura.workers.registration import Registration
-from dura.workers.worker import WorkerOptions
 from health.workloads import BATCH
 
 

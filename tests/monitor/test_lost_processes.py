@@ -13,8 +13,8 @@ from dura.monitor.problems.verdict import alarms, problems, with_verdict
 from dura.records import Want
 from dura.records.pools import lost_lately
 from dura.store import pools
+from dura.workers.pool_state import WorkerOptions
 from dura.workers.registration import Registration
-from dura.workers.worker import WorkerOptions
 from support.clocks import ManualClock
 from support.pools import seen
 from support.waiting import wait_until

@@ -13,8 +13,8 @@ from dura.monitor.cells import plain
 from dura.monitor.problems import workers
 from dura.monitor.problems.verdict import problems, with_verdict
 from dura.records import Want
+from dura.workers.pool_state import WorkerOptions
 from dura.workers.registration import Registration
-from dura.workers.worker import WorkerOptions
 from support.clocks import ManualClock
 from support.pools import seen
 

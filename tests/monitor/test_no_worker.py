@@ -10,8 +10,8 @@ from dura.monitor.documents import status_document
 from dura.monitor.problems.verdict import problems, verdict, with_verdict
 from dura.records import Snapshot, Want
 from dura.store.pools import SILENT_SECONDS
+from dura.workers.pool_state import WorkerOptions
 from dura.workers.registration import Registration
-from dura.workers.worker import WorkerOptions
 from support.claims import claim
 from support.clocks import ManualClock
 from support.pools import seen

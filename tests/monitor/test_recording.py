@@ -15,8 +15,8 @@ from dura.monitor.problems.verdict import alarms, headline, problems, verdict, w
 from dura.records import Want
 from dura.store import series
 from dura.workers.jobs import Recorder
+from dura.workers.pool_state import WorkerOptions
 from dura.workers.registration import Registration
-from dura.workers.worker import WorkerOptions
 from support.claims import claim
 from support.pools import seen
 from support.sandboxes import sandbox_on

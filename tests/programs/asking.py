@@ -20,7 +20,7 @@ from random import Random
 from typing import Final
 
 from dura import GiveUp
-from dura.actions.tasks import Cancel
+from dura.actions.cancel import Cancel
 from dura.base.reserved import UNDO_QUESTION
 from dura.records import OpenQuestion
 from dura.records.plans import Fate

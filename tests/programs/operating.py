@@ -31,10 +31,13 @@ from dura import (
     TaskFailed,
     raise_if_cancelled,
 )
+from dura.actions.cancel import Cancel
 from dura.actions.events import Answer
 from dura.actions.perform import perform
 from dura.actions.request import Target
-from dura.actions.tasks import Cancel, PlannedRequest, Requeue, SetResult
+from dura.actions.requeue import Requeue
+from dura.actions.task_request import PlannedRequest
+from dura.actions.tasks import SetResult
 from dura.base.reserved import UNDO_QUESTION
 from dura.base.states import TERMINAL
 from dura.errors import ActionRefused

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
-from dura.actions.tasks import Cancel
+from dura.actions.cancel import Cancel
 from dura.records.plans import Fate
 from programs.ledger import Entry
 

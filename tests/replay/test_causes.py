@@ -14,7 +14,7 @@ from urllib.error import HTTPError, URLError
 import pydantic
 import pytest
 
-from dura import GiveUp, RetryAfter
+from dura import GiveUp, RetryAfter, WorkCancelled
 from dura.app.replay.causes import rebuilt, stored_form
 
 pytestmark = pytest.mark.core
@@ -308,3 +308,8 @@ def test_a_class_of_the_running_script_does_not_replace_one_of_another_module(mo
     script.__file__, script.ShopError = "shop.py", type("ShopError", (Exception,), {"__module__": "__main__"})
     monkeypatch.setitem(sys.modules, "__main__", script)
     assert not isinstance(rebuilt(form, "", stop), script.ShopError)
+
+
+def test_a_class_of_dura_is_found_after_it_has_moved():
+    error = rebuilt({"classes": ["dura.moved_since:WorkCancelled"]}, "cancelled", None)
+    assert isinstance(error, WorkCancelled)

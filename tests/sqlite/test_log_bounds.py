@@ -5,7 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 from dura.base.log import logger_of
-from dura.workers.worker import Worker, WorkerOptions
+from dura.workers.pool_state import WorkerOptions
+from dura.workers.worker import Worker
 
 
 def test_a_worker_logs_a_full_disk_once_each_time_that_it_fills(engine, caplog):

@@ -13,7 +13,7 @@ from dura.store import calls, discrepancies, turns
 from dura.store.checkpoints import Holder
 from dura.store.current import claim_of
 from dura.store.discrepancies import NewDiscrepancy
-from dura.testing import _on_thread, _run_async
+from dura.testing.sandbox import _on_thread, _run_async
 
 QUEUE = "stalled"
 

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from dura import DurableEngine
 from dura.workers.executor import Handler
-from dura.workers.worker import WorkerOptions
+from dura.workers.pool_state import WorkerOptions
 
 
 def options_of(

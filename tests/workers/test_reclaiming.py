@@ -12,8 +12,9 @@ from dura import AsyncContext, Context, Dura, DurableEngine
 from dura.store import deadlines
 from dura.workers import leases
 from dura.workers.leases import Leases
+from dura.workers.pool_state import WorkerOptions
 from dura.workers.registration import Registration
-from dura.workers.worker import Worker, WorkerOptions
+from dura.workers.worker import Worker
 from support.clocks import ManualClock
 from support.stores import Address, rows
 from support.waiting import wait_until

@@ -9,8 +9,8 @@ import pytest
 
 from dura import Context, Dura, run_worker
 from dura.workers.executor import wrap_handler
+from dura.workers.pool_state import WorkerOptions
 from dura.workers.supervisor import partition
-from dura.workers.worker import WorkerOptions
 
 
 def answer(*_):

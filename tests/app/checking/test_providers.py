@@ -80,7 +80,7 @@ def test_in_immediate_mode_a_task_runs_after_the_hooks_of_its_spawn(tmp_path: Pa
 
 @pytest.mark.parametrize("cls", [Sandbox, UnsafeDeploy])
 def test_the_public_classes_belong_to_the_package(cls: Any) -> None:
-    assert cls.__module__ == "dura.testing"
+    assert cls.__module__.startswith("dura.testing")
     assert inspect.getsource(cls).startswith(f"class {cls.__name__}")
     assert get_type_hints(cls.__init__)
     assert get_type_hints(check_deploy)

@@ -14,8 +14,8 @@ from dura.store import deadlines
 from dura.store.lookup import has_ended_in
 from dura.workers import jobs
 from dura.workers.jobs import DeadlineWatch
+from dura.workers.pool_state import WorkerOptions
 from dura.workers.registration import Registration
-from dura.workers.worker import WorkerOptions
 from support.claims import claim
 from support.clocks import ManualClock
 from support.kinds import both_kinds, task_of

@@ -6,8 +6,8 @@ import pytest
 
 from cli.shop import run_command
 from dura import Context, StoreBusy
+from dura.actions.cancel import Cancel
 from dura.actions.request import Target
-from dura.actions.tasks import Cancel
 from dura.monitor.plans import sentences
 
 

@@ -10,9 +10,11 @@ import pytest
 
 from cli.shop import run_command
 from dura import ActionRefused, AsyncContext, Context, GiveUp, Step, StepFailed, TaskFailed
+from dura.actions.cancel import Cancel
 from dura.actions.perform import perform, perform_all
 from dura.actions.request import Status, Target
-from dura.actions.tasks import Cancel, Requeue, SetResult
+from dura.actions.requeue import Requeue
+from dura.actions.tasks import SetResult
 from dura.monitor.dry_run import report_lines
 from dura.records.plans import Fate
 from dura.testing import check_deploy

@@ -7,7 +7,8 @@ import pytest
 
 from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, RetryStrategy, Step, StepFailed
 from dura.actions.request import Target
-from dura.actions.tasks import Requeue, SetResult
+from dura.actions.requeue import Requeue
+from dura.actions.tasks import SetResult
 from dura.monitor.plans import phrases
 
 EVERY_10_MINUTES = RetryStrategy(kind="fixed", base_seconds=600, jitter_factor=0)

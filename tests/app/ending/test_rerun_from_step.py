@@ -21,9 +21,10 @@ from dura import (
     TaskFailed,
     current_context,
 )
+from dura.actions.cancel import Cancel
 from dura.actions.request import Target
+from dura.actions.requeue import Requeue
 from dura.actions.spawning import RerunFromStep
-from dura.actions.tasks import Cancel, Requeue
 from dura.monitor.plans import sentences
 from support.kinds import both_kinds, task_of
 

@@ -17,7 +17,7 @@ from dura import (
 )
 from dura.actions.perform import perform
 from dura.actions.request import Status, Target
-from dura.actions.tasks import Requeue
+from dura.actions.requeue import Requeue
 from dura.records import Want
 from support.claims import claim
 from support.kinds import both_kinds, task_of

@@ -16,8 +16,9 @@ from dura.errors import CommitUnknown, StoreBusy
 from dura.store.current import claim_of
 from dura.store.turns import Turn, claimed_task
 from dura.workers.async_runs import AsyncRuns
+from dura.workers.pool_state import WorkerOptions
 from dura.workers.store_calls import StoreCalls
-from dura.workers.worker import Worker, WorkerOptions, default_worker_id
+from dura.workers.worker import Worker, default_worker_id
 from support.pools import hurry
 from support.stores import rows
 from support.waiting import wait_until

@@ -19,8 +19,8 @@ from dura.monitor.table import CellContext
 from dura.records import PoolRow, Want
 from dura.store import pools
 from dura.values.forms import check_answer
+from dura.workers.pool_state import WorkerOptions
 from dura.workers.registration import Registration
-from dura.workers.worker import WorkerOptions
 from support.clocks import ManualClock
 from support.pools import hurry, seen
 from support.stores import Address, refusing, rows

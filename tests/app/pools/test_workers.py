@@ -11,7 +11,7 @@ import pytest
 
 from dura import Context, Dura, DurableEngine, InvalidValue, Step, StepFailed, TaskFailed, run_worker
 from dura.workers.pool import prepare_pool
-from dura.workers.worker import WorkerOptions
+from dura.workers.pool_state import WorkerOptions
 from support import forked
 from support.clocks import ManualClock
 from support.stores import Address, plain, rows

@@ -7,7 +7,7 @@ import pytest
 from dura import AsyncContext, Context, GiveUp, Step, TaskFailed, process_task
 from dura.actions.perform import perform
 from dura.actions.request import Target
-from dura.actions.tasks import Requeue
+from dura.actions.requeue import Requeue
 from dura.base.reserved import awaited_spawn
 from dura.store.failure_reasons import Origin, origin_in
 from support.kinds import both_kinds, task_of

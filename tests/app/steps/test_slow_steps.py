@@ -20,8 +20,8 @@ from dura.store.current import Claim, claim_of
 from dura.testing import Sandbox
 from dura.workers import activity, journal
 from dura.workers.executor import run_handler
+from dura.workers.pool_state import WorkerOptions
 from dura.workers.stacks import stack_of
-from dura.workers.worker import WorkerOptions
 from support.claims import started
 from support.clocks import ManualClock
 from support.pools import hurry, seen

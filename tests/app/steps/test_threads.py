@@ -11,7 +11,7 @@ import pytest
 from dura import Context, Dura, DurableEngine, Step
 from dura.testing import Sandbox
 from dura.workers.pool import prepare_pool
-from dura.workers.worker import WorkerOptions
+from dura.workers.pool_state import WorkerOptions
 from support.stores import Address, lock_out
 from support.waiting import wait_until
 

@@ -9,7 +9,7 @@ from textual.widgets import Static
 
 from dura import Context, DurableEngine, GiveUp
 from dura.actions import perform as performing
-from dura.actions.tasks import Requeue
+from dura.actions.requeue import Requeue
 from dura.filters import parse
 from dura.monitor import Monitor
 from dura.records import FailureGroups, FailureKey, TaskQuery, Want

@@ -7,8 +7,8 @@ import pytest
 from dura import Context, DurableEngine
 from dura.base.address import without_password
 from dura.base.shell import quoted
+from dura.workers.pool_state import WorkerOptions
 from dura.workers.registration import Registration
-from dura.workers.worker import WorkerOptions
 from support import stalled
 from support.clocks import ManualClock
 from support.stores import Address, rows

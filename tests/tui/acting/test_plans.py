@@ -8,7 +8,8 @@ import pytest
 from textual.events import Key
 
 from dura import Context, Dura, DurableEngine, GiveUp, Step, StepFailed, StoreBusy, process_task
-from dura.actions.tasks import Cancel, Requeue
+from dura.actions.cancel import Cancel
+from dura.actions.requeue import Requeue
 from dura_tui.actions import bulk, operators
 from dura_tui.actions.requests import Target
 from dura_tui.dialogs import plan

@@ -6,7 +6,7 @@ import pytest
 
 from dura import DurableEngine
 from dura.actions.request import Target
-from dura.actions.tasks import Requeue
+from dura.actions.requeue import Requeue
 from dura.monitor import Monitor
 from dura.monitor.cells import plain
 from dura.records import Want

@@ -1,0 +1,236 @@
+"""The settings and the state that all workers of a pool share, and what they need of the pool's other parts."""
+
+import decimal
+import threading
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final, Protocol
+lazy import asyncio
+
+from dura.base.checks import (
+    check_function,
+    check_handlers,
+    check_integer,
+    check_one_or_more_names,
+    check_seconds,
+)
+from dura.base.durations import DEFAULT_LEASE_SECONDS
+from dura.base.log import logger_of
+from dura.db import schema_version
+from dura.db.marks import mark_of
+from dura.db.pace import Pace
+from dura.db.work_signal import WorkSignal
+from dura.engine import DurableEngine
+from dura.errors import (
+    InvalidValue,
+    StoreError,
+    StoreMoved,
+    shown,
+)
+from dura.health import Heartbeat
+from dura.records import ClaimedTask
+from dura.store.claim import ClaimRequest
+from dura.store.current import Claim, Lender, Pool
+from dura.workers.capacity import GilBackoff, HookOutage, Slots
+from dura.workers.executor import (
+    Handler,
+    wrap_handler,
+)
+from dura.workers.leases import Leases
+from dura.workers.supervision import Supervision
+
+logger = logger_of("dura.workers")
+
+_PAUSE_PER_RUN: Final = 0.005
+"""Seconds added to an idle pool's polling pause for each additional run in its last busy period.
+
+A steady stream of spawns is cheaper to handle in batches.
+"""
+
+
+class PoolWorker(Protocol):
+    """What the other parts of a pool need of a `Worker`, which describes these members."""
+
+    worker_id: str
+    task: ClaimedTask | None
+    has_place: bool
+    has_unseen_commit: bool
+    is_held_back: bool
+
+    def is_free_for(self, max_priority: int | None, /) -> bool: ...
+
+
+class Loop(Protocol):
+    """What a worker needs of its pool's `AsyncRuns`."""
+
+    slots: Slots
+
+    def start(self, handler: Any, task: ClaimedTask, pool: Pool) -> None:
+        """Start a claimed run on the event loop, in the slot that the worker has reserved."""
+
+    def claim_more(self, worker: Any) -> None:
+        """Claim runs for the free slots in one transaction, and start them."""
+
+    def is_claiming(self) -> bool:
+        """Whether the loop is about to claim runs by itself."""
+
+    def wait_for_claims(self) -> None:
+        """Wait until the claims that finished async runs have sent to the store have returned or failed."""
+
+    def loop(self) -> asyncio.AbstractEventLoop:
+        """Return the event loop on which the pool's async runs execute."""
+
+    def tasks(self) -> list[ClaimedTask]:
+        """The runs that are being executed."""
+
+    def blocker(self) -> object | None:
+        """Return a value that stays equal while one call blocks the event loop, or None if the loop runs."""
+
+
+class Places(Lender, Protocol):
+    """What a worker needs of its pool's `Lending`."""
+
+    @property
+    def waiting(self) -> Collection[Claim]:
+        """The claims that have lent their places."""
+
+    def replace_worker(self, worker: Any) -> None:
+        """Pass on the place of a worker whose thread hangs."""
+
+    def needs_place_of(self, worker: Any) -> bool:
+        """Whether a task whose wait is over could use this worker's place."""
+
+    def hand_over(self, worker: Any) -> None:
+        """Give the worker's place to such a task, if there is one."""
+
+    def changes_claims(self) -> bool:
+        """Whether the next claim has to go through `narrowed`."""
+
+    def narrowed(self, request: ClaimRequest, names: frozenset[str]) -> ClaimRequest:
+        """Return the request with awaited runs first, and without the held-back tasks."""
+
+
+@dataclass(kw_only=True, eq=False)
+class WorkerOptions:
+    """The settings and the state that all workers of a pool share."""
+
+    engine: DurableEngine
+    handlers: Mapping[str, Handler]
+    """The mapping that the pool was given. The program may change it while the pool runs."""
+    stop_event: threading.Event = field(default_factory=threading.Event)
+    heartbeat: Heartbeat | None = None
+    claim_timeout_secs: float = DEFAULT_LEASE_SECONDS
+    poll_interval: float = 1.0
+    queues: Sequence[str] | None = None
+    backoff: GilBackoff | None = None
+    """Throttles claims while a handler hogs the GIL. None unless the pool has several processes."""
+    supervision: Supervision | None = None
+    """The health state that is reported to the supervisor. None unless this process is supervised."""
+    concurrency: int | None = None
+    """Maximum number of concurrent async runs.
+
+    If None, the pool runs no async handlers and does not renew leases in the background.
+    """
+    host: tuple[asyncio.AbstractEventLoop, int] | None = None
+    """The application's event loop and its thread, if async handlers run there."""
+    schedules: Collection[str] = ()
+    """Names of the schedules that the pool's program defines. More can be added while the pool runs."""
+    replaces_hung_workers: bool = True
+    """Whether a new thread takes over from one that hangs in a task which has ended."""
+    decimal_context: decimal.Context = field(default_factory=lambda: decimal.getcontext().copy())
+    """The decimal context of the code that has started the pool. Each run gets a copy."""
+
+    def __post_init__(self) -> None:
+        check_handlers(self.handlers, "handlers")
+        if not isinstance(self.engine, DurableEngine):
+            raise InvalidValue(f"engine must be a DurableEngine, not {shown(self.engine)}")
+        if self.heartbeat is not None:
+            check_function(getattr(self.heartbeat, "beat", None), "heartbeat.beat")
+        for method in ("is_set", "set", "wait"):
+            check_function(getattr(self.stop_event, method, None), f"stop_event.{method}")
+        check_seconds(self.claim_timeout_secs, "claim_timeout_secs", positive=True)
+        check_seconds(self.poll_interval, "poll_interval", positive=True)
+        self.queues = check_one_or_more_names(self.queues, "queues")
+        if self.concurrency is not None:
+            check_integer(self.concurrency, "concurrency", least=1)
+        self.task_handlers = handlers = {name: wrap_handler(each) for name, each in self.handlers.items()}
+        """The handlers with which the pool has started."""
+        self.runnable_names = sorted(
+            name for name in handlers if self.concurrency or not handlers[name].is_async
+        )
+        self.async_names = frozenset(name for name in self.runnable_names if handlers[name].is_async)
+        self.packages = frozenset(filter(None, (each.package for each in handlers.values())))
+        """The top-level packages that define the handlers. Stacks show their code as the application's own."""
+        self.signal, self.pace = WorkSignal(), Pace(_PAUSE_PER_RUN)
+        """What wakes the pool's idle workers, and how often the pool looks for commits of other processes."""
+        self.unknown_names: set[str] = set()
+        """Task names without a handler that have been logged."""
+        self.executing: set[Claim] = set()
+        """The claims whose handlers are executing."""
+        self.workers: set[PoolWorker] = set()
+        """The pool's workers that are inside `Worker.work`."""
+        self.lender: Places | None = None
+        """Passes the places of workers to other threads. The pool sets it before it creates its workers."""
+        self.async_runs: Loop | None = None
+        """Executes async handlers, in a pool that has a `concurrency`."""
+        self.shut_out: StoreError | None = None
+        """The error that has stopped the pool, if its store was moved or upgraded to a newer format."""
+        database = self.engine.database
+        self.outage = HookOutage(
+            database, self.runnable_names, self.async_names, self.signal, self.stop_event.is_set
+        )
+        self.leases = Leases(database, self.claim_timeout_secs, self.held if self.concurrency else tuple)
+
+    def held(self, workers: Iterable[PoolWorker] | None = None) -> list[ClaimedTask]:
+        """Return the runs that the event loop executes, and those of these workers, or else of all that work."""
+        # The workers are read before the event loop, so that a run that is being handed over is not missed.
+        tasks = [each.task for each in (self.workers.copy() if workers is None else workers)]
+        return [*filter(None, tasks), *(() if self.async_runs is None else self.async_runs.tasks())]
+
+    def stop(self) -> None:
+        """Begin the pool's drain."""
+        # Avoid a needless `set`: a signal handler that also sets the event would deadlock if it interrupted this
+        # thread inside `set`.
+        if not self.stop_event.is_set():
+            self.stop_event.set()
+        self.signal.notify_all()
+
+    def is_saturated(self) -> bool:
+        """Whether the pool has only async tasks, and its loop will claim new runs, so they need not wake a worker."""
+        is_all_async = len(self.async_names) == len(self.runnable_names)
+        return is_all_async and self.async_runs is not None and self.async_runs.is_claiming()
+
+    def note_commit(self) -> bool:
+        """Tell the workers about a commit that queued no new work for this pool.
+
+        Returns whether to wake a worker anyway, because the commit may have unblocked a pending run.
+        """
+        workers = self.workers.copy()
+        if any(worker.task is not None for worker in workers):
+            self.signal.notify(0)  # Wake only the synchronous runs that keep their worker while they wait.
+        for worker in workers:
+            worker.has_unseen_commit = True
+        return any(worker.is_held_back for worker in workers)
+
+    def expect_work(self) -> None:
+        """Poll more often if the pool has just become idle, since a caller may soon spawn its next task."""
+        if not self.executing:
+            self.pace.expect()
+
+    def stop_if_shut_out(self) -> None:
+        """Stop the pool if `dura copy` has moved its store, or a newer dura has upgraded it.
+
+        It could never work again.
+        """
+        path, read = self.engine.db_path, self.engine.database.read_without_snapshot
+        if (version := read(schema_version.recorded)) > schema_version.VERSION:
+            logger.error("%s was upgraded by a newer dura. The workers stop.", path)
+            self.shut_out = schema_version.too_new(path, version)
+        elif (mark := read(mark_of)) is not None and mark.stage == "moved":
+            message = (
+                f"{path} {mark.what}, so its workers have stopped. Restart them with the new path or URL."
+            )
+            logger.error("%s %s. The workers stop.", path, mark.what)
+            self.shut_out = StoreMoved(message, path=path, for_good=True)
+        if self.shut_out:
+            self.stop()
