@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from dura_tui.keys import FIXED, grouped
+from dura_tui.settings.keys import FIXED, grouped
 
 PAGE = Path(__file__).parent / "monitor.md"
 BEGIN, END = "<!-- keys: written by docs/keys.py -->", "<!-- end of keys -->"

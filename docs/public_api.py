@@ -16,7 +16,7 @@ GENERATED = re.compile(
 )
 """A generated part of a page. Its subject is `commands`, `tables`, or a list of public names."""
 
-NOT_EXPORTED = {"dura.Writer": "dura.app.transactions.Writer"}
+NOT_EXPORTED = {"dura.Writer": "dura.app.calls.shared_transactions.Writer"}
 """Programs get a `Writer` from `app.using`, and need not import it."""
 
 INTERNAL = {

@@ -19,7 +19,7 @@ from reference_pages import DESCRIPTIONS, NEUTRAL_ENVIRONMENT, PAGES, find, publ
 
 from dura.cli.command import MEANINGS
 from dura.cli.commands import COMMANDS
-from dura.monitor.documents import _PROPERTIES as IN_JSON
+from dura.monitor.format.json_output import _PROPERTIES as IN_JSON
 from dura_tui.cli import make_parser
 
 _WITH_OPTIONS = ("dura.Dura", "dura.Dura.task", "dura.Task.options", "dura.Step")

@@ -20,7 +20,7 @@ import pytest
 from hypothesis.internal.conjecture import providers
 
 from dura import DurableEngine
-from dura.app.declaring.steps import retry_delay
+from dura.app.definitions.step_options import retry_delay
 from support.clocks import ManualClock
 from support.counts import Count, Counts, counter
 from support.cpu_time import CpuTime
@@ -89,11 +89,11 @@ def pytest_configure(config: pytest.Config) -> None:
         time.tzset()
     use_default_limits()
     # However busy the machine is, no look at a store is cut short; tests about that have watches of their own.
-    pytest.MonkeyPatch().setattr("dura.db.reading.PART_SECONDS", 60.0)
+    pytest.MonkeyPatch().setattr("dura.db.read_transaction.PART_SECONDS", 60.0)
     # The default pauses have no jitter, except in the programs that tests start.
     retry_delay.__kwdefaults__ = {"spread": max}
     # Nor does a lock that a test holds become a problem.
-    pytest.MonkeyPatch().setattr("dura.records.write_faults.LONG_LOCK_SECONDS", 86_400.0)
+    pytest.MonkeyPatch().setattr("dura.records.monitor.write_faults.LONG_LOCK_SECONDS", 86_400.0)
     # Nor has an example to be found or tried in time, and but for a soak they are the same each time.
     hypothesis.settings.register_profile(
         "steady",

@@ -9,24 +9,24 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine, StoreBusy, TaskCancelledError
+from dura.actions.action import By, Outcome, Status
 from dura.actions.cancel import Cancel
 from dura.actions.extend_lease import Extend
 from dura.actions.perform import perform, perform_all, write_objection
-from dura.actions.request import By, Outcome, Status
 from dura.actions.requeue import Requeue
+from dura.actions.task_actions import Wake
 from dura.actions.task_request import TaskRequest
-from dura.actions.tasks import Wake
-from dura.base.address import is_server
+from dura.base.store_address import is_server
 from dura.cli import main
-from dura.db.marks import Mark, set_mark
+from dura.db.tables.moved_marker import Mark, set_mark
 from dura.monitor import Monitor
 from dura.records import AuditQuery, AuditRow, BulkAction, StoreServer, Want
 from dura.redaction import Redaction
-from dura.store import audit
+from dura.store.operators import audit_log
 from dura_tui.actions.bulk import BulkOrder, carry_out_all
-from dura_tui.actions.operators import Operator
 from dura_tui.actions.registry import ACTIONS, OFFERED
-from dura_tui.actions.requests import Target
+from dura_tui.actions.selection import Target
+from dura_tui.actions.writer import Operator
 from support.claims import claim
 from support.shells import split
 from support.stores import Address, rows
@@ -109,8 +109,8 @@ def test_a_cancelled_task_does_not_stop_the_others_but_a_failing_store_does(engi
 def test_the_audit_knows_that_a_new_action_is_about_tasks(engine: DurableEngine, many: bool) -> None:
     task_id = spawned(engine).task_id
     bulk = BulkAction(actor="ann", about="2 tasks", total=2) if many else None
-    by = audit.Actor(actor="ann", bulk=bulk)
-    engine.database.write(lambda tx: audit.record(tx, by, "poke", task_id, after="poked", on_task=True))
+    by = audit_log.Actor(actor="ann", bulk=bulk)
+    engine.database.write(lambda tx: audit_log.record(tx, by, "poke", task_id, after="poked", on_task=True))
     if bulk is not None:
         engine.end_bulk(replace(bulk, changed=1), "poke")
     [entry] = entries(engine)

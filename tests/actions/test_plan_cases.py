@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, Handle
+from dura.actions.action import Outcome, Status, Target
 from dura.actions.perform import perform
-from dura.actions.request import Outcome, Status, Target
 from dura.actions.requeue import Requeue
 from dura.testing import Sandbox
 from postgres.server import LocalServer

@@ -8,13 +8,13 @@ import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, StoreBusy
 from dura import engine as calls
+from dura.actions.action import Outcome, Status, Target
 from dura.actions.perform import perform, perform_all
-from dura.actions.request import Outcome, Status, Target
 from dura.actions.requeue import Requeue
 from dura.monitor import Monitor
 from dura.monitor.task.error import error_lines
 from dura.records import AuditQuery, Want
-from dura.store import requeue
+from dura.store.operators import requeue
 from dura.testing import Sandbox
 from postgres.server import LocalServer
 from support.sandboxes import sandbox_on

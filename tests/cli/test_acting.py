@@ -101,7 +101,7 @@ def test_a_run_that_was_named_is_not_the_latest_any_more(dura: Command, shop: Sh
 def test_what_the_command_saw_is_compared_before_it_acts(
     dura: Command, shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dura.cli.acting.confirmed", lambda *given: _move_on(shop) or given[2])
+    monkeypatch.setattr("dura.cli.run_action.confirmed", lambda *given: _move_on(shop) or given[2])
     done = dura("requeue", shop.path, shop.failed)
     assert done.code == 1
     assert "moved on" in done.err
@@ -282,7 +282,7 @@ def test_a_claim_that_began_after_the_command_looked_is_left_alone(dura, engine,
         before.append(dump(path))
         return requests
 
-    monkeypatch.setattr("dura.cli.acting.confirmed", take_over)
+    monkeypatch.setattr("dura.cli.run_action.confirmed", take_over)
     assert dura(action, path, task_id, *ACTIONS[action]).code == 1
     assert [dump(path)] == before
 

@@ -12,8 +12,8 @@ import pytest
 from cli.shop import Command, Shop
 from dura import Context, Debounce, Dura, DurableEngine, GiveUp, Notice, process_task
 from dura.base.clock import system_clock
-from dura.cli import acting, removing
-from dura.store.pools import StaleThread, report_stale
+from dura.cli import cleanup_by_filter, run_action
+from dura.store.claims.pool_registry import StaleThread, report_stale
 from dura.testing import Sandbox
 from postgres.server import LocalServer
 from support import forked
@@ -86,8 +86,8 @@ def confirm(monkeypatch: pytest.MonkeyPatch, answer: str, meanwhile: Callable[[]
         meanwhile()
         return answer
 
-    monkeypatch.setattr(removing, "is_terminal", lambda stream: stream is sys.stdin)
-    monkeypatch.setattr(acting, "ask", ask)
+    monkeypatch.setattr(cleanup_by_filter, "is_terminal", lambda stream: stream is sys.stdin)
+    monkeypatch.setattr(run_action, "ask", ask)
 
 
 @pytest.mark.parametrize("line", [f"meta:user={SECRET}", f"key:{SECRET}"])

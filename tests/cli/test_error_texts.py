@@ -7,8 +7,8 @@ from datetime import timedelta
 import pytest
 
 from dura.base.clock import system_clock
-from dura.base.command_line import without_passwords
-from dura.base.shell import quoted
+from dura.base.text.argument_parser import without_passwords
+from dura.base.text.shell_quoting import quoted
 from dura.cli.commands import task_actions
 from dura.monitor import Monitor
 from dura.records import Want
@@ -46,6 +46,6 @@ def test_the_end_of_a_lease_is_judged_by_the_clock_of_the_store(dura, shop, monk
 
 
 def test_a_password_is_found_in_the_quoting_of_powershell(monkeypatch):
-    monkeypatch.setattr("dura.base.shell.is_windows_shell", lambda: True)
+    monkeypatch.setattr("dura.base.text.shell_quoting.is_windows_shell", lambda: True)
     word = 'postgresql://me:$sesame\x01`"@db/shop'
     assert "sesame" not in without_passwords(f"write --to={quoted(word)}", [word])

@@ -15,7 +15,7 @@ from dura.base.clock import system_clock
 from dura.cli import main
 from dura.cli.commands import status
 from dura.cli.commands.status import health_of, report
-from dura.monitor.cells import cell
+from dura.monitor.format.cells import cell
 from dura.monitor.problems.problem import Kind, Problem, Severity
 from support.claims import claim
 from support.stores import Address

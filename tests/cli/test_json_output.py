@@ -13,9 +13,9 @@ import pytest
 import dura.cli
 import dura_tui.cli
 from dura import DurableEngine
-from dura.base.display import printable
+from dura.base.text.display import printable
 from dura.redaction import MARK
-from dura.values.stored import MAX_DEPTH
+from dura.values.stored_json import MAX_DEPTH
 from monitor.monitored import park
 from support.claims import started
 from support.odd_values import odd_text, odd_value

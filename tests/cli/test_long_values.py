@@ -8,7 +8,7 @@ import pytest
 
 from cli.shop import Command
 from dura import DurableEngine
-from dura.cli import reading
+from dura.cli import open_and_print
 from support.claims import started
 from support.stores import Address
 
@@ -18,7 +18,7 @@ def to_terminal(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
     """Lets the following commands print as to a terminal of 80 columns."""
 
     def switch() -> None:
-        monkeypatch.setattr(reading, "is_terminal", lambda _: True)
+        monkeypatch.setattr(open_and_print, "is_terminal", lambda _: True)
         monkeypatch.setenv("FORCE_COLOR", "1")
         monkeypatch.setenv("COLUMNS", "80")
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cli.shop import Command
-from dura.base.shell import quoted
+from dura.base.text.shell_quoting import quoted
 
 FIXTURE = Path(__file__).parent.parent / "fixtures" / "store-1.3.0.db"
 

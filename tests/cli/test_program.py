@@ -15,7 +15,7 @@ import pytest
 
 from cli.shop import Command, Shop
 from dura import DurableEngine
-from dura.base.shell import example
+from dura.base.text.shell_quoting import example
 from dura.cli.command import MEANINGS, Exit
 from dura.cli.commands import COMMANDS
 from support.shells import split

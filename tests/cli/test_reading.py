@@ -82,7 +82,7 @@ def test_tasks_are_filtered_sorted_and_paged(dura: Command, shop: Shop) -> None:
 def test_a_limit_may_exceed_the_largest_page_of_the_monitor(
     dura: Command, shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dura.monitor.lists.search._MAX_PAGE_TASKS", 3)
+    monkeypatch.setattr("dura.monitor.lists.tasks.filter_and_page._MAX_PAGE_TASKS", 3)
     assert len(dura("tasks", shop.path, "--json").json["tasks"]) == 8
     seven = dura("tasks", shop.path, "--json", "--limit", "7").json
     assert len(seven["tasks"]) == 7

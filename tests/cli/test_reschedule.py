@@ -8,9 +8,9 @@ import pytest
 from dura import Dura, DurableEngine, Limit
 from dura.actions.parse_times import read_when
 from dura.base.clock import system_clock, to_text
-from dura.cli import acting
+from dura.cli import run_action
 from dura.cli.commands import task_actions
-from dura.store.settle import defer
+from dura.store.claims.settle import defer
 from support.claims import claim
 from support.stores import dump
 
@@ -93,8 +93,8 @@ def test_a_filter_takes_the_tasks_that_can_move_and_says_in_which_direction(dura
 
 
 def test_on_a_terminal_only_a_filter_asks_first(dura, shop, monkeypatch):
-    monkeypatch.setattr(acting, "is_terminal", lambda _: True)
-    monkeypatch.setattr(acting, "ask", lambda _: "n")
+    monkeypatch.setattr(run_action, "is_terminal", lambda _: True)
+    monkeypatch.setattr(run_action, "ask", lambda _: "n")
     by_filter = "reschedule", shop.path, "--filter", "name:*", "--delay", "1d"
     before = dump(shop.path)
     assert (dura(*by_filter).code, dump(shop.path) == before) == (1, True)
@@ -137,8 +137,8 @@ def test_a_task_that_starts_meanwhile_has_missed_a_delay_but_not_a_priority(
 ):
     for _ in range(2):
         engine.spawn_task(name="remind", params=None)
-    monkeypatch.setattr(acting, "is_terminal", lambda _: True)
-    monkeypatch.setattr(acting, "ask", lambda _: claim(engine) and "y")
+    monkeypatch.setattr(run_action, "is_terminal", lambda _: True)
+    monkeypatch.setattr(run_action, "ask", lambda _: claim(engine) and "y")
     done = dura("reschedule", path, "--filter", "name:*", option)
     assert (done.code, "already running" in done.out) == (code, code == 0)
 

@@ -9,7 +9,7 @@ import pytest
 
 from cli.shop import NASTY, Command
 from dura import AsyncContext, DurableEngine, RetryAfter
-from dura.cli.commands import waits
+from dura.cli.commands import events_and_messages
 from support.chats import Chat
 from support.waiting import wait_until
 
@@ -82,7 +82,9 @@ def test_watching_prints_only_the_answer_to_this_message(
     assert (late.code, "is still pending" in late.err) == (1, True)
     chat.work()
     # The worker runs whenever the command pauses.
-    monkeypatch.setattr(waits, "time", SimpleNamespace(monotonic=time.monotonic, sleep=lambda _: chat.work()))
+    monkeypatch.setattr(
+        events_and_messages, "time", SimpleNamespace(monotonic=time.monotonic, sleep=lambda _: chat.work())
+    )
     done = dura("send", path, chat.task_id, "two", "--watch")
     assert (done.code, done.out.splitlines()[1::2]) == (0, ["  two", "  You said: two"])
     unfit = dura("send", path, chat.task_id, "--value", "3", "--watch")

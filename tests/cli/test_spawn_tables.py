@@ -557,7 +557,7 @@ def test_notes_name_what_is_skipped_or_assumed(app: Dura, spawn: Spawn, path: Ad
 def test_the_cells_of_a_wide_table_are_not_all_in_memory(
     app: Dura, spawn: Spawn, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dura.cli.lines.MAX_LINES", 1_000)
+    monkeypatch.setattr("dura.cli.spawn_file.read_tasks.MAX_LINES", 1_000)
     spawn("email\na\n", name="mail")  # Loads the modules.
     for text, words in (
         ("email" + ",week" * 500 + "\n" + ("a" + ",12" * 500 + "\n") * 1_001, "more than 1,000 lines"),
@@ -595,7 +595,7 @@ def test_without_a_registration_an_array_is_read_and_csv_needs_force(
 def test_rows_past_the_limit_are_not_read(
     app: Dura, spawn: Spawn, text: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dura.cli.lines.MAX_LINES", 3)
+    monkeypatch.setattr("dura.cli.spawn_file.read_tasks.MAX_LINES", 3)
     done = spawn(text)
     assert (done.code, "more than 3 lines" in done.err) == (2, True)
 

@@ -8,10 +8,10 @@ import pytest
 from cli.shop import Command
 from dura import Context, DurableEngine, GiveUp, Monitor, RetryAfter, Step
 from dura.base.clock import system_clock
-from dura.monitor.cells import plain
-from dura.monitor.problems.verdict import problems, with_verdict
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import problems, with_verdict
 from dura.records import TaskDetail, Want
-from dura_tui.watch import happenings
+from dura_tui.follow_task import happenings
 from support import stalled
 from support.clocks import ManualClock
 

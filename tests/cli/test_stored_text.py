@@ -8,9 +8,9 @@ from typing import Final
 import pytest
 
 from cli.shop import Command, Shop
-from dura.monitor.cells import plain as text_of
+from dura.monitor.format.cells import plain as text_of
 from dura_tui.cli import main as tui_main
-from dura_tui.text_view import json_view
+from dura_tui.widgets.text_view import json_view
 from support.stores import plain
 
 VALUES: Final = (

@@ -10,7 +10,7 @@ import pytest
 
 from dura import Dura, Monitor
 from dura.cli import main
-from dura.monitor.problems.failures import discrepancy_problems
+from dura.monitor.problems.failed_tasks import discrepancy_problems
 from dura.records import Want
 from support.left_undo import drain, order_with_undo_left
 from support.shells import split

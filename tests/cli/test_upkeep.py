@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 from cli.shop import Command, Shop
-from dura.base.address import is_server
+from dura.base.store_address import is_server
 from support.shells import split
 from support.stores import dump, plain, rows
 

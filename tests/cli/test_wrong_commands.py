@@ -2,7 +2,7 @@
 
 import pytest
 
-from dura.cli.program import main
+from dura.cli.entry_point import main
 
 pytestmark = pytest.mark.sqlite
 

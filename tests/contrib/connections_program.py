@@ -15,7 +15,7 @@ from django.db import connection, connections, transaction
 
 from dura import AsyncContext, Context, Dura, DurableEngine, Step, TaskFailed
 from dura.workers import django_connections
-from dura.workers.executor import process_task
+from dura.workers.run_handler import process_task
 from support.waiting import wait_until
 
 url, store, age = sys.argv[1:]

@@ -35,7 +35,7 @@ from pydantic_ai.workspaces import WorkspaceTimeoutError
 
 from dura import AsyncContext, Context, Dura, GiveUp, InvalidValue, Rate, RetryStrategy, TaskFailed
 from dura.contrib.pydantic_ai import _PRIVATE_TRAITS, Approvals, Durability, tool_context
-from dura.contrib.pydantic_ai_errors import AgentError, _load
+from dura.contrib.pydantic_ai.errors import AgentError, _load
 from dura.testing import Sandbox
 from support.sandboxes import sandbox_on
 

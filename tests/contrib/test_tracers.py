@@ -59,7 +59,7 @@ def test_django_enqueues_inside_atomic(tmp_path):
 COPYING = """
 import sqlite3
 from dura.cli import main
-from dura.db.sqlite.private_copy import PrivateCopy
+from dura.db.sqlite.schema.upgraded_copy import PrivateCopy
 
 PrivateCopy("shop.db", now=None).take_file(source := sqlite3.connect("shop.db"))
 source.close()

@@ -11,9 +11,9 @@ from opentelemetry.sdk.trace.export import ConsoleSpanExporter, SimpleSpanProces
 
 from dura import AsyncContext, Context, Dura
 from dura.contrib.opentelemetry import Tracing
-from dura.store import deaths
+from dura.store.claims import crash_blame
 
-deaths._MAX_DOUBLINGS = 0  # The run is resumed at once after each kill.
+crash_blame._MAX_DOUBLINGS = 0  # The run is resumed at once after each kill.
 
 folder, app = Path(sys.argv[1]), Dura(sys.argv[2])
 app.hook(Tracing())

@@ -24,13 +24,13 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 import dura.app.async_handler  # noqa: F401 - loaded once for all workers
 from dura import AsyncContext, Dura, DurableEngine, current_context
 from dura.base.clock import FOREVER
-from dura.store import deaths
+from dura.store.claims import crash_blame
 from support.kinds import task_of
 from support.stores import plain
 from support.waiting import wait_until
 
 # The run is resumed at once after each kill.
-deaths._MAX_DOUBLINGS = 0
+crash_blame._MAX_DOUBLINGS = 0
 
 folder, kind, store, phase = Path(sys.argv[1]), *sys.argv[2:]
 app = Dura(store, ask_before_undo=True, attempts=1)

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from crash.operations import OPERATIONS, Facts, seeded
 from dura import DurableEngine
-from dura.base.address import is_server
+from dura.base.store_address import is_server
 from support import contents
 from support.clocks import ManualClock
 from support.searching import SOAK_SEED

@@ -13,13 +13,13 @@ from typing import Any, Final
 import pytest
 
 from dura import ClaimedTask, DurableEngine, RetryStrategy, WorkflowSuspended
-from dura.base.reserved import POLL
+from dura.base.reserved_names import POLL
 from dura.db.settlement import Settlement
-from dura.store import schedules
-from dura.store.claim import ClaimRequest
-from dura.store.held import require_held
-from dura.store.history import restart
-from dura.store.waits import Wait, resolve_waits_or_park
+from dura.store.claims.claim_runs import ClaimRequest
+from dura.store.claims.fencing import require_held
+from dura.store.scheduling import schedules
+from dura.store.steps.task_history import restart
+from dura.store.waits.waits import Wait, resolve_waits_or_park
 from model.families import PARTS, Program
 from model.limits import spawn_limited
 from support.claims import claim
@@ -306,5 +306,5 @@ def seeded(operation: Operation, engine: DurableEngine, facts: Facts) -> object:
     random.seed(0)
     with pytest.MonkeyPatch.context() as patch:
         # A constant, not a seed: an operation may run twice before it is committed.
-        patch.setattr("dura.store.claim.token_step", lambda: 1)
+        patch.setattr("dura.store.claims.claim_runs.token_step", lambda: 1)
         return operation.act(engine, facts)

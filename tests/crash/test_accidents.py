@@ -143,7 +143,7 @@ def test_processes_that_were_forked_without_hooks_draw_different_ids_and_tokens(
     program = """
 import ctypes, os
 from dura.base.ids import new_id
-from dura.store.claim import token_step
+from dura.store.claims.claim_runs import token_step
 for _ in range(3):
     if not ctypes.PyDLL(None).fork():
         print(new_id()[-15:], "-".join(str(token_step()) for _ in range(3)), flush=True)

@@ -15,7 +15,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from crash.victims import Trap
 from dura import Context, Dura, DurableEngine, Transaction, process_task
-from dura.base.address import is_server
+from dura.base.store_address import is_server
 from support import contents
 from support.searching import SOAK
 from support.stores import plain

@@ -27,7 +27,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from crash.operations import OPERATIONS, seeded
 from dura import DurableEngine, EngineError
-from dura.base.address import is_server
+from dura.base.store_address import is_server
 from dura.db.write_queue import WriteRequest
 from support.stores import plain
 

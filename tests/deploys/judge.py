@@ -15,7 +15,7 @@ from deploys.production import Production
 from deploys.program import STEPS, Place, Program
 from deploys.source import source_of
 from deploys.world import Life, ends_with_removed
-from dura.app.dry_run.survey import replay_tasks
+from dura.app.dry_run.check_deploy import replay_tasks
 from dura.base.states import TERMINAL
 from dura.records.dry_run import DeployReport, FindingKind
 from dura.testing import UnsafeDeploy, check_deploy

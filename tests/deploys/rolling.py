@@ -13,7 +13,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 from dura import AsyncContext, Dura, GiveUp
-from dura.store.current import current
+from dura.store.claims.claim import current
 from support.kinds import task_of
 from support.stores import rows
 from support.waiting import wait_until

@@ -16,7 +16,7 @@ from typing import Final
 import pytest
 
 from dura import AsyncContext, Dura, GiveUp, Step, StepFailed
-from dura.store.current import current
+from dura.store.claims.claim import current
 from dura.testing import Sandbox, UnsafeDeploy, check_deploy
 from postgres.server import LocalServer
 from support.kinds import task_of

@@ -10,11 +10,11 @@ import pytest
 
 from deploys.rolling import Pool
 from dura import AsyncContext, Dura, DurableEngine
-from dura.app.declaring.code import fingerprint_of, reached_by
+from dura.app.definitions.code_checksums import fingerprint_of, reached_by
 from dura.base.clock import seconds_between
-from dura.store.pools import SILENT_SECONDS
+from dura.store.claims.pool_registry import SILENT_SECONDS
+from dura.workers.background.pool_heartbeat import Registration
 from dura.workers.pool_state import WorkerOptions
-from dura.workers.registration import Registration
 from support.clocks import ManualClock
 from support.kinds import both_kinds, task_of
 from support.pools import hurry

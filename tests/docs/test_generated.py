@@ -11,7 +11,7 @@ from types import ModuleType
 from xml.etree import ElementTree
 
 from docs.pages import DOCS, ROOT
-from dura_tui.view_specs import VIEW_SPECS
+from dura_tui.settings.view_registry import VIEW_SPECS
 
 IMAGE = re.compile(r"!\[[^\]]+\]\((?:docs/)?images/([\w-]+)\.svg\)")
 MONITOR = (DOCS / "monitor.md").read_text("utf-8")
@@ -29,7 +29,7 @@ def script(path: str) -> ModuleType:
 
 
 def test_table_of_keys_is_current() -> None:
-    keys = script("keys.py")
+    keys = script("dura_tui/settings/keys.py")
     assert keys.BEGIN in MONITOR
     assert keys.with_table(MONITOR) == MONITOR, "run `make keys`"
 

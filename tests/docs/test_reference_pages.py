@@ -12,7 +12,7 @@ import pytest
 import dura
 import dura.errors
 from docs.pages import PUBLIC_API, ROOT
-from dura.db.sqlite.versions import newest_schema
+from dura.db.sqlite.schema.versions import newest_schema
 
 SOURCE = ROOT / "src" / "dura"
 NAMES: list[str] = PUBLIC_API["public_names"]()

@@ -123,7 +123,7 @@ def test_killed_at_any_moment_the_entry_counts_exactly_what_was_done(path: Addre
 def test_a_cleanup_that_is_cut_off_says_how_much_it_removed(
     engine: DurableEngine, path: Address, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dura.store.removal.BATCH", 2)
+    monkeypatch.setattr("dura.store.maintenance.delete_in_batches.BATCH", 2)
     for task in spawned(engine, 7):
         engine.cancel_task(task)
     clock.advance(1)

@@ -39,7 +39,7 @@ def test_pausing_and_resuming_take_no_statement_for_keys_of_other_queues(
 def test_workers_claim_between_two_slow_checks_for_sleepers(
     engine: DurableEngine, path: Address, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dura.store.due._BATCH", 5)
+    monkeypatch.setattr("dura.store.claims.wake_due_runs._BATCH", 5)
     # By this stopwatch, each check takes a second.
     engine.database.due_timer = DueCheckTimer(count().__next__)
     for _ in range(15):

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine, EngineError, RetryStrategy, process_task
-from dura.base.address import is_server
-from dura.db import counts
+from dura.base.store_address import is_server
+from dura.db.tables import task_counters
 from engine.counted_stores import seen
 from support.claims import claim, started
 from support.clocks import ManualClock
@@ -24,7 +24,7 @@ def counted(path: Address) -> dict[tuple[str, str, str], int]:
 
 
 def kept(path: Address) -> dict[tuple[str, str, str], int]:
-    return {(queue, name, state): count for queue, name, state, count in rows(path, counts.COUNTERS)}
+    return {(queue, name, state): count for queue, name, state, count in rows(path, task_counters.COUNTERS)}
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -131,7 +131,7 @@ def test_a_counter_that_is_zero_goes_with_cleanup(engine: DurableEngine, clock: 
 @pytest.mark.parametrize(
     "damage",
     [
-        counts.FORGET_TASKS,
+        task_counters.FORGET_TASKS,
         pytest.param("UPDATE dura_counts SET tasks = 7", marks=pytest.mark.sqlite),
         pytest.param("UPDATE dura_counts SET tasks = -1", marks=pytest.mark.sqlite),
         pytest.param("INSERT INTO dura_counts VALUES ('q', 'ghost', 'pending', 3)", marks=pytest.mark.sqlite),

@@ -3,7 +3,7 @@
 import pytest
 
 from dura.base.states import State
-from dura.records.outcomes import Ending
+from dura.records.step_outcomes import Ending
 
 REASON = '{"z": 1e400, "a": 1.10, "a": 123456789012345678901234567890, "text": "}é\\u0000"}'
 

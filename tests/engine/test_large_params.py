@@ -2,7 +2,7 @@
 
 import pytest
 
-from dura.store import turns
+from dura.store.claims import settle_and_claim
 from support.claims import claim
 from support.stores import rows
 
@@ -11,7 +11,7 @@ LARGE = {"text": "ä" * 1_000_001}
 
 @pytest.mark.parametrize("failing", ["read_params", "decode"])
 def test_the_task_is_deferred_until_a_worker_can_read_it(engine, path, clock, monkeypatch, failing):
-    real = getattr(turns, failing)
+    real = getattr(settle_and_claim, failing)
 
     def short_of_memory(*args, **kwargs):
         found = real(*args, **kwargs)
@@ -22,7 +22,7 @@ def test_the_task_is_deferred_until_a_worker_can_read_it(engine, path, clock, mo
     large = engine.spawn_task(name="measure", params=LARGE, priority=1)
     small = engine.spawn_task(name="mail", params={})
     with monkeypatch.context() as patch:
-        patch.setattr(turns, failing, short_of_memory)
+        patch.setattr(settle_and_claim, failing, short_of_memory)
         assert claim(engine).task_id == small.task_id
     [(why,)] = rows(path, "SELECT unfit FROM runs WHERE task_id = ?", large.task_id)
     assert "memory" in why

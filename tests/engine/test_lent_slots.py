@@ -2,7 +2,7 @@
 
 import pytest
 
-from dura.store.turns import Turn, take_turns
+from dura.store.claims.settle_and_claim import Turn, take_turns
 from support.blocking import REQUEST, begin_wait, end_wait
 
 CLAIMS = {

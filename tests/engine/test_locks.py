@@ -1,4 +1,4 @@
-"""The locks of `dura.base.locks` are free after `with`, wherever Ctrl-C has interrupted it."""
+"""The locks of `dura.base.runtime.locks` are free after `with`, wherever Ctrl-C has interrupted it."""
 
 import re
 from concurrent.futures import ThreadPoolExecutor
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import dura
-from dura.base.locks import Lock, RLock
+from dura.base.runtime.locks import Lock, RLock
 from support.interrupting import Interrupted
 
 

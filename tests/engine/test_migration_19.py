@@ -14,12 +14,12 @@ import pytest
 
 from dura import Monitor
 from dura.records import ON_TASKS, FailedCall, TaskDetail, Want
-from dura.store import schedules
-from dura.store.events import UnfitPayload
-from dura.store.failure_reasons import Origin, origin_in
-from dura.store.messages import NewMessage
-from dura.store.read_only import ReadOnlyDatabase
-from dura.store.retention import Option, stored_rules
+from dura.store.maintenance.retention import Option, stored_rules
+from dura.store.queries.read_only_backend import ReadOnlyDatabase
+from dura.store.scheduling import schedules
+from dura.store.steps.failure_reasons import Origin, origin_in
+from dura.store.waits.events import UnfitPayload
+from dura.store.waits.messages import NewMessage
 from engine.old_rows import EARLIER, LATER, NOW, add_task, insert, upgrade, upgraded
 from released.dumps import restore
 from released.stored_schemas import schema_after_opening

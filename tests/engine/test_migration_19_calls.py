@@ -5,8 +5,9 @@ import json
 import pytest
 
 from dura.errors import ActionRefused
-from dura.store import doubts, undo_question
-from dura.store.checkpoints import Holder
+from dura.store.steps import once_steps
+from dura.store.steps.checkpoints import Holder
+from dura.store.undo import undo_question
 from engine.old_rows import EARLIER, LATER, add_task, insert, upgrade, upgraded
 from released.dumps import restore
 from support.stores import Address, rows
@@ -89,8 +90,8 @@ def test_a_step_that_a_replaced_task_has_finished_is_in_doubt(path: Address, kee
         assert task is not None
         assert task.task_id == "second"
         holder, names = Holder(task.run_id, task.claim_token or 0), ["charge", "pay"]
-        may_call = engine.database.write(lambda tx: doubts.begin(tx, holder, "pay", names, None))
-        doubt = engine.database.read(lambda connection: doubts.find(connection, "second", names))
+        may_call = engine.database.write(lambda tx: once_steps.begin(tx, holder, "pay", names, None))
+        doubt = engine.database.read(lambda connection: once_steps.find(connection, "second", names))
     assert doubt is not None
     assert may_call != keeps_steps
     assert (doubt.begun_at == EARLIER, "in task first" in str(doubt.error)) == (keeps_steps, keeps_steps)

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine
-from dura.db.counts import counts
-from dura.db.marks import Mark, mark_of
+from dura.db.tables.moved_marker import Mark, mark_of
+from dura.db.tables.task_counters import counts
 from dura.errors import StoreMoved
-from dura.store.copy import abort
+from dura.store.maintenance.copy_store import abort
 from engine.old_rows import EARLIER, insert, upgraded
 from released.dumps import restore
 from sqlite.earlier_formats import take_back

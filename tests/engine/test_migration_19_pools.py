@@ -9,12 +9,13 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine, Every
-from dura.app.scheduling import Scheduler
+from dura.app.scheduler import Scheduler
 from dura.base.clock import from_text
 from dura.base.ids import new_ids
-from dura.db import tables
+from dura.db.tables import catalog
 from dura.engine import new_task
-from dura.store import cleanup, schedules
+from dura.store.maintenance import cleanup
+from dura.store.scheduling import schedules
 from released.dumps import restore
 from support.clocks import ManualClock
 from support.stores import Address, plain, rows
@@ -134,7 +135,7 @@ def test_the_next_cleanup_finishes_an_interrupted_erasure_in_every_table(
         assert engine.cleanup(timedelta(days=365)) == 0
     assert len(family) > 1
     with plain(path) as store:
-        for table in tables.ALL.keys() - {"dura_audit", "dura_audit_targets"}:
+        for table in catalog.ALL.keys() - {"dura_audit", "dura_audit_targets"}:
             stored = repr(store.execute(f"SELECT * FROM {table}").fetchall())
             assert not any(task_id in stored for task_id in family), table
 

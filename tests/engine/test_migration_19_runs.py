@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from dura.store.check import COUNTERS
-from dura.store.failure_reasons import columns_of
+from dura.store.maintenance.integrity_check import COUNTERS
+from dura.store.steps.failure_reasons import columns_of
 from engine.old_rows import EARLIER, add_task, insert, upgrade, upgraded
 from released.dumps import restore
 from support.stores import Address, plain, rows

@@ -7,9 +7,9 @@ import pytest
 
 from dura import DurableEngine, RetryStrategy
 from dura.base.ids import new_id
-from dura.store.new_task import NewTask, Rules
-from dura.store.rerun import REPLACEMENT_INHERITS, RERUN_INHERITS
-from dura.store.spawn import spawn
+from dura.store.operators.rerun import REPLACEMENT_INHERITS, RERUN_INHERITS
+from dura.store.spawning.insert_tasks import spawn
+from dura.store.spawning.new_task import NewTask, Rules
 from support.stores import Address, rows
 
 pytestmark = pytest.mark.core
@@ -47,7 +47,7 @@ def shared(one: dict[str, Any], other: dict[str, Any]) -> set[str]:
 
 
 def test_each_field_says_whether_a_replacement_and_a_rerun_inherit_it() -> None:
-    assert {*COLUMNS, *ONLY_FOR_THE_SPAWN} == set(NewTask._fields), "decide this in store/rerun.py"
+    assert {*COLUMNS, *ONLY_FOR_THE_SPAWN} == set(NewTask._fields), "decide this in store/operators/rerun.py"
 
 
 def test_each_rule_of_a_definition_is_a_field() -> None:

@@ -9,7 +9,7 @@ import pytest
 from dura import ActionRefused, DurableEngine, InvalidValue
 from dura.monitor import Monitor
 from dura.records import Removable, StepCount, Want
-from dura.store import removal
+from dura.store.maintenance import delete_in_batches
 from support.audit import audit_entries
 from support.claims import started
 from support.clocks import ManualClock
@@ -147,7 +147,7 @@ def test_an_event_that_a_live_task_may_ask_for_is_not_counted(
 def test_cleanup_tells_how_far_it_is_and_stops_when_asked(
     engine: DurableEngine, path: Address, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(removal, "BATCH", 2)
+    monkeypatch.setattr(delete_in_batches, "BATCH", 2)
     for _ in range(7):
         end(engine, "completed")
     clock.advance(1)

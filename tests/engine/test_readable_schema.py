@@ -6,7 +6,7 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
-from dura.db.schema_version import VERSION
+from dura.db.tables.schema_version import VERSION
 from support.stores import rows
 
 DOCS = Path(__file__).parents[2] / "docs"

@@ -7,7 +7,7 @@ import pytest
 
 from dura import ClaimedTask, DurableEngine, LeaseLost, StoreBusy, TaskCancelledError, TaskNotFound
 from dura.db.settlement import Settlement
-from dura.store.claim import ClaimRequest
+from dura.store.claims.claim_runs import ClaimRequest
 from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address, dump, plain, refusing, rows, trace

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from dura import AsyncContext, Dura, DurableEngine
-from dura.base.address import is_server
+from dura.base.store_address import is_server
 from dura.cli import main
 from support import forked
 from support.kinds import both_kinds, task_of

@@ -1,4 +1,4 @@
-"""`db/tables.py` agrees with the migrations of both databases, and with the descriptions of the columns."""
+"""`db/tables/catalog.py` agrees with the migrations of both databases, and with the descriptions of the columns."""
 
 import re
 import sqlite3
@@ -7,9 +7,9 @@ from contextlib import closing
 
 import pytest
 
-from dura.db import tables
-from dura.db.schema_version import VERSION
-from dura.db.sqlite import versions
+from dura.db.sqlite.schema import versions
+from dura.db.tables import catalog
+from dura.db.tables.schema_version import VERSION
 
 pytestmark = pytest.mark.core
 
@@ -46,22 +46,22 @@ def test_each_migration_adds_the_tables_and_the_column_that_are_listed_for_it(se
     history = dict(columns_in_a_file() if server is None else columns_on_a_server(server.url))
     for version, columns in history.items():
         names = {table for table, _ in columns}
-        assert names & tables.ALL.keys() == {
-            name for name, table in tables.ALL.items() if table.since <= version
+        assert names & catalog.ALL.keys() == {
+            name for name, table in catalog.ALL.items() if table.since <= version
         }
-        marks = [since for since, column in tables.ADDED_COLUMN.items() if column in columns]
+        marks = [since for since, column in catalog.ADDED_COLUMN.items() if column in columns]
         assert max(marks, default=min(version, 2)) == version
-    assert names == (tables.IN_FILES if server is None else tables.ON_SERVERS) - tables.RENAMED
-    for name, table in tables.ALL.items():
+    assert names == (catalog.IN_FILES if server is None else catalog.ON_SERVERS) - catalog.RENAMED
+    for name, table in catalog.ALL.items():
         assert {(name, column) for column in table.key + table.all_json} <= set(history[VERSION])
         # A slot and a stale run describe a function that still executes, even if its task has been removed.
         is_apart = name in ("tasks", "dura_slots", "dura_stale_runs")
         assert table.belongs_to_task == (not is_apart and (name, "task_id") in history[VERSION])
 
 
-@pytest.mark.parametrize("name", tables.ALL)
+@pytest.mark.parametrize("name", catalog.ALL)
 def test_the_json_columns_are_those_that_are_described_as_json(name):
     described = [
         column for column, text in DESCRIBED[name]["columns"].items() if re.search(r"JSON|`\{", text)
     ]
-    assert sorted(tables.ALL[name].all_json) == sorted(described)
+    assert sorted(catalog.ALL[name].all_json) == sorted(described)

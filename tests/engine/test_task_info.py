@@ -10,8 +10,8 @@ import pytest
 
 from dura import DurableEngine, TaskNotFound
 from dura.records import FullTaskInfo
-from dura.store.task_info import MAX_RUNS, full_info
-from dura.workers.executor import process_task
+from dura.store.queries.task_info import MAX_RUNS, full_info
+from dura.workers.run_handler import process_task
 
 pytestmark = pytest.mark.core
 

@@ -11,8 +11,8 @@ import pytest
 
 from cli.shop import run_command
 from dura import DurableEngine, Monitor, StoreNeedsUpgrade, StoreTooNew
-from dura.db import upgrade
-from dura.db.sqlite import upgrading
+from dura.db.sqlite.schema import upgrade_file
+from dura.db.tables import upgrade_rules
 from support import forked
 from support.next_release import ADD_COLOUR, NEXT, NextRelease, watching_stages
 from support.stores import dump, files_beside, rows
@@ -113,7 +113,7 @@ def test_a_lease_keeps_a_store_from_being_upgraded_until_its_run_ends(older, new
 
 
 def test_programs_that_start_together_all_open_the_store(older, newer, monkeypatch):
-    monkeypatch.setattr(upgrading, "_MAX_WAIT_FOR_USERS_SECONDS", 60)
+    monkeypatch.setattr(upgrade_file, "_MAX_WAIT_FOR_USERS_SECONDS", 60)
     together = threading.Barrier(6)
 
     def start(_):
@@ -153,7 +153,7 @@ def test_a_program_that_starts_during_an_upgrade_waits_beyond_its_busy_timeout(
 
 
 def test_a_large_store_is_left_to_the_command(older, newer, monkeypatch, capsys):
-    monkeypatch.setattr(upgrade, "MAX_BYTES_AT_OPENING", 1000)
+    monkeypatch.setattr(upgrade_rules, "MAX_BYTES_AT_OPENING", 1000)
     before = dump(older)
     with newer():
         with pytest.raises(StoreNeedsUpgrade, match=r"up to 1\.0 kB") as refused:

@@ -3,9 +3,9 @@
 import pytest
 
 from dura import ClaimedTask, DurableEngine
-from dura.base.address import is_server
-from dura.db.work_signal import WorkSignal
-from dura.store import events
+from dura.base.store_address import is_server
+from dura.db.concurrency.work_signal import WorkSignal
+from dura.store.waits import events
 from support.claims import at_once, claim, started
 from support.clocks import ManualClock
 from support.stores import Address, plain, rows

@@ -8,8 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dura.cli import input as reading
-from dura.cli import main
+from dura.cli import json_input, main
 from support.stores import rows
 
 pytestmark = pytest.mark.search
@@ -34,7 +33,7 @@ def refused(store: Path, capsys: pytest.CaptureFixture[str], file: str | Path, *
 def test_a_device_without_an_end_is_refused(
     store: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, file: str
 ) -> None:
-    monkeypatch.setattr(reading, "LARGEST", 2**21)
+    monkeypatch.setattr(json_input, "LARGEST", 2**21)
     refused(store, capsys, file, "larger than 2 MiB")
 
 
@@ -49,7 +48,7 @@ def test_a_file_that_is_too_large_is_refused_and_not_read_to_its_end(
 def test_a_pipe_that_nobody_writes_to_is_not_waited_for_without_a_bound(
     store: Path, capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reading, "PATIENCE", 0.05)
+    monkeypatch.setattr(json_input, "PATIENCE", 0.05)
     os.mkfifo(tmp_path / "pipe")
     refused(store, capsys, tmp_path / "pipe", "no data arrived through the pipe for 0.05 s")
 
@@ -57,7 +56,7 @@ def test_a_pipe_that_nobody_writes_to_is_not_waited_for_without_a_bound(
 def test_a_pipe_whose_writer_falls_silent_is_not_waited_for_without_a_bound(
     store: Path, capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reading, "PATIENCE", 0.05)
+    monkeypatch.setattr(json_input, "PATIENCE", 0.05)
     os.mkfifo(tmp_path / "pipe")
     writer = os.open(tmp_path / "pipe", os.O_RDWR)
     os.write(writer, b'{"half": ')

@@ -27,8 +27,8 @@ from dura import (
     Step,
     StoreError,
 )
-from dura.app.declaring.steps import demand_of
-from dura.base.address import is_server
+from dura.app.definitions.step_options import demand_of
+from dura.base.store_address import is_server
 from dura.errors import NotStorable
 from dura.monitor import Monitor
 from dura.retry import delay_seconds

@@ -18,9 +18,9 @@ from cli.shop import Shop, stock
 from dura.cli import main as dura_main
 from dura.cli.command import MEANINGS, Group
 from dura.cli.commands import COMMANDS
-from dura_tui import config
 from dura_tui.cli import main as tui_main
 from dura_tui.cli import make_parser as tui_parser
+from dura_tui.settings import config
 from fuzz.calls import digest
 from fuzz.programs import Ended, command_lines, judge
 from fuzz.scene import SETTINGS, THOROUGH

@@ -4,7 +4,7 @@ from collections import Counter
 from contextlib import contextmanager
 
 from dura.cli import main
-from dura.db.sqlite import forks
+from dura.db.sqlite.guards import close_before_fork
 
 TICK = 20
 """Instructions of SQLite's virtual machine between two counts."""
@@ -16,7 +16,7 @@ def _tick():
     counted["instructions"] += TICK
 
 
-class CountedConnection(forks._Connection):
+class CountedConnection(close_before_fork._Connection):
     def __init__(self, *arguments, **options):
         super().__init__(*arguments, **options)
         super().set_progress_handler(_tick, TICK)

@@ -45,7 +45,7 @@ ACCEPTED = {
 
 @pytest.mark.parametrize("name", CASES)
 def test_cost_follows_the_work(name, tmp_path, monkeypatch):
-    monkeypatch.setattr("dura.db.sqlite.forks._Connection", CountedConnection)
+    monkeypatch.setattr("dura.db.sqlite.guards.close_before_fork._Connection", CountedConnection)
     case, size = CASES[name]
 
     def costs(n):

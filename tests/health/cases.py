@@ -14,8 +14,8 @@ from itertools import pairwise
 from pathlib import Path
 
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
-from dura.monitor.problems.verdict import alarms, problems, with_verdict
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import alarms, problems, with_verdict
 from dura.records import Want
 from health.advice import can_follow, follow
 from health.changes import UNCHANGED, Change, changes_of, changes_of_first_day

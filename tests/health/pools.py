@@ -4,9 +4,9 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 
-from dura.store.pools import PoolFacts, register
+from dura.store.claims.pool_registry import PoolFacts, register
+from dura.workers.background.pool_heartbeat import Registration
 from dura.workers.pool_state import WorkerOptions
-from dura.workers.registration import Registration
 from health.workloads import BATCH
 
 

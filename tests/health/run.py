@@ -11,7 +11,7 @@ import argparse
 import logging
 from pathlib import Path
 
-from dura.db import reading
+from dura.db import read_transaction
 from health.cases import Score, cases_of
 from health.simulation import START
 
@@ -32,7 +32,7 @@ def main():
     if args.keep:
         args.keep.mkdir(parents=True, exist_ok=True)
     # As in the tests, a busy machine must not cut a look short.
-    vars(reading)["PART_SECONDS"] = 60.0
+    vars(read_transaction)["PART_SECONDS"] = 60.0
     logging.disable()
     changes, operations = Score(), Score()
     for seed in _seeds(args.seeds):

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from dura import ClaimedTask, DurableEngine, RetryStrategy, process_task
-from dura.db import tables
+from dura.db.tables import catalog
 from support.clocks import ManualClock
 from support.stores import TABLES
 
@@ -120,7 +120,7 @@ def of_victims(scene: Scene, table: str) -> str:
     own = {"events": "event_name = 'victim'", "state": "namespace = 'victim'"}
     own |= {"dura_rate_slots": "rate_key = 'victim'", "dura_schedules": "name = 'victim'"}
     own |= {"dura_series": "task_name = 'victim'"}
-    of_tasks = table == "tasks" or tables.ALL[table].belongs_to_task
+    of_tasks = table == "tasks" or catalog.ALL[table].belongs_to_task
     return own.get(table, f"task_id IN ({marks})" if of_tasks else "true")
 
 

@@ -17,8 +17,8 @@ from dura.base.clock import system_clock
 from dura.cli import main as dura_main
 from dura.monitor import Monitor
 from dura.records import AuditQuery, FailureKey, TaskQuery, Want
+from dura_tui.background_reader import Feed, ReadFailed, SnapshotArrived
 from dura_tui.cli import main as tui_main
-from dura_tui.feed import Feed, ReadFailed, SnapshotArrived
 from support.clocks import ManualClock
 
 EVERYTHING: Final = Want(

@@ -17,10 +17,10 @@ from textual.screen import Screen as TextualScreen
 from textual.widgets import Input, TextArea
 
 from dura_tui import dialogs
-from dura_tui.actions.payload import first_gap
+from dura_tui.actions.json_payload import first_gap
 from dura_tui.dialogs.dialog import Dialog
-from dura_tui.keys import KEYS
-from dura_tui.view_specs import VIEW_SPECS
+from dura_tui.settings.keys import KEYS
+from dura_tui.settings.view_registry import VIEW_SPECS
 from tui.harness import Screen, Shop, go_to, monitor, table, text, until, view
 from tui.settling import settled
 

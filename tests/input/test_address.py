@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from dura import Dura, DurableEngine, cli
-from dura.base.address import read_address, short_name, without_password
+from dura.base.store_address import read_address, short_name, without_password
 from dura.errors import InvalidValue
 from dura.monitor import Monitor
 from dura_tui import cli as tui

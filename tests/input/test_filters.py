@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from dura.errors import InvalidFilter
 from dura.filters import parse, to_line
 from dura.filters.fields import FIELDS, TASK_FIELDS
-from dura.filters.writing import marked
+from dura.filters.formatter import marked
 from dura.records import Condition
 
 READ: tuple[tuple[str, tuple[Condition, ...]], ...] = (

@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 from pydantic import BaseModel, Field
 
 from dura import InvalidValue
-from dura.values.answers import read_answer
-from dura.values.builder import codec_of, form_of
-from dura.values.forms import check_answer, describe, shown_answer
+from dura.values.codecs.builder import codec_of, form_of
+from dura.values.json_schema import check_answer, describe, shown_answer
+from dura.values.parse_typed_input import read_answer
 
 pytestmark = pytest.mark.core
 

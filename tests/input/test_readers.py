@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 from pydantic import TypeAdapter
 
 from dura.base.clock import to_text
-from dura.base.display import number
-from dura.base.durations import duration, parse_duration
-from dura.base.moments import parse_date, parse_moment, parse_pause, parse_time_of_day
-from dura.base.numbers import AmbiguousError, parse_integer, parse_number
-from dura.monitor.text import ago, at
+from dura.base.text.display import number
+from dura.monitor.format.format_values import ago, at
+from dura.parsing.datetimes import parse_date, parse_moment, parse_pause, parse_time_of_day
+from dura.parsing.durations import duration, parse_duration
+from dura.parsing.numbers import AmbiguousError, parse_integer, parse_number
 
 DAY = 86_400
 NOW = datetime(2026, 12, 25, 11, 36, 6, tzinfo=UTC)

@@ -15,22 +15,22 @@ from typing import Any
 
 import pytest
 
-from dura.actions.events import Send
-from dura.actions.request import Request
-from dura.actions.spawning import SpawnOptions
-from dura.actions.upkeep import DeleteState
-from dura.base.display import printable
-from dura.base.shell import command
+from dura.actions.action import Request
+from dura.actions.event_actions import Send
+from dura.actions.queue_and_state_actions import DeleteState
+from dura.actions.spawn_actions import SpawnOptions
+from dura.base.text.display import printable
+from dura.base.text.shell_quoting import command
 from dura.cli import main
 from dura.cli.commands import COMMANDS
-from dura.cli.input import read_value
-from dura.db.marks import Mark
+from dura.cli.json_input import read_value
+from dura.db.tables.moved_marker import Mark
 from dura.records import Question
-from dura_tui.actions.operators import commands
 from dura_tui.actions.registry import ACTIONS
-from dura_tui.actions.requests import Target
-from dura_tui.bookmarks import Bookmark, bookmark_command
+from dura_tui.actions.selection import Target
+from dura_tui.actions.writer import commands
 from dura_tui.cli import make_parser
+from dura_tui.settings.bookmarks import Bookmark, bookmark_command
 from support.odd_values import odd_text, odd_value
 
 pytestmark = pytest.mark.posix(reason="it asks bash; test_windows_shells.py asks the shells of Windows")

@@ -8,11 +8,11 @@ from typing import Any, Literal
 import pytest
 
 from dura import InvalidValue, Rate
-from dura.app.questions import read_payload
-from dura.cli import values
+from dura.app.calls.received_values import read_payload
+from dura.cli import argument_types
 from dura.filters import parse
-from dura.values.answers import fit_answer, read_answer
-from dura.values.builder import codec_of, form_of
+from dura.values.codecs.builder import codec_of, form_of
+from dura.values.parse_typed_input import fit_answer, read_answer
 
 
 @dataclass
@@ -89,7 +89,7 @@ def test_a_filter_takes_the_words_for_booleans_and_searches_for_digits() -> None
 
 
 def test_a_capital_m_in_an_age_is_minutes_and_the_command_says_so(capsys: pytest.CaptureFixture[str]) -> None:
-    assert values.conditions("age>30M") == parse("age>30min")
+    assert argument_types.conditions("age>30M") == parse("age>30min")
     assert "For months, write 30mo" in capsys.readouterr().err
     assert parse("age>1y3M") == parse("age>1y3mo")
 

@@ -10,13 +10,13 @@ from random import Random
 
 import pytest
 
-from dura.actions.events import Emit
-from dura.actions.tasks import Wake
-from dura.base import shell
-from dura.base.shell import MAX_LINE_CHARS
+from dura.actions.event_actions import Emit
+from dura.actions.task_actions import Wake
+from dura.base.text import shell_quoting
+from dura.base.text.shell_quoting import MAX_LINE_CHARS
 from dura.cli.commands import COMMANDS
-from dura_tui.actions.operators import commands
-from dura_tui.actions.requests import Target
+from dura_tui.actions.selection import Target
+from dura_tui.actions.writer import commands
 from support.odd_values import odd_text, odd_value
 from support.shells import split
 
@@ -44,7 +44,7 @@ ECHO = "import json, sys; print(json.dumps(sys.argv[1:]))"
 
 @pytest.fixture(autouse=True)
 def windows_shell(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("dura.base.shell", "support.shells"):
+    for module in ("dura.base.text.shell_quoting", "support.shells"):
         monkeypatch.setattr(f"{module}.is_windows_shell", lambda: True)
 
 
@@ -56,16 +56,16 @@ def odd_words() -> list[str]:
 
 
 def test_usual_words_have_one_quoting_for_both() -> None:
-    assert {word: shell.quoted(word) for word in SHARED} == SHARED
-    assert all(map(shell.can_be_passed, SHARED))
+    assert {word: shell_quoting.quoted(word) for word in SHARED} == SHARED
+    assert all(map(shell_quoting.can_be_passed, SHARED))
 
 
 @pytest.mark.skipif(sys.platform != "win32", reason="only Windows has cmd.exe")
 def test_cmd_reads_every_word_back_that_can_be_passed() -> None:
-    words = list(filter(shell.can_be_passed, odd_words()))
+    words = list(filter(shell_quoting.can_be_passed, odd_words()))
     assert len(words) > 800
     for start in range(0, len(words), 300):
-        line = shell.command(sys.executable, "-S", "-c", ECHO, *words[start : start + 300])
+        line = shell_quoting.command(sys.executable, "-S", "-c", ECHO, *words[start : start + 300])
         done = subprocess.run(line, shell=True, capture_output=True, check=True, timeout=60)
         assert json.loads(done.stdout) == words[start : start + 300]
 
@@ -75,7 +75,7 @@ def test_powershell_reads_every_word_back(tmp_path: Path) -> None:
     # PowerShell takes `--%` for an instruction also in quotes.
     words = [word for word in odd_words() if word != "--%"]
     script = tmp_path / "echo.ps1"
-    script.write_text("& " + shell.command(sys.executable, "-S", "-c", ECHO, *words), "utf-8-sig")
+    script.write_text("& " + shell_quoting.command(sys.executable, "-S", "-c", ECHO, *words), "utf-8-sig")
     done = subprocess.run(["pwsh", "-NoProfile", script], capture_output=True, check=True, timeout=120)
     assert json.loads(done.stdout) == words
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from dura import ClaimedTask, DurableEngine, EngineError, NotStorable
 from dura.db.settlement import Settlement
-from dura.store.claim import ClaimRequest
+from dura.store.claims.claim_runs import ClaimRequest
 from interleavings.call import LEASE, Call, Moment, OtherwiseError, Reference, claims_by, either_way, one
 from interleavings.stage import Stage
 from model import outside, tasks

@@ -4,8 +4,8 @@ import json
 from typing import Any
 
 from dura import ClaimedTask, DurableEngine, EngineError
-from dura.store import current
-from dura.store.current import claim_of
+from dura.store.claims import claim as current
+from dura.store.claims.claim import claim_of
 from interleavings.call import (
     LEASE,
     Call,

@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.core, pytest.mark.search]
 
 @pytest.fixture
 def stage(path: Address, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
-    monkeypatch.setattr("dura.app.children.BATCH", 1)
+    monkeypatch.setattr("dura.app.calls.map_children.BATCH", 1)
     stage = Stage(path, monkeypatch, largest_batch=64)
     yield stage
     stage.end()

@@ -7,7 +7,7 @@ from typing import Final
 from dura import DurableEngine
 from dura.base.ids import new_ids
 from dura.engine import new_task
-from dura.store.spawn import spawn
+from dura.store.spawning.insert_tasks import spawn
 
 COUNTS: Final = {"one": 1, "two": 2}
 """By key."""

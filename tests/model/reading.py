@@ -5,7 +5,7 @@ import sqlite3
 from collections import Counter
 from datetime import datetime
 
-from dura.db.counts import COUNTERS
+from dura.db.tables.task_counters import COUNTERS
 from model.rows import NEVER, TIMED_OUT, Checkpoint, Event, Run, Store, Task, Value, Wait
 
 _NEVER = "9999-12-31T23:59:59.999999+00:00"

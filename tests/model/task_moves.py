@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from dura import ClaimedTask, EngineError, InvalidValue, NotStorable
 from dura.base.ids import new_ids
 from dura.engine import new_task
-from dura.store.spawn import spawn
+from dura.store.spawning.insert_tasks import spawn
 from model import tasks
 from model.choices import SPAWNS, VALUES, WANTED, Who, callers
 from model.rows import Run, Task

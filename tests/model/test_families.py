@@ -138,7 +138,7 @@ def test_a_family_and_its_model_agree(
     seed: int, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch, count: Count
 ) -> None:
     # A few children are very many.
-    monkeypatch.setattr("dura.app.children.BATCH", 2)
+    monkeypatch.setattr("dura.app.calls.map_children.BATCH", 2)
     chance, program = Random(seed), Program(engine)
     model = Model(program, clock, chance, gathers=seed % 2 == 1)
     usual = [

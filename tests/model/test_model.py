@@ -48,8 +48,8 @@ def test_engine_and_model_agree(
     monkeypatch.setattr(f"{_ENGINE}.ConjectureRunner.generate_mutations_from", lambda runner, data: None)
     faulthandler.cancel_dump_traceback_later()
     # A few waiters of an event are very many.
-    monkeypatch.setattr("dura.store.events._WAKE_BATCH", 2)
-    monkeypatch.setattr("dura.store.claim.token_step", lambda: 1)
+    monkeypatch.setattr("dura.store.waits.events._WAKE_BATCH", 2)
+    monkeypatch.setattr("dura.store.claims.claim_runs.token_step", lambda: 1)
     done: Counter[str] = Counter()
     profile = _SOAK if SOAK else _QUICK
     profile = settings(profile, max_examples=rounds(path, profile.max_examples))

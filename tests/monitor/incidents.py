@@ -7,11 +7,11 @@ from datetime import timedelta
 from functools import partial
 
 from dura import AsyncContext, Context, Dura, Limit
-from dura.app import serving
+from dura.app import start_pools
 from dura.monitor import Monitor
-from dura.monitor.problems.verdict import problems, with_verdict
+from dura.monitor.problems.collect import problems, with_verdict
 from dura.records import Want
-from dura.store.recording import record
+from dura.store.statistics.recorder import record
 from dura.workers.pool import prepare_pool
 from support.stores import rows
 from support.waiting import wait_until
@@ -122,7 +122,7 @@ class Shop:
 
     def start_pool(self, workers=4, queues=None):
         stop, before = threading.Event(), len(self.look().pools)
-        options = serving.worker_options(
+        options = start_pools.worker_options(
             self.app,
             stop_event=stop,
             concurrency=5,
@@ -130,7 +130,9 @@ class Shop:
             queues=queues,
             claim_timeout_secs=WEEK.total_seconds(),
         )
-        run = partial(prepare_pool(options, workers, handle_signals=False), serving.periodic_jobs(self.app))
+        run = partial(
+            prepare_pool(options, workers, handle_signals=False), start_pools.periodic_jobs(self.app)
+        )
         thread = threading.Thread(target=run)
         thread.start()
         self.pools.callback(thread.join)

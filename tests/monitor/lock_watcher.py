@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from dura import Monitor
-from dura.monitor.problems.verdict import problems, with_verdict
+from dura.monitor.problems.collect import problems, with_verdict
 from dura.records import Want
 
 
@@ -14,8 +14,8 @@ class Watcher:
 
     def __init__(self, path, clock, monkeypatch):
         self.monitor, self.elapsed = Monitor(path, clock=clock), 0.0
-        monkeypatch.setattr("dura.db.lock_watch.monotonic", lambda: self.elapsed)
-        monkeypatch.setattr("dura.cli.reading.sleep", self.wait)
+        monkeypatch.setattr("dura.db.concurrency.lock_timeout.monotonic", lambda: self.elapsed)
+        monkeypatch.setattr("dura.cli.open_and_print.sleep", self.wait)
 
     def wait(self, seconds):
         self.elapsed += seconds

@@ -9,11 +9,11 @@ import pytest
 from dura import AsyncContext, Context, Debounce, Dura, GiveUp, Limit, Notice, Rate, Step, process_task
 from dura.filters import parse
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
-from dura.monitor.problems.verdict import problems, with_verdict
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import problems, with_verdict
+from dura.monitor.task.explain import sentence
+from dura.monitor.task.header import summary
 from dura.monitor.task.page import page_facts
-from dura.monitor.task.summary import summary
-from dura.monitor.task.why import sentence
 from dura.records import TaskQuery, Want
 from dura.redaction import Redaction
 

@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from dura.monitor.task.blockers import Wait, rank
-from dura.monitor.task.chains import Node, chain, decide
+from dura.monitor.task.diagnose_running import Wait, rank
+from dura.monitor.task.wait_graph import Node, chain, decide
 from dura.records import Cause, Reason
 
 pytestmark = pytest.mark.core

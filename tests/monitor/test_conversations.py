@@ -4,13 +4,13 @@ import pytest
 
 from dura import DurableEngine
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
-from dura.monitor.problems.verdict import verdict, with_verdict
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import verdict, with_verdict
 from dura.monitor.task import conversation
 from dura.monitor.task.conversation import Transcript, conversation_lines
 from dura.records import Cause, TaskDetail, Want
 from dura.redaction.rules import BUILT_IN
-from dura.store.messages import NewMessage, send
+from dura.store.waits.messages import NewMessage, send
 from support.chats import Chat, chatted, publish, publisher, withdraw
 from support.clocks import ManualClock
 

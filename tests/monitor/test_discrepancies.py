@@ -8,15 +8,15 @@ import pytest
 
 from cli.shop import run_command
 from dura import Monitor
-from dura.monitor.cells import plain
-from dura.monitor.problems.verdict import problems, verdict, with_verdict
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import problems, verdict, with_verdict
+from dura.monitor.task.header import summary
 from dura.monitor.task.page import page_facts
-from dura.monitor.task.summary import summary
 from dura.records import Want
 from dura.records.discrepancy_kinds import DiscrepancyKind
 from dura.redaction import MARK, Redaction
-from dura.store import discrepancies
-from dura.store.discrepancies import NewDiscrepancy
+from dura.store.steps import discrepancies
+from dura.store.steps.discrepancies import NewDiscrepancy
 from support.stalled import with_changed_question
 from support.stores import dump
 

@@ -6,9 +6,9 @@ import pytest
 
 from dura import ActionRefused, Context, GiveUp
 from dura.filters import parse
-from dura.monitor.cells import plain
-from dura.monitor.problems.verdict import problems
-from dura.monitor.task.why import advice, is_plain
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import problems
+from dura.monitor.task.explain import advice, is_plain
 from dura.records import TaskQuery, Want
 from monitor import sites
 from monitor.sites import Site
@@ -104,8 +104,8 @@ def test_a_wait_for_a_message_names_the_topic_to_send_on_and_what_is_unread(site
 
 
 def test_nobody_is_advised_to_send_to_a_full_mailbox(site, account, monkeypatch):
-    monkeypatch.setattr("dura.store.messages.MAX_UNREAD_MESSAGES", 2)
-    monkeypatch.setattr("dura.monitor.task.why.MAX_UNREAD_MESSAGES", 2)
+    monkeypatch.setattr("dura.store.waits.messages.MAX_UNREAD_MESSAGES", 2)
+    monkeypatch.setattr("dura.monitor.task.explain.MAX_UNREAD_MESSAGES", 2)
     for topic in ("a", "b"):
         account.send(1, topic=topic)
     with pytest.raises(ActionRefused, match="dura why"):

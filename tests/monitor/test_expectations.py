@@ -14,12 +14,12 @@ from dura.cli import main as dura
 from dura.filters import parse
 from dura.metrics import StoreCollector
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import problems, with_verdict
 from dura.monitor.problems.problem import Kind, Problem, Severity
-from dura.monitor.problems.verdict import problems, with_verdict
 from dura.records import Cause, Holdup, Reason, Snapshot, Symptom, TaskQuery, Want
-from dura.store.definitions import Change, write
-from dura.store.recording import record
+from dura.store.spawning.task_rules import Change, write
+from dura.store.statistics.recorder import record
 from metrics.scrapes import scrape
 from support.claims import claim
 from support.clocks import ManualClock

@@ -11,9 +11,9 @@ from dura import ClaimedTask, Dura, DurableEngine, keep_alive
 from dura.base.clock import system_clock, to_text
 from dura.metrics.gauges import WANT, measure
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import problems, with_verdict
 from dura.monitor.problems.problem import Kind, Severity
-from dura.monitor.problems.verdict import problems, with_verdict
 from dura.records import Want
 from dura.workers import run_worker
 from monitor import monitored

@@ -10,11 +10,11 @@ from functools import partial
 import pytest
 
 from dura import RetryStrategy, process_task
-from dura.monitor.cells import plain
+from dura.monitor.format.cells import plain
 from dura.monitor.task.error import error_lines, traceback_lines
+from dura.monitor.task.explain import task_sentence
+from dura.monitor.task.header import summary
 from dura.monitor.task.page import page_facts, retry_policy
-from dura.monitor.task.summary import summary
-from dura.monitor.task.why import task_sentence
 from dura.records import Want
 from monitor import sites
 from support.retried import retried

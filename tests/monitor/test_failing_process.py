@@ -7,12 +7,12 @@ from functools import partial
 import pytest
 
 from dura import DurableEngine, RetryStrategy
-from dura.monitor.cells import plain
-from dura.monitor.problems import workers
+from dura.monitor.format.cells import plain
+from dura.monitor.problems import worker_problems
+from dura.monitor.problems.collect import problems
 from dura.monitor.problems.problem import Kind
-from dura.monitor.problems.verdict import problems
 from dura.records import Want
-from dura.store import pools
+from dura.store.claims import pool_registry
 from support.claims import at_once, claim
 from support.clocks import ManualClock
 from support.pools import seen
@@ -30,12 +30,12 @@ class Processes:
             self.register(name, name)
 
     def register(self, host: str, worker: str, *, stopped: bool = False) -> None:
-        facts = pools.PoolFacts(
+        facts = pool_registry.PoolFacts(
             pool_id=host, host=host, pid=7, version="2.3.0", lock_number=None, file=None, workers=json.dumps([worker]),
             concurrency=None, queues=None, tasks='{"job": false}', schedules="[]", definitions="{}",
             started_at=self._engine.database.now(),
         )  # fmt: skip
-        self._engine.database.write(partial(pools.register, pool=facts, stopped=stopped))
+        self._engine.database.write(partial(pool_registry.register, pool=facts, stopped=stopped))
 
     def work(self, workers: Iterable[str], *, name: str = "job", queue: str = "default") -> None:
         """Let each worker end one task, half a second after the other. A capital letter fails its task."""
@@ -115,7 +115,7 @@ def test_a_worker_id_that_two_processes_share_names_neither(processes: Processes
 def test_the_counts_cover_only_the_time_that_was_read_in_full(
     processes: Processes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(workers, "_SAMPLE", 13)
+    monkeypatch.setattr(worker_problems, "_SAMPLE", 13)
     processes.work("AAb" * 10)
     assert (
         "failed 12 of 12 attempts in 8s, while other processes completed 6 tasks of the same kind"

@@ -5,12 +5,12 @@ from contextlib import suppress
 import pytest
 
 from dura import Context, Dura, DurableEngine, Every, GiveUp, Limit
-from dura.monitor.cells import plain
-from dura.monitor.problems import failures
-from dura.monitor.problems.verdict import problems, with_verdict
+from dura.monitor.format.cells import plain
+from dura.monitor.problems import failed_tasks
+from dura.monitor.problems.collect import problems, with_verdict
 from dura.records import Want
-from dura.store import schedules
-from dura.store.series import HOURS_KEPT, Period, replace_periods, text_at
+from dura.store.scheduling import schedules
+from dura.store.statistics.time_series import HOURS_KEPT, Period, replace_periods, text_at
 from support.clocks import ManualClock
 from support.pools import hurry, seen
 from support.stores import Address, rows
@@ -96,7 +96,7 @@ def test_spawns_count_that_only_the_series_still_knows(shop: Shop) -> None:
 def test_more_usual_ones_than_are_read_hide_no_other_failure(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(failures, "_MAX_FAILED_TASKS", 2)
+    monkeypatch.setattr(failed_tasks, "_MAX_FAILED_TASKS", 2)
     shop.end("charge", KeyError)
     shop.end("billing", GiveUp)
     shop.clock.advance(3_600)

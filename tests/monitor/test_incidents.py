@@ -8,9 +8,9 @@ from random import Random
 import pytest
 
 from dura.cli import main as dura
-from dura.monitor.cells import plain
-from dura.monitor.problems.verdict import alarms, verdict
-from dura.monitor.task.why import sentence
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import alarms, verdict
+from dura.monitor.task.explain import sentence
 from monitor import incidents, running_shop
 from monitor.incidents import INCIDENTS, Shop
 from monitor.running_shop import do_healthy_work

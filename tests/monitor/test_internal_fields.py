@@ -6,7 +6,7 @@ from itertools import pairwise
 from pathlib import Path
 
 from dura import records
-from dura.monitor.documents import _LEFT_OUT
+from dura.monitor.format.json_output import _LEFT_OUT
 
 
 def internal_fields():

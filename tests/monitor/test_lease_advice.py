@@ -1,10 +1,10 @@
 """A task that living workers keep losing needs a longer lease, and is not said to kill them."""
 
 from dura import Dura
-from dura.monitor.problems.verdict import problems, with_verdict
-from dura.monitor.task.why import task_advice
+from dura.monitor.problems.collect import problems, with_verdict
+from dura.monitor.task.explain import task_advice
 from dura.records import Want
-from dura.store.due import make_due
+from dura.store.claims.wake_due_runs import make_due
 from support.claims import claim
 from support.pools import seen
 from support.waiting import wait_until

@@ -3,11 +3,11 @@
 import pytest
 
 from dura import Context
-from dura.monitor.cells import plain
-from dura.monitor.problems.verdict import problems, with_verdict
-from dura.monitor.task.why import task_advice
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import problems, with_verdict
+from dura.monitor.task.explain import task_advice
 from dura.records import Want
-from dura.store.settle import give_back
+from dura.store.claims.settle import give_back
 from monitor import running_shop
 from support.claims import claim
 from support.pools import seen

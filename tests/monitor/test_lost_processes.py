@@ -7,14 +7,14 @@ from datetime import timedelta
 import pytest
 
 from dura import DurableEngine
-from dura.monitor.cells import plain
-from dura.monitor.lists.workers import without_ended
-from dura.monitor.problems.verdict import alarms, problems, with_verdict
+from dura.monitor.format.cells import plain
+from dura.monitor.lists.store.workers import without_ended
+from dura.monitor.problems.collect import alarms, problems, with_verdict
 from dura.records import Want
-from dura.records.pools import lost_lately
-from dura.store import pools
+from dura.records.monitor.pools import lost_lately
+from dura.store.claims import pool_registry
+from dura.workers.background.pool_heartbeat import Registration
 from dura.workers.pool_state import WorkerOptions
-from dura.workers.registration import Registration
 from support.clocks import ManualClock
 from support.pools import seen
 from support.waiting import wait_until
@@ -77,7 +77,7 @@ def test_a_process_is_lost_for_an_hour_unless_it_was_asked_to_stop(engine, clock
     start(locks=False).ask_to_stop()
     start(locks=False).registration.stop()
     assert lost(engine) == []
-    clock.advance(pools.SILENT_SECONDS + 1)
+    clock.advance(pool_registry.SILENT_SECONDS + 1)
     assert lost(engine) == [1]
     clock.advance(3_600)
     assert lost(engine) == []
@@ -130,7 +130,7 @@ def test_a_rolling_deploy_loses_no_process_even_if_it_kills_after_the_grace(
 def test_clean_stops_do_not_push_out_the_rows_of_lost_processes(
     engine, clock: ManualClock, start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pools, "_KEPT_ALIKE", 1)
+    monkeypatch.setattr(pool_registry, "_KEPT_ALIKE", 1)
     oldest = start()
     for _ in range(3):
         start(locks=False).registration.stop()
@@ -146,7 +146,7 @@ def test_clean_stops_do_not_push_out_the_rows_of_lost_processes(
 def test_a_survivor_notices_a_death_without_a_successor(engine, clock: ManualClock, start) -> None:
     survivor = start()
     start().kill()
-    clock.advance(pools.HEARTBEAT_SECONDS)
+    clock.advance(pool_registry.HEARTBEAT_SECONDS)
     survivor.registration.renew()
     assert lost(engine) == [2]
     clock.advance(3 * 3_600)
@@ -191,7 +191,7 @@ def test_status_only_counts_the_workers_that_have_ended_and_hold_no_run(
         engine.spawn_task(name="job", params=None)
         engine.complete_run(run_id=engine.claim_task(worker_id=worker_id).run_id, result=None)
     assert listed() == ("Workers", ["w1", "w2", "w3"])
-    clock.advance(pools.SILENT_SECONDS + 1)
+    clock.advance(pool_registry.SILENT_SECONDS + 1)
     assert listed() == ("Workers, not showing 2 that have ended", ["w3"])
     engine.spawn_task(name="job", params=None)
     engine.claim_task(worker_id="w1")

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from dura import Dura, DurableEngine, Monitor
-from dura.monitor.cells import plain
-from dura.monitor.problems import workers
-from dura.monitor.problems.verdict import problems, with_verdict
+from dura.monitor.format.cells import plain
+from dura.monitor.problems import worker_problems
+from dura.monitor.problems.collect import problems, with_verdict
 from dura.records import Want
+from dura.workers.background.pool_heartbeat import Registration
 from dura.workers.pool_state import WorkerOptions
-from dura.workers.registration import Registration
 from support.clocks import ManualClock
 from support.pools import seen
 
@@ -105,7 +105,7 @@ def test_the_code_of_different_compilers_is_not_compared(
     engine: DurableEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     start(engine, 1, price())
-    monkeypatch.setattr("dura.app.declaring.code._PYTHON", "another")
+    monkeypatch.setattr("dura.app.definitions.code_checksums._PYTHON", "another")
     start(engine, 2, price(1.25))
     assert said(engine) == []
 
@@ -113,7 +113,7 @@ def test_the_code_of_different_compilers_is_not_compared(
 def test_the_checksum_does_not_depend_on_the_order_of_sets(tmp_path: Path) -> None:
     script = tmp_path / "shop.py"
     script.write_text(
-        f"from dura.app.declaring.code import code_checksum\n{SHOP.format(rate=1.2)}print(code_checksum(price))"
+        f"from dura.app.definitions.code_checksums import code_checksum\n{SHOP.format(rate=1.2)}print(code_checksum(price))"
     )
     first, second = (
         subprocess.check_output(
@@ -131,6 +131,6 @@ def test_definitions_are_read_again_only_when_the_pools_change(
     start(engine, 2, price(1.25))
     with Monitor(engine.database.address, clock=clock) as monitor:
         found = monitor.snapshot(Want(holdups=True, complete=True)).mixed_code
-        monkeypatch.delattr(workers, "task_origins")
+        monkeypatch.delattr(worker_problems, "task_origins")
         engine.spawn_task(name="price", params=None)
         assert monitor.snapshot(Want(holdups=True)).mixed_code == found != ()

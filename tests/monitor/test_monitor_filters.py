@@ -125,7 +125,7 @@ def test_tasks_that_match_are_counted_up_to_a_limit(
     ):
         assert count(line) == (len(found(monitor, line)), False)
     assert count("") == (None, False)
-    monkeypatch.setattr("dura.monitor.lists.search._MAX_COUNTED_TASKS", 2)
+    monkeypatch.setattr("dura.monitor.lists.tasks.filter_and_page._MAX_COUNTED_TASKS", 2)
     assert count("name:*") == (2, True)
 
 

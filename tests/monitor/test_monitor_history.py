@@ -8,7 +8,7 @@ import pytest
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.records.requests import Period
+from dura.records.monitor.queries import Period
 from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import Address, rows

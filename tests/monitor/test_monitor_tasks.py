@@ -12,7 +12,7 @@ from dura import DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.errors import InvalidValue
 from dura.monitor import Monitor
 from dura.records import TASK_SORTS, TaskDetail, TaskPage, TaskQuery, TaskRow, Want
-from dura.store.held import note_activity
+from dura.store.claims.fencing import note_activity
 from monitor import monitored
 from monitor.monitored import park
 from support.claims import claim, started

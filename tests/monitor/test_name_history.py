@@ -7,11 +7,11 @@ import pytest
 
 from dura import DurableEngine, InvalidValue
 from dura.monitor import Monitor
-from dura.monitor.lists.history import plots
+from dura.monitor.lists.store.name_charts import plots
 from dura.records import History, HistoryQuery, Want
-from dura.records.requests import HistoryPeriod
-from dura.workers.backfill import add_stopped_pool
-from dura.workers.jobs import Recorder
+from dura.records.monitor.queries import HistoryPeriod
+from dura.workers.background.periodic_jobs import Recorder
+from dura.workers.fake_statistics import add_stopped_pool
 from support.claims import claim
 from support.clocks import ManualClock
 from support.series import HOUR, bad_deploys, living_pool, period, record

@@ -3,7 +3,7 @@
 import pytest
 
 from dura import Context, Dura, GiveUp, process_task
-from dura.monitor.problems.failures import failure_problems
+from dura.monitor.problems.failed_tasks import failure_problems
 from dura.records import Want
 from support.pools import seen
 

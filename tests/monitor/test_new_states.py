@@ -5,11 +5,11 @@ import re
 import pytest
 
 from dura import Context, Step
-from dura.monitor.cells import plain
-from dura.monitor.lists.tasks import tasks_with
-from dura.monitor.table import CellContext
-from dura.monitor.task.family import family_progress
-from dura.monitor.task.why import task_sentence
+from dura.monitor.format.cells import plain
+from dura.monitor.format.table import CellContext
+from dura.monitor.lists.tasks.tasks import tasks_with
+from dura.monitor.task.explain import task_sentence
+from dura.monitor.task.relatives import family_progress
 from dura.records import TaskQuery, Want
 from monitor import sites
 

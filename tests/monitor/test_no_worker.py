@@ -5,13 +5,13 @@ from datetime import timedelta
 import pytest
 
 from dura import Dura, DurableEngine, Expect
-from dura.monitor.cells import plain
-from dura.monitor.documents import status_document
-from dura.monitor.problems.verdict import problems, verdict, with_verdict
+from dura.monitor.format.cells import plain
+from dura.monitor.format.json_output import status_document
+from dura.monitor.problems.collect import problems, verdict, with_verdict
 from dura.records import Snapshot, Want
-from dura.store.pools import SILENT_SECONDS
+from dura.store.claims.pool_registry import SILENT_SECONDS
+from dura.workers.background.pool_heartbeat import Registration
 from dura.workers.pool_state import WorkerOptions
-from dura.workers.registration import Registration
 from support.claims import claim
 from support.clocks import ManualClock
 from support.pools import seen

@@ -3,8 +3,8 @@
 import pytest
 
 from dura import Dura, Monitor
+from dura.monitor.problems.collect import problems, with_verdict
 from dura.monitor.problems.problem import Severity
-from dura.monitor.problems.verdict import problems, with_verdict
 from dura.records import Want
 from dura.testing import Sandbox
 

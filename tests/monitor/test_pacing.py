@@ -12,8 +12,8 @@ from dura import (
 )
 from dura.base.clock import system_clock
 from dura.cli import main as dura
-from dura.monitor.cells import plain
-from dura.monitor.task.why import advice
+from dura.monitor.format.cells import plain
+from dura.monitor.task.explain import advice
 from dura.records import Want
 from dura.redaction import MARK
 from monitor import sites

@@ -9,10 +9,10 @@ import pytest
 
 from cli.shop import run_command
 from dura import Dura, DurableEngine
-from dura.app.dry_run.survey import replay_tasks
+from dura.app.dry_run.check_deploy import replay_tasks
 from dura.errors import InvalidValue
 from dura.filters import parse, to_line
-from dura.filters.writing import quoted, why_nothing
+from dura.filters.formatter import quoted, why_nothing
 from dura.monitor import Monitor
 from dura.records import Condition, TaskQuery, Want
 from dura.redaction import Redaction

@@ -5,11 +5,11 @@ import itertools
 import pytest
 
 from dura import Context, Dura
-from dura.monitor.cells import plain
-from dura.monitor.problems.verdict import alarms, problems, with_verdict
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import alarms, problems, with_verdict
 from dura.records import Want
-from dura.store.series import DAY, HOUR
-from dura.workers.jobs import Recorder
+from dura.store.statistics.time_series import DAY, HOUR
+from dura.workers.background.periodic_jobs import Recorder
 from support.pools import seen
 from support.sandboxes import sandbox_on
 

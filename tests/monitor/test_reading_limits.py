@@ -5,9 +5,9 @@ from datetime import timedelta
 import pytest
 
 from dura import Context, GiveUp, Limit, process_task
-from dura.monitor.problems.verdict import alarms, with_verdict
+from dura.monitor.problems.collect import alarms, with_verdict
 from dura.records import Want
-from dura.store.series import Durations, Period, replace_periods
+from dura.store.statistics.time_series import Durations, Period, replace_periods
 from monitor import sites
 from support.waiting import wait_until
 
@@ -141,7 +141,7 @@ def test_an_unknown_name_is_found(crowd):
 
 
 def test_a_missed_deadline_is_found_before_later_waits(site, monkeypatch):
-    monkeypatch.setattr("dura.monitor.problems.holdups._MAX_RATE_WAITS", 5)
+    monkeypatch.setattr("dura.monitor.problems.blocked_tasks._MAX_RATE_WAITS", 5)
 
     @site.app.task(name="wait")
     def wait(ctx: Context) -> None:
@@ -184,7 +184,7 @@ def test_many_failures_of_one_name_do_not_hide_earlier_ones_of_another(site, err
 
 
 def test_the_search_behind_an_alarm_is_bounded(site, monkeypatch):
-    monkeypatch.setattr("dura.monitor.problems.failures._MAX_SEARCHED_TASKS", MANY)
+    monkeypatch.setattr("dura.monitor.problems.failed_tasks._MAX_SEARCHED_TASKS", MANY)
     for error in ["EOFError", *["KeyError"] * MANY, "OSError", *["KeyError"] * MANY]:
         fail(site, error)
     assert {each.key for each in alarms(site.problems())} == {"KeyError", "OSError"}
@@ -210,9 +210,9 @@ def test_a_failure_is_found_before_the_children_of_an_acknowledged_parent(site):
 
 @pytest.mark.parametrize("limit", ["_MAX_SEARCHED_KEYS", "_MAX_SEARCHED_ROWS"])
 def test_a_search_that_ends_early_says_so(crowd, monkeypatch, limit):
-    monkeypatch.setattr(f"dura.monitor.problems.suspects.{limit}", MANY)
+    monkeypatch.setattr(f"dura.monitor.problems.find_candidates.{limit}", MANY)
     assert truncated(crowd) == ()
-    monkeypatch.setattr(f"dura.monitor.problems.suspects.{limit}", MANY - 1)
+    monkeypatch.setattr(f"dura.monitor.problems.find_candidates.{limit}", MANY - 1)
     assert truncated(crowd) == ("holdups",)
 
 

@@ -10,13 +10,13 @@ import pytest
 
 from dura import Context, Dura, RetryStrategy
 from dura.cli import main as dura
-from dura.monitor.cells import plain
-from dura.monitor.problems.verdict import alarms, headline, problems, verdict, with_verdict
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import alarms, headline, problems, verdict, with_verdict
 from dura.records import Want
-from dura.store import series
-from dura.workers.jobs import Recorder
+from dura.store.statistics import time_series
+from dura.workers.background.periodic_jobs import Recorder
+from dura.workers.background.pool_heartbeat import Registration
 from dura.workers.pool_state import WorkerOptions
-from dura.workers.registration import Registration
 from support.claims import claim
 from support.pools import seen
 from support.sandboxes import sandbox_on
@@ -49,8 +49,10 @@ class Site:
         self.recorder.turn()
 
     def totals(self, name="mail"):
-        found = self.engine.database.read(lambda db: db.execute(series.LATEST, (name, "", 9_999)).fetchall())
-        return series.merged(series.periods_of(found))
+        found = self.engine.database.read(
+            lambda db: db.execute(time_series.LATEST, (name, "", 9_999)).fetchall()
+        )
+        return time_series.merged(time_series.periods_of(found))
 
     def look(self):
         return seen(self.engine, with_verdict(Want()))
@@ -142,11 +144,13 @@ def test_the_series_stay_bounded_and_a_name_that_has_gone_is_forgotten(site, pat
 
 
 def test_old_minutes_become_hours_that_keep_their_sums():
-    now = 30 * series.DAY
-    minutes = [series.Period(at - 60, at, completed=2, owed=1) for at in range(20 * 86_400, int(now) + 1, 60)]
-    kept = series.rolled_up(minutes, now)
+    now = 30 * time_series.DAY
+    minutes = [
+        time_series.Period(at - 60, at, completed=2, owed=1) for at in range(20 * 86_400, int(now) + 1, 60)
+    ]
+    kept = time_series.rolled_up(minutes, now)
     assert len(kept) == 180 + 9 * 24 - 3
-    assert (series.merged(kept).completed, series.merged(kept).owed) == (2 * 9 * 24 * 60, 1)
+    assert (time_series.merged(kept).completed, time_series.merged(kept).owed) == (2 * 9 * 24 * 60, 1)
 
 
 def test_recording_goes_on_after_the_clock_was_set_back_or_its_notes_were_damaged(site, path):
@@ -547,7 +551,7 @@ def test_a_daily_task_that_does_not_start_or_keeps_failing_has_a_symptom_that_da
     for _ in range(5):
         site.spawn()
         site.complete(seconds=5)
-        for seconds in (60, series.DAY):
+        for seconds in (60, time_series.DAY):
             site.minute(seconds)
             assert site.symptoms() == []
     site.spawn(retry=RetryStrategy(kind="fixed", base_seconds=120, jitter_factor=0), max_attempts=99)

@@ -5,8 +5,8 @@ from contextlib import ExitStack, closing
 import pytest
 
 from dura import Dura, Every
-from dura.monitor.cells import plain
-from dura.monitor.problems.verdict import problems, with_verdict
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import problems, with_verdict
 from dura.records import AuditQuery, Want
 from support.pools import hurry, seen
 from support.waiting import wait_until

@@ -8,12 +8,12 @@ import pytest
 from cli.shop import run_command
 from dura import Context, GiveUp
 from dura.filters import parse
-from dura.monitor.cells import plain
-from dura.monitor.documents import status_document, written
-from dura.monitor.lists.queues import COUNTS, QUEUES
-from dura.monitor.summary import summary
+from dura.monitor.format.cells import plain
+from dura.monitor.format.json_output import status_document, written
+from dura.monitor.lists.store.queues import COUNTS, QUEUES
+from dura.monitor.store_summary import summary
 from dura.records import FailureKey, Want
-from dura_tui.filter_line import total
+from dura_tui.widgets.filter_line import total
 from monitor import sites
 from support.stores import plain as connected
 

@@ -7,8 +7,8 @@ from queue import Queue
 import pytest
 
 from dura import AsyncContext, Context
-from dura.monitor.cells import plain
-from dura.monitor.task.why import sentence
+from dura.monitor.format.cells import plain
+from dura.monitor.task.explain import sentence
 from monitor.incidents import Shop
 from support.pools import hurry
 from support.waiting import wait_until

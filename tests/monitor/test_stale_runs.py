@@ -9,12 +9,12 @@ from datetime import timedelta
 import pytest
 
 from dura import Dura, DurableEngine, Monitor, run_workers
-from dura.monitor.cells import plain
-from dura.monitor.lists.runs import LEASES
-from dura.monitor.lists.workers import WORKERS
+from dura.monitor.format.cells import plain
+from dura.monitor.format.table import CellContext
+from dura.monitor.lists.store.workers import WORKERS
+from dura.monitor.lists.tasks.leases_and_sleepers import LEASES
+from dura.monitor.problems.collect import alarms, problems, with_verdict
 from dura.monitor.problems.problem import Kind, Severity
-from dura.monitor.problems.verdict import alarms, problems, with_verdict
-from dura.monitor.table import CellContext
 from dura.records import Cause, Want
 from support.stores import rows
 from support.waiting import wait_until

@@ -5,10 +5,10 @@ from itertools import count
 import pytest
 
 from dura import Context, Dura
-from dura.monitor.cells import plain
-from dura.monitor.problems.verdict import problems
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import problems
 from dura.records import Want
-from dura.workers.jobs import Recorder
+from dura.workers.background.periodic_jobs import Recorder
 from support.pools import seen
 from support.sandboxes import sandbox_on
 

@@ -6,9 +6,9 @@ import pytest
 
 from dura import DurableEngine
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
-from dura.monitor.problems.verdict import with_verdict
-from dura.monitor.problems.workers import takeovers
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import with_verdict
+from dura.monitor.problems.worker_problems import takeovers
 from dura.records import Want
 from support.clocks import ManualClock
 from support.stores import Address

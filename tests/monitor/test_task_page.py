@@ -8,12 +8,12 @@ import pytest
 
 from dura import AsyncContext, Context, GiveUp, RetryStrategy, Step, process_task
 from dura.cli import main as dura
-from dura.monitor.cells import plain
+from dura.monitor.format.cells import plain
+from dura.monitor.format.format_values import at
 from dura.monitor.task.error import error_lines
+from dura.monitor.task.explain import predicate, task_advice
+from dura.monitor.task.header import summary, why_lines
 from dura.monitor.task.page import page_facts
-from dura.monitor.task.summary import summary, why_lines
-from dura.monitor.task.why import predicate, task_advice
-from dura.monitor.text import at
 from dura.records import Cause, StackFrame, StepInProgress, Want
 from monitor import sites
 from support.stalled import throw

@@ -1,6 +1,6 @@
 """Hundreds of messages on a topic that their task does not read are a warning."""
 
-from dura.monitor.problems.verdict import alarms, problems, with_verdict
+from dura.monitor.problems.collect import alarms, problems, with_verdict
 from dura.records import Want
 from support.chats import Chat
 from support.pools import seen

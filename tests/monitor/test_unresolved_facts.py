@@ -5,11 +5,11 @@ from datetime import timedelta
 import pytest
 
 from dura import Dura, Every
-from dura.monitor.cells import plain
-from dura.monitor.problems.verdict import alarms, problems, with_verdict
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import alarms, problems, with_verdict
 from dura.records import Want
-from dura.store import schedules
-from dura.store.due import make_due
+from dura.store.claims.wake_due_runs import make_due
+from dura.store.scheduling import schedules
 from monitor.monitored import finish_step
 from support.claims import claim
 from support.pools import seen

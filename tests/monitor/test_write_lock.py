@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from dura.cli import main as dura
-from dura.monitor.cells import plain
+from dura.monitor.format.cells import plain
 from monitor import lock_watcher
 from monitor.lock_watcher import LONG
 from support.stores import lock_out
@@ -44,7 +44,7 @@ def test_a_monitor_that_is_closed_between_its_looks_still_follows_a_lock(watcher
 
 def test_a_single_check_watches_a_lock_that_seems_old(watcher, path, monkeypatch, capsys):
     # Any real time is long, and none passes on the stopwatch until the check waits.
-    monkeypatch.setattr("dura.records.write_faults.LONG_LOCK_SECONDS", 1e-9)
+    monkeypatch.setattr("dura.records.monitor.write_faults.LONG_LOCK_SECONDS", 1e-9)
     with lock_out(path):
         assert dura(["status", str(path), "--check"]) == 2
     assert capsys.readouterr().out.startswith("CRITICAL: the store cannot be written: ")

@@ -7,11 +7,11 @@ import pytest
 
 from dura import ActionRefused, Monitor
 from dura.base.states import OutcomeKind
-from dura.monitor.cells import plain
+from dura.monitor.format.cells import plain
 from dura.monitor.task.page import page_facts
 from dura.records import Want
-from dura.records.outcomes import Stored
-from dura.store.outcomes import write
+from dura.records.step_outcomes import Stored
+from dura.store.steps.checkpoint_rows import write
 from support.claims import started
 from support.stores import rows
 

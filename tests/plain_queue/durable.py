@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from dura import Context, Dura, GiveUp, RetryStrategy, current_context
-from dura.base.address import is_server
+from dura.base.store_address import is_server
 from dura.testing import Sandbox
 from plain_queue.faults import Fault, WorkerGone
 from support.stores import own_connection

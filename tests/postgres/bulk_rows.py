@@ -5,9 +5,9 @@ from contextlib import closing
 from typing import Final
 
 from dura import DurableEngine
-from dura.db import counts
+from dura.db.postgres.connect import Server
 from dura.db.postgres.connection import LONG_ANSWER_SECONDS
-from dura.db.postgres.server import Server
+from dura.db.tables import task_counters
 
 _FAR: Final = "'2099' || substr(at, 5)"
 _BEGUN: Final = {"claimed_by": "'bulk'", "claim_token": "1", "started_at": "at"}
@@ -84,7 +84,7 @@ def add(address: str, rows: Mapping[str, int]) -> None:
             done += count
         connection.commit()
     with closing(DurableEngine(address)) as engine:
-        engine.database.write(counts.rebuild)
+        engine.database.write(task_counters.rebuild)
 
 
 def _insert(table: str, values: Mapping[str, str]) -> str:

@@ -51,7 +51,7 @@ class KeptSessions:
         """Inside the block, dura takes its sessions from here, and leaves them here."""
         with pytest.MonkeyPatch.context() as patch:
             driver = SimpleNamespace(connect=self._connect, Error=psycopg.Error)
-            patch.setattr("dura.db.postgres.server.psycopg", driver)
+            patch.setattr("dura.db.postgres.connect.psycopg", driver)
             patch.setattr(ServerConnection, "close", lambda connection: self._keep(connection))
             yield
         self.close()

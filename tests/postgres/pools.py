@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from dura import DurableEngine, run_workers
-from dura.workers.executor import Handler
+from dura.workers.run_handler import Handler
 from support.waiting import wait_until
 
 HOUR: Final = 3600

@@ -19,12 +19,12 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
 from dura import DurableEngine
-from dura.db.damage import TABLES
+from dura.db.damaged_values import TABLES
 from dura.db.postgres.binding import Bound
+from dura.db.postgres.connect import Server
 from dura.db.postgres.connection import Rows, ServerConnection
-from dura.db.postgres.server import Server
-from dura.db.postgres.transaction import lock_store
-from dura.db.schema_version import VERSION
+from dura.db.postgres.row_locks import lock_store
+from dura.db.tables.schema_version import VERSION
 
 _IS_ROOT: Final = sys.platform != "win32" and os.geteuid() == 0
 

@@ -12,7 +12,7 @@ import psycopg
 import pytest
 
 from dura import CommitUnknown, Dura, StoreBusy, TransactionError
-from dura.db.postgres import application
+from dura.db.shared_transactions import postgres_app_statements
 from postgres.hosted import POOLED, pgbouncer
 from postgres.proxy import Proxy
 from postgres.server import LocalServer
@@ -157,14 +157,14 @@ def test_a_statement_may_only_look_like_the_end_of_the_transaction(app: Dura) ->
 @pytest.fixture
 def answers(monkeypatch: pytest.MonkeyPatch) -> list[set[int] | None]:
     """What the server says about its sessions. It is asked without delay."""
-    answers, ask = [], application._Questions.working_sessions
+    answers, ask = [], postgres_app_statements._Questions.working_sessions
 
     def noted(*arguments: Any) -> set[int] | None:
         answers.append(answer := ask(*arguments))
         return answer
 
-    monkeypatch.setattr(application._Questions, "working_sessions", noted)
-    monkeypatch.setattr(application, "_ASK_SECONDS", 0)
+    monkeypatch.setattr(postgres_app_statements._Questions, "working_sessions", noted)
+    monkeypatch.setattr(postgres_app_statements, "_ASK_SECONDS", 0)
     return answers
 
 
@@ -178,7 +178,7 @@ def test_a_statement_or_commit_that_gets_no_answer_ends_with_an_error(
     def hang(message: bytes) -> Any:
         if text.encode() not in message:
             return None
-        monkeypatch.setattr(application, "ANSWER_SECONDS", 0)
+        monkeypatch.setattr(postgres_app_statements, "ANSWER_SECONDS", 0)
         over.wait(90)
         return "before"
 
@@ -210,7 +210,7 @@ def test_a_slow_statement_is_waited_for(
 
     with ExitStack() as stack:
         if way == "full pooler":
-            monkeypatch.setattr(application, "_REPLY_SECONDS", 0)
+            monkeypatch.setattr(postgres_app_statements, "_REPLY_SECONDS", 0)
         if way != "direct":
             stack.enter_context(pgbouncer(server, user="dura", sessions=2 if way == "pooler" else 1))
         slow = Dura(app.path + ("" if way == "direct" else POOLED))
@@ -223,6 +223,6 @@ def test_a_slow_statement_is_waited_for(
             before = len(answers)
             wait_until(lambda: len(answers) > before + 1)
             with monkeypatch.context() as patch:
-                patch.setattr(application, "ANSWER_SECONDS", 0.001)
+                patch.setattr(postgres_app_statements, "ANSWER_SECONDS", 0.001)
                 wait_until(lambda: len(answers) > before + 4 or result.done())
         assert result.result() == [("done",)]

@@ -11,12 +11,15 @@ import psycopg
 import pytest
 
 from dura import Context, Dura, DurableEngine, EngineError, Every, Limit, Notice, process_task
-from dura.app.maintenance import Cleaner
-from dura.app.scheduling import Scheduler
-from dura.base.reserved import LIMIT_EVENT
-from dura.store import deadlines, messages, removal, schedules
-from dura.workers import jobs
-from dura.workers.jobs import Offering
+from dura.app.periodic_jobs import Cleaner
+from dura.app.scheduler import Scheduler
+from dura.base.reserved_names import LIMIT_EVENT
+from dura.store.claims import deadlines
+from dura.store.maintenance import delete_in_batches
+from dura.store.scheduling import schedules
+from dura.store.waits import messages
+from dura.workers.background import periodic_jobs
+from dura.workers.background.periodic_jobs import Offering
 from postgres.server import LocalServer
 from support.claims import claim
 from support.clocks import ManualClock
@@ -27,9 +30,9 @@ LONG = Random(0).randbytes(2000).hex()
 
 @pytest.fixture
 def app(engine: DurableEngine, monkeypatch: pytest.MonkeyPatch) -> Dura:
-    monkeypatch.setattr(jobs, "_LATE_SECONDS", 0)
+    monkeypatch.setattr(periodic_jobs, "_LATE_SECONDS", 0)
     monkeypatch.setattr(messages, "OFFER_BATCH", 2)
-    for module in (schedules, removal):
+    for module in (schedules, delete_in_batches):
         monkeypatch.setattr(module, "BATCH", 2)
     app = Dura(engine.db_path)
     app.use(engine)
@@ -82,7 +85,7 @@ def test_a_deadline_is_kept_behind_a_full_batch_of_locked_tasks(app, connection,
     for handle in locked:
         app.using(connection).send(handle, 1)
     clock.advance(10)
-    watch = jobs.DeadlineWatch(app.engine)
+    watch = periodic_jobs.DeadlineWatch(app.engine)
     turns(watch.turn)
     assert (locked[0].status(), other.status()) == ("pending", "failed")
     connection.commit()
@@ -101,7 +104,7 @@ def test_a_late_task_that_is_refused_is_reported_and_keeps_its_undo_steps(app, c
     with app.workers(1):
         bad = order.spawn()
         wait_until(lambda: bad.status() == "sleeping")
-    other, watch = order.spawn(), jobs.DeadlineWatch(app.engine)
+    other, watch = order.spawn(), periodic_jobs.DeadlineWatch(app.engine)
     clock.advance(10)
     with refusing(app, bad.task_id, "pending"):
         turns(watch.turn)
@@ -121,7 +124,7 @@ def test_a_task_fails_although_its_notice_cannot_be_stored(app, clock: ManualClo
     late = app.task(name="job", deadline=5)(lambda: None).spawn()
     app.register_rules()
     clock.advance(10)
-    turns(jobs.DeadlineWatch(app.engine).turn)
+    turns(periodic_jobs.DeadlineWatch(app.engine).turn)
     assert late.status() == "failed"
     assert f"task {late.task_id} should cause a notice" in caplog.text
     assert "but the notice task cannot be spawned" in caplog.text

@@ -20,8 +20,8 @@ from dura import (
     StoreError,
     Transaction,
 )
+from dura.db.postgres.connect import Server
 from dura.db.postgres.connection import ServerConnection
-from dura.db.postgres.server import Server
 from postgres.pools import HOUR, pool, reaches, spawn
 from postgres.proxy import Proxy, When
 from postgres.server import LocalServer
@@ -266,8 +266,8 @@ def test_the_timeout_of_a_result_does_not_wait_for_the_server(proxy, monkeypatch
 
     app = Dura(proxy.address)
     app.use(DurableEngine(proxy.address, busy_timeout_ms=86_400_000))
-    monkeypatch.setattr("dura.app.joining.is_done", pass_in_an_outage)
-    monkeypatch.setattr("dura.app.endings._IDLE_SECONDS", 0)
+    monkeypatch.setattr("dura.app.client.wait_for_result.is_done", pass_in_an_outage)
+    monkeypatch.setattr("dura.app.client.completion_watcher._IDLE_SECONDS", 0)
     with closing(app.engine):
         with pytest.raises(EventTimeout):
             app.task(name="report")(lambda: None).spawn().result(timeout=timeout)

@@ -8,9 +8,9 @@ import psycopg
 import pytest
 
 from dura import AsyncContext, Dura, DurableEngine, InvalidValue, StoreBusy, StoreError, TransactionError
-from dura.app import serving
+from dura.app import start_pools
+from dura.db.postgres.connect import Server
 from dura.db.postgres.connection_pool import give_back
-from dura.db.postgres.server import Server
 from dura.workers.pool import prepare_pool
 from postgres.pools import pool, reaches, spawn
 from support.stores import own_connection, rows
@@ -60,7 +60,7 @@ def test_leases_are_renewed_while_all_other_connections_are_taken(path):
         assert done.wait(60)
 
     handle, shares = job.spawn(), app.engine.database._pool.shares
-    options = serving.worker_options(
+    options = start_pools.worker_options(
         app, stop_event=(stop := threading.Event()), concurrency=1, claim_timeout_secs=2
     )
     thread = threading.Thread(target=prepare_pool(options, 1, handle_signals=False))

@@ -30,16 +30,17 @@ from dura import (
     RetryAfter,
     StoreMoved,
 )
-from dura.app.scheduling import Scheduler
-from dura.base.address import is_server
+from dura.app.scheduler import Scheduler
+from dura.base.store_address import is_server
 from dura.db.backend import Backend
-from dura.db.damage import columns_of
-from dura.db.sqlite.versions import newest_schema
-from dura.store import series, turns
-from dura.store.audit import Actor
-from dura.store.copy import Copy
-from dura.store.current import claim_of
-from dura.workers.executor import process_task, run_handler
+from dura.db.damaged_values import columns_of
+from dura.db.sqlite.schema.versions import newest_schema
+from dura.store.claims import settle_and_claim
+from dura.store.claims.claim import claim_of
+from dura.store.maintenance.copy_store import Copy
+from dura.store.operators.audit_log import Actor
+from dura.store.statistics import time_series
+from dura.workers.run_handler import process_task, run_handler
 from dura_tui.app import DuraApp
 from postgres import moving_app
 from postgres.server import LocalServer
@@ -227,8 +228,8 @@ def test_the_history_of_steps_arrives_and_their_keys_stay(
         stalled.branching(source, clock.advance)
         stalled.with_changed_question(source)
         task_id, app = stalled.begin(source, bill)
-        minute = series.Period(60.0, 120.0, completed=1, ran=series.Durations({4: 1}))
-        source.database.write(partial(series.replace_periods, name="bill", before=[], after=[minute]))
+        minute = time_series.Period(60.0, 120.0, completed=1, ran=time_series.Durations({4: 1}))
+        source.database.write(partial(time_series.replace_periods, name="bill", before=[], after=[minute]))
     before = content(pair[0])
     copied = dura("copy", *pair, "--json").json["rows"]
     assert (copied["dura_calls"], copied["dura_failed_calls"], copied["dura_series"]) == (8, 2, 1)
@@ -344,7 +345,7 @@ def test_a_handler_that_a_copy_refuses_keeps_its_attempt(dura: Command, pair: Pa
         )
         assert settlement is not None
         dura("copy", pair[0], "--abort")
-        turns.settle(engine.database, settlement)
+        settle_and_claim.settle(engine.database, settlement)
         assert claim(engine).run_id == task.run_id
 
 

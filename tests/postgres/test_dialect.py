@@ -5,10 +5,10 @@ from contextlib import closing
 from typing import Final
 
 from dura import DurableEngine
-from dura.base.letters import search
-from dura.db.damage import TABLES, columns_of
+from dura.base.text.case_folding import search
+from dura.db.damaged_values import TABLES, columns_of
 from dura.db.postgres.dialect import SPELLINGS, translate
-from dura.db.sqlite.versions import newest_schema
+from dura.db.sqlite.schema.versions import newest_schema
 from support.stores import rows
 
 QUERIES: Final = [

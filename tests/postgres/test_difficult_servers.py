@@ -6,9 +6,9 @@ from contextlib import closing
 import pytest
 
 from dura import Dura, DurableEngine
+from dura.db.postgres.connect import Server
 from dura.db.postgres.connection_pool import ConnectionPool
-from dura.db.postgres.faults import Unreachable, unreachable
-from dura.db.postgres.server import Server
+from dura.db.postgres.translate_errors import Unreachable, unreachable
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
 from postgres.pools import HOUR, pool, spawn

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine
-from dura.db.postgres import shield
+from dura.db.postgres import uninterruptible_commit
 from dura.db.postgres.connection import ServerConnection
 from dura.db.postgres.connection_pool import ConnectionPool
 from dura.db.write_queue import WriteQueue
@@ -42,7 +42,7 @@ class Caller(ThreadPoolExecutor):
 
 @pytest.fixture
 def caller(engine: DurableEngine, monkeypatch: pytest.MonkeyPatch) -> Iterator[Caller]:
-    monkeypatch.setattr(shield, "_START_SECONDS", 60)
+    monkeypatch.setattr(uninterruptible_commit, "_START_SECONDS", 60)
     with Caller(monkeypatch) as thread:
         yield thread
 
@@ -101,7 +101,7 @@ def test_an_interrupted_read_frees_its_connection(
 def test_a_claim_is_made_if_no_thread_can_start(
     engine: DurableEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shield, "start_clean_up", bool)
-    monkeypatch.setattr(shield, "_START_SECONDS", 0)
+    monkeypatch.setattr(uninterruptible_commit, "start_clean_up", bool)
+    monkeypatch.setattr(uninterruptible_commit, "_START_SECONDS", 0)
     engine.spawn_task(name="job", params=0)
     assert engine.claim_task(worker_id="w") is not None

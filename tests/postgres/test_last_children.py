@@ -4,8 +4,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 from dura import DurableEngine
 from dura.db.settlement import Settlement
-from dura.store.claim import ClaimRequest
-from dura.store.turns import Turn, take_turns
+from dura.store.claims.claim_runs import ClaimRequest
+from dura.store.claims.settle_and_claim import Turn, take_turns
 from model.families import PARTS, Program
 from support.claims import claim
 from support.stores import rows

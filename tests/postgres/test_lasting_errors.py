@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from dura import AsyncContext, Context, Dura, Step, StepFailed, StoreError, TaskFailed
-from dura.store import insisting
+from dura.store.claims import outage_retry
 from postgres.pools import pool, reaches, spawn
 from support.kinds import both_kinds, task_of
 from support.stores import plain, rows
@@ -18,7 +18,7 @@ LARGE = "x" * 100_000
 
 @pytest.fixture(autouse=True)
 def _no_pauses(monkeypatch):
-    monkeypatch.setattr(insisting, "PAUSES", (0, 0))
+    monkeypatch.setattr(outage_retry, "PAUSES", (0, 0))
     monkeypatch.setattr("dura.app.execution.execution.retry_delay", lambda _: 0.0)
 
 

@@ -9,8 +9,8 @@ import psycopg
 import pytest
 
 from dura import ClaimedTask, DurableEngine
-from dura.db.postgres.server import Server
-from dura.db.postgres.sessions import NOTIFY_SECONDS
+from dura.db.postgres.connect import Server
+from dura.db.postgres.listen_and_liveness import NOTIFY_SECONDS
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
 from postgres.hosted import POOLED, pgbouncer

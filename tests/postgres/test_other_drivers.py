@@ -62,7 +62,7 @@ def test_the_first_use_creates_the_store_and_its_commit_notifies_workers(path, d
 
 @pytest.mark.parametrize("is_silent", [True, False])
 def test_a_session_recovers_from_a_lost_server(shop, server, path, driver, is_silent, monkeypatch):
-    from dura.db.postgres.foreign import ForeignConnection
+    from dura.db.shared_transactions.postgres_other_drivers import ForeignConnection
 
     has_failed, exchange = threading.Event(), ForeignConnection._exchange
 
@@ -158,7 +158,8 @@ def test_a_spawn_that_finds_its_connection_lost_renews_the_whole_pool(shop, path
 
 def test_a_spawn_works_without_the_private_names_of_asyncpg(shop, path, monkeypatch):
     monkeypatch.setattr(
-        "dura.db.postgres.foreign.ForeignConnection.options", lambda self: self._driver._renamed
+        "dura.db.shared_transactions.postgres_other_drivers.ForeignConnection.options",
+        lambda self: self._driver._renamed,
     )
     in_session(engine_on("asyncpg", path), lambda session: (spawn(shop, session), session.commit()))
     assert len(rows(path, "SELECT 1 FROM tasks")) == 1

@@ -20,13 +20,13 @@ from dura import DurableEngine, Monitor
 from dura.db.postgres import binding
 from dura.db.settlement import Settlement
 from dura.filters import parse
-from dura.monitor.lists import search  # noqa: F401 - `small_samples` only finds modules that are loaded.
-from dura.monitor.lists.tasks import StepTotals
+from dura.monitor.lists.tasks import filter_and_page  # noqa: F401 - `small_samples` only finds modules that are loaded.
+from dura.monitor.lists.tasks.tasks import StepTotals
 from dura.records import Want
-from dura.records.outcomes import Stored
-from dura.store.claim import ClaimRequest
-from dura.store.turns import Turn, take_turns
-from dura.store.waking import wake_waiting
+from dura.records.step_outcomes import Stored
+from dura.store.claims.claim_runs import ClaimRequest
+from dura.store.claims.settle_and_claim import Turn, take_turns
+from dura.store.waits.wake_runs import wake_waiting
 from model.families import QUESTIONS, Program
 from postgres import bulk_rows
 from postgres.server import LocalServer
@@ -173,7 +173,9 @@ def small_samples(monkeypatch: pytest.MonkeyPatch) -> None:
     """The monitor counts and sorts up to thousands of rows, which would be all of a store that is quick to fill."""
     monkeypatch.setattr(StepTotals, "_SAMPLE", 100)
     for name, module in list(sys.modules.items()):
-        if name.startswith(("dura.monitor.", "dura.store.measuring", "dura.store.baseline")):
+        if name.startswith(
+            ("dura.monitor.", "dura.store.statistics.backlog_queries", "dura.store.statistics.baseline")
+        ):
             for constant, value in vars(module).items():
                 is_count = re.match("_?(MAX_(?!.*(CHARS|BYTES|SECONDS))|SAMPLE|BATCH)", constant)
                 if is_count and isinstance(value, int):

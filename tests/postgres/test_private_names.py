@@ -7,9 +7,9 @@ from selectors import EVENT_READ, EVENT_WRITE
 import pytest
 from psycopg.waiting import Wait
 
-from dura.db.postgres import application
+from dura.db.postgres.connect import Server
 from dura.db.postgres.connection import ServerConnection
-from dura.db.postgres.server import Server
+from dura.db.shared_transactions import postgres_app_statements
 
 
 @pytest.fixture
@@ -34,10 +34,12 @@ def test_psycopg_holds_the_attribute_lock_during_a_statement(connection: ServerC
 def test_psycopg_waits_through_the_method_wait(
     connection: ServerConnection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    watched, watch = [], application._Silence.watch
-    monkeypatch.setattr(application._Silence, "watch", lambda *given: watched.append(given) or watch(*given))
+    watched, watch = [], postgres_app_statements._Silence.watch
+    monkeypatch.setattr(
+        postgres_app_statements._Silence, "watch", lambda *given: watched.append(given) or watch(*given)
+    )
     for call in (lambda: connection.driver.execute("SELECT 1"), connection.driver.commit):
-        application.bounded(connection, call)
+        postgres_app_statements.bounded(connection, call)
         assert watched
         watched.clear()
 

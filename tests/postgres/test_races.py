@@ -12,13 +12,14 @@ from typing import Final
 import pytest
 
 from dura import ActionRefused, ClaimedTask, Context, Dura, DurableEngine, GiveUp, StoreBusy, process_task
-from dura.db.postgres.transaction import ServerTransaction
+from dura.db.postgres.row_locks import ServerTransaction
 from dura.db.settlement import Settlement
 from dura.db.transaction import Transaction
-from dura.store import family_stop, schedules
-from dura.store.checkpoints import Holder
-from dura.store.claim import ClaimRequest
-from dura.store.held import NO_LONGER_HELD
+from dura.store.claims.claim_runs import ClaimRequest
+from dura.store.claims.fencing import NO_LONGER_HELD
+from dura.store.scheduling import schedules
+from dura.store.steps.checkpoints import Holder
+from dura.store.undo import stop_descendants
 from model.families import PARTS, Program
 from model.limits import spawn_limited
 from postgres.pools import HOUR, spawn
@@ -100,8 +101,8 @@ def test_a_requeue_of_a_child_and_the_undoing_of_its_parent_see_each_other(
     holder, outcomes = Holder(undoing.run_id, undoing.claim_token, undoing=True), set()
 
     def begin(tx: Transaction) -> None:
-        if family_stop.stop_or_sleep(tx, holder):
-            family_stop.note_undo_begins(tx, undoing.task_id)
+        if stop_descendants.stop_or_sleep(tx, holder):
+            stop_descendants.note_undo_begins(tx, undoing.task_id)
             outcomes.add("undo")
 
     def undo(engine: DurableEngine) -> None:

@@ -5,9 +5,9 @@ from contextlib import closing
 import pytest
 
 from dura import Dura, Limit
-from dura.app import serving
-from dura.db.work_signal import WorkSignal
-from dura.workers.jobs import SlotKeeper
+from dura.app import start_pools
+from dura.db.concurrency.work_signal import WorkSignal
+from dura.workers.background.periodic_jobs import SlotKeeper
 from support.stores import own_connection
 
 
@@ -19,7 +19,7 @@ def test_a_reserved_slot_wakes_no_worker_until_its_task_is_unlocked(engine, path
     app.use(engine)
     job = app.task(name="job", limit=Limit("crm", 1))(lambda: None)
     holder, *line = [job.spawn() for _ in range(3)]
-    keeper = SlotKeeper(serving.worker_options(app))
+    keeper = SlotKeeper(start_pools.worker_options(app))
     with closing(own_connection(path)) as own:
         app.using(own).cancel(line[0])
         holder.cancel()

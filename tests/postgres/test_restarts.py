@@ -11,8 +11,8 @@ import psycopg
 import pytest
 
 from dura import DurableEngine
-from dura.db.pool_numbers import pool_number
-from dura.db.postgres import sessions
+from dura.db.concurrency.pool_ids import pool_number
+from dura.db.postgres import listen_and_liveness
 from postgres.pools import HOUR, machine, reaches, spawn
 from postgres.server import LocalServer, Standby
 from soak.killer import Killer, Program, processes
@@ -113,7 +113,7 @@ def test_pools_follow_a_failover_to_a_synchronous_standby(own: LocalServer, tmp_
 def test_a_pool_that_is_slow_to_reconnect_is_not_taken_for_dead(
     own: LocalServer, monkeypatch: pytest.MonkeyPatch, cleanly: bool
 ) -> None:
-    monkeypatch.setattr(sessions, "RECONNECT_SECONDS", HOUR)
+    monkeypatch.setattr(listen_and_liveness, "RECONNECT_SECONDS", HOUR)
     address = own.new_address()
     engine = DurableEngine(address)
     with machine(address, "slow") as slow:
@@ -129,5 +129,5 @@ def test_a_pool_that_is_slow_to_reconnect_is_not_taken_for_dead(
         wait_until(lambda: database.living([number]) == {number: True})
     wait_until(lambda: database.living([number]) == {number: False})
     # One that never comes back is dead when its time is over.
-    monkeypatch.setattr(sessions, "RECONNECT_SECONDS", 0)
+    monkeypatch.setattr(listen_and_liveness, "RECONNECT_SECONDS", 0)
     assert database.living(["000000"]) == {"000000": False}

@@ -23,10 +23,10 @@ from dura import (
     StoreNotFound,
     StoreTooNew,
 )
-from dura.db import tables
-from dura.db.damage import columns_of
+from dura.db.damaged_values import columns_of
+from dura.db.postgres.connect import Server
 from dura.db.postgres.schema import script_folder
-from dura.db.postgres.server import Server
+from dura.db.tables import catalog
 from released.dumps import restore
 from support import conversations, forked, stalled
 from support.clocks import ManualClock
@@ -192,7 +192,7 @@ def test_an_upgrade_gives_the_new_table_the_owner_and_the_grants_of_the_others(p
         rows(path, statement)
     DurableEngine(path).close()
     rights = "SELECT relowner::regrole::text, unnest(relacl)::text FROM pg_class WHERE oid = '{}'::regclass ORDER BY 2"
-    added = [name for name, table in tables.ALL.items() if table.since > 7]
+    added = [name for name, table in catalog.ALL.items() if table.since > 7]
     for table, suffix in product(added, ("", "_rowid_seq")):
         assert rows(path, rights.format(f"{table}{suffix}")) == rows(
             path, rights.format(f"checkpoints{suffix}")

@@ -9,7 +9,7 @@ import pytest
 
 from dura import DurableEngine, Monitor, StoreError
 from dura.db.postgres import schema
-from dura.db.postgres.server import Server
+from dura.db.postgres.connect import Server
 from postgres.hosted import POOLED, pgbouncer
 from postgres.server import LocalServer
 from released.dumps import restore

@@ -8,9 +8,9 @@ import psycopg
 import pytest
 
 from dura import DurableEngine, StoreError
-from dura.db.pace import Pace
-from dura.db.postgres import connection, connection_pool, database, sessions
-from dura.db.postgres.server import Server
+from dura.db.concurrency.poll_backoff import Pace
+from dura.db.postgres import connection, connection_pool, database, listen_and_liveness
+from dura.db.postgres.connect import Server
 from postgres.pools import HOUR, pool, reaches, spawn
 from postgres.proxy import Proxy
 from postgres.server import LocalServer, Standby
@@ -20,8 +20,8 @@ from support.waiting import wait_until
 
 @pytest.fixture(autouse=True)
 def _frequent_checks(monkeypatch):
-    monkeypatch.setattr(sessions, "_ASK_SECONDS", 0.1)
-    monkeypatch.setattr(sessions, "_ASK_LISTENER_SECONDS", 0.1)
+    monkeypatch.setattr(listen_and_liveness, "_ASK_SECONDS", 0.1)
+    monkeypatch.setattr(listen_and_liveness, "_ASK_LISTENER_SECONDS", 0.1)
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ import pytest
 from psycopg.errors import InvalidParameterValue
 
 from dura import Context, Dura, Step, StoreError, TaskFailed
-from dura.db.postgres.faults import commit_unknown, unreachable
-from dura.store.insisting import is_outage
+from dura.db.postgres.translate_errors import commit_unknown, unreachable
+from dura.store.claims.outage_retry import is_outage
 from postgres.hosted import POOLED, pgbouncer
 from postgres.server import LocalServer
 from support.waiting import wait_until

@@ -9,17 +9,17 @@ import pytest
 
 from cli.shop import run_command, stock
 from dura import DurableEngine
-from dura.actions.events import Emit
+from dura.actions.event_actions import Emit
 from dura.base.clock import system_clock
-from dura.db.reading import ReadTransaction
+from dura.db.read_transaction import ReadTransaction
 from dura.errors import StoreBusy, StoreNotFound, StoreTooNew
 from dura.filters import parse
 from dura.monitor import Monitor
 from dura.records import StoreServer, Want
 from dura_tui import cli
-from dura_tui.actions.requests import Target
+from dura_tui.actions.selection import Target
 from dura_tui.app import DuraApp
-from dura_tui.preload import OVERVIEW
+from dura_tui.first_read import OVERVIEW
 from postgres.server import LocalServer, Standby
 from support.clocks import ManualClock
 from support.stores import dump, plain, rows
@@ -97,7 +97,7 @@ async def test_the_screen_goes_by_the_clock_of_the_server(
     def ahead() -> datetime:
         return system_clock() + timedelta(days=1)
 
-    for module in ("dura.base.checks", "dura.db.postgres.reading", "dura_tui.app"):
+    for module in ("dura.base.argument_checks", "dura.db.postgres.monitor_reader", "dura_tui.app"):
         monkeypatch.setattr(f"{module}.system_clock", ahead)
     app = DuraApp(path)
     async with app.run_test() as pilot:

@@ -6,12 +6,12 @@ from typing import Any, Final
 import pytest
 
 from dura import Dura, DurableEngine
-from dura.db import counts
 from dura.db.postgres.connection import Rows, ServerConnection
 from dura.db.statement import for_postgres
-from dura.store import check
-from dura.store.audit import Actor
-from dura.store.copy import Copy
+from dura.db.tables import task_counters
+from dura.store.maintenance import integrity_check
+from dura.store.maintenance.copy_store import Copy
+from dura.store.operators.audit_log import Actor
 from postgres.server import LocalServer
 from support.stores import plain
 
@@ -46,14 +46,14 @@ def test_statements_about_the_whole_store_have_no_timeout(
 
     engine.spawn_task(name="job", params=None)
     with plain(path) as connection:
-        connection.execute(counts.FORGET_TASKS)
+        connection.execute(task_counters.FORGET_TASKS)
     with (
         closing(DurableEngine(path + LIMITED)) as source,
         closing(DurableEngine(server.new_address() + LIMITED)) as target,
         monkeypatch.context() as patch,
     ):
         patch.setattr(ServerConnection, "execute", noting)
-        assert [finding.rule for finding in source.check(repair=True)] == [check.COUNTERS]
+        assert [finding.rule for finding in source.check(repair=True)] == [integrity_check.COUNTERS]
         Copy(source.database, target.database).run(Actor())
     assert seen == {(part, "0", "10min") for part in LONG}
 
@@ -61,7 +61,7 @@ def test_statements_about_the_whole_store_have_no_timeout(
 def test_the_timeouts_of_the_applications_transaction_stay(path: str, engine: DurableEngine) -> None:
     with plain(path) as connection:
         engine.spawn_task(name="job", params=None)
-        connection.execute(counts.FORGET_TASKS)
+        connection.execute(task_counters.FORGET_TASKS)
     app = Dura(path + LIMITED)
     with closing(app.engine), app.transaction() as tx:
         before = tx.execute(TIMEOUTS)

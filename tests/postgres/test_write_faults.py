@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dura import StoreBusy
-from dura.monitor.cells import plain as text_of
+from dura.monitor.format.cells import plain as text_of
 from monitor import lock_watcher
 from monitor.lock_watcher import LONG
 from support.stores import plain, rows
@@ -51,7 +51,7 @@ def test_a_locked_row_is_a_warning_only_if_a_writer_waits_for_it(watcher, engine
 
 @pytest.mark.parametrize("table", ["runs", "state"])
 def test_a_lock_that_keeps_the_monitor_out_is_named_in_its_error(watcher, path, monkeypatch, table):
-    monkeypatch.setattr("dura.db.postgres.reading._OPENING_LOCK_MS", 10)
+    monkeypatch.setattr("dura.db.postgres.monitor_reader._OPENING_LOCK_MS", 10)
     with plain(path) as session:
         pid = begin(session, f"LOCK {table}")
         with pytest.raises(StoreBusy, match=rf"Session {pid} \(psql\) holds a lock"):

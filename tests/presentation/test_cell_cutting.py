@@ -7,10 +7,10 @@ from rich.cells import cell_len
 from rich.text import Text
 
 from dura.monitor import Monitor
-from dura.monitor.cells import Cell, Name, cell, plain
-from dura.monitor.clipping import cut_cell, names_in
-from dura.monitor.printing import Page
-from dura.monitor.table import Column, Table
+from dura.monitor.format.cells import Cell, Name, cell, plain
+from dura.monitor.format.clipping import cut_cell, names_in
+from dura.monitor.format.print_tables import Page
+from dura.monitor.format.table import Column, Table
 from dura.records import Want
 from support.clocks import ManualClock
 from support.stores import Address

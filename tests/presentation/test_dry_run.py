@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from dura.monitor.cells import plain
-from dura.monitor.dry_run import report_cells, report_lines
+from dura.monitor.dry_run_report import report_cells, report_lines
+from dura.monitor.format.cells import plain
 from dura.records.dry_run import DeployReport, Finding, FindingKind, Judgement
 
 RENAMED = Finding(

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
-from dura.monitor.cells import plain
+from dura.monitor.format.cells import plain
 from dura.monitor.task.error import raised_at, traceback_lines
 from dura.workers.exception_text import describe
 

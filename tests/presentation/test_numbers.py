@@ -15,15 +15,15 @@ import pytest
 from dura import DurableEngine
 from dura.base.clock import to_text
 from dura.base.states import State
-from dura.db import counts
+from dura.db.tables import task_counters
 from dura.monitor import Monitor
-from dura.monitor.lists.failures import FAILURE_GROUPS
-from dura.monitor.lists.queues import QUEUES
-from dura.monitor.lists.workers import WORKERS
-from dura.monitor.table import CellContext, Table
-from dura.monitor.text import compact
+from dura.monitor.format.format_values import compact
+from dura.monitor.format.table import CellContext, Table
+from dura.monitor.lists.store.queues import QUEUES
+from dura.monitor.lists.store.workers import WORKERS
+from dura.monitor.lists.tasks.failures import FAILURE_GROUPS
 from dura.records import Condition, Want
-from dura.records.requests import Period
+from dura.records.monitor.queries import Period
 
 NOW = datetime(2026, 1, 1, 12, 30, tzinfo=UTC)
 
@@ -106,7 +106,7 @@ class Store:
             self.connection.execute(index)
         self.connection.execute("COMMIT")
         with closing(DurableEngine(path, clock=lambda: NOW)) as engine:
-            engine.database.write(counts.rebuild)
+            engine.database.write(task_counters.rebuild)
             if size <= _ALL_IS_READ:
                 assert engine.check() == ()
         self.monitor = Monitor(path, clock=lambda: NOW)

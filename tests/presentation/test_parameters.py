@@ -7,12 +7,12 @@ import pytest
 
 from dura import DurableEngine
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
-from dura.monitor.naming import task_cell, task_name
+from dura.monitor.format.cells import plain
+from dura.monitor.format.task_labels import task_cell, task_name
 from dura.records import TaskQuery, Want
-from dura.records.steps import AwaitedTask
+from dura.records.monitor.task_detail import AwaitedTask
 from dura.redaction import Redaction
-from dura.values.stored import with_note
+from dura.values.stored_json import with_note
 from support.claims import claim
 from support.stores import Address
 

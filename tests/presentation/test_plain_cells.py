@@ -7,15 +7,15 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine
-from dura.base.reserved import schedule_key
+from dura.base.reserved_names import schedule_key
 from dura.monitor import Monitor
-from dura.monitor.cells import plain, progress
-from dura.monitor.lists.runs import LEASES
-from dura.monitor.lists.tasks import TASKS, next_cell
-from dura.monitor.lists.workers import WORKERS
-from dura.monitor.table import CellContext, Table, want_all
-from dura.monitor.task.summary import summary
-from dura.monitor.text import NOTHING
+from dura.monitor.format.cells import plain, progress
+from dura.monitor.format.format_values import NOTHING
+from dura.monitor.format.table import CellContext, Table, want_all
+from dura.monitor.lists.store.workers import WORKERS
+from dura.monitor.lists.tasks.leases_and_sleepers import LEASES
+from dura.monitor.lists.tasks.tasks import TASKS, next_cell
+from dura.monitor.task.header import summary
 from dura.records import Snapshot, Want
 from support.clocks import ManualClock
 from support.stores import Address

@@ -4,9 +4,9 @@ import pytest
 
 from dura import DurableEngine
 from dura.cli import main as dura
-from dura.monitor.lists.tasks import TASKS
-from dura.monitor.printing import _all_widths, _fitting_widths
-from dura.monitor.table import Column
+from dura.monitor.format.print_tables import _all_widths, _fitting_widths
+from dura.monitor.format.table import Column
+from dura.monitor.lists.tasks.tasks import TASKS
 from dura_tui.cli import main as dura_tui
 from support.clocks import ManualClock
 from support.stores import Address

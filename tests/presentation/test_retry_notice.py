@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from dura import DurableEngine, Monitor
-from dura.monitor.problems.verdict import problems, with_verdict
+from dura.monitor.problems.collect import problems, with_verdict
 from dura.records import RetryingTasks, StepRetry, Want
 
 

@@ -4,13 +4,13 @@ import pytest
 
 from dura import DurableEngine
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
-from dura.monitor.lists.tasks import steps_meter
+from dura.monitor.format.cells import plain
+from dura.monitor.format.format_values import NOTHING
+from dura.monitor.lists.tasks.tasks import steps_meter
 from dura.monitor.task.error import step_under_way
+from dura.monitor.task.header import summary
 from dura.monitor.task.page import page_facts
 from dura.monitor.task.steps import givable_steps
-from dura.monitor.task.summary import summary
-from dura.monitor.text import NOTHING
 from dura.records import TaskDetail, Want
 from support.stores import Address
 
@@ -33,7 +33,7 @@ def header(detail: TaskDetail) -> str:
 def test_steps_whose_results_are_not_loaded_count_as_finished(
     path: Address, engine: DurableEngine, monkeypatch: pytest.MonkeyPatch, finished: str, unfinished: str
 ) -> None:
-    monkeypatch.setattr("dura.monitor.task.detail._MAX_STEPS", 2)
+    monkeypatch.setattr("dura.monitor.task.read_detail._MAX_STEPS", 2)
     engine.spawn_task(name="import_prices", params=None, steps=list("abcdef"))
     task = engine.claim_task(worker_id="worker")
     assert task is not None

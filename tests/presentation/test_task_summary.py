@@ -10,10 +10,10 @@ from rich.cells import cell_len
 from dura import DurableEngine
 from dura.base.states import OutcomeKind
 from dura.monitor import Monitor
-from dura.monitor.cells import plain, progress
-from dura.monitor.naming import task_name
+from dura.monitor.format.cells import plain, progress
+from dura.monitor.format.task_labels import task_name
+from dura.monitor.task.header import summary
 from dura.monitor.task.page import page_facts
-from dura.monitor.task.summary import summary
 from dura.records import CheckpointRow, TaskDetail, Want
 from support.claims import claim
 from support.clocks import ManualClock

@@ -9,15 +9,14 @@ from random import Random
 import pytest
 from rich.cells import cell_len
 
-from dura.base.display import printable, printable_lines, size
-from dura.base.durations import duration, parse_duration
 from dura.base.states import SleepCause, State
-from dura.monitor import cells
-from dura.monitor import text as fmt
-from dura.monitor.clipping import clip, clip_middle
-from dura.monitor.lists import runs
-from dura.monitor.lists.tasks import next_cell
-from dura.monitor.table import CellContext
+from dura.base.text.display import printable, printable_lines, size
+from dura.monitor.format import cells, format_values
+from dura.monitor.format.clipping import clip, clip_middle
+from dura.monitor.format.table import CellContext
+from dura.monitor.lists.tasks import leases_and_sleepers
+from dura.monitor.lists.tasks.tasks import next_cell
+from dura.parsing.durations import duration, parse_duration
 from dura.records import Lease, Sleeper, Snapshot, StoreFile, TaskRow
 
 pytestmark = pytest.mark.core
@@ -61,11 +60,11 @@ SNAPSHOT = Snapshot(
     ],
 )
 def test_a_countdown_reads_down_to_now_and_then_overdue(seconds: float, words: str) -> None:
-    assert fmt.countdown(NOW + timedelta(seconds=seconds), NOW) == words
+    assert format_values.countdown(NOW + timedelta(seconds=seconds), NOW) == words
 
 
 def test_a_moment_that_never_comes_has_no_countdown() -> None:
-    assert fmt.countdown(None, NOW) == fmt.NOTHING
+    assert format_values.countdown(None, NOW) == format_values.NOTHING
 
 
 @pytest.mark.parametrize("state", State)
@@ -91,11 +90,11 @@ def check_cells(state: State, cause: SleepCause | None, moment: datetime | None)
     context = CellContext(SNAPSHOT)
     said = (
         cells.plain(next_cell(task, context)),
-        *(cells.plain(shown) for shown in runs.SLEEPING.cells(sleeper, context)),
-        *(cells.plain(shown) for shown in runs.LEASES.cells(lease, context) if shown),
-        fmt.ago(moment, NOW),
-        fmt.at(moment, NOW),
-        fmt.countdown(moment, NOW),
+        *(cells.plain(shown) for shown in leases_and_sleepers.SLEEPING.cells(sleeper, context)),
+        *(cells.plain(shown) for shown in leases_and_sleepers.LEASES.cells(lease, context) if shown),
+        format_values.ago(moment, NOW),
+        format_values.at(moment, NOW),
+        format_values.countdown(moment, NOW),
     )
     assert not any(f"-{digit}" in words.split(" ")[0] for words in said[:-2] for digit in range(10)), said
     assert all(said)
@@ -152,7 +151,7 @@ def test_sizes_are_short_and_in_powers_of_a_thousand(value: int, words: str) -> 
     [(0, "0"), (9999, "9999"), (12_345, "12.3k"), (999_960, "1.0M"), (5_400_000_000, "5.4G")],
 )
 def test_counts_fit_five_cells(value: int, words: str) -> None:
-    assert fmt.compact(value) == words
+    assert format_values.compact(value) == words
     assert len(words) <= 5
 
 
@@ -194,19 +193,19 @@ def test_control_characters_are_escaped() -> None:
 
 
 def test_values_are_laid_out_by_what_fits_a_line() -> None:
-    assert fmt.json_lines('{"a":[1,2]}', 74) == ['{"a":[1,2]}']
+    assert format_values.json_lines('{"a":[1,2]}', 74) == ['{"a":[1,2]}']
     long = {"items": [{"product": "x" * 30, "quantity": number} for number in range(3)], "empty": []}
-    lines = fmt.json_lines(json.dumps(long), 74)
+    lines = format_values.json_lines(json.dumps(long), 74)
     assert json.loads("\n".join(lines)) == long
     assert max(map(len, lines)) <= 74
-    assert fmt.json_lines("no\x1b json") == ["no\\x1b json"]
-    assert len(fmt.json_line(json.dumps("x" * 10_000))) < 500
+    assert format_values.json_lines("no\x1b json") == ["no\\x1b json"]
+    assert len(format_values.json_line(json.dumps("x" * 10_000))) < 500
 
 
 def test_a_bar_is_full_only_when_all_is_done_and_empty_only_when_nothing_is() -> None:
     for total in range(1, 40):
         for done in range(total + 3):
-            drawn = fmt.bar(done, total, 6)
+            drawn = format_values.bar(done, total, 6)
             assert len(drawn) == 6
             assert (drawn == "█" * 6) == (done >= total)
             assert (drawn == "░" * 6) == (done == 0)
@@ -216,8 +215,8 @@ def test_a_failure_is_its_type_and_message_and_keeps_its_traceback_for_reading()
     reason = json.dumps(
         {"type": "ValueError", "message": "no [bold]price", "traceback": "File x\n  y()", "code": 7}
     )
-    assert fmt.failure(reason) == "ValueError: no [bold]price"
-    assert fmt.failure_lines(reason) == [
+    assert format_values.failure(reason) == "ValueError: no [bold]price"
+    assert format_values.failure_lines(reason) == [
         "ValueError: no [bold]price",
         "",
         "File x",
@@ -227,9 +226,9 @@ def test_a_failure_is_its_type_and_message_and_keeps_its_traceback_for_reading()
         '  "code": 7',
         "}",
     ]
-    assert fmt.failure('"just text"') == '"just text"'
-    assert fmt.failure("no json {") == "no json {"
-    assert fmt.failure_lines("[1]") == ["[", "  1", "]"]
+    assert format_values.failure('"just text"') == '"just text"'
+    assert format_values.failure("no json {") == "no json {"
+    assert format_values.failure_lines("[1]") == ["[", "  1", "]"]
 
 
 def test_bars_show_every_value_that_is_not_zero_and_mark_what_is_not_known() -> None:

@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from dura.monitor.text import ago_at_most, took
+from dura.monitor.format.format_values import ago_at_most, took
 
 NOW = datetime(2026, 1, 31, tzinfo=UTC)
 DAY = 86_400

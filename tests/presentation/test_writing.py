@@ -2,7 +2,7 @@
 
 import pytest
 
-from dura.base.display import folded, printable, prose_lines
+from dura.base.text.display import folded, printable, prose_lines
 
 SCOTLAND = "🏴" + "".join(chr(0xE0000 + ord(letter)) for letter in "gbsct\x7f")
 WRITING = [

@@ -9,9 +9,9 @@ import pytest
 
 from dura import DurableEngine, RetryStrategy
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
-from dura.monitor.changes import AUDIT
-from dura.monitor.problems.verdict import problems, with_verdict
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import problems, with_verdict
+from dura.monitor.recent_changes import AUDIT
 from dura.records import Snapshot, Want
 from support.claims import claim
 from support.clocks import ManualClock

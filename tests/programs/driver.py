@@ -18,7 +18,7 @@ from random import Random
 from typing import Any, Final
 
 from dura import ActionRefused, Item, TaskNotFound
-from dura.base.reserved import MESSAGE_EVENT
+from dura.base.reserved_names import MESSAGE_EVENT
 from programs.interpreter import Interpreter
 from programs.ledger import Entry, Ledger
 from programs.worker import ENDINGS

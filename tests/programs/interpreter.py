@@ -44,7 +44,7 @@ from dura import (
     Transaction,
     current_context,
 )
-from dura.app.execution.calling_code import run_in_context
+from dura.app.execution.current_execution import run_in_context
 from programs.judge import PARTS, PAUSES, RATE_COUNT, RATE_SECONDS
 from programs.ledger import Entry, Ledger
 

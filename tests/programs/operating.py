@@ -31,18 +31,18 @@ from dura import (
     TaskFailed,
     raise_if_cancelled,
 )
+from dura.actions.action import Target
 from dura.actions.cancel import Cancel
-from dura.actions.events import Answer
+from dura.actions.event_actions import Answer
 from dura.actions.perform import perform
-from dura.actions.request import Target
 from dura.actions.requeue import Requeue
+from dura.actions.task_actions import SetResult
 from dura.actions.task_request import PlannedRequest
-from dura.actions.tasks import SetResult
-from dura.base.reserved import UNDO_QUESTION
+from dura.base.reserved_names import UNDO_QUESTION
 from dura.base.states import TERMINAL
 from dura.errors import ActionRefused
 from dura.records import OpenQuestion
-from dura.records.plans import Plan, TaskPlan
+from dura.records.action_previews import Plan, TaskPlan
 from dura.testing import Sandbox
 from postgres.server import LocalServer
 from programs.families import generate

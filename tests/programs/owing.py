@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from dura.actions.cancel import Cancel
-from dura.records.plans import Fate
+from dura.records.action_previews import Fate
 from programs.ledger import Entry
 
 

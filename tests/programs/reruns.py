@@ -24,11 +24,11 @@ from random import Random
 from typing import Any, Final, NamedTuple
 
 from dura import ActionRefused, AsyncContext, Context
-from dura.actions.request import Target
-from dura.actions.spawning import RerunFromStep
+from dura.actions.action import Target
+from dura.actions.spawn_actions import RerunFromStep
 from dura.records import OpenQuestion
+from dura.records.action_previews import TaskPlan
 from dura.records.constants import NOT_STEPS
-from dura.records.plans import TaskPlan
 from dura.testing import Sandbox
 from postgres.server import LocalServer
 from programs.families import generate

@@ -8,7 +8,7 @@ from random import Random
 from typing import ClassVar, Final
 
 from dura import AsyncContext, Dura, GiveUp, RetryStrategy, Step, StepFailed, TaskFailed
-from dura.store.current import current
+from dura.store.claims.claim import current
 from dura.testing import Sandbox
 from support.kinds import task_of
 

@@ -24,8 +24,8 @@ def test_a_cancelled_function_runs_again_only_to_look_for_undo_steps(
 ):
     caplog.set_level(logging.CRITICAL, "dura")
     # Each check reads the store, so that a ledger does not depend on the machine's speed.
-    monkeypatch.setattr("dura.app.execution.cancellation._READ_SECONDS", 0)
-    monkeypatch.setattr("dura.app.execution.cancellation.monotonic", lambda: 0.0)
+    monkeypatch.setattr("dura.app.execution.failures.cancellation._READ_SECONDS", 0)
+    monkeypatch.setattr("dura.app.execution.failures.cancellation.monotonic", lambda: 0.0)
     seen = Counter()
     for seed in seeds if server is None else seeds[:10]:
         source, ledger = source_of(seed), operate(seed, server)

@@ -12,7 +12,7 @@ from typing import Final
 
 import pytest
 
-from dura.records.plans import Fate, TaskPlan
+from dura.records.action_previews import Fate, TaskPlan
 from postgres.server import LocalServer
 from programs.families import generate
 from programs.ledger import Entry

@@ -14,8 +14,8 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from dura import DurableEngine
-from dura.cli import reading
-from dura.cli.program import main
+from dura.cli import open_and_print
+from dura.cli.entry_point import main
 from programs.shop import Order, Shop
 
 _HARMLESS: Final = re.compile(r"although step 'alert' already ran|again, with new idempotency keys")
@@ -188,10 +188,12 @@ class _Operator:
         with (
             patch("dura.engine.DurableEngine", timed(DurableEngine)),
             patch.multiple(
-                reading, Monitor=timed(reading.Monitor), _CompleteMonitor=timed(reading._CompleteMonitor)
+                open_and_print,
+                Monitor=timed(open_and_print.Monitor),
+                _CompleteMonitor=timed(open_and_print._CompleteMonitor),
             ),
-            patch("dura.cli.acting.is_terminal", lambda _: True),
-            patch("dura.cli.acting.ask", lambda _: _confirm(screen.getvalue())),
+            patch("dura.cli.run_action.is_terminal", lambda _: True),
+            patch("dura.cli.run_action.ask", lambda _: _confirm(screen.getvalue())),
             redirect_stdout(screen),
             redirect_stderr(screen),
         ):

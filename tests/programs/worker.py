@@ -16,7 +16,7 @@ from typing import Final
 if __name__ == "__main__":
     sys.path[0] = str(Path(__file__).parents[1])
 
-from dura.store import rates
+from dura.store.scheduling import rate_limits
 from programs.interpreter import Interpreter
 from programs.ledger import Entry
 
@@ -65,5 +65,5 @@ if __name__ == "__main__":
     logging.getLogger("asyncio").addFilter(lambda record: "never retrieved" not in record.getMessage())
     threading.Thread(target=_end_with_driver, daemon=True).start()
     # This clock is never set back, but so fast that it looks so to a transaction that has waited for a lock.
-    vars(rates)["_CLOCK_SECONDS"] = _LEASE
+    vars(rate_limits)["_CLOCK_SECONDS"] = _LEASE
     Worker(*sys.argv[1:]).app.run(concurrency=10, lease=_LEASE)

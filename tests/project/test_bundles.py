@@ -22,7 +22,7 @@ SOURCE = Path(dura.__file__).parents[1]
 SHOP = """
 import multiprocessing, os, signal, sys, threading
 from dura import AsyncContext, Context, Cron, Dura
-from dura.app.declaring.code import is_library
+from dura.app.definitions.code_checksums import is_library
 from dura.cli import main as command
 
 app = Dura("shop.db", retention="30d")
@@ -74,7 +74,7 @@ asyncio.run(show())
 
 ORPHAN = """
 import os, subprocess, sys
-from dura.base.system.programs import Programs, mark_programs
+from dura.base.system.processes.subprocesses import Programs, mark_programs
 
 guard = Programs(os.getpid())
 mark_programs()
@@ -115,7 +115,7 @@ def test_the_monitor_finds_its_styles_in_a_zipapp(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has guards")
 def test_the_guard_of_a_zipapp_ends_the_programs_of_a_dead_process(tmp_path: Path) -> None:
-    from dura.base.system.marked_programs import _is_running
+    from dura.base.system.processes.kill_orphans import _is_running
 
     program = int(run_as_zipapp(tmp_path, ORPHAN))
     wait_until(lambda: not _is_running(program))

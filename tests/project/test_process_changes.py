@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dura.base.durations import parse_duration
+from dura.parsing.durations import parse_duration
 
 pytestmark = pytest.mark.posix(reason="the program reads limits, timers and the mask of signals")
 

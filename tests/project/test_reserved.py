@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from dura import InvalidValue
-from dura.base import reserved
-from dura.base.checks import check_wait_name
-from dura.base.reserved import RESERVED_STEPS, StateNamespace
+from dura.base import reserved_names
+from dura.base.argument_checks import check_wait_name
+from dura.base.reserved_names import RESERVED_STEPS, StateNamespace
 from dura.base.states import OutcomeKind
 
 ROOT = Path(__file__).parents[2]
@@ -17,7 +17,7 @@ DESCRIPTIONS = (ROOT / "src/dura/db/sqlite/migrations/descriptions.toml").read_t
 NAME = r"dura\.[a-z.]*[a-z]"
 NAMES = {
     found[0]
-    for constant, value in (vars(reserved) | dict(StateNamespace.__members__)).items()
+    for constant, value in (vars(reserved_names) | dict(StateNamespace.__members__)).items()
     if constant.isupper() and isinstance(value, str) and (found := re.match(NAME, value))
 }
 LOCKS = {"dura.debounce", "dura.state", "dura.queue"}

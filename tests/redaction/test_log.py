@@ -9,8 +9,8 @@ import pytest
 
 import dura
 from dura import ClaimedTask, DurableEngine, process_task
-from dura.base.display import printable
 from dura.base.log import Stack, _make_safe, logger_of
+from dura.base.text.display import printable
 from support.claims import started
 from support.odd_values import odd_text
 

@@ -14,7 +14,7 @@ import dura.records
 from dura import DurableEngine, InvalidValue
 from dura.monitor import Monitor
 from dura.records import AuditQuery, Snapshot, TaskQuery, Want
-from dura.records.redacted import _VALUES, redacted
+from dura.records.monitor.redact_records import _VALUES, redacted
 from dura.redaction import MARK, Redaction
 from support.claims import claim
 from support.secret_store import SECRET, fill
@@ -165,7 +165,9 @@ def test_every_field_that_can_hold_text_is_decided_upon(kind: type) -> None:
     if kind is dura.records.Passage:
         texts.remove("text")  # Its conversation hides it, together with the passages before it.
     undecided = texts - NAMES - set(_VALUES.get(kind, ()))
-    assert undecided == set(), f"{kind.__name__}: can these hold a secret? See dura/records/redacted.py"
+    assert undecided == set(), (
+        f"{kind.__name__}: can these hold a secret? See dura/records/monitor/redact_records.py"
+    )
 
 
 def test_a_reason_that_is_not_json_is_hidden_as_a_whole() -> None:

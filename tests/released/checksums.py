@@ -5,7 +5,7 @@ import json
 from pathlib import Path
 
 import dura.db
-from dura.db.schema_version import VERSION
+from dura.db.tables.schema_version import VERSION
 from released.world import FIXTURES
 
 _SCRIPTS = Path(dura.db.__file__).parent

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from dura import Dura, DurableEngine, Every, Limit, process_task
-from dura.db.schema_version import VERSION
+from dura.db.tables.schema_version import VERSION
 from released import handlers
 from released.cases import CASES
 from released.program import act, application

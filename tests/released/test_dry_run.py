@@ -13,9 +13,9 @@ import pytest
 
 from cli.shop import Done, run_command
 from dura import Dura, DurableEngine
-from dura.app.dry_run.isolation import read_only_engine, task_ids
-from dura.records.outcomes import History
-from dura.store.history import read_history
+from dura.app.dry_run.write_guard import read_only_engine, task_ids
+from dura.records.step_outcomes import History
+from dura.store.steps.task_history import read_history
 from postgres.server import LocalServer
 from released.cases import CASES
 from released.dumps import restore

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import pytest
 
 from dura.records import ClaimedTask, maker
-from dura_tui import config
+from dura_tui.settings import config
 from postgres.server import LocalServer
 from released import command_lines, python_api, return_types
 from released.documented.upgrade_steps import steps_in
@@ -88,7 +88,7 @@ def test_commands_and_flags_are_kept(released: Any) -> None:
 
 def test_exit_codes_and_json_fields_are_kept(released: Any, tmp_path: Path, monkeypatch) -> None:
     # `dura check` has a note only with such a SQLite, as it had when it was recorded.
-    monkeypatch.setattr("dura.db.sqlite.upkeep.has_reset_bug", lambda _: True)
+    monkeypatch.setattr("dura.db.sqlite.check_and_compact.has_reset_bug", lambda _: True)
     assert_kept(released["outputs"], command_lines.outputs(tmp_path, released["version"]).get)
 
 

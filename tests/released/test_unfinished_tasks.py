@@ -12,8 +12,8 @@ import pytest
 from dura import ActionRefused, DurableEngine, Finding, Item
 from dura.app import handler
 from dura.monitor import Monitor
+from dura.monitor.problems.collect import problems, with_verdict
 from dura.monitor.problems.problem import Kind
-from dura.monitor.problems.verdict import problems, with_verdict
 from dura.records import Want
 from postgres.server import LocalServer
 from released import handlers

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine, Monitor
-from dura.db import schema_version
+from dura.db.tables import schema_version
 from dura.records import Want
 from postgres.server import LocalServer
 from released.dumps import restore

@@ -15,7 +15,7 @@ import pydantic
 import pytest
 
 from dura import GiveUp, RetryAfter, WorkCancelled
-from dura.app.replay.causes import rebuilt, stored_form
+from dura.app.replay.stored_exceptions import rebuilt, stored_form
 
 pytestmark = pytest.mark.core
 

@@ -3,7 +3,7 @@
 import pytest
 
 from dura import EventTimeout, GiveUp, InvalidValue, NotStorable, RetryAfter, StepFailed, Unfit
-from dura.app.replay.failures import Next, classify, is_for_good
+from dura.app.replay.failure_policy import Next, classify, is_for_good
 from dura.workers.exception_text import chain_of
 
 pytestmark = pytest.mark.core

@@ -3,10 +3,10 @@
 import pytest
 
 from dura import InvalidValue
-from dura.app.declaring.steps import Undo
-from dura.app.replay.order import Order
-from dura.app.replay.state import ENDED, RUN, SKIP, Replay, Stop
-from dura.records.outcomes import CANCELLED, Ending, History, Owed, Stored, UndoKind, UndoRow, of_write
+from dura.app.definitions.step_options import Undo
+from dura.app.replay.completion_order import Order
+from dura.app.replay.replay import ENDED, RUN, SKIP, Replay, Stop
+from dura.records.step_outcomes import CANCELLED, Ending, History, Owed, Stored, UndoKind, UndoRow, of_write
 
 pytestmark = pytest.mark.core
 

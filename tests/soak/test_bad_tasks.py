@@ -23,8 +23,8 @@ from typing import Final, NamedTuple
 import pytest
 
 from dura import Handle, TaskNotFound
-from dura.store.deaths import SUSPICIOUS
-from dura.workers.periodic import JOBS
+from dura.store.claims.crash_blame import SUSPICIOUS
+from dura.workers.background.job_runner import JOBS
 from soak.killer import Program, processes
 from soak.ledger import Ledger
 from soak.mixed import CRASHES, HOOK_FAILS, KILLS_ARE_OVER, LEAK, MAX_MEMORY, make_app

@@ -11,7 +11,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from dura import DurableEngine, StoreError
-from dura.app.maintenance import Cleaner
+from dura.app.periodic_jobs import Cleaner
 from dura.cli import main as dura
 from support.clocks import ManualClock
 

@@ -7,9 +7,9 @@ from contextlib import closing
 from pathlib import Path
 
 from dura.db.connection import Row, Values
-from dura.db.reading import ReadTransaction
-from dura.db.sqlite.file_reader import FileReadTransaction
-from dura.db.sqlite.reading import Reader
+from dura.db.read_transaction import ReadTransaction
+from dura.db.sqlite.monitor_reader import FileReadTransaction
+from dura.db.sqlite.read_only_connection import Reader
 from dura.monitor.snapshot import Memory, snapshot
 from dura.records import StoreFile, Want
 from support.clocks import ManualClock

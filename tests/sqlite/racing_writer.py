@@ -16,7 +16,7 @@ from ctypes import CDLL, CFUNCTYPE, POINTER, Structure, c_int, c_int64, c_void_p
 from typing import Any, ClassVar
 
 from dura import Dura, DurableEngine
-from dura.db.sqlite import wal
+from dura.db.sqlite.guards import wal_checkpoint
 
 LARGE = "x" * 4_200_000
 """Fills the log."""
@@ -159,7 +159,7 @@ def compact(path: str) -> None:
 
 
 def main() -> None:
-    vars(wal).update(_CHECK_SECONDS=0, _BACKGROUND_SECONDS=60)
+    vars(wal_checkpoint).update(_CHECK_SECONDS=0, _BACKGROUND_SECONDS=60)
     results = {}
     for action in (unprotected, write, transaction, using, compact):
         path = os.path.join(sys.argv[1], f"{action.__name__}.db")

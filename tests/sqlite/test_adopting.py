@@ -13,7 +13,7 @@ import pytest
 
 from dura import DurableEngine, NotADuraStore, StoreError
 from dura.cli import main
-from dura.db.schema_version import VERSION
+from dura.db.tables.schema_version import VERSION
 from dura.monitor import Monitor
 from support.claims import started
 from support.clocks import ManualClock

@@ -10,7 +10,7 @@ import pytest
 
 from cli.reading_commands import LOOKS
 from cli.shop import Command, Shop, run_command, stock
-from dura.base.shell import quoted_path
+from dura.base.text.shell_quoting import quoted_path
 from support.stores import dump, plain, rows
 from tui.without_textual import run
 

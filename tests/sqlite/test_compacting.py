@@ -5,7 +5,7 @@ import sqlite3
 import pytest
 
 from dura import StoreError
-from dura.db.sqlite import upkeep
+from dura.db.sqlite import check_and_compact
 
 
 def test_io_error_names_tmpdir(engine, monkeypatch):
@@ -16,6 +16,6 @@ def test_io_error_names_tmpdir(engine, monkeypatch):
             error.sqlite_errorcode, error.sqlite_errorname = sqlite3.SQLITE_IOERR, "SQLITE_IOERR"
             raise error
 
-    monkeypatch.setattr(upkeep, "execute_when_free", fail_to_vacuum)
+    monkeypatch.setattr(check_and_compact, "execute_when_free", fail_to_vacuum)
     with pytest.raises(StoreError, match="Set TMPDIR"):
         engine.compact()

@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from dura import ClaimedTask, DurableEngine, EngineError
-from dura.db.sqlite import connections, forks
+from dura.db.sqlite import connections
+from dura.db.sqlite.guards import close_before_fork
 from support.clocks import ManualClock
 from support.stores import file_of, plain, rows
 from support.waiting import wait_until
@@ -179,15 +180,15 @@ def test_a_thread_that_has_forked_gives_back_nothing_of_another_that_is_about_to
     ready, go_on = threading.Event(), threading.Event()
 
     def about_to_fork() -> None:
-        forks._before()
+        close_before_fork._before()
         ready.set()
         go_on.wait(60)
-        forks._in_parent()
+        close_before_fork._in_parent()
 
     thread = threading.Thread(target=about_to_fork)
     thread.start()
     assert ready.wait(60)
-    forks._in_parent()
+    close_before_fork._in_parent()
     go_on.set()
     thread.join(60)
     engine.set_state(namespace="n", key="k", value=1)

@@ -13,7 +13,7 @@ import pytest
 from dura import ActionRefused, Context, DamagedValue, DurableEngine, Step, process_task, run_workers
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
-from dura.store import checkpoints
+from dura.store.steps import checkpoints
 from engine.counted_stores import seen
 from hostile.damaged_rows import HANDLERS, Scene, cells, loosen, of_victims, spoil, stock
 from hostile.entry_points import EVERYTHING, once, once_as_json, reading_command

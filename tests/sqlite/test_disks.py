@@ -10,8 +10,9 @@ from types import SimpleNamespace
 import pytest
 
 from dura import DurableEngine
-from dura.base.system.files import is_alone_in, shared_file_system, shared_mount
-from dura.db.sqlite import reserve, schema
+from dura.base.system.files.files import is_alone_in, shared_file_system, shared_mount
+from dura.db.sqlite.guards import disk_reserve
+from dura.db.sqlite.schema import open_store
 from support.waiting import with_own_disks
 
 
@@ -26,8 +27,8 @@ def test_the_reserve_has_the_mode_of_its_store(
 ) -> None:
     path = tmp_path / "shop.db"
     DurableEngine(path, mode=mode).close()
-    monkeypatch.setattr(reserve, "room", lambda _: (3 << 20, reserve._PARTS_OF_DISK << 20))
-    reserve.Reserve(str(path)).keep()
+    monkeypatch.setattr(disk_reserve, "room", lambda _: (3 << 20, disk_reserve._PARTS_OF_DISK << 20))
+    disk_reserve.Reserve(str(path)).keep()
     assert (tmp_path / "shop.db-dura-reserve").stat().st_mode & 0o777 == mode
 
 
@@ -57,7 +58,7 @@ def test_the_type_of_a_mount_decides_whatever_its_device_number(
 ) -> None:
     mounts = io.StringIO(f"31 30 {major}:42 / /data rw - {kind} source rw\n")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dura.base.system.files.open", lambda *_, **__: mounts, raising=False)
+        patch.setattr("dura.base.system.files.files.open", lambda *_, **__: mounts, raising=False)
         patch.setattr(os, "stat", lambda _: SimpleNamespace(st_dev=os.makedev(major, 42)))
         found = shared_file_system("/data")
     assert found == (kind if is_shared else None)
@@ -66,7 +67,7 @@ def test_the_type_of_a_mount_decides_whatever_its_device_number(
 def test_a_store_in_a_shared_folder_works_and_is_warned_of_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(schema, "shared_file_system", lambda _: "virtiofs")
+    monkeypatch.setattr(open_store, "shared_file_system", lambda _: "virtiofs")
     for _ in range(2):
         engine = DurableEngine(tmp_path / "shop.db")
         engine.spawn_task(name="job", params={})

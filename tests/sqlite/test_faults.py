@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine
-from dura.db.sqlite.faults import translate, translating_errors
+from dura.db.sqlite.translate_errors import translate, translating_errors
 from dura.errors import NotADuraStore, StoreBusy, StoreError, StoreNotFound
-from dura.values.stored import decode
+from dura.values.stored_json import decode
 from fuzz.arguments import storing
 from support.stores import dump
 

@@ -9,8 +9,8 @@ import pytest
 
 from dura import ClaimedTask, DurableEngine
 from dura.db.transaction import RetryIndividually
-from dura.records.outcomes import Stored
-from dura.store.checkpoints import Result, keep_all
+from dura.records.step_outcomes import Stored
+from dura.store.steps.checkpoints import Result, keep_all
 from support.claims import claim, started
 from support.stores import rows
 
@@ -84,8 +84,8 @@ _LARGE_ONES = """
 import sys
 from pathlib import Path
 from dura import DurableEngine
-from dura.store.checkpoints import Result, keep_all
-from dura.records.outcomes import Stored
+from dura.store.steps.checkpoints import Result, keep_all
+from dura.records.step_outcomes import Stored
 
 def resident():
     found = next(line for line in Path("/proc/self/status").read_text().splitlines() if line.startswith("VmRSS"))

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from dura import DurableEngine
-from dura.db.sqlite import in_use
+from dura.db.sqlite.guards import in_use_locks
 from support.open_files import open_files
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these locks")
@@ -15,18 +15,18 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has 
 @pytest.fixture(params=["before the unlock", "after the unlock"])
 def engine(request, tmp_path, monkeypatch):
     """An engine with one task, whose `close` was interrupted."""
-    unlock = in_use.unlock
+    unlock = in_use_locks.unlock
 
     def interrupted(descriptor):
-        monkeypatch.setattr(in_use, "unlock", unlock)
+        monkeypatch.setattr(in_use_locks, "unlock", unlock)
         if request.param == "after the unlock":
             unlock(descriptor)
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(in_use, "_files", {})  # Those of other tests must not get the interrupt.
+    monkeypatch.setattr(in_use_locks, "_files", {})  # Those of other tests must not get the interrupt.
     with closing(DurableEngine(tmp_path / "store.db")) as engine:
         engine.spawn_task(name="job", params=None)
-        monkeypatch.setattr(in_use, "unlock", interrupted)
+        monkeypatch.setattr(in_use_locks, "unlock", interrupted)
         with pytest.raises(KeyboardInterrupt):
             engine.close()
         yield engine

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine, StoreError, StoreNotFound
-from dura.db.sqlite.store_watcher import StoreWatcher
+from dura.db.sqlite.commit_watcher import StoreWatcher
 from dura.monitor import Monitor
 from support.stores import plain
 from support.waiting import wait_until

@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine
-from dura.base.system import lock_files
-from dura.db.sqlite.liveness import LeftLocks, PoolLock, living
+from dura.base.system.files import liveness_files
+from dura.db.sqlite.pool_liveness import LeftLocks, PoolLock, living
 from dura.monitor import Monitor
 from dura.records import Want
 from dura.workers.leases import end_leases_of_dead_pools
@@ -30,7 +30,7 @@ removable = pytest.mark.posix(reason="Windows does not let anyone remove or repl
 
 _HOLD = """
 import sys
-from dura.db.sqlite.liveness import PoolLock
+from dura.db.sqlite.pool_liveness import PoolLock
 print(PoolLock(sys.argv[1]).suffix[1:], flush=True)
 sys.stdin.read()
 """
@@ -46,8 +46,8 @@ test_a_child_that_outlives_its_process_does_not_keep_the_run = (
 
 @pytest.fixture(autouse=True)
 def with_lock_files(monkeypatch: pytest.MonkeyPatch) -> None:
-    if not lock_files.KIND:
-        monkeypatch.setattr(lock_files, "KIND", "m")
+    if not liveness_files.KIND:
+        monkeypatch.setattr(liveness_files, "KIND", "m")
         monkeypatch.setenv("PYTHONPATH", str(Path(__file__).with_name("as_on_macos")), prepend=os.pathsep)
 
 
@@ -118,7 +118,7 @@ def test_a_release_and_an_exit_leave_no_file(path: Path) -> None:
 
 def test_a_file_from_before_a_power_cut_is_removed(engine: DurableEngine, path: Path) -> None:
     """Another process has the id of its pool by now."""
-    number = f"{lock_files.KIND}{os.getpid()}-00000f"
+    number = f"{liveness_files.KIND}{os.getpid()}-00000f"
     file = Path(f"{path}-pool-{number}")
     file.touch()
     file.write_text(f"{file.stat().st_ino}\n")
@@ -138,7 +138,7 @@ def test_a_dead_pool_stays_gone_when_another_process_gets_its_id(
     program.kill()
     end_leases_of_dead_pools(store)
     with plain(path) as other:
-        number = f"{lock_files.KIND}{os.getpid()}-00000f"
+        number = f"{liveness_files.KIND}{os.getpid()}-00000f"
         other.execute("UPDATE dura_pools SET pid = ?, lock_number = ?", (os.getpid(), number))
     assert presence(path) == ["gone"]
 
@@ -175,7 +175,7 @@ def test_linux_and_dura_2_1_0_do_not_take_a_lock_file_for_their_own_lock(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with holder(path) as (_, number):
-        monkeypatch.setattr(lock_files, "KIND", "")
+        monkeypatch.setattr(liveness_files, "KIND", "")
         assert living(str(path), [number]) == {}
         assert not re.search(r"~[0-9a-f]{6}\Z", f"host:1:worker_0~{number}")
 

@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 
 from dura import DurableEngine
-from dura.db.sqlite import disk_space
-from dura.monitor.cells import plain
+from dura.db.sqlite.guards import disk_space
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import problems
 from dura.monitor.problems.problem import Kind, Severity
-from dura.monitor.problems.verdict import problems
 from dura.records import Snapshot, Want, WriteFault
 from support.pools import seen
 

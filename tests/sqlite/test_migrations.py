@@ -12,8 +12,8 @@ import pytest
 
 from dura import DurableEngine, StoreNeedsUpgrade, StoreTooNew
 from dura.base.clock import system_clock, to_text
-from dura.db import schema_version
-from dura.db.sqlite import versions
+from dura.db.sqlite.schema import versions
+from dura.db.tables import schema_version
 from dura.monitor import Monitor
 from dura.records import TaskQuery, Want
 from hostile.entry_points import EVERYTHING

@@ -11,14 +11,14 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine
-from dura.db.sqlite.file_reader import FileReadTransaction
-from dura.db.sqlite.reading import Reader
+from dura.db.sqlite.monitor_reader import FileReadTransaction
+from dura.db.sqlite.read_only_connection import Reader
 from dura.errors import NotADuraStore
 from dura.monitor import Monitor
-from dura.monitor.lists.search import task_page
+from dura.monitor.lists.tasks.filter_and_page import task_page
 from dura.monitor.snapshot import Memory
 from dura.records import StoreFile, TaskPage, TaskQuery, Want
-from dura_tui.view_specs import VIEWS
+from dura_tui.settings.view_registry import VIEWS
 from dura_tui.views.panes import make_view
 from monitor import monitored
 from monitor.monitored import EVERYTHING, MANY, park

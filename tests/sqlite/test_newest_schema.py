@@ -10,8 +10,8 @@ from contextlib import closing
 import pytest
 
 from dura import DurableEngine
-from dura.db.schema_version import VERSION
-from dura.db.sqlite import versions
+from dura.db.sqlite.schema import versions
+from dura.db.tables.schema_version import VERSION
 
 pytestmark = pytest.mark.core
 

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine
-from dura.base.address import read_address, short_name
-from dura.base.system.files import file_uri
-from dura.base.system.memory import usable_memory
-from dura.db.sqlite.stamps import store_files
+from dura.base.store_address import read_address, short_name
+from dura.base.system.files.files import file_uri
+from dura.base.system.processes.memory import usable_memory
+from dura.db.sqlite.file_changes import store_files
 from dura.monitor import Monitor
 
 on_windows = pytest.mark.skipif(sys.platform != "win32", reason="drives, shares and modes of Windows")

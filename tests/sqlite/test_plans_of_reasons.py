@@ -2,7 +2,7 @@
 
 from random import Random
 
-from dura.monitor.problems.verdict import with_verdict
+from dura.monitor.problems.collect import with_verdict
 from dura.records import Want
 from monitor import incidents, running_shop, sites
 from sqlite.query_plans import plans, scans, wanted

@@ -7,11 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from dura.db.sqlite import file_reader, private_copy
+from dura.db.sqlite import monitor_reader
+from dura.db.sqlite.schema import upgraded_copy
 from dura.errors import StoreError
 from dura.monitor import Monitor
-from dura.monitor.summary import file
-from dura_tui.actions.operators import Operator
+from dura.monitor.store_summary import file
+from dura_tui.actions.writer import Operator
 from released.dumps import restore
 from support.clocks import ManualClock
 from support.old_store import RELEASE_1_3_0
@@ -34,14 +35,14 @@ def monitor(old: Path, clock: ManualClock) -> Iterator[Monitor]:
 @pytest.fixture
 def elapsed(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     """The reader's monotonic time, by which every copy takes a second."""
-    now, upgrade = [0.0], private_copy.PrivateCopy.upgrade
+    now, upgrade = [0.0], upgraded_copy.PrivateCopy.upgrade
 
-    def slow_upgrade(copy: private_copy.PrivateCopy) -> None:
+    def slow_upgrade(copy: upgraded_copy.PrivateCopy) -> None:
         upgrade(copy)
         now[0] += 1
 
-    monkeypatch.setattr(file_reader, "monotonic", lambda: now[0])
-    monkeypatch.setattr(private_copy.PrivateCopy, "upgrade", slow_upgrade)
+    monkeypatch.setattr(monitor_reader, "monotonic", lambda: now[0])
+    monkeypatch.setattr(upgraded_copy.PrivateCopy, "upgrade", slow_upgrade)
     return now
 
 
@@ -78,7 +79,7 @@ def test_the_copy_is_renewed_with_a_tenth_of_the_time_and_shows_its_own_moment(
 def test_the_monitor_says_so_and_leaves_no_file(
     old: Path, monitor: Monitor, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(private_copy, "_MAX_SILENT_BYTES", 1)
+    monkeypatch.setattr(upgraded_copy, "_MAX_SILENT_BYTES", 1)
     assert "private copy" in str(file(monitor.snapshot()))
     assert "Please wait" in caplog.text
     assert [each.name for each in old.parent.iterdir()] == [old.name]
@@ -99,7 +100,7 @@ def test_a_copy_that_would_fill_its_disk_is_refused(
     monitor: Monitor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as full:
-        full.setattr(private_copy, "usable_bytes", lambda folder: 1_000)
+        full.setattr(upgraded_copy, "usable_bytes", lambda folder: 1_000)
         with pytest.raises(StoreError, match=r"older format.*it needs.*Set TMPDIR"):
             monitor.snapshot()
     assert total(monitor) == TOTAL

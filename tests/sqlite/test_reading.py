@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from dura.db.sqlite import reading
-from dura.db.sqlite.reading import Reader
+from dura.db.sqlite import read_only_connection
+from dura.db.sqlite.read_only_connection import Reader
 from dura.errors import NotADuraStore, StoreBusy, StoreError, StoreNotFound
 from dura.records import StoreFile
 
@@ -291,7 +291,7 @@ def test_a_log_that_goes_while_it_is_copied_is_no_error(path, reader, monkeypatc
             add(last_writer)
         return tempfile.mkdtemp(prefix=prefix)
 
-    monkeypatch.setattr(reading, "mkdtemp", after_another_writer)
+    monkeypatch.setattr(read_only_connection, "mkdtemp", after_another_writer)
     assert reader.read(count) == ("still", 4)
 
 
@@ -301,7 +301,7 @@ def test_copy_over_the_limit_is_refused_by_name(
     make(path)
     kill_while_writing(path, 2)
     path.with_name("store.db-shm").unlink()
-    monkeypatch.setattr(reading, "_COPY_LIMIT", 1000)
+    monkeypatch.setattr(read_only_connection, "_COPY_LIMIT", 1000)
     with pytest.raises(StoreError, match=r"store\.db-wal.*limit of 1,000 bytes") as caught:
         reader.read(count)
     assert caught.value.path == str(path)
@@ -315,7 +315,7 @@ def count_as_nobody(path: Path) -> list[object]:
     script = (
         "import json, os, sys\n"
         "sys.path[:0] = sys.argv[2:]\n"
-        "from dura.db.sqlite.reading import Reader\n"
+        "from dura.db.sqlite.read_only_connection import Reader\n"
         "from dura.errors import StoreError\n"
         f"os.getuid() or os.setuid({NOBODY})\n"
         "reader = Reader(sys.argv[1])\n"

@@ -8,8 +8,8 @@ import pytest
 
 from dura import Context, Dura
 from dura.base.clock import FOREVER
-from dura.store import cleanup, erasure
-from dura.store.retention import Cutoffs
+from dura.store.maintenance import cleanup, erase_tasks
+from dura.store.maintenance.retention import Cutoffs
 from dura.testing import Sandbox
 from support.stores import plain
 
@@ -64,6 +64,6 @@ def test_a_batch_of_children_reads_its_parent_a_few_times(path: Path, state: str
         (children,) = copy.execute(
             "SELECT json_group_array(task_id) FROM tasks WHERE parent_id IS NOT NULL"
         ).fetchone()
-        needs = copy.execute(erasure._MAY_NEED, (children,)).fetchall()
+        needs = copy.execute(erase_tasks._MAY_NEED, (children,)).fetchall()
         assert len(needs) == (0 if state == "completed" else CHILDREN + 1)
         assert 0 < reads.count(parent_id) < CHILDREN / 3

@@ -8,7 +8,7 @@ import pytest
 
 from dura import DurableEngine
 from dura_tui.actions.registry import ACTIONS
-from dura_tui.alerts import Alarms, parse_alert
+from dura_tui.settings.alerts import Alarms, parse_alert
 from support.clocks import ManualClock
 from support.old_store import RELEASE_1_3_0
 from support.stores import dump

@@ -14,8 +14,8 @@ import pytest
 
 from cli.shop import run_command
 from dura import DamagedValue, DurableEngine, Monitor, StoreBusy, StoreError, StoreNeedsUpgrade
-from dura.db import upgrade
-from dura.db.sqlite import upgrading
+from dura.db.sqlite.schema import upgrade_file
+from dura.db.tables import upgrade_rules
 from support import forked
 from support.next_release import ADD_COLOUR, NextRelease, watching_stages
 from support.stores import dump, files_beside, plain, rows
@@ -59,7 +59,7 @@ def test_a_program_without_workers_keeps_the_file_from_being_upgraded(older, new
 
 
 def test_a_monitor_gives_way_to_an_upgrade_and_names_it(older, newer, monkeypatch):
-    monkeypatch.setattr(upgrading, "_MAX_WAIT_FOR_USERS_SECONDS", 60)
+    monkeypatch.setattr(upgrade_file, "_MAX_WAIT_FOR_USERS_SECONDS", 60)
     is_committing, may_commit = threading.Event(), threading.Event()
 
     def hold(stage):
@@ -85,12 +85,12 @@ def test_a_monitor_gives_way_to_an_upgrade_and_names_it(older, newer, monkeypatc
 def test_the_tables_of_the_application_do_not_count_towards_the_size(older, newer, monkeypatch):
     if not rows(older, "SELECT 1 FROM pragma_module_list WHERE name = 'dbstat'"):
         pytest.skip("this SQLite cannot tell the size of a table")
-    monkeypatch.setattr(upgrade, "MAX_BYTES_AT_OPENING", 1_000_000)
+    monkeypatch.setattr(upgrade_rules, "MAX_BYTES_AT_OPENING", 1_000_000)
     rows(older, "CREATE TABLE photos AS SELECT zeroblob(3000000)")
     with newer():
         with pytest.raises(StoreNeedsUpgrade, match=r"It has 1\.\d MB"):
             DurableEngine(older)
-        monkeypatch.setattr(upgrade, "MAX_BYTES_AT_OPENING", 2_000_000)
+        monkeypatch.setattr(upgrade_rules, "MAX_BYTES_AT_OPENING", 2_000_000)
         assert DurableEngine(older).upgrade_report
 
 

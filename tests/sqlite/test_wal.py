@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from dura import Dura, DurableEngine
-from dura.db.sqlite import wal
+from dura.db.sqlite.guards import wal_checkpoint
 from support.interrupting import Interrupted
 from support.stores import file_of, plain, rows
 
@@ -28,9 +28,9 @@ VALUE = "x" * (FULL // 4)
 @pytest.fixture(autouse=True)
 def small_log(monkeypatch: pytest.MonkeyPatch) -> None:
     """Also keeps the machine's speed from deciding anything."""
-    monkeypatch.setattr(wal, "_FULL_PAGES", PAGES)
-    monkeypatch.setattr(wal, "_CHECK_SECONDS", 0)
-    monkeypatch.setattr(wal, "_BACKGROUND_SECONDS", 60)
+    monkeypatch.setattr(wal_checkpoint, "_FULL_PAGES", PAGES)
+    monkeypatch.setattr(wal_checkpoint, "_CHECK_SECONDS", 0)
+    monkeypatch.setattr(wal_checkpoint, "_BACKGROUND_SECONDS", 60)
 
 
 def log_size(path: Path) -> int:
@@ -74,7 +74,7 @@ def test_the_log_stays_short_behind_a_link_with_any_page_size(path: Path, page_s
 def test_the_log_stays_short_while_writers_compete(
     engine: DurableEngine, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(wal, "_CONTENDED_PAGES", 2 * PAGES)
+    monkeypatch.setattr(wal_checkpoint, "_CONTENDED_PAGES", 2 * PAGES)
     file_of(engine)._log.contended_at = float("inf")
     spawn(engine, 16)
     assert 2 * FULL < log_size(path) < 3 * FULL
@@ -115,7 +115,10 @@ def test_the_log_stays_short_if_each_process_writes_once_and_dies(
 def test_the_log_stays_short_if_only_the_application_commits(
     path: Path, monkeypatch: pytest.MonkeyPatch, automatic: int, version: tuple[int, int, int]
 ) -> None:
-    monkeypatch.setattr("dura.db.sqlite.borrowed.has_reset_bug", lambda _: wal.has_reset_bug(version))
+    monkeypatch.setattr(
+        "dura.db.shared_transactions.sqlite_app_connection.has_reset_bug",
+        lambda _: wal_checkpoint.has_reset_bug(version),
+    )
     app = Dura(path)
     with closing(app.engine), plain(path) as own:
         own.execute(f"PRAGMA wal_autocheckpoint={automatic}")
@@ -151,7 +154,7 @@ def test_a_checkpoint_that_fails_does_not_fail_the_write(engine: DurableEngine, 
 
 
 def test_an_interrupted_checkpoint_leaves_no_lock(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(wal, "_FULL_PAGES", 1)
+    monkeypatch.setattr(wal_checkpoint, "_FULL_PAGES", 1)
     with closing(DurableEngine(path, synchronous="NORMAL")) as engine:
         spawn(engine, 2)
         for point in count(1):

@@ -15,10 +15,11 @@ import pytest
 
 from dura import Dura, DurableEngine
 from dura.cli import main
-from dura.db.sqlite import wal
+from dura.db.sqlite.guards import wal_checkpoint
 from dura.errors import StoreError
-from dura.monitor.problems import verdict
-from dura.workers import leases, periodic
+from dura.monitor.problems import collect
+from dura.workers import leases
+from dura.workers.background import job_runner
 from support.clocks import ManualClock
 from support.stores import file_of, plain, rows
 from support.waiting import ask_to_stop, wait_until
@@ -42,21 +43,21 @@ def site(engine: DurableEngine, path: Path) -> Iterator[sqlite3.Connection]:
 @pytest.fixture
 def now(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     now = [1000.0]
-    monkeypatch.setattr(wal, "monotonic", lambda: now[0])
+    monkeypatch.setattr(wal_checkpoint, "monotonic", lambda: now[0])
     return now
 
 
 @pytest.fixture
 def outcomes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The outcome of each checkpoint that asked for the write lock."""
-    found, checkpoint = [], wal.WriteAheadLog.checkpoint
+    found, checkpoint = [], wal_checkpoint.WriteAheadLog.checkpoint
 
     def noting(*args, **options):
         found.append(outcome := checkpoint(*args, **options))
         return outcome
 
-    monkeypatch.setattr(wal.WriteAheadLog, "checkpoint", noting)
-    monkeypatch.setattr(wal, "_MAX_LOCK_WAIT_SECONDS", 0)
+    monkeypatch.setattr(wal_checkpoint.WriteAheadLog, "checkpoint", noting)
+    monkeypatch.setattr(wal_checkpoint, "_MAX_LOCK_WAIT_SECONDS", 0)
     return found
 
 
@@ -137,8 +138,8 @@ def test_truncating_waits_for_a_reader_only_until_its_timeout(
             reader.execute("ROLLBACK")
         assert len(outcomes) <= len(expected)
 
-    monkeypatch.setattr(wal, "sleep", pass_time)
-    monkeypatch.setattr(wal, "_READERS_PAUSE", 1)
+    monkeypatch.setattr(wal_checkpoint, "sleep", pass_time)
+    monkeypatch.setattr(wal_checkpoint, "_READERS_PAUSE", 1)
     with plain(path) as reader:
         reader.executescript("BEGIN; SELECT * FROM baskets")
         fill(site, 1)
@@ -154,7 +155,7 @@ def test_only_an_oversized_file_is_shrunk_even_if_the_log_is_short(
 ) -> None:
     fill(site, 1)
     size, baskets = log_size(path), rows(path, "SELECT * FROM baskets")
-    monkeypatch.setattr(wal, "MAX_KEPT_LOG_BYTES", size - excess)
+    monkeypatch.setattr(wal_checkpoint, "MAX_KEPT_LOG_BYTES", size - excess)
     engine.database.shorten_log()
     engine.database.shorten_log()
     assert outcomes == ["complete"] * excess
@@ -185,7 +186,7 @@ def test_an_open_transaction_costs_one_attempt_a_minute(
 def test_a_reader_of_the_latest_commit_causes_no_stream_of_writes(
     engine, path, site, outcomes, now, monkeypatch
 ) -> None:
-    monkeypatch.setattr(wal, "MAX_KEPT_LOG_BYTES", 100_000)
+    monkeypatch.setattr(wal_checkpoint, "MAX_KEPT_LOG_BYTES", 100_000)
     fill(site, 1)
     with plain(path) as reader:
         reader.execute("BEGIN")
@@ -241,10 +242,10 @@ def test_the_advice_about_a_large_log_works_without_a_pool_and_with_a_reader(
         main(["status", str(path)])
         return " ".join(capsys.readouterr().out.split())
 
-    monkeypatch.setattr(verdict, "_LARGE_LOG", 2_000_000)
-    monkeypatch.setattr(wal, "MAX_KEPT_LOG_BYTES", 1_000_000)
-    monkeypatch.setattr(wal, "_RETRY_SECONDS", 0)
-    monkeypatch.setattr(periodic, "JOBS", [replace(job, pause=(0.01, 0.01)) for job in periodic.JOBS])
+    monkeypatch.setattr(collect, "_LARGE_LOG", 2_000_000)
+    monkeypatch.setattr(wal_checkpoint, "MAX_KEPT_LOG_BYTES", 1_000_000)
+    monkeypatch.setattr(wal_checkpoint, "_RETRY_SECONDS", 0)
+    monkeypatch.setattr(job_runner, "JOBS", [replace(job, pause=(0.01, 0.01)) for job in job_runner.JOBS])
     app = Dura(path)
     app.use(engine)
     app.task(name="tidy")(lambda: None)

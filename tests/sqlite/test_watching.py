@@ -11,9 +11,9 @@ from types import SimpleNamespace
 import pytest
 
 from dura import DurableEngine, run_workers
-from dura.base.system import descriptors
-from dura.base.system.files import REPORTS_TOUCHES
-from dura.db.sqlite.store_watcher import StoreWatcher
+from dura.base.system.files import wait_for_io
+from dura.base.system.files.files import REPORTS_TOUCHES
+from dura.db.sqlite.commit_watcher import StoreWatcher
 from support.stores import file_of, plain
 from support.waiting import wait_until
 
@@ -26,7 +26,7 @@ def watcher(
 ) -> Iterator[StoreWatcher]:
     """Has seen all that was committed before."""
     if request.param == "polling":
-        monkeypatch.setattr(descriptors, "sys", SimpleNamespace(platform="elsewhere"))
+        monkeypatch.setattr(wait_for_io, "sys", SimpleNamespace(platform="elsewhere"))
     with StoreWatcher(store.database) as watcher:
         noticed(watcher)
         yield watcher
@@ -57,7 +57,7 @@ def test_a_commit_rings_for_the_runs_that_it_queues_and_for_the_tasks_that_it_en
     path: Path, store: DurableEngine
 ) -> None:
     store.emit_event(event_name="first", payload=None)
-    work, ended = store.database.work_bell(), descriptors.WatchedFile(str(path), ignores_writes=True)
+    work, ended = store.database.work_bell(), wait_for_io.WatchedFile(str(path), ignores_writes=True)
     assert work is not None
 
     def rung() -> list[bool]:

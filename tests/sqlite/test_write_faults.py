@@ -10,9 +10,9 @@ import pytest
 
 from dura import Dura, DurableEngine, StoreError
 from dura.cli import main as dura
-from dura.monitor.cells import plain
+from dura.monitor.format.cells import plain
 from dura.records import Want
-from dura.workers.registration import FaultReport
+from dura.workers.background.pool_heartbeat import FaultReport
 from monitor import lock_watcher
 from support.pools import hurry, seen
 from support.stores import lock_out
@@ -41,7 +41,7 @@ def test_a_lock_on_a_quiet_store_is_watched_for_some_seconds(watcher, path):
 def test_a_check_ends_well_as_soon_as_a_short_transaction_on_a_quiet_store_does(watcher, path, monkeypatch):
     with lock_out(path) as lock:
         age(path)
-        monkeypatch.setattr("dura.cli.reading.sleep", lambda _: lock.close())
+        monkeypatch.setattr("dura.cli.open_and_print.sleep", lambda _: lock.close())
         assert dura(["status", str(path), "--check"]) == 0
 
 
@@ -88,7 +88,7 @@ def set_pragma(engine, pragma):
 def test_a_pool_reports_that_its_writes_fail_until_they_work(
     watcher, pool, engine, path, monkeypatch, fault, remedy, words
 ):
-    monkeypatch.setattr("dura.workers.registration._SHOWN_SECONDS", float("inf"))
+    monkeypatch.setattr("dura.workers.background.pool_heartbeat._SHOWN_SECONDS", float("inf"))
     set_pragma(engine, fault)
     with pytest.raises(StoreError):
         engine.spawn_task(name="pack", params="x" * 1_000_000)
@@ -99,12 +99,12 @@ def test_a_pool_reports_that_its_writes_fail_until_they_work(
     assert seen(neighbour, Want(holdups=True)).write_faults == ()
     neighbour.close()
     set_pragma(engine, remedy)
-    monkeypatch.setattr("dura.workers.registration._SHOWN_SECONDS", 0.0)
+    monkeypatch.setattr("dura.workers.background.pool_heartbeat._SHOWN_SECONDS", 0.0)
     wait_until(lambda: not watcher.problems())
 
 
 def test_a_pool_reports_no_lock_while_others_commit(watcher, engine, path, monkeypatch):
-    monkeypatch.setattr("dura.workers.registration.monotonic", lambda: watcher.elapsed)
+    monkeypatch.setattr("dura.workers.background.pool_heartbeat.monotonic", lambda: watcher.elapsed)
 
     def write():
         with suppress(StoreError):
@@ -121,8 +121,8 @@ def test_a_pool_reports_no_lock_while_others_commit(watcher, engine, path, monke
 
 
 def test_a_pool_reports_a_lock_whose_holder_cannot_be_seen(watcher, pool, engine, path, monkeypatch):
-    monkeypatch.setattr("dura.db.sqlite.liveness.write_lock_holder", lambda _: None)
-    monkeypatch.setattr("dura.records.write_faults.LONG_LOCK_SECONDS", 0.0)
+    monkeypatch.setattr("dura.db.sqlite.pool_liveness.write_lock_holder", lambda _: None)
+    monkeypatch.setattr("dura.records.monitor.write_faults.LONG_LOCK_SECONDS", 0.0)
     with lock_out(path):
         with pytest.raises(StoreError):
             engine.database.write(id, patience=0)

@@ -3,11 +3,11 @@
 from dataclasses import replace
 from functools import partial
 
-from dura.base.reserved import end_of_task
+from dura.base.reserved_names import end_of_task
 from dura.store import blocking
-from dura.store.claim import ClaimRequest
-from dura.store.passing import AwaitedRuns, ShortSearch
-from dura.store.waits import Wait
+from dura.store.claims.claim_by_name import AwaitedRuns, ShortSearch
+from dura.store.claims.claim_runs import ClaimRequest
+from dura.store.waits.waits import Wait
 
 REQUEST = ClaimRequest(worker_id="w", lease_seconds=3_600, queues=None, max_priority=None)
 

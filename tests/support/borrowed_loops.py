@@ -8,9 +8,9 @@ from anyio.from_thread import start_blocking_portal
 
 from dura import Dura
 from dura.app.application import CONCURRENCY
-from dura.app.declaring import providers
-from dura.workers.event_loop import borrowing
-from dura.workers.serving_hooks import ServingHooks
+from dura.app.definitions import store_override
+from dura.workers.aio.event_loop import borrowing
+from dura.workers.aio.serving_hooks import ServingHooks
 
 
 class BorrowedLoops:
@@ -43,7 +43,7 @@ def _through_aworkers(workers, new_loop):
 
     @wraps(workers)
     def replacement(app, *args, **options):
-        if providers.of_sandbox():  # There, `aworkers` would start nothing.
+        if store_override.of_sandbox():  # There, `aworkers` would start nothing.
             return workers(app, *args, **options)
         return _on_thread(app.aworkers(*args, **{"concurrency": CONCURRENCY, **options}), new_loop)
 

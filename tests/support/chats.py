@@ -5,8 +5,8 @@ from collections.abc import Callable
 from typing import Any
 
 from dura import ClaimedTask, Context, Dura, DurableEngine, process_task
-from dura.store import streams
-from dura.store.checkpoints import Holder
+from dura.store.steps.checkpoints import Holder
+from dura.store.waits import streams
 from support.claims import claim
 
 

@@ -12,9 +12,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from unittest.mock import patch
 
-from dura.base.address import is_server
-from dura.db import schema_version
-from dura.db.upgrade import Upgrade
+from dura.base.store_address import is_server
+from dura.db.tables import schema_version
+from dura.db.tables.upgrade_rules import Upgrade
 
 NEXT = schema_version.VERSION + 1
 
@@ -67,7 +67,7 @@ def _module_of(scripts):
         from dura.db.postgres import schema
 
         return schema
-    from dura.db.sqlite import versions
+    from dura.db.sqlite.schema import versions
 
     return versions
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dura import Dura
-from dura.base.address import is_server
+from dura.base.store_address import is_server
 from support.stores import Address, own_connection, rows
 
 INSERT = "INSERT INTO orders VALUES ('o1')"

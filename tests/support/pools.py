@@ -4,13 +4,14 @@ import pytest
 
 from dura import DurableEngine, Monitor
 from dura.records import Snapshot, Want
-from dura.workers import periodic, threads
+from dura.workers import worker_threads
+from dura.workers.background import job_runner
 
 
 def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let pools report, and notice their stop, within milliseconds."""
-    monkeypatch.setattr(periodic, "TURN_SECONDS", 0.01)
-    monkeypatch.setattr(threads, "_STOP_CHECK_SECONDS", 0.01)
+    monkeypatch.setattr(job_runner, "TURN_SECONDS", 0.01)
+    monkeypatch.setattr(worker_threads, "_STOP_CHECK_SECONDS", 0.01)
 
 
 def seen(engine: DurableEngine, want: Want) -> Snapshot:

@@ -6,10 +6,11 @@ from dura import ClaimedTask, Context, DurableEngine, RetryStrategy, Step
 from dura.base.clock import add_seconds
 from dura.db.settlement import Settlement
 from dura.db.transaction import Transaction
-from dura.records.outcomes import Attempts
-from dura.store import calls, turns
-from dura.store.checkpoints import Holder
-from dura.store.held import note_progress
+from dura.records.step_outcomes import Attempts
+from dura.store.claims import settle_and_claim
+from dura.store.claims.fencing import note_progress
+from dura.store.steps import step_attempts
+from dura.store.steps.checkpoints import Holder
 from support import stalled
 from support.claims import claim
 from support.clocks import ManualClock
@@ -52,7 +53,7 @@ def fail(
     reason = _fail_call(engine, task, "flight", number, error, took=took, delay=delay)
     line = f"{engine.now():%H:%M:%S} INFO asking airline {number}\n"
     engine.database.write(lambda tx: note_progress(tx, task.run_id, None, line))
-    turns.settle(
+    settle_and_claim.settle(
         engine.database, Settlement.failure(task, json.dumps(reason | {"step": "flight"}), delay=delay)
     )
 
@@ -99,9 +100,9 @@ def _fail_call(
 
     def operation(tx: Transaction) -> None:
         holder = Holder(task.run_id, task.claim_token or 0, False)
-        calls.postpone(tx, holder, step, Attempts(failures=number), delay, error, 5)
-        call = calls.Failure(step, number, add_seconds(tx.now, -took), tx.now, json.dumps(reason))
-        calls.record_failure(tx, task.task_id, task.run_id, call)
+        step_attempts.postpone(tx, holder, step, Attempts(failures=number), delay, error, 5)
+        call = step_attempts.Failure(step, number, add_seconds(tx.now, -took), tx.now, json.dumps(reason))
+        step_attempts.record_failure(tx, task.task_id, task.run_id, call)
 
     engine.database.write(operation)
     return reason

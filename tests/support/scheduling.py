@@ -1,7 +1,7 @@
 """Schedules in stores that have no application."""
 
 from dura import Cron, DurableEngine, Every
-from dura.app.scheduling import Scheduler
+from dura.app.scheduler import Scheduler
 from dura.base.ids import new_ids
 from dura.engine import new_task
 

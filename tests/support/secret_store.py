@@ -4,7 +4,7 @@ import json
 from contextlib import suppress
 
 from dura import DurableEngine, WorkflowSuspended
-from dura.store.held import note_progress
+from dura.store.claims.fencing import note_progress
 from support.claims import started
 
 SECRET = "hunter2-qX7"

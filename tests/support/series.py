@@ -7,8 +7,8 @@ from typing import Any
 
 from dura import DurableEngine
 from dura.base import ids
-from dura.store import pools
-from dura.workers.backfill import Durations, Period, add_stopped_pool, change_series
+from dura.store.claims import pool_registry
+from dura.workers.fake_statistics import Durations, Period, add_stopped_pool, change_series
 
 HOUR = 3_600
 
@@ -33,12 +33,12 @@ def stopped_pool(engine: DurableEngine, name: str, ago: float, pid: int = 4711) 
 
 def living_pool(engine: DurableEngine) -> None:
     """A pool on another host, without tasks, whose heartbeat is fresh."""
-    pool = pools.PoolFacts(
+    pool = pool_registry.PoolFacts(
         pool_id=ids.new_id(), host="elsewhere", pid=1, version="2.1.0", lock_number=None, file=None, workers="[]",
         concurrency=None, queues=None, tasks=json.dumps({}), schedules="[]", definitions="{}",
         started_at=engine.database.now(),
     )  # fmt: skip
-    engine.database.write(lambda tx: pools.register(tx, pool))
+    engine.database.write(lambda tx: pool_registry.register(tx, pool))
 
 
 def bad_deploys(engine: DurableEngine, name: str) -> None:

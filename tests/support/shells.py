@@ -3,7 +3,7 @@
 import re
 import shlex
 
-from dura.base.system.processes import is_windows_shell
+from dura.base.system.processes.processes import is_windows_shell
 
 
 def split(line: str) -> list[str]:

@@ -9,10 +9,11 @@ from typing import Any
 
 from dura import AsyncContext, Context, Dura, DurableEngine, RetryAfter, process_task
 from dura.records.discrepancy_kinds import DiscrepancyKind
-from dura.store import calls, discrepancies, turns
-from dura.store.checkpoints import Holder
-from dura.store.current import claim_of
-from dura.store.discrepancies import NewDiscrepancy
+from dura.store.claims import settle_and_claim
+from dura.store.claims.claim import claim_of
+from dura.store.steps import discrepancies, step_attempts
+from dura.store.steps.checkpoints import Holder
+from dura.store.steps.discrepancies import NewDiscrepancy
 from dura.testing.sandbox import _on_thread, _run_async
 
 QUEUE = "stalled"
@@ -30,7 +31,7 @@ def work(engine: DurableEngine, app: Dura) -> None:
         elif settlement := _on_thread(
             [engine], partial(_run_async, engine, claim_of(engine.database, task), handler)
         ):
-            turns.settle(engine.database, settlement)
+            settle_and_claim.settle(engine.database, settlement)
 
 
 def begin(engine: DurableEngine, function: Callable[..., Any], app: Dura | None = None) -> tuple[str, Dura]:
@@ -102,7 +103,7 @@ def abandoned(engine: DurableEngine, advance: Callable[[float], object]) -> str:
     task = engine.claim_task(worker_id="far:1:worker_0", queue=QUEUE)
     assert task is not None
     engine.database.write(
-        lambda tx: calls.abandon(tx, Holder(task.run_id, task.claim_token or 0, False), "ship")
+        lambda tx: step_attempts.abandon(tx, Holder(task.run_id, task.claim_token or 0, False), "ship")
     )
     engine.give_back_run(run_id=task.run_id, claim_token=task.claim_token)
     engine.cancel_task(task_id)

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from dura import DurableEngine
-from dura.base.address import is_server
+from dura.base.store_address import is_server
 from dura.db.sqlite.database import Database
 from dura.db.write_queue import WriteQueue, WriteRequest
 from support.searching import SOAK

@@ -61,7 +61,7 @@ def with_own_disks(program: Path, folder: Path, *, within: float) -> str:
 def can_be_told_to_end(pid: int) -> bool:
     """Whether a program catches SIGTERM, as one does whose pool runs: one that has just been started would die of it."""
     if sys.platform == "win32":
-        from dura.base.system.windows import request_stop
+        from dura.base.system.win32 import request_stop
 
         return request_stop(pid, times=0)
     with suppress(OSError):
@@ -74,7 +74,7 @@ def can_be_told_to_end(pid: int) -> bool:
 def ask_to_stop(pid: int) -> None:
     """Send a program SIGTERM. On Windows, ask its pool to stop as the reloader does; without a pool, it ends as it would of SIGTERM."""
     if sys.platform == "win32":
-        from dura.base.system.windows import request_stop
+        from dura.base.system.win32 import request_stop
 
         if request_stop(pid):
             return

@@ -7,11 +7,11 @@ from itertools import pairwise
 from typing import Any, Final
 
 from dura.base.clock import to_text
-from dura.base.display import plural, size
-from dura.base.durations import duration
 from dura.base.states import TERMINAL, State
-from dura.monitor.cells import GLYPHS
-from dura.monitor.text import NOTHING, ago, at_least, compact, countdown, rate
+from dura.base.text.display import plural, size
+from dura.monitor.format.cells import GLYPHS
+from dura.monitor.format.format_values import NOTHING, ago, at_least, compact, countdown, rate
+from dura.parsing.durations import duration
 from support.stores import Address, plain
 
 Lines = dict[str, list[str]]

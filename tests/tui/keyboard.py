@@ -5,8 +5,8 @@ from types import SimpleNamespace
 from textual._xterm_parser import XTermParser
 from textual.events import Key
 
-from dura_tui import typeahead
-from dura_tui.decoding import KeyDecoder
+from dura_tui.terminal import typeahead
+from dura_tui.terminal.input_decoding import KeyDecoder
 from tui.harness import PAUSES, caught_up
 from tui.settling import LONGEST, settled
 

@@ -3,7 +3,7 @@
 import re
 
 from dura import Context, Dura, WorkflowSuspended, process_task
-from dura.store.waits import Wait, resolve_waits_or_park
+from dura.store.waits.waits import Wait, resolve_waits_or_park
 from support.stores import rows
 from tui.harness import caught_up, in_dialog, monitor, text, until
 

@@ -7,9 +7,9 @@ from itertools import islice
 from typing import Any, Final
 
 from dura import DurableEngine, RetryStrategy
-from dura.base.address import is_server
 from dura.base.clock import to_text
-from dura.db.counts import rebuild
+from dura.base.store_address import is_server
+from dura.db.tables.task_counters import rebuild
 from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import plain, rows

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from functools import partial
 
 from dura import Context, Dura, RetryStrategy, Step, run_workers
-from dura.workers.periodic import Runner
+from dura.workers.background.job_runner import Runner
 from support.waiting import wait_until
 
 CHUNKS = [f"chunk {number}" for number in range(1, 8)]

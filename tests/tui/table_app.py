@@ -7,9 +7,9 @@ from datetime import UTC, datetime
 from textual.app import App, ComposeResult
 from textual.pilot import Pilot
 
-from dura.monitor.cells import cell
-from dura.monitor.table import Column
-from dura_tui.live_table import LiveTable, Row
+from dura.monitor.format.cells import cell
+from dura.monitor.format.table import Column
+from dura_tui.widgets.live_table import LiveTable, Row
 from tui.settling import settled
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)

@@ -15,13 +15,13 @@ import pytest
 from textual.widgets import Input, TextArea
 
 from dura import DurableEngine
-from dura.monitor import cells
+from dura.monitor.format import cells
 from dura.records import Want
 from dura_tui.app import DuraApp
-from dura_tui.config import Settings
-from dura_tui.dialogs.action import ActionDialog
-from dura_tui.preload import FirstLook
-from dura_tui.view_specs import VIEW_SPECS
+from dura_tui.dialogs.actions.confirm import ActionDialog
+from dura_tui.first_read import FirstLook
+from dura_tui.settings.config import Settings
+from dura_tui.settings.view_registry import VIEW_SPECS
 from dura_tui.views.view import View
 from support.stores import dump
 from tui.fixed_store import NOW, SHOWN_PATH, Fixed, make, make_company
@@ -153,7 +153,7 @@ def still(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(TextArea, "_toggle_cursor_blink_visible", lambda self: None)
     monkeypatch.setattr("textual.constants.COLOR_SYSTEM", "truecolor")  # Whatever terminal the tests run in.
     monkeypatch.setattr(DuraApp, "get_line_filters", lambda _: ())  # Colours keep their names.
-    monkeypatch.setattr("dura.workers.backfill.DURA_VERSION", "3.0.0")  # A release changes no picture.
+    monkeypatch.setattr("dura.workers.fake_statistics.DURA_VERSION", "3.0.0")  # A release changes no picture.
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     for name in ("NO_COLOR", "SSH_CONNECTION", "SSH_CLIENT"):
         monkeypatch.delenv(name, raising=False)

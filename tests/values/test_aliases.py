@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeAliasType, TypeVar, TypeVarTuple
 import pytest
 from pydantic import BaseModel
 
-from dura.values.builder import codec_of
+from dura.values.codecs.builder import codec_of
 
 T, E = TypeVar("T"), TypeVar("E")
 Ts = TypeVarTuple("Ts")

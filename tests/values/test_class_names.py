@@ -13,8 +13,8 @@ import pytest
 from pydantic import BaseModel
 
 from dura import Unfit
-from dura.values.builder import codec_of
-from dura.values.codecs import as_new
+from dura.values.codecs.builder import codec_of
+from dura.values.codecs.codec import as_new
 from dura.values.payloads import as_json, encode_payload, load_named
 
 T = TypeVar("T")

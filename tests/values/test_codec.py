@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from dura import InvalidValue, NotStorable
-from dura.values.stored import decode, encode
+from dura.values.stored_json import decode, encode
 
 pytestmark = pytest.mark.core
 

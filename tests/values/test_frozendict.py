@@ -12,8 +12,8 @@ from pydantic import BaseModel
 
 from dura import Context, Dura, NotStorable, Step, Unfit
 from dura.testing import Sandbox
-from dura.values.builder import codec_of
-from dura.values.stored import decode, encode
+from dura.values.codecs.builder import codec_of
+from dura.values.stored_json import decode, encode
 
 pytestmark = pytest.mark.core
 

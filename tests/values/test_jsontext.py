@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dura.values.jsontext import Stored, failure, is_json, laid_out, on_a_line, parts, to_json
+from dura.values.json_text import Stored, failure, is_json, laid_out, on_a_line, parts, to_json
 
 _NUMBERS = st.one_of(
     st.from_regex(r"-?(0|[1-9][0-9]{0,30})(\.[0-9]{1,9})?([eE][+-]?[0-9]{1,4})?", fullmatch=True),

@@ -11,11 +11,11 @@ import pytest
 from pydantic import BaseModel, PlainSerializer, PlainValidator
 
 from dura import InvalidValue, NotStorable, Unfit, register_type
-from dura.values.builder import codec_of, forget_annotations
-from dura.values.codecs import registered
-from dura.values.functions import returns
+from dura.values.codecs.builder import codec_of, forget_annotations
+from dura.values.codecs.codec import registered
+from dura.values.codecs.signatures import returns
 from dura.values.payloads import as_json
-from dura.values.stored import decode, encode
+from dura.values.stored_json import decode, encode
 
 np = pytest.importorskip("numpy")
 pd = pytest.importorskip("pandas")

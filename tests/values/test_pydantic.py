@@ -31,9 +31,9 @@ from pydantic import (
 from pydantic.dataclasses import dataclass as pydantic_dataclass
 
 from dura import NotStorable, Unfit
-from dura.values.builder import codec_of
+from dura.values.codecs.builder import codec_of
 from dura.values.payloads import as_json, as_payload, load_named
-from dura.values.stored import without_notes
+from dura.values.stored_json import without_notes
 
 T = TypeVar("T")
 

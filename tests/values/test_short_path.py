@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from dura import NotStorable
-from dura.values.builder import codec_of
-from dura.values.functions import parameters
-from dura.values.stored import decode, encode
+from dura.values.codecs.builder import codec_of
+from dura.values.codecs.signatures import parameters
+from dura.values.stored_json import decode, encode
 
 ORDER = {"id": 7, "lines": [{"item": "tea", "price": 1.5}], "note": None}
 

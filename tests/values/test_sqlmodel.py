@@ -7,8 +7,8 @@ from pydantic import create_model
 from sqlmodel import Field, Relationship, Session, SQLModel, create_engine
 
 from dura import NotStorable
-from dura.values import differences
-from dura.values.builder import codec_of
+from dura.values.codecs import pydantic_round_trip
+from dura.values.codecs.builder import codec_of
 
 
 class Line(SQLModel, table=True):
@@ -27,7 +27,7 @@ Letter = create_model("Letter", bill=(Bill, ...))
 
 @pytest.fixture
 def session(monkeypatch):
-    monkeypatch.setattr(differences, "_warned", differences.Once())
+    monkeypatch.setattr(pydantic_round_trip, "_warned", pydantic_round_trip.Once())
     database = create_engine("sqlite://")
     SQLModel.metadata.create_all(database)
     with Session(database) as opened:

@@ -26,9 +26,9 @@ from werkzeug.datastructures import ImmutableMultiDict
 
 from dura import AsyncContext, Context, Dura, InvalidValue, NotStorable, Step, register_type
 from dura.testing import Sandbox
-from dura.values.builder import forget_annotations
-from dura.values.codecs import registered
-from dura.values.functions import parameters, returns
+from dura.values.codecs.builder import forget_annotations
+from dura.values.codecs.codec import registered
+from dura.values.codecs.signatures import parameters, returns
 from dura.values.payloads import as_payload
 
 Mixed = Enum("Mixed", {"PAID": "paid"}, type=str)

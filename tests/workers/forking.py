@@ -17,7 +17,8 @@ if __name__ in ("__main__", "__mp_main__"):
     sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from dura import DurableEngine, StoreError, run_workers
-from dura.db.sqlite import connections, forks
+from dura.db.sqlite import connections
+from dura.db.sqlite.guards import close_before_fork
 from dura.monitor import Monitor
 from support.threads import together
 from workers.storm import spawn_some
@@ -265,7 +266,7 @@ def forgotten(path: str) -> None:
 
 def busy(path: str) -> None:
     """Fork while a thread is in an update for longer than the fork waits: the child is refused the store by name."""
-    forks._PATIENCE = 0.1  # type: ignore[misc]  # the test's own patience
+    close_before_fork._PATIENCE = 0.1  # type: ignore[misc]  # the test's own patience
     engine = DurableEngine(path)
     inside, may_end = threading.Event(), threading.Event()
 

@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 
 from dura import AsyncContext, Context, Dura, Limit, RetryStrategy, Step
-from dura.base.system.memory import resident_bytes
+from dura.base.system.processes.memory import resident_bytes
 from workers.appending import append
 from workers.program import exists
 

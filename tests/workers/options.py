@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 
 from dura import DurableEngine
-from dura.workers.executor import Handler
 from dura.workers.pool_state import WorkerOptions
+from dura.workers.run_handler import Handler
 
 
 def options_of(

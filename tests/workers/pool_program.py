@@ -17,11 +17,12 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from dura import ClaimedTask, DurableEngine, StoreError, run_workers
-from dura.workers import supervisor, threads
+from dura.workers import worker_threads
+from dura.workers.processes import supervisor
 from workers.appending import append
 
 # However busy the machine is, a process that ends has time to give back its runs.
-supervisor._EXIT_SECONDS = threads._HURRIED_GIVE_BACK_SECONDS = 30.0  # type: ignore[misc]
+supervisor._EXIT_SECONDS = worker_threads._HURRIED_GIVE_BACK_SECONDS = 30.0  # type: ignore[misc]
 
 if __name__ in ("__main__", "__mp_main__"):
     logging.basicConfig(level=logging.INFO, format="%(process)d %(message)s")

@@ -129,7 +129,7 @@ class Ledger:
 def exists(pid: int) -> bool:
     """Whether a process runs, and is not a zombie."""
     if sys.platform == "win32":
-        from dura.base.system.windows import process_presence
+        from dura.base.system.win32 import process_presence
 
         return process_presence(pid) == "alive"
     if sys.platform == "darwin":

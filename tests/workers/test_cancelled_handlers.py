@@ -6,7 +6,7 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from dura import raise_if_cancelled, run_workers
-from dura.app.execution import cancellation
+from dura.app.execution.failures import cancellation
 from support.pools import hurry
 from support.waiting import wait_until
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dura.base.system.programs import Programs
+from dura.base.system.processes.subprocesses import Programs
 from workers.program import exists
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux marks programs")
@@ -17,7 +17,7 @@ PROGRAM = """
 import os, signal, sys
 from multiprocessing import resource_tracker, shared_memory
 from dura.base.system import marked_programs
-from dura.base.system.programs import end_own_programs, mark_programs
+from dura.base.system.processes.subprocesses import end_own_programs, mark_programs
 
 # Linux shows no command line while it loads a program. Here the tracker seems to load for at least three looks.
 looks, command_line = iter(range(3)), marked_programs._command_line
@@ -34,7 +34,7 @@ signal.pause()
 
 WITH_A_SLEEPER = """
 import subprocess
-from dura.base.system.programs import mark_programs
+from dura.base.system.processes.subprocesses import mark_programs
 
 mark_programs()
 print(subprocess.Popen(["sleep", "600"]).pid)
@@ -43,7 +43,7 @@ print(subprocess.Popen(["sleep", "600"]).pid)
 
 @pytest.mark.parametrize("hangs", [False, True])
 def test_a_resource_tracker_ends_after_the_other_programs(hangs, monkeypatch):
-    monkeypatch.setattr("dura.base.system.marked_programs._CLEAN_SECONDS", 0.0 if hangs else 60.0)
+    monkeypatch.setattr("dura.base.system.processes.kill_orphans._CLEAN_SECONDS", 0.0 if hangs else 60.0)
     with subprocess.Popen([sys.executable, "-c", PROGRAM], stdout=subprocess.PIPE, text=True) as process:
         programs = Programs(process.pid)
         name, tracker = process.stdout.readline().split()
@@ -57,9 +57,9 @@ def test_a_resource_tracker_ends_after_the_other_programs(hangs, monkeypatch):
 
 
 def test_a_program_that_never_shows_a_command_line_is_killed_too(monkeypatch):
-    monkeypatch.setattr("dura.base.system.marked_programs._command_line", lambda pid: b"")
-    monkeypatch.setattr("dura.base.system.marked_programs._START_SECONDS", 0.05)
-    monkeypatch.setattr("dura.base.system.marked_programs._END_SECONDS", 60.0)
+    monkeypatch.setattr("dura.base.system.processes.kill_orphans._command_line", lambda pid: b"")
+    monkeypatch.setattr("dura.base.system.processes.kill_orphans._START_SECONDS", 0.05)
+    monkeypatch.setattr("dura.base.system.processes.kill_orphans._END_SECONDS", 60.0)
     with subprocess.Popen(
         [sys.executable, "-c", WITH_A_SLEEPER], stdout=subprocess.PIPE, text=True
     ) as process:

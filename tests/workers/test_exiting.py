@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from dura import Dura, DurableEngine, InvalidValue
-from dura.base.system.programs import end_with_descendants
+from dura.base.system.processes.subprocesses import end_with_descendants
 from support.stores import rows
 from support.waiting import (
     OWN_CONSOLE,
@@ -103,7 +103,7 @@ def test_a_task_whose_executor_the_exit_kills_has_not_failed(tmp_path: Path) -> 
 
 _WITHOUT_TIMER = """
 import runpy
-from dura.base.system.interpreter import poll_for_threads
+from dura.base.system.cpython_internals import poll_for_threads
 from dura.workers import exiting
 exiting.wait_for_threads = poll_for_threads
 runpy.run_path("hanging.py", run_name="__main__")

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from dura.base.locks import LATE_PATCH
+from dura.base.runtime.locks import LATE_PATCH
 
 pytestmark = pytest.mark.posix(reason="the tests install gevent only there")
 

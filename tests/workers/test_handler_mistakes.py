@@ -10,7 +10,7 @@ import pytest
 import dura.engine
 from dura import Context, Dura, RetryStrategy, process_task, run_workers
 from dura.base.log import Once
-from dura.store import handler_steps
+from dura.store.steps import engine_api_steps
 from support.claims import claim, started
 
 pytestmark = pytest.mark.core
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.core
 
 @pytest.fixture
 def warnings(caplog, monkeypatch):
-    for module in dura.engine, handler_steps:
+    for module in dura.engine, engine_api_steps:
         monkeypatch.setattr(module, "_warned", Once())
     return lambda: [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING]
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dura import ClaimedTask, DurableEngine, StoreBusy, run_workers
-from dura.store.claim import ClaimRequest
+from dura.store.claims.claim_runs import ClaimRequest
 from support.claims import at_once
 from support.stores import Address
 from support.waiting import wait_until

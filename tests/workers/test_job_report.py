@@ -12,15 +12,15 @@ from typing import Any
 import pytest
 
 from dura import DurableEngine, Monitor
-from dura.app.maintenance import Cleaner
-from dura.monitor.cells import plain
+from dura.app.periodic_jobs import Cleaner
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import problems
 from dura.monitor.problems.problem import Kind, Severity
-from dura.monitor.problems.verdict import problems
 from dura.records import Want
 from dura.redaction import Redaction
-from dura.store.pools import JobTrouble, report_jobs
-from dura.workers import periodic
-from dura.workers.periodic import Runner
+from dura.store.claims.pool_registry import JobTrouble, report_jobs
+from dura.workers.background import job_runner
+from dura.workers.background.job_runner import Runner
 from support.clocks import ManualClock
 from support.pools import hurry
 from support.stores import Address, rows
@@ -35,7 +35,7 @@ Warnings = Callable[[], list[str]]
 def warnings(path: Address, clock: ManualClock, monkeypatch: pytest.MonkeyPatch) -> Warnings:
     """Reads the warnings about jobs. Runners follow the test's clock."""
     start = clock()
-    monkeypatch.setattr(periodic, "monotonic", lambda: (clock() - start).total_seconds())
+    monkeypatch.setattr(job_runner, "monotonic", lambda: (clock() - start).total_seconds())
 
     def read() -> list[str]:
         with Monitor(path, clock=clock, redaction=Redaction()) as monitor:

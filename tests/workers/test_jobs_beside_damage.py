@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from dura import Dura, DurableEngine, Rate
-from dura.app.maintenance import Pacer
-from dura.workers import journal
+from dura.app.periodic_jobs import Pacer
+from dura.workers.background import progress_and_log_buffer
 from dura.workers.leases import Leases
 from support.claims import started
 from support.waiting import wait_until
@@ -23,9 +23,9 @@ def sql(engine: DurableEngine, statement: str, *values: object) -> list:
 def test_a_line_that_is_not_text_loses_no_log(engine: DurableEngine, text: str, stored: str) -> None:
     for message in (text, "plain"):
         claim = SimpleNamespace(database=engine.database, task=started(engine))
-        journal.note_line(claim, logging.makeLogRecord({"msg": message}))
-        journal.report(engine, claim, 1, 2, message)
-    journal.write_journals(engine)
+        progress_and_log_buffer.note_line(claim, logging.makeLogRecord({"msg": message}))
+        progress_and_log_buffer.report(engine, claim, 1, 2, message)
+    progress_and_log_buffer.write_journals(engine)
     assert [log.split()[-1] for (log,) in sql(engine, "SELECT log FROM runs ORDER BY rowid")] == [
         stored,
         "plain",

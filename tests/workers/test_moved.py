@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from dura import AsyncContext, Context, Dura, StoreMoved, run_worker
-from dura.db.marks import Mark, mark_of, set_mark
+from dura.db.tables.moved_marker import Mark, mark_of, set_mark
 from support import forked
 from support.waiting import wait_until
 

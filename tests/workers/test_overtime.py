@@ -5,9 +5,9 @@ from multiprocessing import Pipe
 
 import pytest
 
-from dura.workers.signals import SignalCounter
-from dura.workers.supervision import Abandoned, Health, Stop
-from dura.workers.supervisor import Supervisor
+from dura.workers.processes.stop_signals import SignalCounter
+from dura.workers.processes.supervisor import Supervisor
+from dura.workers.processes.supervisor_protocol import Abandoned, Health, Stop
 
 
 @pytest.fixture

@@ -13,9 +13,10 @@ import pytest
 
 from dura import Dura, DurableEngine, run_workers
 from dura.errors import StoreBusy, StoreError
-from dura.store import recording
-from dura.workers import jobs, leases, periodic
-from dura.workers.periodic import JOBS, Runner, Turn
+from dura.store.statistics import recorder
+from dura.workers import leases
+from dura.workers.background import job_runner, periodic_jobs
+from dura.workers.background.job_runner import JOBS, Runner, Turn
 from support.clocks import ManualClock
 from support.pools import hurry
 from support.stores import Address, rows
@@ -38,7 +39,7 @@ def app(engine: DurableEngine, path: Address, monkeypatch: pytest.MonkeyPatch) -
 def now(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     """The runner's clock."""
     now = [0.0]
-    monkeypatch.setattr(periodic, "monotonic", lambda: now[0])
+    monkeypatch.setattr(job_runner, "monotonic", lambda: now[0])
     return now
 
 
@@ -101,14 +102,14 @@ def test_tasks_leases_and_schedules_go_on_after_an_error_in_every_job(
 def test_a_recorder_that_hangs_holds_up_neither_leases_nor_schedules(
     app: Dura, path: Address, clock: ManualClock, may_end: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    hangs, record = threading.Event(), recording.record
+    hangs, record = threading.Event(), recorder.record
 
-    def slowly(*args: Any, **options: Any) -> recording.Recorded:
+    def slowly(*args: Any, **options: Any) -> recorder.Recorded:
         hangs.set()
         may_end.wait(120)
         return record(*args, **options)
 
-    monkeypatch.setattr(jobs, "record", slowly)
+    monkeypatch.setattr(periodic_jobs, "record", slowly)
     with app.workers(2):
         assert hangs.wait(60)
         see_that_the_pool_works(app, path, clock)
@@ -121,7 +122,7 @@ def test_an_idle_pool_with_every_job_writes_nothing(
 ) -> None:
     turns, writes, write = Counter(dict.fromkeys(NAMES, 0)), [], engine.database.write
     before_turns(monkeypatch, lambda name: turns.update([name]))
-    monkeypatch.setattr(periodic, "JOBS", [replace(job, pause=None) for job in JOBS])
+    monkeypatch.setattr(job_runner, "JOBS", [replace(job, pause=None) for job in JOBS])
     with app.workers(1):
         wait_until(lambda: min(turns.values()) > 1 and rows(path, "SELECT 1 FROM dura_pools"))
         with monkeypatch.context() as patch:

@@ -14,9 +14,9 @@ import pytest
 from dura import ClaimedTask, DurableEngine, Heartbeat, InvalidValue, run_worker, run_workers
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store.claim import ClaimRequest
-from dura.workers import threads
-from dura.workers.periodic import Runner
+from dura.store.claims.claim_runs import ClaimRequest
+from dura.workers import worker_threads
+from dura.workers.background.job_runner import Runner
 from dura.workers.worker import Worker
 from support.stores import Address, commits, files_beside, lock_out, plain, rows
 from support.waiting import wait_until
@@ -439,7 +439,7 @@ def test_a_run_that_is_being_claimed_at_exit_is_given_back_too(
 
     monkeypatch.setattr(store, "claim_next", claim_slowly)
     worker = Worker(options, worker_id="w", max_priority=None)
-    running = threads.WorkerThreads(options, Runner(store), 1)
+    running = worker_threads.WorkerThreads(options, Runner(store), 1)
     running._start(worker)
     [thread] = running._alive()
     assert claimed.wait(60)

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from dura import AsyncContext, Context, Dura, DurableEngine
-from dura.store import deadlines
+from dura.store.claims import deadlines
 from dura.workers import leases
+from dura.workers.background.pool_heartbeat import Registration
 from dura.workers.leases import Leases
 from dura.workers.pool_state import WorkerOptions
-from dura.workers.registration import Registration
 from dura.workers.worker import Worker
 from support.clocks import ManualClock
 from support.stores import Address, rows

@@ -18,7 +18,8 @@ from dura import DurableEngine, InvalidValue, Monitor
 from dura.base.clock import system_clock
 from dura.cli import main
 from dura.records import Want
-from dura.workers import reloading, run_reloading
+from dura.workers import run_reloading
+from dura.workers.processes import auto_reload
 from support.waiting import (
     OWN_CONSOLE,
     ask_to_stop,
@@ -176,7 +177,7 @@ def test_a_second_signal_ends_the_drain(tmp_path: Path) -> None:
 
 @pytest.mark.posix(reason="it needs a shell that traps SIGTERM")
 def test_a_program_that_ignores_the_signal_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reloading, "_EXIT_SECONDS", 0.0)
+    monkeypatch.setattr(auto_reload, "_EXIT_SECONDS", 0.0)
     script = "trap '' TERM; kill -s TERM $PPID; sleep 600"
     assert run_reloading(["sh", "-c", script], [tmp_path], grace=0.1) == 128 + signal.SIGKILL
 
@@ -196,7 +197,7 @@ def test_only_the_projects_own_python_files_count(tmp_path: Path) -> None:
     (project / "unreadable").mkdir(mode=0)
     outside.mkdir()
     (outside / "moved.py").touch()
-    changes, seen = reloading._changes([project]), set()
+    changes, seen = auto_reload._changes([project]), set()
     next(changes)
     for name in ignored:
         (project / name).touch()
@@ -216,7 +217,7 @@ def test_a_link_from_an_ignored_folder_hides_no_change(tmp_path: Path) -> None:
         (tmp_path / name).mkdir()
     for name in (".venv", "node_modules"):
         (tmp_path / name / "shop").symlink_to(tmp_path / "shop")
-    with closing(reloading._changes([tmp_path])) as changes:
+    with closing(auto_reload._changes([tmp_path])) as changes:
         next(changes)
         save(file := tmp_path / "shop" / "tasks.py", "")
         wait_until(lambda: file in next(changes))

@@ -12,15 +12,16 @@ from pathlib import Path
 import pytest
 
 from dura import AsyncContext, Context, Dura, InvalidValue, RetryStrategy, Step, StepFailed
-from dura.app import serving
-from dura.base.numbers import memory_size, parse_size
-from dura.base.system.memory import resident_bytes
-from dura.cli.program import main
-from dura.store import calls, turns
-from dura.store.checkpoints import Holder
-from dura.store.deaths import excuse_blocking
+from dura.app import start_pools
+from dura.base.system.processes.memory import resident_bytes
+from dura.cli.entry_point import main
+from dura.parsing.numbers import memory_size, parse_size
+from dura.store.claims import settle_and_claim
+from dura.store.claims.crash_blame import excuse_blocking
+from dura.store.steps import step_attempts
+from dura.store.steps.checkpoints import Holder
 from dura.workers.pool import prepare_pool
-from dura.workers.supervision import Supervision
+from dura.workers.processes.supervisor_protocol import Supervision
 from support.pools import hurry
 from support.stores import rows
 from support.waiting import (
@@ -279,7 +280,7 @@ def supervised(app, hanging):
             reports.append(list(health.abandoned))
 
     supervision = Supervision(30, note)
-    options = serving.worker_options(
+    options = start_pools.worker_options(
         app, stop_event=stopped, poll_interval=0.02, concurrency=5, supervision=supervision
     )
     thread = threading.Thread(target=prepare_pool(options, 1, handle_signals=False))
@@ -405,16 +406,16 @@ def test_a_pool_without_a_supervisor_waits_for_a_process_that_holds_no_lock(app,
     handle = define(app, "retry", hanging).spawn()
     claimed = engine.claim_task(worker_id="host:7:worker_0")
     holder = Holder(claimed.run_id, claimed.claim_token, False)
-    engine.database.write(lambda tx: calls.abandon(tx, holder, "call", 3600))
-    turns.return_claim(engine.database, claimed)
+    engine.database.write(lambda tx: step_attempts.abandon(tx, holder, "call", 3600))
+    settle_and_claim.return_claim(engine.database, claimed)
     with app.workers(1):
-        engine.database.write(lambda tx: calls.note_death(tx, handle.task_id, "call", "host:70:"))
+        engine.database.write(lambda tx: step_attempts.note_death(tx, handle.task_id, "call", "host:70:"))
         wait_until_held_back(engine, path, clock)
         assert hanging.events == []
         if end == "the time is over":
             clock.advance(3600)
         else:
-            engine.database.write(lambda tx: calls.note_death(tx, handle.task_id, "call", "host:7:"))
+            engine.database.write(lambda tx: step_attempts.note_death(tx, handle.task_id, "call", "host:7:"))
         assert ends(handle, clock) == "completed"
 
 
@@ -424,7 +425,7 @@ def test_why_names_the_call_that_a_task_waits_for(store, path, capsys):
     ).task_id
     claimed = store.claim_task(worker_id="host:7:worker_0")
     holder = Holder(claimed.run_id, claimed.claim_token, False)
-    store.database.write(lambda tx: calls.abandon(tx, holder, "convert", 3600))
+    store.database.write(lambda tx: step_attempts.abandon(tx, holder, "convert", 3600))
     store.fail_run(run_id=claimed.run_id, claim_token=claimed.claim_token, reason={})
     assert main(["why", str(path), task, "--json"]) == 0
     said = json.loads(capsys.readouterr().out)

@@ -10,8 +10,8 @@ from types import FrameType, SimpleNamespace
 import pytest
 
 from dura import ClaimedTask, DurableEngine, run_workers
-from dura.base.system.signals import DRAIN_SIGNALS
-from dura.workers.signals import SignalCounter
+from dura.base.system.processes.signals import DRAIN_SIGNALS
+from dura.workers.processes.stop_signals import SignalCounter
 from support.stores import Address
 from support.waiting import wait_until
 
@@ -171,7 +171,7 @@ def test_each_stop_signal_lets_the_running_task_finish(store: DurableEngine, num
 def test_only_the_echo_of_a_sigterm_is_not_a_second_signal(events, counted, monkeypatch):
     seconds = [1.0]
     clock = SimpleNamespace(monotonic=lambda: sum(seconds), sleep=seconds.append)
-    monkeypatch.setattr("dura.workers.signals.time", clock)
+    monkeypatch.setattr("dura.workers.processes.stop_signals.time", clock)
     signals = SignalCounter()
     with signals.catching():
         for event in events.split():

@@ -9,7 +9,7 @@ import pytest
 from dura import Dura, Monitor
 from dura.cli import main
 from dura.records import Want
-from dura.workers.executor import give_back_runs
+from dura.workers.run_handler import give_back_runs
 
 
 def page_of(path, task_id, capsys):

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine
-from dura.base.address import is_server
 from dura.base.clock import FOREVER
-from dura.base.system import lock_files
+from dura.base.store_address import is_server
+from dura.base.system.files import liveness_files
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store.deaths import LeaseHolder
+from dura.store.claims.crash_blame import LeaseHolder
 from dura.workers import leases
 from support.clocks import ManualClock
 from support.stores import Address, commits, plain, rows
@@ -37,16 +37,16 @@ test_a_child_that_outlives_its_process_does_not_keep_the_run = (
 
 @pytest.fixture(autouse=True)
 def dead_in_the_form_of_lock_files(monkeypatch: pytest.MonkeyPatch, path: Address) -> None:
-    if lock_files.KIND and not is_server(str(path)):
+    if liveness_files.KIND and not is_server(str(path)):
         # A missing file proves nothing on macOS while its process lives, so this id is too high for any process.
-        monkeypatch.setitem(globals(), "DEAD", DEAD.replace("~", f"~{lock_files.KIND}9999999-"))
+        monkeypatch.setitem(globals(), "DEAD", DEAD.replace("~", f"~{liveness_files.KIND}9999999-"))
 
 
 @pytest.fixture(autouse=True)
 def no_time_to_reconnect(monkeypatch: pytest.MonkeyPatch, path: Address) -> None:
     """The server may have just started, but no pool was connected to it before."""
     if is_server(str(path)):
-        monkeypatch.setattr("dura.db.postgres.sessions.RECONNECT_SECONDS", 0.0)
+        monkeypatch.setattr("dura.db.postgres.listen_and_liveness.RECONNECT_SECONDS", 0.0)
 
 
 @pytest.mark.crash

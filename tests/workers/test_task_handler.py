@@ -8,9 +8,9 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from dura import Context, Dura, run_worker
-from dura.workers.executor import wrap_handler
 from dura.workers.pool_state import WorkerOptions
-from dura.workers.supervisor import partition
+from dura.workers.processes.supervisor import partition
+from dura.workers.run_handler import wrap_handler
 
 
 def answer(*_):

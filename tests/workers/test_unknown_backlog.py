@@ -6,9 +6,9 @@ import pytest
 
 from dura import Dura, Limit
 from dura.base.states import UnfitKind
-from dura.store import settle
-from dura.store.claim import ClaimRequest
-from dura.store.passing import defer_best
+from dura.store.claims import settle
+from dura.store.claims.claim_by_name import defer_best
+from dura.store.claims.claim_runs import ClaimRequest
 from dura.workers import worker
 from support.claims import claim
 from support.stores import rows

@@ -10,10 +10,10 @@ pytestmark = pytest.mark.sqlite
 # `interrupt_main` leaves the process as such a signal does: noted, while the thread sleeps on.
 _PROGRAM = """
 import _thread, os, sys, threading, time
-import dura.app.joining
+import dura.app.client.wait_for_result
 from dura import Dura, run_worker
 
-dura.app.joining._HINT_SECONDS = 3600
+dura.app.client.wait_for_result._HINT_SECONDS = 3600
 app = Dura(sys.argv[1])
 
 @app.task

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from dura import AsyncContext, Context, Dura, DurableEngine, StoreTooNew, run_worker, run_workers
-from dura.db import schema_version
+from dura.db.tables import schema_version
 from support import forked
 from support.stores import rows
 from support.waiting import wait_until

@@ -1,5 +1,5 @@
 """The actions that operators take on a store, shared by the `dura` command and the terminal monitor.
 
-Each action is a subclass of `Request` with its declaration, and `table` lists them. `perform` carries out one
-request, and `perform_all` many. Importing this package does not load the engine.
+Each is a subclass of `Request` with its declaration, which `registry` lists and `perform` carries out. Begin
+at `action`.
 """

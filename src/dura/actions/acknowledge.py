@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from dura.actions.request import (
+from dura.actions.action import (
     Action,
     By,
     Outcome,

@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 
-from dura.actions.request import (
+from dura.actions.action import (
     Action,
     By,
     Option,
@@ -18,13 +18,13 @@ from dura.actions.request import (
 from dura.actions.task_request import PlannedRequest, with_plan
 from dura.base.states import LIVE, TERMINAL, State
 from dura.errors import StoreError, TaskNotFound
-from dura.records.plans import Fate, Plan
-from dura.store.tasks import Seen
+from dura.records.action_previews import Fate, Plan
+from dura.store.operators.task_with_run import Seen
 lazy from dura.db.backend import Backend
 lazy from dura.engine import DurableEngine
 lazy from dura.records import BulkAction, TaskRow
-lazy from dura.store.bulk import cancel_all
-lazy from dura.store.plans import plan_cancel
+lazy from dura.store.operators.action_preview import plan_cancel
+lazy from dura.store.operators.bulk_actions import cancel_all
 
 
 @declare(

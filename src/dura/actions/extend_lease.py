@@ -3,8 +3,7 @@
 from dataclasses import dataclass
 from datetime import datetime
 
-from dura.actions.parse_times import read_moment
-from dura.actions.request import (
+from dura.actions.action import (
     Action,
     By,
     Option,
@@ -14,11 +13,12 @@ from dura.actions.request import (
     Usage,
     declare,
 )
+from dura.actions.parse_times import read_moment
 from dura.actions.task_request import TaskRequest
-from dura.base.durations import parse_duration
 from dura.base.states import State
-from dura.monitor.text import at_with_zone, countdown
-from dura.store.pools import has_dead_holder
+from dura.monitor.format.format_values import at_with_zone, countdown
+from dura.parsing.durations import parse_duration
+from dura.store.claims.pool_registry import has_dead_holder
 lazy from dura.engine import DurableEngine
 
 

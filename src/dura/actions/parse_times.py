@@ -3,10 +3,10 @@
 import re
 from datetime import UTC, datetime
 
-from dura.base.durations import parse_duration
-from dura.base.moments import parse_moment
-from dura.base.numbers import AmbiguousError
-from dura.base.shown_time import as_typed, in_zone
+from dura.base.text.display_zone import as_typed, in_zone
+from dura.parsing.datetimes import parse_moment
+from dura.parsing.durations import parse_duration
+from dura.parsing.numbers import AmbiguousError
 
 
 def read_when(text: str, now: datetime) -> float | datetime:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Literal
 
-from dura.actions.request import (
+from dura.actions.action import (
     Action,
     By,
     Option,
@@ -17,19 +17,19 @@ from dura.actions.request import (
     declare,
 )
 from dura.actions.task_request import PlannedRequest, with_plan
-from dura.base.checks import check_optional_name
-from dura.base.display import number, plural
+from dura.base.argument_checks import check_optional_name
 from dura.base.states import State
+from dura.base.text.display import number, plural
 from dura.errors import ActionRefused
-from dura.records.plans import Fate, Plan
-from dura.store.tasks import Seen, read_task
+from dura.records.action_previews import Fate, Plan
+from dura.store.operators.task_with_run import Seen, read_task
 lazy from dura.db.backend import Backend
 lazy from dura.engine import DurableEngine, actor_of, requeue_descendants
 lazy from dura.records import BulkAction, TaskRef, TaskRow
-lazy from dura.store.bulk import requeue_all
-lazy from dura.store.consent import objection
-lazy from dura.store.plans import plan_requeue
-lazy from dura.store.rewinding import Rewind
+lazy from dura.store.operators.action_preview import plan_requeue
+lazy from dura.store.operators.bulk_actions import requeue_all
+lazy from dura.store.operators.outcomes_to_forget import Rewind
+lazy from dura.store.operators.requeue_checks import objection
 
 type Children = Literal["causes", "all", "none"]
 """Which failed children are requeued before their parent. "causes" means the children that made it fail, and

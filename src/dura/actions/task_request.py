@@ -8,15 +8,15 @@ from abc import abstractmethod
 from dataclasses import dataclass, replace
 from glob import escape
 
-from dura.actions.request import (
+from dura.actions.action import (
     Outcome,
     Request,
 )
 from dura.errors import ActionRefused
-from dura.records.plans import Plan
+from dura.records.action_previews import Plan
 lazy from dura.db.backend import Backend
 lazy from dura.engine import DurableEngine
-lazy from dura.monitor.plans import sentences
+lazy from dura.monitor.describe_preview import sentences
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,1 +1,4 @@
-"""What all other packages use: the clock, ids, states, the log, typed text and the operating system."""
+"""The small things that all other packages use: the clock, ids, states, the log, and checks of arguments.
+
+Begin at `states` and `reserved_names`.
+"""

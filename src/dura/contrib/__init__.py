@@ -1,4 +1,5 @@
-"""Integrations with other packages. Most of them need an extra.
+"""Integrations with other packages, most of which need an extra.
 
-They use only the public names of dura, apart from the exceptions that `pyproject.toml` lists.
+They use only the public names of dura, apart from the exceptions that `pyproject.toml` lists. Begin at
+`sentry`, which is a short example.
 """

@@ -1,1 +1,4 @@
-"""The databases below a store: connections, transactions, the write queue and the migrations."""
+"""The databases below a store: connections, transactions and the write queue.
+
+This folder has the interface, which `sqlite` and `postgres` implement. Begin at `backend`.
+"""

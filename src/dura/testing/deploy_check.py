@@ -4,14 +4,14 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from dura.app.application import Dura
-from dura.app.declaring import providers
-from dura.base.checks import check_path
-from dura.base.durations import Duration
+from dura.app.definitions import store_override
+from dura.base.argument_checks import check_path
+from dura.parsing.durations import Duration
 from dura.records.dry_run import DeployReport
 from dura.redaction import Redaction
-from dura.testing.provider import TemporaryStores
-lazy from dura.app.dry_run.survey import replay_tasks
-lazy from dura.monitor.dry_run import report_lines
+from dura.testing.temporary_stores import TemporaryStores
+lazy from dura.app.dry_run.check_deploy import replay_tasks
+lazy from dura.monitor.dry_run_report import report_lines
 
 
 class UnsafeDeploy(AssertionError):  # noqa: N818 - a failed test
@@ -98,7 +98,7 @@ def check_deploy(
         StoreError: The store does not exist, or cannot be read.
     """
     clock = None
-    if store is None and isinstance(sandbox := providers.of_sandbox(), TemporaryStores):
+    if store is None and isinstance(sandbox := store_override.of_sandbox(), TemporaryStores):
         # Prefer the open store: `app.engine` would register `app` as the sandbox's newest version.
         database = (sandbox.opened.get(app.path) or app.engine).database
         store, clock = database.address, database.options["clock"]

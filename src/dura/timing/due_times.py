@@ -7,9 +7,9 @@ from typing import Final, Literal, get_args
 
 lazy from cronsim import CronSim, CronSimError
 
-from dura.base.checks import check_name, seconds_of
-from dura.base.durations import Duration
+from dura.base.argument_checks import check_name, seconds_of
 from dura.errors import InvalidValue, shown
+from dura.parsing.durations import Duration
 from dura.timing.cron_syntax import split_zone, standard
 from dura.timing.cron_words import in_words
 from dura.timing.zones import zone_in_words, zone_name, zone_of

@@ -7,19 +7,18 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 lazy import asyncio
 
-from dura.base.checks import (
+from dura.base.argument_checks import (
     check_function,
     check_handlers,
     check_integer,
     check_one_or_more_names,
     check_seconds,
 )
-from dura.base.durations import DEFAULT_LEASE_SECONDS
 from dura.base.log import logger_of
-from dura.db import schema_version
-from dura.db.marks import mark_of
-from dura.db.pace import Pace
-from dura.db.work_signal import WorkSignal
+from dura.db.concurrency.poll_backoff import Pace
+from dura.db.concurrency.work_signal import WorkSignal
+from dura.db.tables import schema_version
+from dura.db.tables.moved_marker import mark_of
 from dura.engine import DurableEngine
 from dura.errors import (
     InvalidValue,
@@ -28,16 +27,17 @@ from dura.errors import (
     shown,
 )
 from dura.health import Heartbeat
+from dura.parsing.durations import DEFAULT_LEASE_SECONDS
 from dura.records import ClaimedTask
-from dura.store.claim import ClaimRequest
-from dura.store.current import Claim, Lender, Pool
+from dura.store.claims.claim import Claim, Lender, Pool
+from dura.store.claims.claim_runs import ClaimRequest
 from dura.workers.capacity import GilBackoff, HookOutage, Slots
-from dura.workers.executor import (
+from dura.workers.leases import Leases
+from dura.workers.processes.supervisor_protocol import Supervision
+from dura.workers.run_handler import (
     Handler,
     wrap_handler,
 )
-from dura.workers.leases import Leases
-from dura.workers.supervision import Supervision
 
 logger = logger_of("dura.workers")
 

@@ -1,1 +1,4 @@
-"""The operator actions of the monitor, their targets, and the equivalent `dura` commands."""
+"""The operators' actions in the monitor: their targets, and the only path by which the monitor writes.
+
+Begin at `writer`.
+"""

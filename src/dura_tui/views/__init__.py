@@ -1,4 +1,5 @@
 """The monitor's views, each of which shows one list or page.
 
-To start quickly, the monitor imports all views except the overview only after it has drawn the first screen.
+To start quickly, the monitor imports all but the overview only after it has drawn the first screen. Begin at
+`view`.
 """

@@ -13,7 +13,8 @@ from typing import Literal
 import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, InvalidValue, Rate, Step
-from dura.app.dry_run import survey, trace
+from dura.app.dry_run import check_deploy as survey
+from dura.app.dry_run import trace
 from dura.testing import UnsafeDeploy, check_deploy
 from support.kinds import both_kinds, task_of
 

@@ -7,9 +7,9 @@ from contextlib import contextmanager
 import pytest
 
 from dura import AsyncContext, Context, Dura, RetryStrategy, Step
-from dura.store.current import current
+from dura.store.claims.claim import current
 from dura.testing import UnsafeDeploy, check_deploy
-from dura.workers import activity
+from dura.workers.background import slow_task_report
 from support.kinds import both_kinds, task_of
 from support.pools import hurry
 from support.stores import rows
@@ -20,7 +20,7 @@ from support.waiting import wait_until
 def executing(engine, path, monkeypatch):
     """Holds a task of the old code in the steps that are named, once its pool has recorded them."""
     hurry(monkeypatch)
-    monkeypatch.setattr(activity, "_SLOW_SECONDS", 0)
+    monkeypatch.setattr(slow_task_report, "_SLOW_SECONDS", 0)
 
     @contextmanager
     def executing(kind, calls, *names):

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from dura import Dura, DurableEngine, InvalidValue, NotADuraStore, StoreMoved, StoreNotFound
-from dura.app.dry_run.isolation import (
+from dura.app.dry_run.write_guard import (
     WaitRefused,
     WriteRefused,
     process_reading_only,
@@ -18,7 +18,7 @@ from dura.app.dry_run.isolation import (
     reading_only,
     task_ids,
 )
-from dura.db.marks import Mark, set_mark
+from dura.db.tables.moved_marker import Mark, set_mark
 from dura.testing import Sandbox
 from support.claims import claim
 from support.stores import Address, dump, own_connection

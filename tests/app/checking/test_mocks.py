@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, Step, TaskFailed
-from dura.values.functions import returns
+from dura.values.codecs.signatures import returns
 
 HERE = sys.modules[__name__]
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dura import Context, Dura, FullTaskInfo, InvalidValue, KeyConflict, Notice, TaskNotFound
-from dura.base.address import is_server
+from dura.base.store_address import is_server
 from dura.testing import Sandbox
 from support import own_transactions
 from support.own_transactions import Atomic

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 import pytest
 
 from dura import Context, EventTimeout
-from dura.testing import endings
+from dura.testing import draining_wait
 from support.waiting import wait_until
 
 
@@ -19,15 +19,15 @@ def gate():
 @pytest.fixture
 def opening(gate, monkeypatch):
     """Opens the gate only when the sandbox has drained, and has found the task unfinished."""
-    original = endings.DrainingEndings.future
+    original = draining_wait.DrainingEndings.future
 
     def future(*args):
         made = original(*args)
         gate.set()
         return made
 
-    monkeypatch.setattr(endings.DrainingEndings, "future", future)
-    monkeypatch.setattr(endings, "_MAX_IDLE_POLLS", 3000, raising=False)
+    monkeypatch.setattr(draining_wait.DrainingEndings, "future", future)
+    monkeypatch.setattr(draining_wait, "_MAX_IDLE_POLLS", 3000, raising=False)
 
 
 @pytest.fixture
@@ -117,7 +117,7 @@ def test_a_result_waits_for_a_child_that_a_worker_has_claimed(app, mail, claimed
 
 
 def test_the_wait_for_a_hanging_step_is_bounded(mail, claimed, monkeypatch):
-    monkeypatch.setattr(endings, "_MAX_POLLS", 1)
+    monkeypatch.setattr(draining_wait, "_MAX_POLLS", 1)
     with claimed(mail.spawn()) as handle, pytest.raises(EventTimeout, match="a worker is still executing"):
         handle.result()
 

@@ -48,8 +48,8 @@ def test_task_belongs_to_the_module_that_declares_it(app):
 
 
 def test_aresult_without_workers_logs_one_hint(real, monkeypatch, caplog):
-    monkeypatch.setattr("dura.app.joining._HINT_SECONDS", 0)
-    monkeypatch.setattr("dura.app.joining._WORKER_CHECK_SECONDS", 600)
+    monkeypatch.setattr("dura.app.client.wait_for_result._HINT_SECONDS", 0)
+    monkeypatch.setattr("dura.app.client.wait_for_result._WORKER_CHECK_SECONDS", 600)
     handle = real.task(job).spawn()
     for _ in range(2):
         with pytest.raises(EventTimeout):
@@ -61,8 +61,8 @@ def test_aresult_without_workers_logs_one_hint(real, monkeypatch, caplog):
     ("least", "delay", "is_named"), [(0, None, True), (0, "1h", False), (1, None, False)]
 )
 def test_long_timeout_says_that_no_worker_has_taken_a_due_task(real, monkeypatch, least, delay, is_named):
-    monkeypatch.setattr("dura.app.joining._CAUSE_SECONDS", least)
-    monkeypatch.setattr("dura.app.joining._WORKER_CHECK_SECONDS", 600)
+    monkeypatch.setattr("dura.app.client.wait_for_result._CAUSE_SECONDS", least)
+    monkeypatch.setattr("dura.app.client.wait_for_result._WORKER_CHECK_SECONDS", 600)
     handle = real.task(job).options(delay=delay).spawn()
     for wait in (handle.result, lambda seconds: asyncio.run(handle.aresult(seconds))):
         with pytest.raises(EventTimeout) as late:

@@ -25,7 +25,7 @@ from dura import (
     Transaction,
     current_context,
 )
-from dura.app.execution import end as run_end
+from dura.app.execution.failures import to_settlement
 from dura.testing import Sandbox
 from support.kinds import both_kinds, task_of
 from support.stores import Address
@@ -643,17 +643,17 @@ def test_deadline_ends_a_task_that_hangs(live: Dura, clock: Any, kind: str) -> N
 
 
 def test_an_end_that_two_threads_of_a_run_notice_is_reported_once(app, seen, monkeypatch):
-    read, runs = run_end.full_info, []
+    read, runs = to_settlement.full_info, []
     job = app.task(name="job")(lambda: runs.append(current_context()._run))
 
     def read_while_the_other_reports(connection, task_id):
-        monkeypatch.setattr(run_end, "full_info", read)
+        monkeypatch.setattr(to_settlement, "full_info", read)
         other = threading.Thread(target=lambda: (runs[0].report(), app.engine.close()))
         other.start()
         other.join()
         return read(connection, task_id)
 
-    monkeypatch.setattr(run_end, "full_info", read_while_the_other_reports)
+    monkeypatch.setattr(to_settlement, "full_info", read_while_the_other_reports)
     job.spawn().result()
     assert seen.calls.count("completed job") == 1
 

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from dura import AsyncContext, Context, DeadlineExceeded, Dura, DurableEngine, process_task
-from dura.store import deadlines
-from dura.store.lookup import has_ended_in
-from dura.workers import jobs
-from dura.workers.jobs import DeadlineWatch
+from dura.store.claims import deadlines
+from dura.store.queries.engine_queries import has_ended_in
+from dura.workers.background import periodic_jobs
+from dura.workers.background.periodic_jobs import DeadlineWatch
+from dura.workers.background.pool_heartbeat import Registration
 from dura.workers.pool_state import WorkerOptions
-from dura.workers.registration import Registration
 from support.claims import claim
 from support.clocks import ManualClock
 from support.kinds import both_kinds, task_of
@@ -26,7 +26,7 @@ from support.waiting import wait_until
 @pytest.fixture
 def shop(engine: DurableEngine, monkeypatch: pytest.MonkeyPatch) -> Dura:
     hurry(monkeypatch)
-    monkeypatch.setattr(jobs, "_LATE_SECONDS", 0)
+    monkeypatch.setattr(periodic_jobs, "_LATE_SECONDS", 0)
     app = Dura(engine.database.address)
     app.use(engine)
     return app
@@ -100,7 +100,7 @@ def test_a_pool_without_the_code_leaves_the_task_to_one_that_has_it(
 def test_it_waits_for_a_frozen_pool_only_for_a_while_and_not_for_a_dead_one(
     shop: Dura, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(jobs, "_TURNS_FOR_OTHERS", 3)
+    monkeypatch.setattr(periodic_jobs, "_TURNS_FOR_OTHERS", 3)
     render, watch = with_hook(shop, print), DeadlineWatch(shop.engine)
     first, second = render.spawn(), render.options(deadline=10).spawn()
     with registered(shop):
@@ -123,7 +123,7 @@ def test_a_hook_that_hangs_holds_up_neither_turns_nor_other_hooks_nor_the_end_of
             release.wait(60)
         told.append((ctx.task_id, info.state))
 
-    monkeypatch.setattr(jobs, "_POOL_END_SECONDS", 0.01)
+    monkeypatch.setattr(periodic_jobs, "_POOL_END_SECONDS", 0.01)
     release, told = threading.Event(), list[Any]()
     render = with_hook(shop, ended)
     hangs, requeued = render.spawn(), render.options(deadline=6).spawn()
@@ -148,7 +148,7 @@ def test_a_hook_can_run_no_step_and_its_failure_loses_no_other_call(
         told.append("called")
         ctx.step("late", told.append, "step")
 
-    monkeypatch.setattr(jobs, "_POOL_END_SECONDS", 60)
+    monkeypatch.setattr(periodic_jobs, "_POOL_END_SECONDS", 60)
     told: list[str] = []
     render = with_hook(shop, ended)
     render.spawn(), render.spawn()

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from dura.app.declaring.code import OwnCode, code_checksum, fingerprint_of, reached_by
+from dura.app.definitions.code_checksums import OwnCode, code_checksum, fingerprint_of, reached_by
 from dura.testing import ReplayDiverged
 
 STAMP = "import sys, time\ndef stamp():\n    time.time()\n    return sys._getframe()\n"

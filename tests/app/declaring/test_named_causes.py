@@ -3,7 +3,7 @@
 import pytest
 
 from dura import Context, EventTimeout
-from dura.values import stored as codec
+from dura.values import stored_json
 
 
 def job() -> None:
@@ -11,7 +11,7 @@ def job() -> None:
 
 
 def test_timeout_in_a_paused_queue_names_the_pause_and_dura_why(real, monkeypatch):
-    monkeypatch.setattr("dura.app.joining._CAUSE_SECONDS", 0)
+    monkeypatch.setattr("dura.app.client.wait_for_result._CAUSE_SECONDS", 0)
     real.engine.pause_queue("default")
     handle = real.task(job).spawn()
     with pytest.raises(EventTimeout, match=f"paused or at its limit. `dura why STORE {handle.task_id}`"):
@@ -19,7 +19,7 @@ def test_timeout_in_a_paused_queue_names_the_pause_and_dura_why(real, monkeypatc
 
 
 def test_lack_of_memory_is_not_called_a_wrong_type(app, monkeypatch):
-    write = codec._write
+    write = stored_json._write
 
     def write_with_little_memory(value, level):
         # The allocation fails lazily, in dura's own code.
@@ -29,6 +29,6 @@ def test_lack_of_memory_is_not_called_a_wrong_type(app, monkeypatch):
     def load(ctx: Context) -> None:
         ctx.step("read", lambda: ["large"])
 
-    monkeypatch.setattr(codec, "_write", write_with_little_memory)
+    monkeypatch.setattr(stored_json, "_write", write_with_little_memory)
     with pytest.raises(EventTimeout, match="ran out of memory"):
         load.spawn().result()

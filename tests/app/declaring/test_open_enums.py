@@ -5,7 +5,7 @@ from enum import Enum, StrEnum
 import pytest
 
 from dura import Context, Unfit
-from dura.values.builder import codec_of
+from dura.values.codecs.builder import codec_of
 
 
 class Status(StrEnum):

@@ -12,14 +12,14 @@ import pydantic
 import pytest
 
 from dura import DurableEngine
-from dura.app.execution.async_timers import Activity
-from dura.app.execution.async_work import _only_callback
-from dura.store.current import current
-from dura.values import stored as codec
-from dura.values.builder import codec_of
-from dura.values.codecs import parts_of
-from dura.workers.event_loop import new_loop, observer
-from dura.workers.loop_watch import LoopWatch
+from dura.app.execution.aio.call_runner import _only_callback
+from dura.app.execution.aio.timers import Activity
+from dura.store.claims.claim import current
+from dura.values import stored_json
+from dura.values.codecs.builder import codec_of
+from dura.values.codecs.codec import parts_of
+from dura.workers.aio.blocked_loop_watch import LoopWatch
+from dura.workers.aio.event_loop import new_loop, observer
 
 pytestmark = pytest.mark.sqlite
 
@@ -116,7 +116,7 @@ def test_the_task_that_blocks_a_loop_is_found(engine: DurableEngine) -> None:
 def test_the_encoder_of_json_does_what_its_public_function_does() -> None:
     value = {"a": [1, 2.5, None, True, "é\n"]}
     text = json.dumps(value, ensure_ascii=False)
-    assert "".join(codec._write(value, 0)) == text
+    assert "".join(stored_json._write(value, 0)) == text
 
 
 class Order(pydantic.BaseModel, extra="allow"):

@@ -5,7 +5,7 @@ import pytest
 from dura import AsyncContext, Debounce, GiveUp, Limit, Notice
 from dura.base.clock import seconds_between
 from dura.retry import MAX_CRASHES
-from dura.store.new_task import Rules
+from dura.store.spawning.new_task import Rules
 from support.kinds import both_kinds, task_of
 from support.stores import rows
 

@@ -12,10 +12,10 @@ from datetime import timedelta
 from pathlib import Path
 
 from dura import AlreadyAnswered, AsyncContext, Context, Dura, GiveUp, TaskFailed
-from dura.store import deaths
+from dura.store.claims import crash_blame
 
 # The run is resumed at once after each kill, not after 1, 3 and 7 seconds.
-deaths._MAX_DOUBLINGS = 0
+crash_blame._MAX_DOUBLINGS = 0
 
 folder, kind, answer = Path(sys.argv[1]), sys.argv[2], sys.argv[3]
 

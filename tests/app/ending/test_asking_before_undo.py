@@ -21,7 +21,7 @@ from dura import (
     StepFailed,
     TaskFailed,
 )
-from dura.store import plans
+from dura.store.operators import action_preview
 from dura.testing import Sandbox
 from support.kinds import both_kinds, task_of
 
@@ -736,7 +736,7 @@ def test_again_retries_a_failure_that_a_handler_has_passed_on(
     sandbox.advance(hours=1)
     for is_down in (True, False):
         service.is_down = is_down
-        plan = plans.plan_again(app.engine.database.read, app.engine.database.now(), handle.task_id)
+        plan = action_preview.plan_again(app.engine.database.read, app.engine.database.now(), handle.task_id)
         assert (plan.task.handlers, plan.task.kept_failures, plan.task.remedy) == (("alert",), (), None)
         app.answer(handle, "again", allow="alert")
         sandbox.advance(hours=1)

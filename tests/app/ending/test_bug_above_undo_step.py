@@ -9,7 +9,7 @@ import pytest
 from dura import AsyncContext, Context, Dura, process_task
 from dura.cli import main
 from dura.monitor import Monitor
-from dura.monitor.problems.verdict import problems, with_verdict
+from dura.monitor.problems.collect import problems, with_verdict
 from dura.records import Want
 from support.claims import claim
 from support.kinds import both_kinds

@@ -6,9 +6,9 @@ import pytest
 
 from cli.shop import run_command
 from dura import Context, StoreBusy
+from dura.actions.action import Target
 from dura.actions.cancel import Cancel
-from dura.actions.request import Target
-from dura.monitor.plans import sentences
+from dura.monitor.describe_preview import sentences
 
 
 @pytest.fixture
@@ -50,8 +50,8 @@ def family(sandbox, app, done):
 def terminal(monkeypatch):
     """The questions that a terminal was asked. It answers no."""
     questions = []
-    monkeypatch.setattr("dura.cli.acting.is_terminal", lambda _: True)
-    monkeypatch.setattr("dura.cli.acting.ask", lambda question: questions.append(question) or "n")
+    monkeypatch.setattr("dura.cli.run_action.is_terminal", lambda _: True)
+    monkeypatch.setattr("dura.cli.run_action.ask", lambda question: questions.append(question) or "n")
     return questions
 
 

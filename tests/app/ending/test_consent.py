@@ -9,7 +9,7 @@ import pytest
 
 from cli.shop import run_command
 from dura import ActionRefused, AsyncContext, Context, GiveUp, Step, StepFailed, TaskFailed
-from dura.cli import acting
+from dura.cli import run_action
 from support.kinds import both_kinds, task_of
 
 
@@ -190,8 +190,8 @@ def test_a_terminal_asks_and_yes_is_no_consent(
     dura, order, stopped, monkeypatch, command, typed, options, code
 ):
     handle = stopped(order(), "alert [eu]")
-    monkeypatch.setattr(acting, "is_terminal", lambda stream: stream is sys.stdin)
-    monkeypatch.setattr(acting, "ask", lambda _: typed)
+    monkeypatch.setattr(run_action, "is_terminal", lambda stream: stream is sys.stdin)
+    monkeypatch.setattr(run_action, "ask", lambda _: typed)
     done = dura(command[0], handle.task_id, *command[1:], *options)
     assert "'alert [eu]'" in done.err
     assert (done.code, handle.status()) == (code, "sleeping" if code else "completed")

@@ -9,10 +9,10 @@ from types import SimpleNamespace
 import pytest
 
 from dura import AsyncContext, Context, Step, StepFailed, StoreBusy, TaskFailed
-from dura.app.execution import timeouts
-from dura.app.execution.undoing import Undoing
-from dura.store import turns
-from dura.store.current import current
+from dura.app.execution.failures import timeouts
+from dura.app.execution.failures.undo_steps import Undoing
+from dura.store.claims import settle_and_claim
+from dura.store.claims.claim import current
 from support.kinds import both_kinds, task_of
 from support.waiting import wait_until
 
@@ -161,7 +161,7 @@ def test_the_thread_that_ends_a_late_run_cannot_keep_the_process_alive(
 
 
 def test_a_timed_out_run_is_settled_when_the_store_is_free_again(real, release, monkeypatch):
-    settle, tries = turns.settle, []
+    settle, tries = settle_and_claim.settle, []
 
     def settle_at_a_lock(database, settlement):
         tries.append(settlement)
@@ -169,7 +169,7 @@ def test_a_timed_out_run_is_settled_when_the_store_is_free_again(real, release, 
             raise StoreBusy("locked")
         return settle(database, settlement)
 
-    monkeypatch.setattr(turns, "settle", settle_at_a_lock)
+    monkeypatch.setattr(settle_and_claim, "settle", settle_at_a_lock)
 
     @real.task
     def job(ctx: Context) -> None:
@@ -191,7 +191,7 @@ def test_the_step_of_on_exit_waits_for_a_step_that_has_timed_out(real, release, 
         return found
 
     monkeypatch.setattr(timeouts, "abandoned_steps", release_at_the_first_look)
-    monkeypatch.setattr("dura.app.execution.timeouts.ABANDONED_SECONDS", 60)
+    monkeypatch.setattr("dura.app.execution.failures.timeouts.ABANDONED_SECONDS", 60)
 
     def use() -> None:
         release.wait()

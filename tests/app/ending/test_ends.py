@@ -9,9 +9,9 @@ import pytest
 
 from dura import AsyncContext, Context, GiveUp
 from dura.app.execution.execution import Way
-from dura.app.replay.state import Stop
+from dura.app.replay.replay import Stop
 from dura.errors import Unfit
-from dura.store.current import claim_of, current
+from dura.store.claims.claim import claim_of, current
 from support.kinds import both_kinds, task_of
 from support.stores import rows
 from support.waiting import wait_until
@@ -103,7 +103,7 @@ def test_in_the_last_of_max_attempts_a_timeout_refunds_and_an_accident_asks(
 
 
 def test_an_async_task_records_its_undo_steps_when_its_pool_stops(real, path, done, monkeypatch):
-    monkeypatch.setattr("dura.workers.async_runs._CANCEL_SECONDS", 120)  # For a slow machine.
+    monkeypatch.setattr("dura.workers.aio.async_runs._CANCEL_SECONDS", 120)  # For a slow machine.
 
     @real.task
     async def order(ctx: AsyncContext) -> None:

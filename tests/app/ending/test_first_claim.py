@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 from dura import Context, Dura, Limit, Rate, process_task
-from dura.workers.executor import give_back_runs
+from dura.workers.run_handler import give_back_runs
 from support.claims import claim
 
 

@@ -20,9 +20,9 @@ from dura import (
     RetryStrategy,
     Step,
 )
-from dura.app.execution import attempt
-from dura.app.execution.async_work import Work
-from dura.app.execution.undoing import FamilyStop
+from dura.app.execution.aio.call_runner import Work
+from dura.app.execution.failures.undo_steps import FamilyStop
+from dura.app.execution.steps import step_attempt
 from dura.testing import Sandbox
 from support.kinds import both_kinds, task_of
 from support.pools import hurry
@@ -383,7 +383,7 @@ def test_the_race_of_a_childs_mark_with_its_cancellation(
 ):
     hurry(monkeypatch)
     marking, shipping, deciding = Gate(), Gate(), Gate()
-    before(monkeypatch, attempt, "mark_irreversible", marking.hold)
+    before(monkeypatch, step_attempt, "mark_irreversible", marking.hold)
     # A failed parent has looked for marks by then, and has not cancelled its child yet.
     before(monkeypatch, FamilyStop, "wait", deciding.hold)
     child = calling(

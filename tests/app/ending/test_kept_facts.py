@@ -112,7 +112,9 @@ def test_a_changed_spawn_keeps_its_place_among_the_undo_steps(app, sandbox, done
 
 
 def test_a_deadline_between_a_step_and_the_next_line_keeps_the_refund(real, clock, done, monkeypatch):
-    monkeypatch.setattr("dura.app.execution.timeouts._REGISTERING_SECONDS", 60)  # For a slow machine.
+    monkeypatch.setattr(
+        "dura.app.execution.failures.timeouts._REGISTERING_SECONDS", 60
+    )  # For a slow machine.
     charged = threading.Event()
 
     @real.task(deadline=5)

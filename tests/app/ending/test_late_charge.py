@@ -6,9 +6,9 @@ import threading
 import pytest
 
 from dura import AsyncContext
-from dura.app.execution import async_work
-from dura.app.execution.async_work import Work
-from dura.app.execution.looped import AsyncRun
+from dura.app.execution.aio import call_runner
+from dura.app.execution.aio.call_runner import Work
+from dura.app.execution.aio.driver import AsyncRun
 from support.pools import hurry
 from support.waiting import wait_until
 
@@ -28,7 +28,7 @@ def stop_order(real, clock, monkeypatch, done):
     monkeypatch.setattr(AsyncRun, "_expire", lambda run: expire(run) or was_told.set())
 
     def stop(how, *, grace=3600, replies=True, passes_key=True):
-        monkeypatch.setattr(async_work, "ABANDONED_SECONDS", grace)
+        monkeypatch.setattr(call_runner, "ABANDONED_SECONDS", grace)
 
         async def charge():
             arrived.set()

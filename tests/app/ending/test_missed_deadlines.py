@@ -8,10 +8,10 @@ import pytest
 
 from dura import Context, DeadlineExceeded, Dura, DurableEngine, Handle, Limit, Notice, RetryAfter, TaskFailed
 from dura.cli import main
-from dura.store import deadlines
+from dura.store.claims import deadlines
 from dura.testing import Sandbox
-from dura.workers import jobs
-from dura.workers.jobs import DeadlineWatch
+from dura.workers.background import periodic_jobs
+from dura.workers.background.periodic_jobs import DeadlineWatch
 from support.claims import claim
 from support.clocks import ManualClock
 from support.pools import hurry
@@ -246,7 +246,7 @@ def test_a_pool_whose_workers_are_busy_ends_tasks_of_other_queues_and_of_dead_wo
     shop: Dura, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hurry(monkeypatch)
-    monkeypatch.setattr(jobs, "_LATE_SECONDS", 0)
+    monkeypatch.setattr(periodic_jobs, "_LATE_SECONDS", 0)
     monkeypatch.setattr(deadlines, "BATCH", 2)
     release = threading.Event()
 
@@ -276,7 +276,7 @@ def test_a_pool_leaves_a_late_task_to_the_workers_for_one_turn_and_writes_only_t
 
     running, pending, _ = render.spawn(), render.spawn(), render.options(deadline=50).spawn()
     claim(shop.engine, timeout_secs=60)
-    monkeypatch.setattr(jobs, "_LATE_SECONDS", 0)
+    monkeypatch.setattr(periodic_jobs, "_LATE_SECONDS", 0)
     writes, end_missed = [], deadlines.end_missed
     monkeypatch.setattr(
         deadlines, "end_missed", lambda tx, late, **_: writes.append(late) or end_missed(tx, late)

@@ -8,7 +8,7 @@ import pytest
 
 from dura import AsyncContext, Context, GiveUp, RetryStrategy, Step, StoreError
 from dura.db.backend import RefusedError
-from dura.store import settle
+from dura.store.claims import settle
 from support.kinds import both_kinds, task_of
 from support.stores import rows
 

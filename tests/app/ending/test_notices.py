@@ -23,7 +23,7 @@ from dura import (
     StoreError,
     current_context,
 )
-from dura.store.definitions import Change, write
+from dura.store.spawning.task_rules import Change, write
 from dura.testing import Sandbox
 from support.claims import claim
 from support.kinds import both_kinds, task_of

@@ -10,13 +10,13 @@ import pytest
 
 from cli.shop import run_command
 from dura import ActionRefused, AsyncContext, Context, GiveUp, Step, StepFailed, TaskFailed
+from dura.actions.action import Status, Target
 from dura.actions.cancel import Cancel
 from dura.actions.perform import perform, perform_all
-from dura.actions.request import Status, Target
 from dura.actions.requeue import Requeue
-from dura.actions.tasks import SetResult
-from dura.monitor.dry_run import report_lines
-from dura.records.plans import Fate
+from dura.actions.task_actions import SetResult
+from dura.monitor.dry_run_report import report_lines
+from dura.records.action_previews import Fate
 from dura.testing import check_deploy
 from support.kinds import both_kinds, task_of
 
@@ -58,8 +58,8 @@ def follow(capsys):
 def terminal(monkeypatch):
     """Lets commands see a terminal. Returns the questions, which are answered with no."""
     asked = []
-    monkeypatch.setattr("dura.cli.acting.is_terminal", lambda _: True)
-    monkeypatch.setattr("dura.cli.acting.ask", lambda question: asked.append(question) or "n")
+    monkeypatch.setattr("dura.cli.run_action.is_terminal", lambda _: True)
+    monkeypatch.setattr("dura.cli.run_action.ask", lambda question: asked.append(question) or "n")
     return asked
 
 

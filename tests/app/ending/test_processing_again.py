@@ -24,7 +24,7 @@ def app(engine):
 def fail_to_settle(app, task):
     # A captured log record would keep the claim alive through its traceback.
     no_log = patch("logging.Logger.handle", lambda *_: None)
-    with no_log, patch("dura.store.turns.settle", locked), pytest.raises(StoreBusy):
+    with no_log, patch("dura.store.claims.settle_and_claim.settle", locked), pytest.raises(StoreBusy):
         process_task(app.engine, handlers=app.handlers(), task=task)
     gc.collect()
 
@@ -56,7 +56,7 @@ def test_the_second_call_runs_the_undo_steps(app):
     handle = order.spawn()
     process_task(app.engine, handlers=app.handlers(), task=claim(app.engine))
     task = claim(app.engine)
-    with patch("dura.store.history.read_history", locked):
+    with patch("dura.store.steps.task_history.read_history", locked):
         fail_to_settle(app, task)
     process_task(app.engine, handlers=app.handlers(), task=task)
     assert (app.engine.get_task(handle.task_id).state, refunds) == ("failed", [1])

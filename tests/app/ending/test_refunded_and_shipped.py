@@ -6,10 +6,10 @@ from contextlib import nullcontext, suppress
 import pytest
 
 from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, RetryStrategy, Step, StepFailed
-from dura.actions.request import Target
+from dura.actions.action import Target
 from dura.actions.requeue import Requeue
-from dura.actions.tasks import SetResult
-from dura.monitor.plans import phrases
+from dura.actions.task_actions import SetResult
+from dura.monitor.describe_preview import phrases
 
 EVERY_10_MINUTES = RetryStrategy(kind="fixed", base_seconds=600, jitter_factor=0)
 

@@ -21,11 +21,11 @@ from dura import (
     TaskFailed,
     current_context,
 )
+from dura.actions.action import Target
 from dura.actions.cancel import Cancel
-from dura.actions.request import Target
 from dura.actions.requeue import Requeue
-from dura.actions.spawning import RerunFromStep
-from dura.monitor.plans import sentences
+from dura.actions.spawn_actions import RerunFromStep
+from dura.monitor.describe_preview import sentences
 from support.kinds import both_kinds, task_of
 
 
@@ -77,8 +77,8 @@ def test_the_command_shows_its_plan_and_repeats_only_the_listed_steps(sandbox, a
 def test_the_command_asks_on_a_terminal(sandbox, app, done, dura, monkeypatch, answer, code, copies):
     original = order_of(app, "ordinary", done, []).spawn()
     sandbox.advance(61)
-    monkeypatch.setattr("dura.cli.acting.is_terminal", lambda _: True)
-    monkeypatch.setattr("dura.cli.acting.ask", lambda _: answer)
+    monkeypatch.setattr("dura.cli.run_action.is_terminal", lambda _: True)
+    monkeypatch.setattr("dura.cli.run_action.ask", lambda _: answer)
     assert dura("rerun", original.task_id, "--from-step", "mail").code == code
     assert app.engine.task_counts_by_state().get("pending", 0) == copies
     assert dura("rerun", original.task_id, "--from-step", "mail", "--yes").code == 0

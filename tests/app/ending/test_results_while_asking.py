@@ -5,11 +5,11 @@ import asyncio
 import pytest
 
 from dura import ActionRefused, AsyncContext, Step, StepFailed
+from dura.actions.action import Target
 from dura.actions.perform import perform
-from dura.actions.request import Target
-from dura.actions.tasks import SetResult
-from dura.store import undo_question
-from dura.store.positions import read_position
+from dura.actions.task_actions import SetResult
+from dura.store.steps.task_position import read_position
+from dura.store.undo import undo_question
 from support.kinds import both_kinds, task_of
 
 

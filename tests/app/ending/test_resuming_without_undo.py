@@ -15,8 +15,8 @@ from dura import (
     TaskFailed,
     process_task,
 )
+from dura.actions.action import Status, Target
 from dura.actions.perform import perform
-from dura.actions.request import Status, Target
 from dura.actions.requeue import Requeue
 from dura.records import Want
 from support.claims import claim

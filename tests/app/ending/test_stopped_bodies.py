@@ -9,7 +9,7 @@ from threading import Event
 import pytest
 
 from dura import AsyncContext, Context, TaskFailed, current_context, raise_if_cancelled
-from dura.store.current import current
+from dura.store.claims.claim import current
 from support.kinds import both_kinds, task_of
 from support.pools import hurry
 from support.waiting import wait_until

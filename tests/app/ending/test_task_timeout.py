@@ -18,10 +18,10 @@ from dura import (
     TaskFailed,
     raise_if_cancelled,
 )
-from dura.app.execution import timeouts
+from dura.app.execution.failures import timeouts
 from dura.cli import main
-from dura.store import limits
-from dura.store.current import current
+from dura.store.claims.claim import current
+from dura.store.scheduling import concurrency_limits
 from support.waiting import wait_until
 
 SHORT = 0.02
@@ -297,10 +297,10 @@ def test_a_schedule_waits_for_the_function_that_has_overrun(real, hang, clock):
     clock.advance(60)
     with real.workers(1):
         hang.ring()
-        [slot] = real.engine.database.read(limits.held_slots)
+        [slot] = real.engine.database.read(concurrency_limits.held_slots)
         assert real.info(slot.task_id).state == "failed"
         hang.end()
-        assert real.engine.database.read(limits.held_slots) == []
+        assert real.engine.database.read(concurrency_limits.held_slots) == []
 
 
 @pytest.mark.parametrize("is_async", [False, True])

@@ -22,12 +22,12 @@ from dura import (
     StepFailed,
     TaskFailed,
 )
-from dura.app.execution import timeouts
-from dura.base.display import short_id
+from dura.app.execution.failures import timeouts
+from dura.base.text.display import short_id
 from dura.cli import main
-from dura.store import cancel as cancelling
-from dura.store.audit import Actor
-from dura.store.tasks import Seen
+from dura.store.operators.audit_log import Actor
+from dura.store.operators.task_with_run import Seen
+from dura.store.undo import cancel
 from support.clocks import ManualClock
 from support.kinds import both_kinds, task_of
 from support.stores import rows
@@ -259,7 +259,7 @@ def test_one_transaction_cancels_a_whole_family(shop, sandbox):
 
     shop.app.engine.pause_queue("paused")
     order = shop.order(lambda _, ctx: ctx.map("branches", branch, [1, 300]))
-    shop.app.engine.database.write(lambda tx: cancelling.cancel(tx, order.task_id, Seen(), Actor()))
+    shop.app.engine.database.write(lambda tx: cancel.cancel(tx, order.task_id, Seen(), Actor()))
     assert shop.app.engine.task_counts_by_state() == {"cancelled": 301, "pending": 3}
 
 

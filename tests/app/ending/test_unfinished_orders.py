@@ -8,8 +8,8 @@ import pytest
 from dura import ActionRefused, AsyncContext, GiveUp, Monitor, RetryAfter, Step
 from dura.app.execution.execution import current_attempt
 from dura.cli import main
-from dura.monitor.problems import verdict
-from dura.monitor.problems.failures import discrepancy_problems
+from dura.monitor.problems import collect
+from dura.monitor.problems.failed_tasks import discrepancy_problems
 from dura.records import Want
 from support.kinds import both_kinds, task_of
 from support.shells import split
@@ -225,7 +225,7 @@ def late_orders(app, sandbox, order, ship):
 
 def test_work_left_comes_before_the_failures_whose_acknowledgement_would_end_it(app, late_orders):
     found = snapshot(app, open_failures=True, other_arguments=True)
-    kinds = [each.kind for each in verdict.problems(found, app.engine.now())]
+    kinds = [each.kind for each in collect.problems(found, app.engine.now())]
     assert kinds.index("other_arguments") < kinds.index("failed")
 
 
@@ -233,8 +233,8 @@ def test_acknowledging_says_before_and_after_how_to_finish(
     app, sandbox, late_orders, done, capsys, monkeypatch
 ):
     said = []
-    monkeypatch.setattr("dura.cli.acting.is_terminal", lambda _: True)
-    monkeypatch.setattr("dura.cli.acting.ask", lambda _: said.append(capsys.readouterr().err) or "y")
+    monkeypatch.setattr("dura.cli.run_action.is_terminal", lambda _: True)
+    monkeypatch.setattr("dura.cli.run_action.ask", lambda _: said.append(capsys.readouterr().err) or "y")
     assert main(["acknowledge", str(app.engine.database.address), "--all"]) == 0
     said.append(capsys.readouterr().err)
     assert [each.count("`work_left` warning for 2 tasks") for each in said] == [1, 1]

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from dura import AsyncContext, Context, Every, Limit, Notice, Step
-from dura.base.reserved import UNDO_QUESTION
+from dura.base.reserved_names import UNDO_QUESTION
 from support.kinds import both_kinds, task_of
 
 ONCE = Step("work", attempts=1)

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from dura import AsyncContext, Context, RetryAfter, Step, StoreError
-from dura.app.execution import end
+from dura.app.execution.failures import to_settlement
 from dura.cli import main
-from dura.store.failure_reasons import WAITED
+from dura.store.steps.failure_reasons import WAITED
 
 pytestmark = pytest.mark.core
 
@@ -216,5 +216,5 @@ def test_a_task_fails_at_its_deadline_even_if_its_waits_cannot_be_read(sandbox, 
     def job(ctx: Context) -> None:
         ctx.wait_for_event("paid")
 
-    monkeypatch.setattr(end, "with_waits", unreadable)
+    monkeypatch.setattr(to_settlement, "with_waits", unreadable)
     assert waited(miss(sandbox, app, job)) is None

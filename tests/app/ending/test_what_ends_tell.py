@@ -8,7 +8,7 @@ import pytest
 
 from dura import Context, GiveUp, Monitor, RetryStrategy, Step, StepFailed, StoreError
 from dura.records import Want
-from dura.store import lookup
+from dura.store.queries import engine_queries
 
 SHIP = Step("ship", irreversible=True, attempts=1)
 
@@ -256,7 +256,7 @@ def test_the_log_says_why_a_hook_has_missed_the_end(app, sandbox, caplog, monkey
 
     app.hook(Broken())
     if not is_readable:
-        monkeypatch.setattr(lookup, "has_ended_in", lambda *_, **__: throw(StoreError("gone")))
+        monkeypatch.setattr(engine_queries, "has_ended_in", lambda *_, **__: throw(StoreError("gone")))
     handle = app.task(name="order")(lambda: None).spawn()
     sandbox.drain()
     task = f"task {handle.task_id}"

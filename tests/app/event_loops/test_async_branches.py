@@ -11,7 +11,7 @@ import pytest
 
 from dura import AsyncContext, ClaimedTask, Dura, EventTimeout, Step, TaskFailed
 from dura.testing import Sandbox
-from dura.workers.async_runs import AsyncRuns
+from dura.workers.aio.async_runs import AsyncRuns
 from support.kinds import both_kinds, task_of
 from support.stores import Address
 from support.waiting import wait_until

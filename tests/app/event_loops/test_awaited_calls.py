@@ -24,8 +24,9 @@ from dura import (
     TaskFailed,
     TaskNotFound,
 )
-from dura.app import application, awaiting, together
-from dura.store.lookup import ended
+from dura.app import application
+from dura.app.client import run_off_loop, spawn_batcher
+from dura.store.queries.engine_queries import ended
 from support.waiting import wait_until
 
 tenant = ContextVar("tenant", default="nobody")
@@ -74,7 +75,7 @@ def double(real):
 @pytest.fixture
 def never_slow(monkeypatch):
     """The calls of a `gather` form one batch, however slow the machine is."""
-    monkeypatch.setattr(together, "_SLOW_SECONDS", 3600)
+    monkeypatch.setattr(spawn_batcher, "_SLOW_SECONDS", 3600)
 
 
 def gathered(*calls):
@@ -200,9 +201,9 @@ def test_each_awaited_call_gets_its_own_error_from_a_busy_store(tmp_path):
 
 @pytest.mark.usefixtures("never_slow")
 def test_concurrent_spawns_share_a_commit(real, double, done, monkeypatch):
-    place = together.place
-    monkeypatch.setattr(together, "place", lambda tx, tasks: done.append(len(tasks)) or place(tx, tasks))
-    monkeypatch.setattr(together, "_MAX_BATCH_CALLS", 8)
+    place = spawn_batcher.place
+    monkeypatch.setattr(spawn_batcher, "place", lambda tx, tasks: done.append(len(tasks)) or place(tx, tasks))
+    monkeypatch.setattr(spawn_batcher, "_MAX_BATCH_CALLS", 8)
     handles = gathered(*map(double.aspawn, range(12)))
     assert [each.info().params["number"] for each in handles] == list(range(12))
     assert done == [8, 4]
@@ -225,7 +226,7 @@ def test_the_results_of_a_loop_share_their_queries(real, double, done, monkeypat
     handles = [double.spawn(number) for number in range(20)]
     with real.workers(1):
         handles[-1].result()
-    monkeypatch.setattr(awaiting, "ended", lambda *args, **how: done.append(1) or ended(*args, **how))
+    monkeypatch.setattr(run_off_loop, "ended", lambda *args, **how: done.append(1) or ended(*args, **how))
     assert gathered(*(each.aresult(0) for each in handles)) == list(range(0, 40, 2))
     assert done == [1]
 

@@ -21,7 +21,7 @@ from dura import (
     StoreTooNew,
     TaskFailed,
 )
-from dura.workers import async_runs
+from dura.workers.aio import async_runs
 from support import forked
 from support.clocks import ManualClock
 from support.stores import rows

@@ -10,14 +10,14 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from dura import Dura
-from dura.base.address import is_server
-from dura.base.system.files import REPORTS_TOUCHES
+from dura.base.store_address import is_server
+from dura.base.system.files.files import REPORTS_TOUCHES
 from dura.errors import CommitUnknown, StoreBusy
-from dura.store.current import claim_of
-from dura.store.turns import Turn, claimed_task
-from dura.workers.async_runs import AsyncRuns
+from dura.store.claims.claim import claim_of
+from dura.store.claims.settle_and_claim import Turn, claimed_task
+from dura.workers.aio.async_runs import AsyncRuns
+from dura.workers.aio.async_store_calls import StoreCalls
 from dura.workers.pool_state import WorkerOptions
-from dura.workers.store_calls import StoreCalls
 from dura.workers.worker import Worker, default_worker_id
 from support.pools import hurry
 from support.stores import rows
@@ -106,7 +106,7 @@ def test_batches_at_most_double_the_runs_of_a_pool_and_end_with_its_slots(backlo
 
 
 def test_a_pool_that_has_just_ended_a_burst_claims_the_next_one_in_one_batch(backlog, workers, monkeypatch):
-    monkeypatch.setattr("dura.workers.async_claims._RECENT_SECONDS", 3600)
+    monkeypatch.setattr("dura.workers.aio.async_claims._RECENT_SECONDS", 3600)
     monkeypatch.setattr(backlog.engine.database, "work_bell", lambda: None)
     backlog.spawn(range(10))
     with backlog.running(10, slots=30):
@@ -256,7 +256,7 @@ def test_a_worker_leaves_a_claim_that_is_on_its_way_to_another_pool_with_its_id(
             second._settle_and_claim()
         return claimed_task(*given)
 
-    monkeypatch.setattr("dura.store.turns.claimed_task", receive_late)
+    monkeypatch.setattr("dura.store.claims.settle_and_claim.claimed_task", receive_late)
     engine.spawn_task(name="job", params=None)
     first.work()
     assert second.task is None

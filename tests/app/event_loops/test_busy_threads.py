@@ -8,7 +8,7 @@ import pytest
 
 from dura import AsyncContext
 from dura.errors import CommitUnknown
-from dura.store.turns import take_turns
+from dura.store.claims.settle_and_claim import take_turns
 from support.pools import hurry
 from support.waiting import wait_until
 

@@ -9,14 +9,14 @@ import pytest
 
 from dura import AsyncContext, Dura, EventTimeout, PoolFailed, TaskFailed
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import alarms, problems, with_verdict
 from dura.monitor.problems.problem import Problem
-from dura.monitor.problems.verdict import alarms, problems, with_verdict
-from dura.monitor.task.why import sentence
+from dura.monitor.task.explain import sentence
 from dura.records import Snapshot, Want
 from dura.redaction import Redaction
 from dura.testing import Sandbox
-from dura.workers import serving_hooks
+from dura.workers.aio import serving_hooks
 from support.pools import hurry
 from support.stores import Address
 from support.waiting import wait_until

@@ -8,11 +8,12 @@ import threading
 import pytest
 
 from dura import AsyncContext, Dura
-from dura.app.execution import async_attempt, outcomes
-from dura.store import checkpoints
-from dura.workers import store_calls
-from dura.workers.async_runs import Succession
-from dura.workers.jobs import RunWatch
+from dura.app.execution.aio import async_step_attempt
+from dura.app.execution.steps import save_outcome
+from dura.store.steps import checkpoints
+from dura.workers.aio import async_store_calls
+from dura.workers.aio.async_runs import Succession
+from dura.workers.background.periodic_jobs import RunWatch
 from support.kinds import both_kinds, task_of
 from support.pools import hurry
 from support.waiting import wait_until
@@ -59,7 +60,7 @@ def test_steps_that_end_together_share_one_commit(app, engine, monkeypatch):
 @pytest.mark.parametrize("second_is_sent", [True, False])
 def test_a_committed_step_goes_on_before_the_next_commit_has_ended(app, engine, monkeypatch, second_is_sent):
     """It waits for the next batch to be sent, but not for long if that is held up, as by a lock."""
-    monkeypatch.setattr(store_calls, "_HEAD_START", 3600 if second_is_sent else 0.01)
+    monkeypatch.setattr(async_store_calls, "_HEAD_START", 3600 if second_is_sent else 0.01)
     try_writes, batches, was_in_time = engine.database.try_writes, [], []
     first_is_sent, second_has_result, first_has_gone_on = (threading.Event() for _ in range(3))
     both_begun = asyncio.Barrier(2)
@@ -174,13 +175,13 @@ def test_a_run_that_is_claimed_as_the_pool_stops_is_given_back_unbegun(app, monk
 @both_kinds
 def test_no_read_precedes_a_step_that_follows_a_commit(app, kind, monkeypatch):
     looked, look, now = [], checkpoints.check_and_read_outcome, [1e12]
-    monkeypatch.setattr(outcomes, "monotonic", lambda: now[0])
+    monkeypatch.setattr(save_outcome, "monotonic", lambda: now[0])
     monkeypatch.setattr(
         checkpoints,
         "check_and_read_outcome",
         lambda *args, **how: looked.append(how["step"]) or look(*args, **how),
     )
-    monkeypatch.setattr(outcomes.claims_version, "value", _Unchanging())
+    monkeypatch.setattr(save_outcome.claims_version, "value", _Unchanging())
 
     def take_long() -> None:
         now[0] += 10
@@ -199,12 +200,12 @@ def test_no_read_precedes_a_step_that_follows_a_commit(app, kind, monkeypatch):
 
 
 def test_async_runs_share_the_read_that_finds_a_cancellation_between_steps(app, path, monkeypatch):
-    sizes, confirm, now, done = [], outcomes.confirm_claims, [1e12], []
-    monkeypatch.setattr(outcomes, "monotonic", lambda: now[0])
+    sizes, confirm, now, done = [], save_outcome.confirm_claims, [1e12], []
+    monkeypatch.setattr(save_outcome, "monotonic", lambda: now[0])
     monkeypatch.setattr(
-        async_attempt, "confirm_claims", lambda runs: sizes.append(len(runs)) or confirm(runs)
+        async_step_attempt, "confirm_claims", lambda runs: sizes.append(len(runs)) or confirm(runs)
     )
-    monkeypatch.setattr(outcomes.claims_version, "value", _Unchanging())
+    monkeypatch.setattr(save_outcome.claims_version, "value", _Unchanging())
     monkeypatch.setattr(RunWatch, "turn", lambda _: None)
     arrived, all_arrived = [], asyncio.Event()
 

@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 
 from dura import Context, Dura, DurableEngine, Every, Limit, process_task
-from dura.app import serving
-from dura.cli.program import main
-from dura.store import limits, schedules
-from dura.workers.jobs import SlotKeeper
+from dura.app import start_pools
+from dura.cli.entry_point import main
+from dura.store.scheduling import concurrency_limits, schedules
+from dura.workers.background.periodic_jobs import SlotKeeper
+from dura.workers.background.pool_heartbeat import Registration
 from dura.workers.pool import prepare_pool
-from dura.workers.registration import Registration
-from dura.workers.supervision import Supervision
+from dura.workers.processes.supervisor_protocol import Supervision
 from support.claims import claim
 from support.clocks import ManualClock
 from support.pools import hurry
@@ -75,7 +75,7 @@ class Site:
     @contextmanager
     def hanging(self, supervision: Supervision | None = None) -> Iterator[None]:
         """Run a pool, in which the first call hangs."""
-        options = serving.worker_options(
+        options = start_pools.worker_options(
             self._app, stop_event=self.stop, poll_interval=0.02, concurrency=5, supervision=supervision
         )
         pool = threading.Thread(
@@ -96,12 +96,12 @@ class Site:
         )
 
 
-def held(app: Dura) -> list[limits.HeldSlot]:
-    return app.engine.database.read(limits.held_slots)
+def held(app: Dura) -> list[concurrency_limits.HeldSlot]:
+    return app.engine.database.read(concurrency_limits.held_slots)
 
 
 def look_as_another_pool(app: Dura) -> None:
-    SlotKeeper(serving.worker_options(app)).turn()
+    SlotKeeper(start_pools.worker_options(app)).turn()
 
 
 @pytest.mark.parametrize("kind", ["ordinary", "context", "async"])
@@ -179,7 +179,7 @@ def test_the_slot_is_free_when_the_process_has_ended(app: Dura, engine: DurableE
 
 def test_a_worker_with_an_id_of_its_own_holds_the_slot_too(app: Dura, engine: DurableEngine) -> None:
     site = Site(app)
-    Registration(serving.worker_options(app), ["mine é"], "").renew()
+    Registration(start_pools.worker_options(app), ["mine é"], "").renew()
     old, new = site.publish.spawn(1), site.publish.spawn(2)
     task = claim(engine, worker_id="mine é")
     old.cancel()

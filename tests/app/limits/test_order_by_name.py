@@ -6,8 +6,8 @@ from datetime import timedelta
 import pytest
 
 from dura import Dura, Limit
-from dura.store.current import claim_of
-from dura.workers.executor import give_back_runs, run_handler
+from dura.store.claims.claim import claim_of
+from dura.workers.run_handler import give_back_runs, run_handler
 from support.waiting import wait_until
 
 ACCOUNT = Limit("account:{account}", 1)

@@ -18,13 +18,13 @@ from dura import (
     Step,
     run_worker,
 )
-from dura.actions.request import Target
-from dura.actions.tasks import Reschedule
+from dura.actions.action import Target
+from dura.actions.task_actions import Reschedule
 from dura.monitor import Monitor
+from dura.monitor.problems.collect import problems, with_verdict
 from dura.monitor.problems.problem import Kind
-from dura.monitor.problems.verdict import problems, with_verdict
 from dura.records import Want
-from dura.store.settle import defer
+from dura.store.claims.settle import defer
 from support.kinds import both_kinds, task_of
 from support.waiting import wait_until
 

@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, Rate, RetryAfter, Step
-from dura.store import rates
+from dura.store.scheduling import rate_limits
 from support.waiting import wait_until
 
 HOURLY = Rate("api", 1, per=3600)
@@ -281,11 +281,11 @@ def test_a_call_moves_only_the_front_of_its_line(sandbox):
     before = turns()
     program.tasks["task"].options(priority=1).spawn(80)
     sandbox.drain()
-    assert len(turns() - before) == rates._FRONT
+    assert len(turns() - before) == rate_limits._FRONT
 
 
 def test_lines_beyond_one_batch_are_reached(sandbox, app, monkeypatch):
-    monkeypatch.setattr("dura.app.maintenance._LINES", 2)
+    monkeypatch.setattr("dura.app.periodic_jobs._LINES", 2)
     fetch = app.task(name="fetch", rate=Rate("{key}", 1, per=3600))(lambda key: None)
     lines = [[fetch.spawn(key) for _ in range(3)] for key in "abcde"]
     sandbox.drain()

@@ -1,8 +1,8 @@
 """What the monitor shows of an application's one schedule."""
 
 from dura import Monitor
-from dura.monitor.cells import plain
-from dura.monitor.problems.schedules import schedule_problems
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.stuck_schedules import schedule_problems
 from dura.records import Want
 
 

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from dura import Context, Cron, Debounce, Dura, DurableEngine, Every, InvalidValue, Monitor
-from dura.app.scheduling import Scheduler
-from dura.monitor.problems.verdict import problems, with_verdict
+from dura.app.scheduler import Scheduler
+from dura.monitor.problems.collect import problems, with_verdict
 from dura.records import Want
-from dura.store.schedules import BATCH
+from dura.store.scheduling.schedules import BATCH
 from dura.testing import Sandbox
 from support.clocks import ManualClock
 from support.stores import Address, plain, rows
@@ -120,7 +120,7 @@ def test_a_transaction_that_is_rolled_back_adds_none(sandbox: Sandbox) -> None:
 def test_the_list_goes_by_prefix_while_its_loop_removes_them(
     sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dura.app.scheduling._PAGE", 2)
+    monkeypatch.setattr("dura.app.scheduler._PAGE", 2)
     app, note = program([])
     for name in ("a", "b%", "b%1", "b%2", "b%🚲", "b1", "c"):
         app.add_schedule(name, HOUR, note, "")

@@ -8,12 +8,12 @@ import pytest
 
 from app.maintenance.schedule_rows import problems, row
 from dura import AsyncContext, Context, Dura, Every, Limit, Rate, RetryAfter, Step
-from dura.app.scheduling import Scheduler
+from dura.app.scheduler import Scheduler
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
-from dura.monitor.lists.schedules import facts
-from dura.monitor.task.summary import summary
-from dura.monitor.task.why import task_sentence
+from dura.monitor.format.cells import plain
+from dura.monitor.lists.store.schedules import facts
+from dura.monitor.task.explain import task_sentence
+from dura.monitor.task.header import summary
 from dura.records import Want
 from support.waiting import wait_until
 

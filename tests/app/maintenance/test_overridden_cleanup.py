@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dura import Dura, DurableEngine
-from dura.app.maintenance import Cleaner
+from dura.app.periodic_jobs import Cleaner
 from support.clocks import ManualClock
 from support.waiting import wait_until
 

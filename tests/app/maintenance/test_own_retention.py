@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from dura import Context, Dura, DurableEngine, InvalidValue
-from dura.app import serving
-from dura.app.maintenance import Cleaner
+from dura.app import start_pools
+from dura.app.periodic_jobs import Cleaner
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store import cleanup, removal
-from dura.store.definitions import Change, write
+from dura.store.maintenance import cleanup, delete_in_batches
+from dura.store.spawning.task_rules import Change, write
 from dura.testing import Sandbox
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows
@@ -48,7 +48,7 @@ def names(path: Address) -> list[str]:
 
 
 def turn(app: Dura) -> list[str]:
-    cleaner = serving.cleaner_of(app)
+    cleaner = start_pools.cleaner_of(app)
     assert cleaner is not None
     cleaner.turn(bool)
     assert not cleaner.has_work()
@@ -269,7 +269,7 @@ def test_tasks_that_stay_are_not_read_again(
     engine: DurableEngine, path: Address, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With one task to a transaction, the calls of `stopped` count the tasks that a cleanup reads."""
-    monkeypatch.setattr(removal, "BATCH", 1)
+    monkeypatch.setattr(delete_in_batches, "BATCH", 1)
     monkeypatch.setattr(cleanup, "_TASKS_PER_SCAN", 5)
     app = deploy(engine, {"order": {}, "beat": {"retention": "1h"}})
 

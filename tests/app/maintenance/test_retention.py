@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from dura import Context, Dura, DurableEngine, InvalidValue, Rate
-from dura.app.maintenance import Cleaner
-from dura.store import cleanup, removal
+from dura.app.periodic_jobs import Cleaner
+from dura.store.maintenance import cleanup, delete_in_batches
 from dura.testing import Sandbox
 from support.clocks import ManualClock
 from support.stores import Address, dump, rows, trace
@@ -74,7 +74,7 @@ def test_a_cleaner_only_reads_while_there_is_nothing_to_remove(engine: DurableEn
 def test_other_pools_leave_a_cleanup_alone_until_its_lease_has_expired(
     engine: DurableEngine, path: Address, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(removal, "BATCH", 1)
+    monkeypatch.setattr(delete_in_batches, "BATCH", 1)
     end_tasks(engine, 3)
     clock.advance(2 * 86_400)
 
@@ -96,7 +96,7 @@ def test_other_pools_leave_a_cleanup_alone_until_its_lease_has_expired(
 def test_other_pools_continue_the_cleanup_of_one_that_stops(
     engine: DurableEngine, path: Address, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(removal, "BATCH", 1)
+    monkeypatch.setattr(delete_in_batches, "BATCH", 1)
     end_tasks(engine, 3)
     clock.advance(2 * 86_400)
     Cleaner(engine, DAY).turn(lambda: tasks(path) < 3)
@@ -108,7 +108,7 @@ def test_other_pools_continue_the_cleanup_of_one_that_stops(
 def test_a_long_cleanup_renews_its_lease(
     engine: DurableEngine, path: Address, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(removal, "BATCH", 1)
+    monkeypatch.setattr(delete_in_batches, "BATCH", 1)
     end_tasks(engine, 4)
     clock.advance(2 * 86_400)
     expected = 4

@@ -19,7 +19,7 @@ from dura import (
     Limit,
     Monitor,
 )
-from dura.app.scheduling import Scheduler
+from dura.app.scheduler import Scheduler
 from dura.records import Want
 from dura.testing import Sandbox
 from dura.timing import Missed

@@ -8,8 +8,8 @@ import pytest
 
 from app.maintenance.schedule_rows import problems, row
 from dura import Context, Cron, Dura, DurableEngine, Every, GiveUp, InvalidValue, Monitor, RetryAfter
-from dura.app.scheduling import Scheduler
-from dura.monitor.lists.schedules import facts
+from dura.app.scheduler import Scheduler
+from dura.monitor.lists.store.schedules import facts
 from dura.records import Want
 
 MINUTELY = Every("1m", overlap="skip")

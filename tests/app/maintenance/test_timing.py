@@ -16,7 +16,7 @@ import pytest
 from cronsim import CronSim
 
 from dura import Cron, DurableEngine, Every, InvalidValue, Monitor
-from dura.monitor.lists.schedules import when
+from dura.monitor.lists.store.schedules import when
 from dura.records import Want
 from support.clocks import ManualClock
 from support.scheduling import scheduled

@@ -19,9 +19,9 @@ from dura import AsyncContext, Context, Dura, Handle, InvalidValue, Question
 from dura.cli import main
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store.asked import checksum
+from dura.store.waits.question_json import checksum
 from dura.testing import Sandbox
-from dura.values.builder import form_of
+from dura.values.codecs.builder import form_of
 from postgres.server import LocalServer
 from support.clocks import ManualClock
 from support.sandboxes import sandbox_on

@@ -19,9 +19,9 @@ from dura import (
     TaskFailed,
     current_context,
 )
-from dura.app import questions
-from dura.app.execution import async_work
-from dura.store import streams, waits
+from dura.app.calls import received_values
+from dura.app.execution.aio import call_runner
+from dura.store.waits import streams, waits
 from support.kinds import both_kinds, task_of
 from support.stores import rows
 from support.waiting import wait_until
@@ -53,13 +53,13 @@ def receiver(app):
 @pytest.fixture
 def interrupted(monkeypatch):
     """The first run that wants to set a message aside ends before it can."""
-    set_aside = questions.reject_message
+    set_aside = received_values.reject_message
 
     def fail_once(run, *_):
-        monkeypatch.setattr(questions, "reject_message", set_aside)
+        monkeypatch.setattr(received_values, "reject_message", set_aside)
         raise run.lose(StoreBusy("locked"))
 
-    monkeypatch.setattr(questions, "reject_message", fail_once)
+    monkeypatch.setattr(received_values, "reject_message", fail_once)
 
 
 @both_kinds
@@ -427,7 +427,7 @@ def test_a_requeue_withdraws_the_items_of_a_step_that_it_has_dropped(sandbox, ap
 
 @pytest.mark.parametrize("by", ["message", "event"])
 def test_a_step_is_stopped_without_waiting_for_the_regular_look(path, monkeypatch, by):
-    monkeypatch.setattr(async_work, "_LOOK_SECONDS", 3600)
+    monkeypatch.setattr(call_runner, "_LOOK_SECONDS", 3600)
     app = Dura(path)
 
     @app.task

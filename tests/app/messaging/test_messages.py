@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from dura import ActionRefused, AsyncContext, Context, GiveUp, InvalidValue, Step, TaskFailed
-from dura.store import messages
+from dura.store.waits import messages
 from support.kinds import both_kinds, task_of
 from support.waiting import wait_until
 

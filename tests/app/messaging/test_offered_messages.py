@@ -8,9 +8,9 @@ from typing import Literal
 import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, StoreBusy
-from dura.app.declaring.code import checksum_of
-from dura.store import messages
-from dura.workers.jobs import Offering
+from dura.app.definitions.code_checksums import checksum_of
+from dura.store.waits import messages
+from dura.workers.background.periodic_jobs import Offering
 from support.kinds import both_kinds, task_of
 from support.waiting import wait_until
 

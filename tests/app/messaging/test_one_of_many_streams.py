@@ -3,7 +3,7 @@
 from functools import partial
 
 from dura import Context
-from dura.store import streams
+from dura.store.waits import streams
 
 
 def test_pages_hold_only_their_stream_and_the_last_one_passes_the_others(app, monkeypatch):

@@ -15,10 +15,10 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from cli.shop import Done, run_command
 from dura import AsyncContext, Context, Dura, Handle, Unfit
-from dura.app.questions import read_payload
+from dura.app.calls.received_values import read_payload
 from dura.testing import Sandbox
-from dura.values.answers import payload_objection
-from dura.values.builder import codec_of, payload_form
+from dura.values.codecs.builder import codec_of, payload_form
+from dura.values.parse_typed_input import payload_objection
 from support.shells import split
 from support.stores import dump, rows
 

@@ -3,7 +3,7 @@
 import pytest
 
 from dura import AsyncContext, Context
-from dura.app.streams import Reader
+from dura.app.calls.publish_and_stream import Reader
 from support.waiting import wait_until
 
 WARNING = "occupies a worker while it reads the stream"
@@ -11,7 +11,7 @@ WARNING = "occupies a worker while it reads the stream"
 
 @pytest.mark.parametrize("kind", ["ordinary", "async"])
 def test_reader_warns_once_the_publisher_has_waited_for_a_worker(real, clock, kind, monkeypatch, caplog):
-    monkeypatch.setattr("dura.app.streams._HINT_SECONDS", 0.01)
+    monkeypatch.setattr("dura.app.calls.publish_and_stream._HINT_SECONDS", 0.01)
     checks, check = [], Reader._warn_if_starved
     monkeypatch.setattr(Reader, "_warn_if_starved", lambda *args: checks.append(check(*args)))
 
@@ -43,7 +43,7 @@ def test_reader_warns_once_the_publisher_has_waited_for_a_worker(real, clock, ki
 
 
 def test_reader_is_not_blamed_while_a_worker_is_free(real, clock, monkeypatch, caplog):
-    monkeypatch.setattr("dura.app.streams._HINT_SECONDS", 0.01)
+    monkeypatch.setattr("dura.app.calls.publish_and_stream._HINT_SECONDS", 0.01)
     checks, check = [], Reader._warn_if_starved
     monkeypatch.setattr(Reader, "_warn_if_starved", lambda *args: checks.append(check(*args)))
 

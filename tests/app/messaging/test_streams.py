@@ -20,7 +20,7 @@ from dura import (
     Unfit,
     current_context,
 )
-from dura.store import streams
+from dura.store.waits import streams
 from support.kinds import both_kinds, task_of
 
 

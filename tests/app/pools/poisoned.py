@@ -7,13 +7,13 @@ import time
 from pathlib import Path
 
 from dura import AsyncContext, Context, Dura
-from dura.app.execution import admission
-from dura.store import deaths
-from dura.workers import periodic
+from dura.app.execution import run_preconditions
+from dura.store.claims import crash_blame
+from dura.workers.background import job_runner
 
 folder, app = Path(sys.argv[1]), Dura(sys.argv[2])
-periodic.TURN_SECONDS, admission._MAX_PAUSE_SECONDS = 0.02, 0.2
-deaths.LeaseHolder.end_if_dead = lambda holder, now: now
+job_runner.TURN_SECONDS, run_preconditions._MAX_PAUSE_SECONDS = 0.02, 0.2
+crash_blame.LeaseHolder.end_if_dead = lambda holder, now: now
 began = set()
 
 
@@ -29,7 +29,7 @@ def deaths():
 def work(name):
     """In the first two processes, it lasts until the death. Afterwards it lasts long enough to meet the poison, if that may run."""
     began.add(name)
-    time.sleep(0.3 if deaths() >= 2 else 60)
+    time.sleep(0.3 if crash_blame() >= 2 else 60)
     began.remove(name)
 
 
@@ -43,7 +43,7 @@ def poison(ctx: Context) -> None:
 
 
 def kill():
-    while deaths() < 2 and len(began) < 2:
+    while crash_blame() < 2 and len(began) < 2:
         time.sleep(0.01)
     note(f"death beside {len(began)}")
     os.kill(os.getpid(), 9)

@@ -5,7 +5,7 @@ import threading
 import pytest
 
 from dura import Dura, Heartbeat
-from dura.workers import loop_watch
+from dura.workers.aio import blocked_loop_watch
 from dura.workers.worker import Worker
 from support.waiting import wait_until
 
@@ -49,7 +49,7 @@ def test_heartbeat_stops_with_the_loop_only_if_all_tasks_are_async(
         return heartbeat.beaten[-1]
 
     monkeypatch.setattr(Worker, "_claim_and_run", turn)
-    monkeypatch.setattr(loop_watch, "_BLOCKED_SECONDS", 0.0)
+    monkeypatch.setattr(blocked_loop_watch, "_BLOCKED_SECONDS", 0.0)
     is_blocked = threading.Event()
 
     @app.task

@@ -7,7 +7,7 @@ import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, Step, TaskFailed
 from dura.app.execution.execution import Execution
-from dura.app.replay.state import Stop
+from dura.app.replay.replay import Stop
 from dura.testing import Sandbox
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from dura import Context, Dura, TaskFailed
-from dura.app.execution import admission
-from dura.store.deaths import deaths_of
+from dura.app.execution import run_preconditions
+from dura.store.claims.crash_blame import deaths_of
 from support import forked
 from support.pools import hurry
 from support.waiting import wait_until
@@ -112,7 +112,7 @@ def test_a_suspect_keeps_others_waiting_for_a_limited_time_unless_it_could_be_bl
     app, engine, clock, monkeypatch, crashes, overlaps
 ):
     now, began, release = [0.0], [], threading.Event()
-    monkeypatch.setattr(admission, "monotonic", lambda: now[0])
+    monkeypatch.setattr(run_preconditions, "monotonic", lambda: now[0])
 
     @app.task(crashes=crashes)
     def export() -> None:

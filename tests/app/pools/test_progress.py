@@ -13,8 +13,8 @@ from dura import AsyncContext, Context, Dura, FullTaskInfo, process_task, run_wo
 from dura.monitor import Monitor
 from dura.records import Progress, Want
 from dura.testing import Sandbox
-from dura.workers import journal
-from dura.workers.journal import write_journals
+from dura.workers.background import progress_and_log_buffer
+from dura.workers.background.progress_and_log_buffer import write_journals
 from support.claims import claim
 from support.stores import Address, plain, rows
 from support.waiting import wait_until
@@ -166,7 +166,7 @@ def test_two_pools_keep_a_line_of_a_log_once(app: Dura) -> None:
         logging.getLogger("shop").warning("almost sold out")
 
     with app.workers(1), app.workers(1):
-        wait_until(lambda: len(journal._owners) >= 2)
+        wait_until(lambda: len(progress_and_log_buffer._owners) >= 2)
         load.spawn().result(timeout=60)
     assert said(app)[1].count("almost sold out") == 1
 
@@ -218,7 +218,7 @@ def test_what_a_task_logs_while_the_store_is_locked_is_written_later(
 
 
 def test_what_a_task_reports_while_its_journal_is_being_written_is_not_lost(app, caplog, monkeypatch):
-    find, writers = journal._journal, []
+    find, writers = progress_and_log_buffer._journal, []
 
     def find_while_a_pool_writes(claim):
         found = find(claim)
@@ -235,7 +235,7 @@ def test_what_a_task_reports_while_its_journal_is_being_written_is_not_lost(app,
         logging.getLogger("shop").info("done")
         writers[-1].join()
 
-    monkeypatch.setattr(journal, "_journal", find_while_a_pool_writes)
+    monkeypatch.setattr(progress_and_log_buffer, "_journal", find_while_a_pool_writes)
     with caplog.at_level(logging.INFO), app.workers(1):
         load.spawn().result(timeout=60)
     progress, log = said(app)

@@ -13,14 +13,14 @@ from pathlib import Path
 import pytest
 
 from dura import Context, Dura, DurableEngine, Monitor, run_worker
-from dura.monitor.cells import plain
-from dura.monitor.lists.workers import WORKERS
-from dura.monitor.table import CellContext
+from dura.monitor.format.cells import plain
+from dura.monitor.format.table import CellContext
+from dura.monitor.lists.store.workers import WORKERS
 from dura.records import PoolRow, Want
-from dura.store import pools
-from dura.values.forms import check_answer
+from dura.store.claims import pool_registry
+from dura.values.json_schema import check_answer
+from dura.workers.background.pool_heartbeat import Registration
 from dura.workers.pool_state import WorkerOptions
-from dura.workers.registration import Registration
 from support.clocks import ManualClock
 from support.pools import hurry, seen
 from support.stores import Address, refusing, rows
@@ -168,8 +168,8 @@ def test_a_pool_works_while_it_cannot_register_and_does_so_later(
 def test_a_crash_loop_neither_fills_the_table_nor_hides_another_dead_pool(
     engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pools, "_KEPT_ALIKE", 1)
-    monkeypatch.setattr(pools, "MAX_LOST_PROCESSES", 1)
+    monkeypatch.setattr(pool_registry, "_KEPT_ALIKE", 1)
+    monkeypatch.setattr(pool_registry, "MAX_LOST_PROCESSES", 1)
     for queue in ("mail", *["default"] * 6):
         without_lock(engine, queue)
         clock.advance(100)

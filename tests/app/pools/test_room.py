@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from dura import Dura, DurableEngine
-from dura.app import serving
-from dura.store import passing
-from dura.store.claim import ClaimRequest
-from dura.store.passing import Search
+from dura.app import start_pools
+from dura.store.claims import claim_by_name
+from dura.store.claims.claim_by_name import Search
+from dura.store.claims.claim_runs import ClaimRequest
 from dura.workers.pool import prepare_pool
 from support.clocks import ManualClock
 from support.pools import hurry
@@ -65,7 +65,7 @@ def test_a_pool_that_has_ignored_commits_for_lack_of_slots_notices_them_again(en
         await asyncio.to_thread(release.wait, 60)
 
     first, second = fetch.spawn(), fetch.spawn()
-    options = serving.worker_options(app, stop_event=threading.Event(), poll_interval=3600, concurrency=1)
+    options = start_pools.worker_options(app, stop_event=threading.Event(), poll_interval=3600, concurrency=1)
     with closing(DurableEngine(path)) as other, ThreadPoolExecutor() as threads:
         threads.submit(prepare_pool(options, 2, handle_signals=False, shutdown_grace_secs=60))
         try:
@@ -88,13 +88,13 @@ def claim_wanted(engine: DurableEngine, search: Search) -> object:
 def test_a_backlog_is_passed_once_and_in_the_order_of_claims(
     engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    pages, page = list[int](), passing._page
+    pages, page = list[int](), claim_by_name._page
 
     def counted(*args: Any, **how: Any) -> object:
         pages.append(how["most"])
         return page(*args, **how)
 
-    monkeypatch.setattr(passing, "_page", counted)
+    monkeypatch.setattr(claim_by_name, "_page", counted)
     search = Search(engine.database, {"wanted"}, bool)
     engine.spawn_many([{"name": "other", "params": None, "priority": n % 2} for n in range(300)])
     assert (claim_wanted(engine, search), pages) == (None, [])

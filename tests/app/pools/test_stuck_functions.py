@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from dura import Context, Step
-from dura.app.execution.end import settlement_of
-from dura.workers.activity import Activity
+from dura.app.execution.failures.to_settlement import settlement_of
+from dura.workers.background.slow_task_report import Activity
 from support.patching import replace_function
 from support.pools import hurry
 from support.waiting import wait_until

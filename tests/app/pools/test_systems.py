@@ -16,7 +16,7 @@ import pytest
 from dura import AsyncContext, Context, Cron, Dura, Step
 from dura.testing import Sandbox
 from dura.timing.zones import zone_name
-from dura.values.builder import codec_of
+from dura.values.codecs.builder import codec_of
 from support.stores import Address
 from support.waiting import OWN_CONSOLE, press_ctrl_c
 
@@ -129,8 +129,8 @@ def hang() -> None:
     released.wait()
 
 waits, released, handle = False, threading.Event(), hang.spawn()
-import dura.app.joining
-dura.app.joining._HINT_SECONDS = 3600
+import dura.app.client.wait_for_result
+dura.app.client.wait_for_result._HINT_SECONDS = 3600
 with app.workers(1):
     try:
         waits = True
@@ -186,7 +186,7 @@ def test_a_schedule_follows_summer_time(app: Dura, sandbox: Sandbox, done: list[
 
 SHOWING = """
 from datetime import UTC, datetime
-from dura.base.shown_time import as_typed, date_and_time, show_local
+from dura.base.text.display_zone import as_typed, date_and_time, show_local
 
 show_local(True)
 for moment in (1969, 1, 1), (2026, 7, 1), (4000, 1, 1):

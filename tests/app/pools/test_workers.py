@@ -247,7 +247,7 @@ def test_dura_worker_says_what_is_wrong_with_the_module(name: str, says: str, tm
 def test_a_result_that_is_too_large_fails_its_task_or_makes_its_step_ask(
     app: Dura, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dura.values.stored.MAX_JSON_CHARS", 10_000)
+    monkeypatch.setattr("dura.values.stored_json.MAX_JSON_CHARS", 10_000)
 
     @app.task
     def job(ctx: Context, *, in_step: bool) -> str:

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from dura import Context, Dura, EventTimeout, Step
-from dura.store.current import current
+from dura.store.claims.claim import current
 from dura.testing import Sandbox
 from support.stores import rows
 

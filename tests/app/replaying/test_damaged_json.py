@@ -23,14 +23,14 @@ from dura import (
     TaskFailed,
     process_task,
 )
-from dura.db import tables
-from dura.store.current import claim_of
+from dura.db.tables import catalog
+from dura.store.claims.claim import claim_of
 from dura.testing import _run_async, check_deploy
-from dura.workers.executor import settle
+from dura.workers.run_handler import settle
 from support.stores import rows
 
 BROKEN = '{"cut": '
-OF_TASKS = {name: table for name, table in tables.ALL.items() if table.belongs_to_task or name == "tasks"}
+OF_TASKS = {name: table for name, table in catalog.ALL.items() if table.belongs_to_task or name == "tasks"}
 OPTIONAL = [f"{name}.{column}" for name, table in OF_TASKS.items() for column in table.optional_json]
 # Constraints keep these two empty while the task lives.
 NEEDED = sorted(

@@ -8,8 +8,8 @@ from datetime import timedelta
 import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, Limit, Monitor, Step, current_context
-from dura.monitor.cells import plain
-from dura.monitor.problems.verdict import problems, with_verdict
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import problems, with_verdict
 from dura.monitor.task.page import page_facts
 from dura.records import Want
 from dura.redaction import Redaction

@@ -22,7 +22,7 @@ from botocore.exceptions import ClientError
 
 from app.stored import stored
 from dura import Context, Step, StepFailed
-from dura.app.replay.causes import stored_form
+from dura.app.replay.stored_exceptions import stored_form
 
 log = logging.getLogger("shop")
 

@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, InvalidValue, RetryStrategy
-from dura.base.address import is_server
+from dura.base.store_address import is_server
 from dura.testing import check_deploy
 from support.stores import own_connection, rows
 from support.waiting import wait_until

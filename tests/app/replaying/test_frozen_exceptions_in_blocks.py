@@ -4,7 +4,7 @@ from dataclasses import FrozenInstanceError, dataclass
 
 import pytest
 
-from dura.base.context_managers import asynccontextmanager, contextmanager
+from dura.base.runtime.context_managers import asynccontextmanager, contextmanager
 
 
 @dataclass(frozen=True)

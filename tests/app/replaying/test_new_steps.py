@@ -22,7 +22,8 @@ from dura import (
     StepFailed,
     process_task,
 )
-from dura.app.execution import async_calls, new_steps
+from dura.app.execution.aio import pending_calls
+from dura.app.execution.steps import changed_code_guard
 from dura.testing import UnsafeDeploy, check_deploy
 from sqlite.earlier_formats import take_back
 from support.stores import rows
@@ -352,7 +353,7 @@ def test_a_task_that_waits_for_corrected_code_can_be_cancelled_and_undone(shop):
 
 
 def test_a_renamed_step_is_found_in_a_branch_beside_the_tasks_wait(app, sandbox, monkeypatch):
-    monkeypatch.setattr(async_calls, "_PATIENCE", 0.01)
+    monkeypatch.setattr(pending_calls, "_PATIENCE", 0.01)
     shop, body = Shop(app, sandbox, "async"), 'await asyncio.gather(ctx.sleep("packing", "1m"), {})'
     shop.start(body.format(CHARGE.removeprefix("await ")))
     shop.deploy(body.format(PAY.removeprefix("await ")))
@@ -360,7 +361,7 @@ def test_a_renamed_step_is_found_in_a_branch_beside_the_tasks_wait(app, sandbox,
 
 
 def test_a_renamed_step_that_a_failed_run_has_not_begun_is_still_new(app, sandbox, monkeypatch):
-    monkeypatch.setattr(async_calls, "_PATIENCE", 0.01)
+    monkeypatch.setattr(pending_calls, "_PATIENCE", 0.01)
     shop = Shop(app, sandbox, "async")
     shop.start(lines(undo("refund"), CHARGE, SLEEP))
     body = f"""
@@ -387,8 +388,10 @@ def test_a_step_in_one_branch_is_not_ahead_of_the_finished_steps_of_another(app,
 
 def test_a_step_on_one_thread_lets_the_other_threads_catch_up(app, sandbox, monkeypatch):
     shop, has_paused = Shop(app, sandbox, "ordinary"), Event()
-    monkeypatch.setattr(new_steps, "_MAX_PAUSES", 10**4)
-    monkeypatch.setattr(new_steps, "sleep", lambda seconds: has_paused.set() or Event().wait(seconds))
+    monkeypatch.setattr(changed_code_guard, "_MAX_PAUSES", 10**4)
+    monkeypatch.setattr(
+        changed_code_guard, "sleep", lambda seconds: has_paused.set() or Event().wait(seconds)
+    )
     shop.start(lines(CHARGE, SLEEP))
     body = f"""
         with ThreadPoolExecutor(1) as pool:

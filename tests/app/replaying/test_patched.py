@@ -6,8 +6,8 @@ import threading
 import pytest
 
 from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, RetryAfter, Step, StepFailed, TaskFailed
-from dura.store.current import current
-from dura.workers import activity
+from dura.store.claims.claim import current
+from dura.workers.background import slow_task_report
 from support.kinds import both_kinds, task_of
 from support.pools import hurry
 from support.stores import rows
@@ -375,7 +375,7 @@ def test_a_cancelled_wait_is_the_place_of_its_task_until_a_restart(sandbox, app,
 @pytest.mark.parametrize("is_requeued", [False, True])
 def test_a_step_in_progress_is_the_place_of_its_task(engine, path, monkeypatch, clock, kind, is_requeued):
     hurry(monkeypatch)
-    monkeypatch.setattr(activity, "_SLOW_SECONDS", 0)
+    monkeypatch.setattr(slow_task_report, "_SLOW_SECONDS", 0)
     old, new, release = Dura(path), Dura(path), threading.Event()
     old.use(engine)
     new.use(engine)
@@ -401,7 +401,7 @@ def test_a_step_in_progress_is_the_place_of_its_task(engine, path, monkeypatch, 
         try:
             wait_until(lambda: rows(path, "SELECT 1 FROM runs WHERE activity IS NOT NULL"))
             # A killed process does not record that its step has ended, but a look that is under way would.
-            monkeypatch.setattr(activity, "note_activity", lambda *_: None)
+            monkeypatch.setattr(slow_task_report, "note_activity", lambda *_: None)
             if is_requeued:
                 engine.cancel_task(task_id, undo=False)
         finally:

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, Step, StepFailed
-from dura.app.execution import replay_log
+from dura.app.execution import replay_log_filter
 from dura.errors import StoreError
 from dura.testing import Sandbox, check_deploy
-from dura.workers import journal
+from dura.workers.background import progress_and_log_buffer
 from support.kinds import both_kinds, task_of
 from support.waiting import wait_until
 
@@ -229,7 +229,7 @@ def test_other_threads_and_hooks_log_in_every_run(app: Dura, sandbox: Sandbox, l
 def test_lines_beyond_the_bound_are_repeated_and_not_kept(
     app: Dura, sandbox: Sandbox, lines: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replay_log, "_MAX_HELD_LINES", 1)
+    monkeypatch.setattr(replay_log_filter, "_MAX_HELD_LINES", 1)
 
     @app.task
     def job(ctx: Context) -> None:
@@ -294,7 +294,7 @@ def test_warning_that_is_not_found_in_the_store_is_logged_again(
     if doubt == "lost":  # A killed worker loses its last second.
         app.engine.database.write(lambda tx: tx.changes("UPDATE runs SET log = NULL"))
     if doubt == "unreadable":
-        monkeypatch.setattr(journal, "read_log", fail)
+        monkeypatch.setattr(progress_and_log_buffer, "read_log", fail)
     sandbox.advance(hours=1)
     assert (handle.status(), lines) == ("completed", ["note", "low", "low"])
 
@@ -317,7 +317,7 @@ def test_error_of_an_earlier_round_does_not_hide_a_new_one(app, sandbox, lines):
 
 @both_kinds
 def test_pool_finds_a_warning_before_its_commit_and_never_on_the_event_loop(path, lines, kind, monkeypatch):
-    app, loops, read, write = Dura(path), [], journal.read_log, journal._write
+    app, loops, read, write = Dura(path), [], progress_and_log_buffer.read_log, progress_and_log_buffer._write
     is_taken, may_commit = threading.Event(), threading.Event()
 
     def watched_read(connection, task_id):
@@ -329,8 +329,8 @@ def test_pool_finds_a_warning_before_its_commit_and_never_on_the_event_loop(path
         may_commit.wait(60)
         write(engine, taken)
 
-    monkeypatch.setattr(journal, "read_log", watched_read)
-    monkeypatch.setattr(journal, "_write", slow_write)
+    monkeypatch.setattr(progress_and_log_buffer, "read_log", watched_read)
+    monkeypatch.setattr(progress_and_log_buffer, "_write", slow_write)
 
     @task_of(app, kind)
     async def job(ctx: AsyncContext) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from app.stored import stored
 from dura import AsyncContext, Context, Dura, GiveUp, Limit, RetryStrategy, TaskFailed
-from dura.app.replay.spawns import match_items
+from dura.app.replay.spawn_matching import match_items
 
 pytestmark = pytest.mark.core
 

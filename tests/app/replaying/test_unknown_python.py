@@ -6,7 +6,7 @@ import time
 import pytest
 
 from dura import AsyncContext, Context
-from dura.base.system import interpreter
+from dura.base.system import cpython_internals
 from dura.testing import replay_check
 
 OTHER_MEANINGS = {"GET_AWAITABLE": "POP_TOP", "LOAD_CONST": "LOAD_LITERAL", "STORE_ATTR": "SET_MEMBER"}
@@ -19,7 +19,7 @@ def later_python(monkeypatch):
     def renamed(code):
         return (each._replace(opname=OTHER_MEANINGS.get(each.opname, each.opname)) for each in read(code))
 
-    monkeypatch.setattr(interpreter, "_NEWEST", (3, 0))
+    monkeypatch.setattr(cpython_internals, "_NEWEST", (3, 0))
     monkeypatch.setattr(dis, "get_instructions", renamed)
     monkeypatch.setattr(replay_check, "opname", [])
 

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 import pytest
 
 from dura import AsyncContext, Context, Step, StepFailed, TaskFailed
-from dura.base.context_managers import asynccontextmanager
-from dura.base.context_managers import contextmanager as shared_contextmanager
+from dura.base.runtime.context_managers import asynccontextmanager
+from dura.base.runtime.context_managers import contextmanager as shared_contextmanager
 from dura.workers import keep_alive
 from support import forked
 from support.claims import claim

@@ -20,17 +20,18 @@ from dura import (
     run_worker,
     run_workers,
 )
-from dura.app.execution import timeouts
+from dura.app.execution.failures import timeouts
 from dura.cli import main
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
-from dura.monitor.problems.verdict import problems
-from dura.monitor.task import blockers
-from dura.monitor.task.summary import summary
-from dura.monitor.task.why import task_sentence
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import problems
+from dura.monitor.task import diagnose_running
+from dura.monitor.task.explain import task_sentence
+from dura.monitor.task.header import summary
 from dura.records import Want
-from dura.store.current import current
-from dura.workers import lending, pool
+from dura.store.claims.claim import current
+from dura.workers import lending
+from dura.workers import run_workers as pool
 from support.stores import rows
 from support.waiting import wait_until
 
@@ -47,7 +48,7 @@ def either(request, server):
 
 @pytest.fixture
 def low_bound(monkeypatch):
-    for module in (lending, blockers):
+    for module in (lending, diagnose_running):
         monkeypatch.setattr(module, "MAX_WAITING_THREADS", BOUND)
         monkeypatch.setattr(module, "MAX_WAITING_ASYNC_TASKS", BOUND)
 

@@ -11,8 +11,8 @@ from weakref import ref
 import pytest
 
 from dura import Dura, StoreError
-from dura.app import joining
-from dura.app.endings import Endings
+from dura.app.client import wait_for_result
+from dura.app.client.completion_watcher import Endings
 from support.claims import claim
 from support.interrupting import Interrupted
 from support.stores import Address
@@ -76,7 +76,7 @@ def test_a_child_that_is_forked_while_the_store_is_watched_can_wait(path: Addres
 
 @pytest.mark.parametrize("gives_up", [False, True])
 def test_an_outage_is_logged_and_waited_out_only_while_somebody_waits(engine, monkeypatch, caplog, gives_up):
-    monkeypatch.setattr("dura.app.endings._IDLE_SECONDS", 0.0)
+    monkeypatch.setattr("dura.app.client.completion_watcher._IDLE_SECONDS", 0.0)
     reads, fails = threading.Event(), threading.Event()
     read = engine.database.read_without_snapshot
 
@@ -101,7 +101,7 @@ def test_an_outage_is_logged_and_waited_out_only_while_somebody_waits(engine, mo
 
 
 def test_a_collected_application_frees_its_engine_without_an_idle_time(ready_store, monkeypatch):
-    monkeypatch.setattr("dura.app.endings._IDLE_SECONDS", 3600.0)
+    monkeypatch.setattr("dura.app.client.completion_watcher._IDLE_SECONDS", 3600.0)
     app = Dura(ready_store)
     app.endings.future("gone").result(60)
     engine = ref(app.engine)
@@ -124,7 +124,7 @@ def test_a_wait_outlives_its_application(ready_store):
 
 
 def test_an_application_does_not_keep_an_engine_that_was_replaced(ready_store, monkeypatch):
-    monkeypatch.setattr("dura.app.endings._IDLE_SECONDS", 0.0)
+    monkeypatch.setattr("dura.app.client.completion_watcher._IDLE_SECONDS", 0.0)
     app = Dura(ready_store)
     app.endings.future("gone").result(60)
     engine = ref(app.engine)
@@ -171,16 +171,16 @@ def test_a_wait_after_a_requeue_is_not_answered_by_a_read_from_before_it(real, m
 def test_a_requeue_just_after_the_end_was_noticed_makes_the_caller_wait_on(real, monkeypatch, is_async):
     handle = real.task(name="job")(lambda: 7).spawn()
     handle.cancel()
-    read = joining._outcome
+    read = wait_for_result._outcome
 
     def requeue_first(awaited):
-        monkeypatch.setattr(joining, "_outcome", read)
+        monkeypatch.setattr(wait_for_result, "_outcome", read)
         real.engine.requeue_task(handle.task_id)
         outcome = read(awaited)
         real.engine.complete_run(run_id=claim(real.engine).run_id, result=7)
         return outcome
 
-    monkeypatch.setattr(joining, "_outcome", requeue_first)
+    monkeypatch.setattr(wait_for_result, "_outcome", requeue_first)
     assert (asyncio.run(handle.aresult()) if is_async else handle.result()) == 7
 
 
@@ -190,8 +190,8 @@ def test_a_stream_of_an_id_that_the_store_refuses_holds_up_no_other_wait(real):
 
 
 def test_an_unexpected_error_does_not_end_the_thread_that_watches(real, monkeypatch, caplog):
-    monkeypatch.setattr("dura.app.endings._POLL_SECONDS", 0.0)
-    monkeypatch.setattr("dura.app.endings._WAIT_SECONDS", 0.01)
+    monkeypatch.setattr("dura.app.client.completion_watcher._POLL_SECONDS", 0.0)
+    monkeypatch.setattr("dura.app.client.completion_watcher._WAIT_SECONDS", 0.01)
     errors, read = [MemoryError("no room")], real.engine.database.read_without_snapshot
 
     def fail_once(query):

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dura import AsyncContext, Context, Dura, FullTaskInfo, GiveUp, InvalidValue, Notice, Step, Task
-from dura.store import finding, task_info
+from dura.store.queries import find_tasks, task_info
 from dura.testing import Sandbox
 
 pytestmark = pytest.mark.core
@@ -22,8 +22,8 @@ Job = Task[..., ..., Any]
 
 @pytest.fixture(autouse=True)
 def short_ranges(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(finding, "_RANGE", 7)
-    monkeypatch.setattr(finding, "_BATCH", 3)
+    monkeypatch.setattr(find_tasks, "_RANGE", 7)
+    monkeypatch.setattr(find_tasks, "_BATCH", 3)
 
 
 @pytest.fixture
@@ -109,7 +109,7 @@ def test_page_is_filled_when_tasks_change_during_the_search(
 ) -> None:
     first, second, cancelled, removed = (job.spawn("sleeping") for _ in range(4))
     sandbox.drain()
-    search = finding._ids
+    search = find_tasks._ids
 
     def search_and_change(*arguments: Any) -> Any:
         found = list(search(*arguments))
@@ -119,7 +119,7 @@ def test_page_is_filled_when_tasks_change_during_the_search(
         cancelled.cancel()
         return iter(found)
 
-    monkeypatch.setattr(finding, "_ids", search_and_change)
+    monkeypatch.setattr(find_tasks, "_ids", search_and_change)
     assert app.find(state="sleeping", limit=2) == [second.info(), first.info()]
 
 

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from dura import AsyncContext, Context, Dura, GiveUp, Limit, TaskFailed, TaskNotFound
-from dura.store import waits
+from dura.store.waits import waits
 from dura.testing import Sandbox
 from support.stores import Address
 
@@ -354,7 +354,7 @@ def test_children_that_end_at_the_same_time_wake_their_parents(path: Address) ->
 def test_waits_that_are_examined_in_bulk_end_as_single_ones_do(
     app, sandbox, monkeypatch, few, last, expected
 ):
-    monkeypatch.setattr("dura.store.waits._FEW_WAITS", few)
+    monkeypatch.setattr("dura.store.waits.waits._FEW_WAITS", few)
 
     @app.task
     def child(number: int) -> int:

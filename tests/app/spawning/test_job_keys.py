@@ -23,7 +23,7 @@ from dura import (
     TaskFailed,
     TaskNotFound,
 )
-from dura.app.dry_run.survey import replay_tasks
+from dura.app.dry_run.check_deploy import replay_tasks
 from support import forked
 from support.stores import own_connection, rows
 from support.waiting import wait_until

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from dura import AsyncContext, Context, Dura, TaskFailed
-from dura.store import children
-from dura.values.lazy import LazyList
+from dura.store.spawning import child_tasks
+from dura.values.lazy_list import LazyList
 from support.kinds import both_kinds, task_of
 
 ITEMS = 14
@@ -23,15 +23,15 @@ def test_a_page_of_results_or_failures_ends_when_it_is_full(
     app: Dura, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     pages: list[list[int]] = []
-    read_page = children._page
+    read_page = child_tasks._page
 
     def noting(*arguments: Any) -> list[tuple[str, str, str]]:
         page = read_page(*arguments)
         pages.append([len(row[-1]) for row in page])
         return page
 
-    monkeypatch.setattr(children, "_PAGE_SIZE", 1_500)
-    monkeypatch.setattr(children, "_page", noting)
+    monkeypatch.setattr(child_tasks, "_PAGE_SIZE", 1_500)
+    monkeypatch.setattr(child_tasks, "_page", noting)
 
     @app.task(attempts=1)
     def render(number: int) -> str:
@@ -68,7 +68,7 @@ def test_short_pages_are_shared_in_both_directions(order: range, most_reads: int
 
 
 def test_a_change_to_a_large_result_outlasts_its_page(app, monkeypatch):
-    monkeypatch.setattr(children, "_PAGE_SIZE", 1_500)
+    monkeypatch.setattr(child_tasks, "_PAGE_SIZE", 1_500)
 
     @app.task
     def render(number: int) -> dict[str, Any]:

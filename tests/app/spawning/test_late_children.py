@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from dura import AsyncContext, Context, Debounce, Dura, Limit, Transaction
-from dura.base.address import is_server
+from dura.base.store_address import is_server
 from dura.testing import Sandbox
 from support.kinds import both_kinds, task_of
 

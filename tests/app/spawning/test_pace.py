@@ -5,10 +5,10 @@ import threading
 import pytest
 
 from dura import Dura
-from dura.app.endings import Endings
-from dura.base.system import descriptors
-from dura.db import pace as pace_module
-from dura.db.pace import Pace
+from dura.app.client.completion_watcher import Endings
+from dura.base.system.files import wait_for_io
+from dura.db.concurrency import poll_backoff
+from dura.db.concurrency.poll_backoff import Pace
 from support.waiting import wait_until
 
 USUAL = 0.025
@@ -37,7 +37,7 @@ class Time:
 @pytest.fixture
 def time(monkeypatch):
     time = Time()
-    monkeypatch.setattr(pace_module, "monotonic", lambda: time.now)
+    monkeypatch.setattr(poll_backoff, "monotonic", lambda: time.now)
     return time
 
 
@@ -59,10 +59,10 @@ def test_a_watcher_of_a_busy_store_hurries_only_at_the_start_of_a_wait(
     store, server, time, pace, inotify, monkeypatch
 ):
     if not inotify:
-        monkeypatch.setattr(descriptors, "c_library", lambda: None)
+        monkeypatch.setattr(wait_for_io, "c_library", lambda: None)
     if server:
         # For the listener, the last notification stays recent.
-        monkeypatch.setattr("dura.db.postgres.sessions.monotonic", lambda: 0.0)
+        monkeypatch.setattr("dura.db.postgres.listen_and_liveness.monotonic", lambda: 0.0)
     with store.database.keeping_leases(), store.database.watcher(pace) as watcher:
 
         def look():
@@ -173,7 +173,7 @@ def test_a_left_over_wake_does_not_end_the_watching_thread_with_its_connection_o
     """The process does not wait for a thread that is no longer wanted, so the store's log would stay behind."""
     closed, close = [], store.close
     monkeypatch.setattr(store, "close", lambda: closed.append(close()))
-    monkeypatch.setattr("dura.app.endings._IDLE_SECONDS", 0)
+    monkeypatch.setattr("dura.app.client.completion_watcher._IDLE_SECONDS", 0)
     endings = Endings(store)
     endings._wake()
     assert not endings._is_wanted()

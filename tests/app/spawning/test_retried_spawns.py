@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 
 from dura import Context, Debounce, Dura, GiveUp, InvalidValue, RetryAfter, RetryStrategy, current_context
-from dura.base.address import is_server
+from dura.base.store_address import is_server
 from support.stores import own_connection
 
 

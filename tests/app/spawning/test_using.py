@@ -12,7 +12,7 @@ from dura import (
     KeyConflict,
     run_workers,
 )
-from dura.base.address import is_server
+from dura.base.store_address import is_server
 from support import own_transactions
 from support.own_transactions import INSERT, Atomic, counts
 from support.stores import Address, own_connection, rows

@@ -15,17 +15,17 @@ from pathlib import Path
 
 import dura.app.async_handler  # noqa: F401 - loaded once for all workers
 from dura import AlreadyAnswered, AsyncContext, Dura, Step
-from dura.app.execution.attempt import begin_once, permit_call
-from dura.app.execution.outcomes import keep_outcomes
-from dura.app.execution.retrying import postpone
-from dura.app.execution.waits import _look
-from dura.store import deaths
+from dura.app.execution.steps.retries import postpone
+from dura.app.execution.steps.save_outcome import keep_outcomes
+from dura.app.execution.steps.step_attempt import begin_once, permit_call
+from dura.app.execution.wait_calls import _look
+from dura.store.claims import crash_blame
 from support.kinds import task_of
 from support.patching import replace_function
 from support.waiting import wait_until
 
 # The run is resumed at once after each kill.
-deaths._MAX_DOUBLINGS = 0
+crash_blame._MAX_DOUBLINGS = 0
 
 folder, kind, store, points = Path(sys.argv[1]), sys.argv[2], sys.argv[3], sys.argv[4:]
 

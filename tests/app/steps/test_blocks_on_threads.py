@@ -12,7 +12,7 @@ from contextvars import copy_context
 import pytest
 
 from dura import AsyncContext, Context, TaskFailed
-from dura.base.address import is_server
+from dura.base.store_address import is_server
 from support.waiting import wait_until
 
 

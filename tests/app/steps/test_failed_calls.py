@@ -27,11 +27,11 @@ from dura import (
     StoreError,
     TaskFailed,
 )
-from dura.monitor.documents import document
+from dura.monitor.format.json_output import document
 from dura.records import Want
 from dura.redaction import MARK, Redaction
-from dura.store import calls
-from dura.store.calls import MAX_CALLS_PER_STEP, MAX_CALLS_PER_TASK, Failure
+from dura.store.steps import step_attempts
+from dura.store.steps.step_attempts import MAX_CALLS_PER_STEP, MAX_CALLS_PER_TASK, Failure
 from support import forked, stalled
 from support.kinds import both_kinds, task_of
 from support.stalled import throw
@@ -269,7 +269,9 @@ def test_a_task_keeps_its_latest_calls_and_a_repeated_write_adds_none(engine):
     def record(tx):
         for number in range(MAX_CALLS_PER_TASK + 3):
             for _ in range(2):
-                calls.record_failure(tx, task.task_id, task.run_id, Failure(str(number), 1, now, now, "{}"))
+                step_attempts.record_failure(
+                    tx, task.task_id, task.run_id, Failure(str(number), 1, now, now, "{}")
+                )
 
     engine.database.write(record)
     kept = rows(engine.db_path, "SELECT step_name FROM dura_failed_calls ORDER BY position")

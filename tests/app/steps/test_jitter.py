@@ -3,7 +3,7 @@
 from random import Random
 
 from dura import Context
-from dura.app.declaring.steps import retry_delay
+from dura.app.definitions.step_options import retry_delay
 
 
 def test_jitter_shortens_a_default_pause_by_up_to_a_fifth(sandbox, app, monkeypatch):

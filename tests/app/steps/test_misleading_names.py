@@ -5,11 +5,11 @@ from contextlib import suppress
 import pytest
 
 from dura import AsyncContext, Context, GiveUp, Step, TaskFailed, process_task
+from dura.actions.action import Target
 from dura.actions.perform import perform
-from dura.actions.request import Target
 from dura.actions.requeue import Requeue
-from dura.base.reserved import awaited_spawn
-from dura.store.failure_reasons import Origin, origin_in
+from dura.base.reserved_names import awaited_spawn
+from dura.store.steps.failure_reasons import Origin, origin_in
 from support.kinds import both_kinds, task_of
 
 NAMES = ["GatewayTimeout", "DeadlineExceeded", "EventTimeout", "TaskFailed", "UndoFailed", "StepFailed"]

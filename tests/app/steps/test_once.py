@@ -22,9 +22,9 @@ from dura import (
     StepFailed,
     TaskFailed,
 )
-from dura.store import doubts
-from dura.store.checkpoints import Holder
-from dura.values.answers import read_answer
+from dura.store.steps import once_steps
+from dura.store.steps.checkpoints import Holder
+from dura.values.parse_typed_input import read_answer
 from support.kinds import both_kinds, task_of
 from support.stores import rows
 from support.waiting import wait_until
@@ -347,7 +347,7 @@ def test_a_restart_begins_without_the_doubts_of_the_round_before(sandbox, app, c
 def test_the_store_lets_only_one_holder_begin_a_call(engine):
     def begin(task):
         holder = Holder(task.run_id, task.claim_token)
-        return engine.database.write(lambda tx: doubts.begin(tx, holder, "charge", ["charge"], None))
+        return engine.database.write(lambda tx: once_steps.begin(tx, holder, "charge", ["charge"], None))
 
     engine.spawn_task(name="order", params=None)
     first = engine.claim_task(worker_id="a")

@@ -3,8 +3,8 @@
 import pytest
 
 from dura import ActionRefused, AsyncContext, GiveUp
-from dura.store import calls
-from dura.store.history import read_history
+from dura.store.steps import step_attempts
+from dura.store.steps.task_history import read_history
 from support.kinds import both_kinds, task_of
 
 
@@ -21,11 +21,13 @@ def position_of(app, handle):
         ).fetchone()
         history = read_history(connection, handle.task_id, run_id)
         last = next(history.finished_calls(()), None)
-        assert calls.last_finished(connection, handle.task_id)[0] == last
-        assert calls.owed(connection, handle.task_id) == history.owed
+        assert step_attempts.last_finished(connection, handle.task_id)[0] == last
+        assert step_attempts.owed(connection, handle.task_id) == history.owed
         found = {
             "tried": [
-                step for step, is_open in calls.tried_steps(connection, handle.task_id).items() if is_open
+                step
+                for step, is_open in step_attempts.tried_steps(connection, handle.task_id).items()
+                if is_open
             ],
             "waits": history.reached_waits(),
             "owed": history.owed and list(history.owed.open),

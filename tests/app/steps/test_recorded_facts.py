@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 from dura import AsyncContext, Context, Dura, EventTimeout, GiveUp, RetryAfter, Step, TaskFailed
-from dura.store.current import current
+from dura.store.claims.claim import current
 from support.kinds import both_kinds, task_of
 from support.waiting import wait_until
 

@@ -12,9 +12,9 @@ from pydantic import BaseModel
 
 from dura import AsyncContext, Context, EventTimeout, NotStorable, Step
 from dura.errors import Unfit
-from dura.values.builder import codec_of
-from dura.values.codecs import leniently
-from dura.values.functions import parameters
+from dura.values.codecs.builder import codec_of
+from dura.values.codecs.codec import leniently
+from dura.values.codecs.signatures import parameters
 from dura.values.payloads import load_named
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 from dura import AsyncContext, GiveUp, InvalidValue, RetryAfter
-from dura.values.builder import form_of
+from dura.values.codecs.builder import form_of
 from support.kinds import task_of
 from support.stores import rows
 

@@ -12,16 +12,16 @@ from typing import Any
 import pytest
 
 from dura import AsyncContext, Context, Dura, DurableEngine, RetryAfter, Step
-from dura.monitor.cells import plain
-from dura.monitor.lists.runs import LEASES, SLEEPING
-from dura.monitor.table import CellContext, Table
+from dura.monitor.format.cells import plain
+from dura.monitor.format.table import CellContext, Table
+from dura.monitor.lists.tasks.leases_and_sleepers import LEASES, SLEEPING
 from dura.records import StepInProgress, Want
-from dura.store.current import Claim, claim_of
+from dura.store.claims.claim import Claim, claim_of
 from dura.testing import Sandbox
-from dura.workers import activity, journal
-from dura.workers.executor import run_handler
+from dura.workers.background import progress_and_log_buffer, slow_task_report
+from dura.workers.background.read_stack import stack_of
 from dura.workers.pool_state import WorkerOptions
-from dura.workers.stacks import stack_of
+from dura.workers.run_handler import run_handler
 from support.claims import started
 from support.clocks import ManualClock
 from support.pools import hurry, seen
@@ -244,13 +244,13 @@ def test_a_handler_costs_a_write_when_it_hangs_and_none_while_it_moves_or_stays(
     engine: DurableEngine, clock: ManualClock, path: Address, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     options, written = WorkerOptions(engine=engine, handlers={"job": print}), list[int]()
-    watch = activity.Activity(options)
+    watch = slow_task_report.Activity(options)
 
     def counted(claim: Claim, text: str) -> None:
         written.append(1)
-        journal.note_activity(claim, text)
+        progress_and_log_buffer.note_activity(claim, text)
 
-    monkeypatch.setattr(activity, "note_activity", counted)
+    monkeypatch.setattr(slow_task_report, "note_activity", counted)
 
     def look_after(seconds: float) -> None:
         clock.advance(seconds)
@@ -263,8 +263,8 @@ def test_a_handler_costs_a_write_when_it_hangs_and_none_while_it_moves_or_stays(
         for _ in range(6):
             look_after(20)
         with refusing(path, "runs", "NEW.activity IS NOT NULL"):
-            journal.write_journals(engine)
-        journal.write_journals(engine)
+            progress_and_log_buffer.write_journals(engine)
+        progress_and_log_buffer.write_journals(engine)
         assert own_calls(seen(engine, Want(leases=1)).leases[0].in_progress[0]) == ["handler", "look_after"]
 
     settlement = run_handler(
@@ -273,7 +273,7 @@ def test_a_handler_costs_a_write_when_it_hangs_and_none_while_it_moves_or_stays(
     assert settlement is not None
     assert (settlement.result, written) == ("null", [1])
     watch.turn()
-    journal.write_journals(engine)
+    progress_and_log_buffer.write_journals(engine)
     assert rows(path, "SELECT activity FROM runs") == [(None,)]
 
 
@@ -286,12 +286,12 @@ def test_many_slow_runs_are_written_a_part_at_a_time(
         started(engine),
         dict[object, str](),
     )
-    monkeypatch.setattr(activity, "note_activity", written.__setitem__)
+    monkeypatch.setattr(slow_task_report, "note_activity", written.__setitem__)
     for token in range(700):
         claim = claim_of(engine.database, replace(task, claim_token=token))
         claim.enter(options.executing, engine.database.stopwatch())
         claim.thread = 1
-    watch, counts = activity.Activity(options), []
+    watch, counts = slow_task_report.Activity(options), []
     clock.advance(5)
     for _ in range(2):
         watch.turn()

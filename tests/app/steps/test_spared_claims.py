@@ -8,18 +8,18 @@ from types import SimpleNamespace
 import pytest
 
 from dura import Context, Debounce, Limit, Step, process_task
-from dura.app.execution import outcomes
+from dura.app.execution.steps import save_outcome
 from dura.base.states import State
-from dura.db.counts import rebuild
+from dura.db.tables.task_counters import rebuild
 from dura.db.transaction import claims_version
 from dura.db.write_queue import WriteRequest
-from dura.records.outcomes import Ending
-from dura.store import cancel as cancelling
-from dura.store import waits
-from dura.store.audit import Actor
-from dura.store.tasks import Seen
-from dura.store.waking import IS_STEP_WAIT
-from dura.workers.journal import write_journals
+from dura.records.step_outcomes import Ending
+from dura.store.operators.audit_log import Actor
+from dura.store.operators.task_with_run import Seen
+from dura.store.undo import cancel
+from dura.store.waits import waits
+from dura.store.waits.wake_runs import IS_STEP_WAIT
+from dura.workers.background.progress_and_log_buffer import write_journals
 from support.claims import claim
 from support.stores import rows
 
@@ -34,7 +34,7 @@ CLAIMS = f"""
 
 @pytest.fixture(autouse=True)
 def _lasting_cache(monkeypatch):
-    monkeypatch.setattr(outcomes, "monotonic", lambda: 0.0)
+    monkeypatch.setattr(save_outcome, "monotonic", lambda: 0.0)
 
 
 @pytest.fixture
@@ -215,7 +215,7 @@ def test_a_cancellation_that_shares_a_batch_stops_the_next_step(real, done, orde
         ctx.step("first", done.append, "first")
         task_id, requests = ctx.task_id, {}
         operations = {
-            "cancel": lambda tx: cancelling.cancel(tx, task_id, Seen(), Actor(), undo=False),
+            "cancel": lambda tx: cancel.cancel(tx, task_id, Seen(), Actor(), undo=False),
             "spare": lambda _: None,
             "fail": lambda _: 1 / 0,
         }

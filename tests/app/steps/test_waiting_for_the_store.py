@@ -11,9 +11,9 @@ from types import SimpleNamespace
 import pytest
 
 from dura import AsyncContext, Context, Dura, DurableEngine, Step, StoreBusy, process_task, run_workers
-from dura.db import waiting
-from dura.db.sqlite.faults import translate
-from dura.store import insisting
+from dura.db.concurrency import wait_for_store
+from dura.db.sqlite.translate_errors import translate
+from dura.store.claims import outage_retry
 from support.claims import started
 from support.stores import lock_out, own_connection
 
@@ -58,8 +58,8 @@ class FullError(Exception):
 
 @pytest.fixture
 def app(ready_store, monkeypatch):
-    monkeypatch.setattr(waiting, "_PAUSE_SECONDS", 0.01)
-    monkeypatch.setattr(insisting, "_OUTAGE_PAUSE", 0.01)
+    monkeypatch.setattr(wait_for_store, "_PAUSE_SECONDS", 0.01)
+    monkeypatch.setattr(outage_retry, "_OUTAGE_PAUSE", 0.01)
     app = Dura(ready_store)
     app.use(DurableEngine(ready_store, busy_timeout_ms=50))
     with closing(app.engine):
@@ -151,7 +151,7 @@ def test_a_checkpoint_on_another_thread_of_a_handler_waits_for_the_store(app, tr
 @pytest.mark.sqlite
 def test_the_result_of_an_async_task_waits_for_longer_than_a_lease(app, trouble, monkeypatch):
     hasty = SimpleNamespace(monotonic=count(1, 1000).__next__, sleep=time.sleep)
-    monkeypatch.setattr("dura.workers.executor.time", hasty)
+    monkeypatch.setattr("dura.workers.run_handler.time", hasty)
 
     @app.task
     async def pay() -> None:

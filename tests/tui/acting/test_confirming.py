@@ -11,8 +11,8 @@ from textual.widget import Widget
 from textual.widgets import OptionList
 
 from dura import DurableEngine
-from dura_tui import typeahead
-from dura_tui.theme import OURS
+from dura_tui.settings.theme import OURS
+from dura_tui.terminal import typeahead
 from support.claims import claim, started
 from support.clocks import ManualClock
 from support.stores import Address, rows

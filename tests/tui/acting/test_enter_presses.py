@@ -4,7 +4,7 @@ import pytest
 from textual.widgets import Input
 
 from dura_tui.actions.registry import ACTIONS
-from dura_tui.dialogs.action import ActionDialog
+from dura_tui.dialogs.actions.confirm import ActionDialog
 from hostile.pressing import acting
 from support.claims import started
 from support.scheduling import scheduled

@@ -15,9 +15,9 @@ from dura.monitor import Monitor
 from dura.records import FailureGroups, FailureKey, TaskQuery, Want
 from dura_tui.actions import bulk as bulks
 from dura_tui.actions.bulk import BulkOrder, Tally, carry_out_all
-from dura_tui.actions.operators import Operator
 from dura_tui.actions.registry import ACTIONS
-from dura_tui.actions.requests import Target
+from dura_tui.actions.selection import Target
+from dura_tui.actions.writer import Operator
 from dura_tui.views.failures import _conditions
 from monitor.monitored import finish_step
 from support import stalled
@@ -186,7 +186,7 @@ def test_steps_that_a_later_attempt_finished_do_not_move_an_earlier_failure(
 def test_a_sample_that_does_not_reach_back_leaves_the_bars_open(
     path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dura.monitor.lists.failures._SAMPLE", 2)
+    monkeypatch.setattr("dura.monitor.lists.tasks.failures._SAMPLE", 2)
     for _ in range(3):
         fail(engine, "E")
         clock.advance(400)
@@ -219,7 +219,7 @@ def test_counts_are_exact_or_marked_as_lower_bounds_however_much_is_read(
             store.executescript("DROP INDEX runs_failed; DROP INDEX tasks_terminal;")
     exact = 0
     for sample in range(1, 32):
-        monkeypatch.setattr("dura.monitor.lists.failures._SAMPLE", sample)
+        monkeypatch.setattr("dura.monitor.lists.tasks.failures._SAMPLE", sample)
         found = groups(path, clock, by, "name:*")
         tasks = {group.names[0]: group.tasks for group in found.groups}
         attempts = {group.names[0]: group.attempts for group in found.groups}
@@ -238,7 +238,7 @@ async def test_a_count_that_may_be_too_low_says_so(
         fail(engine, kind, name=kind)
         clock.advance(1)
     async with running(path, clock, size=(100, 24)) as pilot:
-        monkeypatch.setattr("dura.monitor.lists.failures._SAMPLE", 2)
+        monkeypatch.setattr("dura.monitor.lists.tasks.failures._SAMPLE", 2)
         await show(pilot, "ValueError")
         await until(
             pilot, lambda: all(part in unbroken(pilot) for part in ("3 3 ValueError", "1 1 MemoryError"))
@@ -259,7 +259,7 @@ def test_failed_tasks_of_a_group_are_those_that_failed_last_and_say_when_there_a
         found = monitor.snapshot(Want(failed_tasks=key)).failed_tasks
         assert found is not None
         assert ({task.task_id for task in found.tasks}, found.capped) == (set(made), False)
-        monkeypatch.setattr("dura.monitor.lists.failures._MAX_FAILED_TASKS", 3)
+        monkeypatch.setattr("dura.monitor.lists.tasks.failures._MAX_FAILED_TASKS", 3)
         found = monitor.snapshot(Want(failed_tasks=key)).failed_tasks
         assert found is not None
         assert (len(found.tasks), found.capped) == (3, True)

@@ -5,10 +5,10 @@ import sys
 import pytest
 
 from dura import Context, DurableEngine
-from dura.base.address import without_password
-from dura.base.shell import quoted
+from dura.base.store_address import without_password
+from dura.base.text.shell_quoting import quoted
+from dura.workers.background.pool_heartbeat import Registration
 from dura.workers.pool_state import WorkerOptions
-from dura.workers.registration import Registration
 from support import stalled
 from support.clocks import ManualClock
 from support.stores import Address, rows

@@ -9,7 +9,7 @@ import pytest
 from textual.widgets import Input, TextArea
 
 from dura import DurableEngine
-from dura.base.address import is_server
+from dura.base.store_address import is_server
 from support.clocks import ManualClock
 from support.stores import Address, rows
 from tui.harness import Screen, caught_up, fill, go_to, monitor, running, says, table, text, until

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dura_tui.actions.payload import absent, differences, merged, same
+from dura_tui.actions.json_payload import absent, differences, merged, same
 
 KEYS = st.sampled_from(["a", "b", "c"])
 VALUES = st.recursive(

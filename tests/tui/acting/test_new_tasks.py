@@ -6,7 +6,7 @@ import pytest
 
 from dura import DurableEngine
 from dura.cli import main
-from dura.store import held, settle
+from dura.store.claims import fencing, settle
 from support.claims import claim
 from support.clocks import ManualClock
 from support.registered import registered
@@ -92,7 +92,7 @@ async def test_a_group_of_undone_tasks_is_offered_no_steps_and_can_be_acknowledg
     engine.checkpoint(task_id=task_id, step_name="refund", fn=int)
     rows(path, """UPDATE tasks SET ending = '{"state":"failed"}'""")
     engine.database.write(
-        lambda tx: settle.end_undone(tx, held.require_held(tx, run_id, None), '{"type":"E"}')
+        lambda tx: settle.end_undone(tx, fencing.require_held(tx, run_id, None), '{"type":"E"}')
     )
     async with running(path, clock) as pilot:
         await pilot.press("7")

@@ -10,9 +10,9 @@ from textual.events import Key
 from dura import Context, Dura, DurableEngine, GiveUp, Step, StepFailed, StoreBusy, process_task
 from dura.actions.cancel import Cancel
 from dura.actions.requeue import Requeue
-from dura_tui.actions import bulk, operators
-from dura_tui.actions.requests import Target
-from dura_tui.dialogs import plan
+from dura_tui.actions import bulk, writer
+from dura_tui.actions.selection import Target
+from dura_tui.dialogs.actions import preview
 from support.clocks import ManualClock
 from support.stores import Address, rows
 from tui.clicking import click
@@ -92,13 +92,13 @@ def orders(path: Address, engine: DurableEngine) -> Shop:
 @pytest.fixture
 def gate(monkeypatch: pytest.MonkeyPatch) -> Iterator[threading.Event]:
     """The dialogs read no plan while it is closed, as it is at first."""
-    opened, read = threading.Event(), operators.read_plans
+    opened, read = threading.Event(), writer.read_plans
 
     def held(*arguments: Any) -> Any:
         assert opened.wait(LONGEST)
         return read(*arguments)
 
-    monkeypatch.setattr(operators, "read_plans", held)
+    monkeypatch.setattr(writer, "read_plans", held)
     yield opened
     opened.set()
 
@@ -141,12 +141,12 @@ async def test_a_key_right_after_the_warning_is_too_early_and_a_click_in_time_is
     orders: Shop, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     task_id = orders.run("refunding")
-    monkeypatch.setattr(plan, "_NOTICE_SECONDS", 3600.0)
+    monkeypatch.setattr(preview, "_NOTICE_SECONDS", 3600.0)
     async with running(orders.path, clock) as pilot:
         await go_to(pilot, "4", task_id)
         await pilot.press("R", "y")
         await shows(pilot, "Nothing was done yet")
-        monkeypatch.setattr(plan, "_NOTICE_SECONDS", 0.0)
+        monkeypatch.setattr(preview, "_NOTICE_SECONDS", 0.0)
         await click(pilot, "y requeue")
         await says(pilot, "✓ requeued")
 

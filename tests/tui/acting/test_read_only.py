@@ -7,12 +7,12 @@ import pytest
 from textual.binding import Binding
 
 from dura import DurableEngine
-from dura.base.address import is_server
-from dura_tui.actions.operators import Operator
+from dura.base.store_address import is_server
 from dura_tui.actions.registry import ACTIONS
-from dura_tui.actions.requests import Target
-from dura_tui.keys import KEYS
-from dura_tui.view_specs import VIEW_SPECS
+from dura_tui.actions.selection import Target
+from dura_tui.actions.writer import Operator
+from dura_tui.settings.keys import KEYS
+from dura_tui.settings.view_registry import VIEW_SPECS
 from support.clocks import ManualClock
 from support.scheduling import scheduled
 from support.stores import Address, dump

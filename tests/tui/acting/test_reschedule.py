@@ -9,7 +9,7 @@ from textual.widgets import Input
 from dura import DurableEngine
 from dura.base.clock import to_text
 from dura.records import Want
-from dura_tui.config import parse
+from dura_tui.settings.config import parse
 from support.stores import Address, dump, rows
 from tui.harness import Screen, fill, go_to, gone, in_dialog, running, says, text, tick, type_over, until
 from tui.stored import audit
@@ -79,8 +79,8 @@ async def test_a_moment_is_in_the_shown_zone_unless_it_names_one(
         return moment.astimezone(timezone(HOUR)) if moment.tzinfo else moment.replace(tzinfo=timezone(HOUR))
 
     async with running(path, clock) as pilot:
-        monkeypatch.setattr("dura.base.shown_time.to_local", to_local)
-        monkeypatch.setattr("dura.base.shown_time._is_local", True)
+        monkeypatch.setattr("dura.base.text.display_zone.to_local", to_local)
+        monkeypatch.setattr("dura.base.text.display_zone._is_local", True)
         await go_to(pilot, "4", reminders[0])
         await pilot.press("M")
         await enter(pilot, time)

@@ -4,10 +4,10 @@ import pytest
 from textual.widgets import TextArea
 
 from dura import DurableEngine
-from dura.actions.upkeep import CleanUp
+from dura.actions.queue_and_state_actions import CleanUp
 from dura_tui.actions.bulk import BulkOrder, Tally, carry_out_all
-from dura_tui.actions.operators import Operator
-from dura_tui.actions.requests import Target
+from dura_tui.actions.selection import Target
+from dura_tui.actions.writer import Operator
 from support.clocks import ManualClock
 from support.stores import Address, rows
 from tui.harness import Screen, fill, go_to, gone, running, says, table, text, type_over, until
@@ -148,7 +148,7 @@ async def test_on_a_low_terminal_a_dialog_begins_with_what_it_is_about_and_keeps
 def test_a_cleanup_is_stopped_between_two_transactions_and_says_what_is_left(
     path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dura.store.removal.BATCH", 2)
+    monkeypatch.setattr("dura.store.maintenance.delete_in_batches.BATCH", 2)
     for _ in range(7):
         engine.cancel_task(engine.spawn_task(name="job", params=None).task_id)
     clock.advance(1)

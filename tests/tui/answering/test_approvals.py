@@ -8,9 +8,9 @@ from textual.widgets import TextArea
 
 from dura import DurableEngine, WorkflowSuspended
 from dura.monitor import Monitor
-from dura.monitor.lists.events import event_kind
+from dura.monitor.lists.tasks.events_and_approvals import event_kind
 from dura.records import Want
-from dura_tui.inputs import harmless
+from dura_tui.widgets.inputs import harmless
 from support.claims import at_once, claim
 from support.clocks import ManualClock
 from support.stores import Address, rows
@@ -145,7 +145,7 @@ def test_the_count_is_that_of_the_list_and_ends_where_it_is_capped(
         deadlines = [row.timeout_at for row in snapshot.approvals]
         assert deadlines == sorted(deadlines, key=str)
         assert monitor.snapshot().waiting is None
-        monkeypatch.setattr("dura.monitor.lists.events._MAX_READ_ROWS", 5)
+        monkeypatch.setattr("dura.monitor.lists.tasks.events_and_approvals._MAX_READ_ROWS", 5)
         wait(engine, "c:last", 5)
         snapshot = monitor.snapshot(Want(waiting=True, approvals=5))
         assert (snapshot.waiting_capped, "approvals" in snapshot.truncated) == (True, True)

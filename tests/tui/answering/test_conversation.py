@@ -6,7 +6,7 @@ from rich.console import Console
 
 from dura.monitor import Monitor
 from dura.redaction.rules import BUILT_IN
-from dura_tui.watch import TIMED_OUT, watch
+from dura_tui.follow_task import TIMED_OUT, watch
 from support.chats import Chat, chatted, publish, publisher
 from tui.harness import go_to, running, says, text, tick, until
 

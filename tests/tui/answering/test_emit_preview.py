@@ -4,7 +4,7 @@ import pytest
 from textual.widgets import Input
 
 from dura import DurableEngine
-from dura_tui.actions.payload import parse_payload
+from dura_tui.actions.json_payload import parse_payload
 from monitor.monitored import park
 from support.claims import claim
 from support.clocks import ManualClock

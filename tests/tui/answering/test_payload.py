@@ -13,9 +13,9 @@ from textual.widgets import TextArea
 from dura import DurableEngine
 from dura.records import PayloadTemplate
 from dura.redaction import MARK
-from dura.values.jsontext import laid_out
-from dura.values.stored import encode
-from dura_tui.actions.payload import (
+from dura.values.json_text import laid_out
+from dura.values.stored_json import encode
+from dura_tui.actions.json_payload import (
     PayloadError,
     beginnings,
     first_gap,
@@ -24,8 +24,8 @@ from dura_tui.actions.payload import (
     parse_payload,
     values_of,
 )
-from dura_tui.dialogs.action import ActionDialog
-from dura_tui.inputs import harmless
+from dura_tui.dialogs.actions.confirm import ActionDialog
+from dura_tui.widgets.inputs import harmless
 from support.clocks import ManualClock
 from support.odd_values import odd_value
 from support.stores import Address, rows

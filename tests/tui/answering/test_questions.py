@@ -7,13 +7,13 @@ from collections.abc import Iterator
 import pytest
 
 from dura import Handle
-from dura.actions.events import Answer
+from dura.actions.event_actions import Answer
 from dura.cli import main
 from dura.monitor import Monitor
 from dura.records import Want
 from dura.testing import Sandbox
-from dura_tui.actions.operators import Operator
-from dura_tui.views.targets import target_of
+from dura_tui.actions.writer import Operator
+from dura_tui.views.row_to_target import target_of
 from postgres.server import LocalServer
 from support import asking
 from support.clocks import ManualClock
@@ -126,7 +126,7 @@ def test_the_command_of_an_answer_gives_the_same_answer(
     command = Operator(str(path), clock=clock).command([Answer(target=target, value=answer)])
     assert command is not None
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dura.base.checks.system_clock", clock)
+        patch.setattr("dura.base.argument_checks.system_clock", clock)
         assert main(split(command)[1:]) == 0, capsys.readouterr().err
     [(payload,)] = rows(path, "SELECT payload FROM events")
     assert json.loads(payload)["answer"] == answer

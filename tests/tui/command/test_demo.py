@@ -12,19 +12,19 @@ import pytest
 from dura import DurableEngine
 from dura.base.states import SleepCause
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
-from dura.monitor.problems.verdict import problems
+from dura.monitor.format.cells import plain
+from dura.monitor.problems.collect import problems
 from dura.records import History, HistoryQuery, TaskQuery, TaskRow, Want
-from dura.records.requests import HistoryPeriod
-from dura_tui.demo_shop import world
-from dura_tui.demo_store import DemoStore
-from dura_tui.preload import OVERVIEW
+from dura.records.monitor.queries import HistoryPeriod
+from dura_tui.demo.shop import world
+from dura_tui.demo.store import DemoStore
+from dura_tui.first_read import OVERVIEW
 from support.waiting import wait_until
 
 
 @pytest.fixture(scope="module")
 def demo() -> Iterator[DemoStore]:
-    with patch("dura_tui.demo_shop._LEDGER_LEASE_SECONDS", 12), DemoStore() as demo:
+    with patch("dura_tui.demo.shop._LEDGER_LEASE_SECONDS", 12), DemoStore() as demo:
         yield demo
     assert not demo.path
 

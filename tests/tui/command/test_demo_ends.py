@@ -12,10 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from dura.base.system.signals import STOP_SIGNALS
-from dura_tui import demo_shop as shop
-from dura_tui import demo_store
-from dura_tui.demo_store import DemoStore
+from dura.base.system.processes.signals import STOP_SIGNALS
+from dura_tui.demo import shop, store
+from dura_tui.demo.store import DemoStore
 from support.stores import rows
 from support.waiting import wait_until
 from tui.far_end import Terminal
@@ -37,7 +36,7 @@ class Complaints(logging.Handler):
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Where demo folders are made during the test."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    monkeypatch.setattr(demo_store, "HISTORY_LENGTH", timedelta(minutes=1))
+    monkeypatch.setattr(store, "HISTORY_LENGTH", timedelta(minutes=1))
     return tmp_path
 
 
@@ -59,7 +58,7 @@ def test_start_that_fails_half_way_leaves_nothing(folder: Path, monkeypatch: pyt
         raise OSError(28, "No space left on device")
 
     threads = set(threading.enumerate())
-    monkeypatch.setattr(demo_store, "play", fail)
+    monkeypatch.setattr(store, "play", fail)
     with pytest.raises(OSError, match="No space left"):
         DemoStore().start()
     assert list(folder.iterdir()) == []
@@ -74,7 +73,7 @@ def test_close_ends_the_second_server_although_the_feeder_is_slow(folder, monkey
         resume.wait(60)
 
     monkeypatch.setattr(DemoStore, "_lose_a_server", lose_and_hang)
-    monkeypatch.setattr(demo_store, "_GRACE_SECONDS", 0.01)
+    monkeypatch.setattr(store, "_GRACE_SECONDS", 0.01)
     with DemoStore() as demo:
         wait_until(lambda: demo._second is not None)
         [feeding] = [each for each in threading.enumerate() if each.name == "dura-demo-feeder"]
@@ -88,7 +87,7 @@ UNCLOSED = """
 import signal, sys, time
 from datetime import timedelta
 from dura_tui import demo_store
-from dura_tui.demo_store import DemoStore
+from dura_tui.demo.store import DemoStore
 demo_store.HISTORY_LENGTH = timedelta(minutes=1)
 signal.signal(signal.SIGINT, signal.default_int_handler)  # A test run in the background ignores it, and so would we.
 demo = DemoStore()
@@ -133,7 +132,7 @@ def test_interrupted_process_removes_its_folder(tmp_path: Path) -> None:
 def test_folder_moved_by_somebody_else_disturbs_neither_terminal_nor_close(
     folder: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(demo_store, "_LOG_BYTES", 1_000)
+    monkeypatch.setattr(store, "_LOG_BYTES", 1_000)
     monkeypatch.setattr(shop, "CHUNKS", 1)  # An import that begins before the pause would take a minute.
     # So would the slow export, and a run of the server that dies could stay running in its paused queue.
     monkeypatch.setattr(DemoStore, "_export_slowly", lambda self: None)
@@ -142,8 +141,8 @@ def test_folder_moved_by_somebody_else_disturbs_neither_terminal_nor_close(
     threads, log = set(threading.enumerate()), logging.getLogger("dura")
     with DemoStore() as demo:
         # A step that ends after the move waits for its store without end. Only the one that hangs in the printer may run.
-        for queue in {task.definition.queue for task in demo_store.app.tasks.values()}:
-            demo_store.app.engine.pause_queue(queue)
+        for queue in {task.definition.queue for task in store.app.tasks.values()}:
+            store.app.engine.pause_queue(queue)
         wait_until(
             lambda: not rows(demo.path, "SELECT 1 FROM runs WHERE state = 'running' AND queue != 'labels'")
         )
@@ -230,7 +229,7 @@ def test_demo_shows_its_progress_and_leaves_nothing_behind_if_the_monitor_is_kil
 CONSOLE_CLOSED = """
 import threading, time
 from dura.base.system import terminal
-from dura_tui.hangup import HangUp
+from dura_tui.terminal.hangup import HangUp
 
 HangUp(0, lambda: None, lambda: print("cleaned up", flush=True)).watch()
 threading.Thread(target=terminal._handle_closing(), args=(terminal._CTRL_CLOSE_EVENT,), daemon=True).start()

@@ -14,8 +14,8 @@ from dura.errors import StoreNotFound
 from dura.monitor import Monitor
 from dura.records import Want
 from dura_tui import cli
-from dura_tui.feed import Feed, NothingChanged, SnapshotArrived
-from dura_tui.preload import OVERVIEW, FirstLook
+from dura_tui.background_reader import Feed, NothingChanged, SnapshotArrived
+from dura_tui.first_read import OVERVIEW, FirstLook
 from support.clocks import ManualClock
 from support.stores import Address
 from support.waiting import wait_until
@@ -27,7 +27,7 @@ import json, sys
 from collections import Counter
 from dura.monitor import Monitor
 from dura_tui.cli import main
-from dura_tui.preload import FirstLook
+from dura_tui.first_read import FirstLook
 
 path, noted = sys.argv[1:]
 counts = Counter()
@@ -46,7 +46,7 @@ def look(*given):
     from textual.css.stylesheet import Stylesheet
     from textual._compositor import Compositor
     from dura_tui.app import DuraApp
-    from dura_tui.drawing import Picture
+    from dura_tui.terminal.diff_output import Picture
     from dura_tui.main_screen import MainScreen
     for owner, name in (
         (Stylesheet, "reparse"), (Stylesheet, "apply"), (Compositor, "render_full_update"), (Picture, "reduce"),
@@ -74,9 +74,9 @@ sys.exit(main([path]))
 """The command, which notes what it has cost when its first picture is drawn and the rest is about to be loaded."""
 
 NOT_YET = (
-    "dura.engine", "dura.workers", "dura.db.sqlite.database", "dura.monitor.task.detail",
-    "dura_tui.actions.bulk", "dura_tui.once", "dura_tui.dialogs.action", "dura_tui.views.detail", "dura_tui.dialogs.reading",
-    "dura_tui.views.lists", "dura_tui.inputs", "dura_tui.filter_line", "dura_tui.text_view",
+    "dura.engine", "dura.workers", "dura.db.sqlite.database", "dura.monitor.task.read_detail",
+    "dura_tui.actions.bulk", "dura_tui.print_once", "dura_tui.dialogs.actions.confirm", "dura_tui.views.task_page", "dura_tui.dialogs.text_dialog",
+    "dura_tui.views.simple_lists", "dura_tui.widgets.inputs", "dura_tui.widgets.filter_line", "dura_tui.widgets.text_view",
     "importlib.metadata", "tomllib", "textual.widgets._text_area", "textual.widgets._markdown",
 )  # fmt: skip
 
@@ -144,7 +144,7 @@ def test_the_feed_posts_the_look_that_was_taken_and_looks_on_through_the_same_ey
     path: Address, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # No read because a while has passed, however busy the machine is.
-    monkeypatch.setattr("dura_tui.feed.FULL_READ_SECONDS", 3600.0)
+    monkeypatch.setattr("dura_tui.background_reader.FULL_READ_SECONDS", 3600.0)
     engine = DurableEngine(path)
     engine.ready_run_count()  # From now on the engine has the file open.
     first = FirstLook.at(str(path), OVERVIEW, None)

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine
-from dura.base.shell import quoted
+from dura.base.text.shell_quoting import quoted
 from dura_tui.cli import main
 from support import forked
 from support.clocks import ManualClock

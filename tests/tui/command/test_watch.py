@@ -12,7 +12,7 @@ import pytest
 
 from dura import DurableEngine, RetryStrategy
 from dura.base.states import State
-from dura_tui.watch import NOT_FOUND, OUTCOMES, TIMED_OUT
+from dura_tui.follow_task import NOT_FOUND, OUTCOMES, TIMED_OUT
 from support import forked
 from support.claims import claim
 from support.stores import Address

@@ -11,8 +11,8 @@ from dura.filters import parse
 from dura.filters.fields import FIELDS, TASK_FIELDS
 from dura.monitor import Monitor
 from dura.records import CountRow, Want
-from dura_tui.filter_line import complete, known_words, total
-from dura_tui.view_specs import VIEW_FILTERS, VIEWS
+from dura_tui.settings.view_registry import VIEW_FILTERS, VIEWS
+from dura_tui.widgets.filter_line import complete, known_words, total
 from support.stores import Address
 
 pytestmark = pytest.mark.server_screen

@@ -10,12 +10,12 @@ import pytest
 from textual.widgets import OptionList
 
 from dura import DurableEngine
-from dura.base.address import is_server
-from dura.base.system.processes import is_windows_shell
-from dura.db.reading import ReadTransaction
-from dura_tui.bookmarks import Bookmark, InvalidBookmark, bookmark_command
+from dura.base.store_address import is_server
+from dura.base.system.processes.processes import is_windows_shell
+from dura.db.read_transaction import ReadTransaction
 from dura_tui.cli import begin_with, main
-from dura_tui.view_specs import VIEW_FILTERS, VIEW_SPECS
+from dura_tui.settings.bookmarks import Bookmark, InvalidBookmark, bookmark_command
+from dura_tui.settings.view_registry import VIEW_FILTERS, VIEW_SPECS
 from dura_tui.views.list_view import ListView
 from dura_tui.views.state import StateView
 from support.clocks import ManualClock
@@ -230,11 +230,11 @@ async def test_a_search_that_is_cut_short_says_so_and_goes_on_with_the_next_page
     engine.spawn_many([{"name": "hay", "params": None} for _ in range(3_000)])
     async with running(path, clock, size=(110, 30), start=Bookmark("tasks", "name:needle")) as pilot:
         await until(pilot, lambda: names(pilot) == ["needle"])
-        monkeypatch.setattr("dura.db.reading.ReadTransaction._out_of_time", out_of_time_in_walks())
+        monkeypatch.setattr("dura.db.read_transaction.ReadTransaction._out_of_time", out_of_time_in_walks())
         if is_server(engine.db_path):
             # There, the watch is looked at between two exchanges.
             for batch in ("_FIRST_BATCH", "_LARGEST_BATCH"):
-                monkeypatch.setattr(f"dura.db.postgres.reading.{batch}", 1)
+                monkeypatch.setattr(f"dura.db.postgres.monitor_reader.{batch}", 1)
         await type_filter(pilot, "name:needle age<1d")
         await says(pilot, "search stopped early: press n to continue", "none so far", "Nothing found")
         assert "next page" in text(pilot)

@@ -6,10 +6,10 @@ import pytest
 
 from dura import DurableEngine
 from dura.filters import parse
-from dura_tui import bookmarks
-from dura_tui.bookmarks import Bookmark
-from dura_tui.filter_line import complete
-from dura_tui.view_specs import VIEW_FILTERS
+from dura_tui.settings import bookmarks
+from dura_tui.settings.bookmarks import Bookmark
+from dura_tui.settings.view_registry import VIEW_FILTERS
+from dura_tui.widgets.filter_line import complete
 from support.clocks import ManualClock
 from support.stores import Address
 from tui.filtering import names

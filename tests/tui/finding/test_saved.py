@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from dura_tui import bookmarks
-from dura_tui.bookmarks import MAX_FILTERS, Bookmark, SavedFiltersError
+from dura_tui.settings import bookmarks
+from dura_tui.settings.bookmarks import MAX_FILTERS, Bookmark, SavedFiltersError
 
 MINE = Bookmark("tasks", "state:failed", "-age", name="mine")
 OTHER = Bookmark("failures", "name:import_*", name="Älter [x]")
@@ -41,7 +41,7 @@ def test_a_file_is_replaced_although_a_reader_has_it_open_at_first(
     bookmarks.save(path, MINE)
     with path.open("rb") as reader:
         monkeypatch.setattr(
-            "dura.base.system.user_files.time", SimpleNamespace(sleep=lambda _: reader.close())
+            "dura.base.system.files.user_files.time", SimpleNamespace(sleep=lambda _: reader.close())
         )
         bookmarks.save(path, OTHER)
     assert bookmarks.load(path) == (MINE, OTHER)

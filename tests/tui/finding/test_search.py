@@ -5,10 +5,10 @@ import pytest
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import Want
-from dura_tui import filter_line
 from dura_tui.actions.registry import ACTIONS
-from dura_tui.dialogs.reading import help_lines
-from dura_tui.filter_line import FilterBox
+from dura_tui.dialogs.text_dialog import help_lines
+from dura_tui.widgets import filter_line
+from dura_tui.widgets.filter_line import FilterBox
 from support.clocks import ManualClock
 from support.stores import Address
 from tui.harness import (

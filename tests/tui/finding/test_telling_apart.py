@@ -88,7 +88,7 @@ def test_the_verdict_reads_no_parameters(
     path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill_lists(engine)
-    monkeypatch.delattr("dura.monitor.naming._read_params")
+    monkeypatch.delattr("dura.monitor.format.task_labels._read_params")
     with Monitor(path, clock=clock) as monitor:
         workers = monitor.snapshot(Want(holdups=True, open_failures=True)).workers
     assert [lease.params for worker in workers for lease in worker.holding] == [None, None]

@@ -2,9 +2,9 @@
 
 import pytest
 
-from dura.monitor.cells import Name, cell
-from dura.monitor.table import Column
-from dura_tui.column_widths import ColumnNeeds
+from dura.monitor.format.cells import Name, cell
+from dura.monitor.format.table import Column
+from dura_tui.widgets.column_widths import ColumnNeeds
 
 TASK, STEPS, NOW = Column("TASK", named=True), Column("STEPS", 11), Column("NOW", reserved=36)
 AGE, ID = Column("AGE", 7, right=True), Column("ID", 8, min_width=96)

@@ -3,10 +3,10 @@
 import json
 from types import SimpleNamespace
 
-from dura.monitor.cells import Name, cell
-from dura.monitor.table import Column
-from dura_tui.bars import WholeRow
-from dura_tui.live_table import LiveTable, Row
+from dura.monitor.format.cells import Name, cell
+from dura.monitor.format.table import Column
+from dura_tui.widgets.live_table import LiveTable, Row
+from dura_tui.widgets.title_and_footer import WholeRow
 from tui.settling import settled
 from tui.table_app import NOW, TableApp, drawn
 

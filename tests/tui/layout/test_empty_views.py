@@ -2,7 +2,7 @@
 
 import pytest
 
-from dura_tui.view_specs import VIEW_SPECS
+from dura_tui.settings.view_registry import VIEW_SPECS
 from tui.harness import gone, running, says, unbroken, view
 
 pytestmark = pytest.mark.sqlite

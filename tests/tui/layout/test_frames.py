@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from dura_tui.live_table import TitledTable
-from dura_tui.view_specs import VIEW_SPECS
+from dura_tui.settings.view_registry import VIEW_SPECS
+from dura_tui.widgets.live_table import TitledTable
 from tui.harness import Screen, caught_up, fill, gone, running, says, text, until, view
 
 pytestmark = pytest.mark.sqlite

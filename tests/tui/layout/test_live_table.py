@@ -7,9 +7,9 @@ from random import Random
 from textual.events import Resize
 from textual.geometry import Region, Size
 
-from dura.monitor.cells import Name, cell
-from dura.monitor.table import Column
-from dura_tui.live_table import GHOST_SECONDS, LiveTable, Row
+from dura.monitor.format.cells import Name, cell
+from dura.monitor.format.table import Column
+from dura_tui.widgets.live_table import GHOST_SECONDS, LiveTable, Row
 from tui.settling import settled
 from tui.table_app import NOW, TableApp, drawn, rows, shown
 

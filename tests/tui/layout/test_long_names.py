@@ -6,9 +6,9 @@ from itertools import combinations
 import pytest
 from rich.cells import cell_len
 
-from dura.monitor.cells import plain
-from dura_tui.live_table import LiveTable
-from dura_tui.view_specs import VIEW_SPECS
+from dura.monitor.format.cells import plain
+from dura_tui.settings.view_registry import VIEW_SPECS
+from dura_tui.widgets.live_table import LiveTable
 from support.scheduling import scheduled
 from tui.company import EVENTS, NAMES, QUEUES, fill_company
 from tui.harness import caught_up, monitor, running, table, text, tick

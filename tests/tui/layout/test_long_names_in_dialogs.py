@@ -5,9 +5,9 @@ import re
 import pytest
 
 from dura import Context, Dura, Step, process_task
-from dura_tui import bookmarks
-from dura_tui.bookmarks import Bookmark
 from dura_tui.dialogs.dialog import Dialog
+from dura_tui.settings import bookmarks
+from dura_tui.settings.bookmarks import Bookmark
 from support.claims import claim
 from support.stores import rows
 from tui.company import (

@@ -3,7 +3,7 @@
 import pytest
 
 from dura import DurableEngine
-from dura_tui.view_specs import VIEW_SPECS
+from dura_tui.settings.view_registry import VIEW_SPECS
 from monitor.monitored import finish_step, park
 from support.claims import claim
 from support.clocks import ManualClock

@@ -5,10 +5,10 @@ from datetime import timedelta
 import pytest
 
 from dura import DurableEngine
-from dura.base.display import short_id
-from dura.monitor.cells import plain
-from dura.monitor.lists.tasks import TASKS
-from dura.monitor.table import CellContext
+from dura.base.text.display import short_id
+from dura.monitor.format.cells import plain
+from dura.monitor.format.table import CellContext
+from dura.monitor.lists.tasks.tasks import TASKS
 from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import Address

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from dura import DurableEngine
-from dura.base.display import short_id
+from dura.base.text.display import short_id
 from dura.records import Want
 from dura_tui.views import panes
 from support.clocks import ManualClock

@@ -8,8 +8,8 @@ from rich.cells import cell_len
 from dura import DurableEngine
 from dura.monitor import Monitor
 from dura.records import CountRow, Want
-from dura_tui.bars import tab_strip, tabs
-from dura_tui.view_specs import VIEW_SPECS, VIEWS
+from dura_tui.settings.view_registry import VIEW_SPECS, VIEWS
+from dura_tui.widgets.title_and_footer import tab_strip, tabs
 from support.claims import started
 from support.clocks import ManualClock
 from support.stores import Address

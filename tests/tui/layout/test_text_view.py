@@ -4,10 +4,10 @@ import pytest
 from rich.cells import cell_len
 from textual.app import App, ComposeResult
 
-from dura.monitor.cells import cell, plain
-from dura_tui import wrapping
-from dura_tui.text_view import TextView
-from dura_tui.wrapping import wrap
+from dura.monitor.format.cells import cell, plain
+from dura_tui.widgets import wrapping
+from dura_tui.widgets.text_view import TextView
+from dura_tui.widgets.wrapping import wrap
 from tui.settling import settled
 
 PROSE = "Running runs, the lease that runs out first on top. RECL counts leases of this attempt."

@@ -2,8 +2,8 @@
 
 import pytest
 
-from dura_tui.live_table import LiveTable
-from dura_tui.view_specs import VIEW_SPECS
+from dura_tui.settings.view_registry import VIEW_SPECS
+from dura_tui.widgets.live_table import LiveTable
 from monitor.monitored import park
 from support.claims import claim
 from support.scheduling import scheduled

@@ -8,9 +8,9 @@ from datetime import UTC, datetime
 import pytest
 from textual.message import Message
 
-import dura_tui.feed
+import dura_tui.background_reader
 from dura.records import OpenFailures, Snapshot, StoreFile, Throughput, Want
-from dura_tui.feed import Feed, NothingChanged, ReadFailed, SnapshotArrived, SparingReader
+from dura_tui.background_reader import Feed, NothingChanged, ReadFailed, SnapshotArrived, SparingReader
 from support.waiting import wait_until
 from tui.harness import running, says
 
@@ -28,7 +28,7 @@ EMPTY = Snapshot(
 @pytest.fixture(autouse=True)
 def hurried_by_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     """No read because a while has passed, however busy the machine is."""
-    monkeypatch.setattr(dura_tui.feed, "FULL_READ_SECONDS", 3600.0)
+    monkeypatch.setattr(dura_tui.background_reader, "FULL_READ_SECONDS", 3600.0)
 
 
 class Scripted:
@@ -102,8 +102,8 @@ def test_expensive_parts_are_read_less_often_and_again_when_they_are_asked_for(
 ) -> None:
     now = [1000.0]
     spent = [0.0]
-    monkeypatch.setattr("dura_tui.feed.monotonic", lambda: now[0])
-    monkeypatch.setattr("dura_tui.feed.thread_time", lambda: spent[0])
+    monkeypatch.setattr("dura_tui.background_reader.monotonic", lambda: now[0])
+    monkeypatch.setattr("dura_tui.background_reader.thread_time", lambda: spent[0])
     source, reader = Scripted(), SparingReader()
     source.hold = lambda: spent.append(spent.pop() + 0.2)
     want = Want(throughput=True, times=True, failure_groups="error", queues=True)

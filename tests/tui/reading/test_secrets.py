@@ -6,16 +6,16 @@ import pytest
 from textual.widgets import Input, TextArea
 
 from dura import DurableEngine
-from dura.actions.events import Emit, Send
-from dura.actions.request import Status
-from dura.actions.tasks import SetResult
-from dura.actions.upkeep import SetState
+from dura.actions.action import Status
+from dura.actions.event_actions import Emit, Send
+from dura.actions.queue_and_state_actions import SetState
+from dura.actions.task_actions import SetResult
 from dura.redaction import MARK, Redaction
-from dura_tui.actions.operators import Operator
-from dura_tui.actions.payload import parse_payload
-from dura_tui.actions.requests import Target
+from dura_tui.actions.json_payload import parse_payload
+from dura_tui.actions.selection import Target
+from dura_tui.actions.writer import Operator
 from dura_tui.cli import main
-from dura_tui.view_specs import VIEW_SPECS
+from dura_tui.settings.view_registry import VIEW_SPECS
 from support.clocks import ManualClock
 from support.secret_store import SECRET, fill
 from support.stores import Address, dump

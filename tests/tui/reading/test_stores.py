@@ -9,12 +9,12 @@ import pytest
 from textual.events import Key
 
 from dura import DurableEngine
-from dura.base.address import short_name
-from dura_tui.alerts import parse_alert
-from dura_tui.bookmarks import Bookmark
+from dura.base.store_address import short_name
+from dura_tui.background_reader import short_names
 from dura_tui.cli import main
-from dura_tui.config import Settings
-from dura_tui.feed import short_names
+from dura_tui.settings.alerts import parse_alert
+from dura_tui.settings.bookmarks import Bookmark
+from dura_tui.settings.config import Settings
 from support.clocks import ManualClock
 from support.stores import Address, plain, rows
 from support.waiting import wait_until

@@ -8,9 +8,9 @@ import pytest
 from textual.message import Message
 
 from dura import DurableEngine
-from dura.actions.request import Outcome
+from dura.actions.action import Outcome
 from dura_tui.app import DuraApp
-from dura_tui.feed import ActionDone
+from dura_tui.background_reader import ActionDone
 from support.clocks import ManualClock
 from tui import scenes
 from tui.harness import Shop, fill, monitor, running, says, until

@@ -6,9 +6,9 @@ from random import Random
 import pytest
 
 from dura import DurableEngine
-from dura_tui.alerts import MEASURES, Alarms, Measure, parse_alert
 from dura_tui.app import DuraApp
-from dura_tui.config import Settings
+from dura_tui.settings.alerts import MEASURES, Alarms, Measure, parse_alert
+from dura_tui.settings.config import Settings
 from support.claims import claim
 from support.clocks import ManualClock
 from support.stores import Address

@@ -8,10 +8,10 @@ from rich.style import Style
 
 from dura import DurableEngine
 from dura.base.states import State
-from dura.monitor import cells
-from dura_tui.config import THEMES, Settings
-from dura_tui.theme import OURS, after
-from dura_tui.view_specs import VIEW_SPECS
+from dura.monitor.format import cells
+from dura_tui.settings.config import THEMES, Settings
+from dura_tui.settings.theme import OURS, after
+from dura_tui.settings.view_registry import VIEW_SPECS
 from support.clocks import ManualClock
 from support.stores import Address
 from support.waiting import wait_until

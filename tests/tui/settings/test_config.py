@@ -8,8 +8,8 @@ from textual.keys import _character_to_key
 
 from dura import DurableEngine
 from dura_tui.cli import make_parser
-from dura_tui.config import Settings, SettingsError, default_text, load, parse
-from dura_tui.keys import DEFAULT_KEYMAP, KEYS, MOVING, as_textual, displayed
+from dura_tui.settings.config import Settings, SettingsError, default_text, load, parse
+from dura_tui.settings.keys import DEFAULT_KEYMAP, KEYS, MOVING, as_textual, displayed
 from support.clocks import ManualClock
 from support.stores import Address
 from support.waiting import wait_until

@@ -10,12 +10,12 @@ import pytest
 from rich.console import Console
 
 from dura import DurableEngine
-from dura.base.shown_time import as_typed, date_and_time, show_local
+from dura.base.text.display_zone import as_typed, date_and_time, show_local
 from dura.cli import main
 from dura.monitor import Monitor
-from dura.monitor.text import at, at_with_zone
-from dura_tui.config import parse
-from dura_tui.watch import watch
+from dura.monitor.format.format_values import at, at_with_zone
+from dura_tui.follow_task import watch
+from dura_tui.settings.config import parse
 from support.claims import started
 from support.clocks import ManualClock
 from support.stores import Address, rows

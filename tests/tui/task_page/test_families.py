@@ -101,7 +101,7 @@ def test_the_family_is_in_the_json_and_is_counted_up_to_a_bound(
     assert found["task"]["remaining"] == {"kind": "child", "count": 2, "total": 12}
     assert found["family"]["tree"][-1]["params"] == {"number": 11}
     assert (found["family"]["sleeping"], found["family"]["capped"]) == (6, False)
-    monkeypatch.setattr("dura.monitor.task.family.MAX_COUNTED_DESCENDANTS", 5)
+    monkeypatch.setattr("dura.monitor.task.relatives.MAX_COUNTED_DESCENDANTS", 5)
     assert "of ≥5 children ended" in store.dura("task", store.parent)
 
 

@@ -7,9 +7,9 @@ import pytest
 from dura import ClaimedTask, DurableEngine
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store.held import MAX_LOG_CHARS, note_progress
-from dura_tui.live_table import LiveTable
-from dura_tui.views.detail import DetailView
+from dura.store.claims.fencing import MAX_LOG_CHARS, note_progress
+from dura_tui.views.task_page import DetailView
+from dura_tui.widgets.live_table import LiveTable
 from monitor.monitored import finish_step
 from support.claims import claim
 from support.clocks import ManualClock

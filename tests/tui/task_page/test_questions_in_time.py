@@ -4,7 +4,7 @@ from datetime import timedelta
 
 from dura import Context, Dura, DurableEngine, Question, process_task
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
+from dura.monitor.format.cells import plain
 from dura.records import Want
 from dura_tui.views import timeline
 from support.claims import claim

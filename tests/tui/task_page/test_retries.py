@@ -5,10 +5,10 @@ import re
 import pytest
 
 from dura import DurableEngine
-from dura.actions.request import Target
+from dura.actions.action import Target
 from dura.actions.requeue import Requeue
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
+from dura.monitor.format.cells import plain
 from dura.records import Want
 from dura_tui.views import timeline
 from support.clocks import ManualClock

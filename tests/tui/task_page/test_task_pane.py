@@ -3,7 +3,7 @@
 import json
 
 from dura.monitor.task.error import traceback_lines
-from dura_tui.text_view import Preview
+from dura_tui.widgets.text_view import Preview
 from tui.settling import settled
 from tui.table_app import drawn, shown
 

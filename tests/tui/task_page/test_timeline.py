@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from dura import DurableEngine
-from dura.monitor import cells
+from dura.monitor.format import cells
 from dura.records import AttemptRow, CheckpointRow, Loss, TaskDetail, TaskRow, Waiter
 from dura_tui.views import timeline
 from support.claims import claim

@@ -10,10 +10,10 @@ from random import Random
 import pytest
 
 from dura import Context, Dura, DurableEngine, GiveUp, process_task
-from dura_tui.actions import operators
-from dura_tui.bookmarks import Bookmark
-from dura_tui.config import Settings
-from dura_tui.keys import Keymap
+from dura_tui.actions import writer
+from dura_tui.settings.bookmarks import Bookmark
+from dura_tui.settings.config import Settings
+from dura_tui.settings.keys import Keymap
 from support.claims import claim
 from support.searching import usual_or_new
 from tui.harness import caught_up, running, says, text, until
@@ -211,7 +211,7 @@ async def test_a_key_that_cannot_wait_for_a_bulk_action_is_reported(desk, keyboa
 
 
 async def test_keys_behind_a_write_that_has_failed_are_dropped(desk, keyboard, monkeypatch):
-    monkeypatch.setattr(operators, "BUSY_TIMEOUT_MS", 1)
+    monkeypatch.setattr(writer, "BUSY_TIMEOUT_MS", 1)
     async with desk("approvals") as (pilot, store):
         store.execute("BEGIN IMMEDIATE")
         await keyboard.types(pilot, "c y down c y")

@@ -11,9 +11,9 @@ from random import Random
 import pytest
 
 from dura import DurableEngine
-from dura.base.display import printable
-from dura_tui import clipboard
-from dura_tui.config import Settings
+from dura.base.text.display import printable
+from dura_tui.settings.config import Settings
+from dura_tui.terminal import clipboard
 from support.clocks import ManualClock
 from support.odd_values import odd_value
 from support.stores import Address

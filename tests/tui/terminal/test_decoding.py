@@ -34,7 +34,7 @@ def test_the_console_of_linux_keeps_its_shift_tab():
 CRASHING = """
 import sys
 from dura_tui.cli import main
-from dura_tui.decoding import KeyDecoder
+from dura_tui.terminal.input_decoding import KeyDecoder
 decode = KeyDecoder.decode
 KeyDecoder.decode = lambda self, data, final: 1 / 0 if b"!" in data else decode(self, data, final)
 sys.exit(main(sys.argv[1:]))

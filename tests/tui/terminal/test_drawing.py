@@ -11,7 +11,7 @@ from textual._compositor import ChopsUpdate, CompositorUpdate, LayoutUpdate
 from textual.geometry import Region
 from textual.strip import Strip
 
-from dura_tui.drawing import Picture
+from dura_tui.terminal.diff_output import Picture
 from tui.far_end import Shown
 
 COLUMNS, LINES = 12, 3

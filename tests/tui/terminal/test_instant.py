@@ -7,11 +7,11 @@ import pytest
 from textual.screen import Screen as TextualScreen
 
 from dura import DurableEngine
-from dura.base.display import short_id
-from dura.monitor.table import Table
+from dura.base.text.display import short_id
+from dura.monitor.format.table import Table
 from dura_tui.app import DuraApp
 from dura_tui.views import panes
-from dura_tui.views.detail import DetailView
+from dura_tui.views.task_page import DetailView
 from support.clocks import ManualClock
 from support.stores import Address
 from tui.harness import caught_up, monitor, running, table, text

@@ -9,8 +9,8 @@ import pytest
 from textual.geometry import Region
 
 from dura import DurableEngine
-from dura_tui.live_table import LiveTable
-from dura_tui.view_specs import VIEW_SPECS
+from dura_tui.settings.view_registry import VIEW_SPECS
+from dura_tui.widgets.live_table import LiveTable
 from support.clocks import ManualClock
 from support.stores import Address
 from support.waiting import wait_until
@@ -23,7 +23,7 @@ PROGRAM = """
 import sys
 from datetime import UTC, datetime, timedelta
 from dura_tui.app import DuraApp
-from dura_tui.config import Settings
+from dura_tui.settings.config import Settings
 
 looks = 0
 look = DuraApp.on_nothing_changed

@@ -3,11 +3,11 @@
 import pytest
 from textual.app import App
 
-from dura.monitor.cells import cell
-from dura.monitor.table import Column
+from dura.monitor.format.cells import cell
+from dura.monitor.format.table import Column
 from dura_tui.dialogs.dialog import Backdrop
-from dura_tui.drawing import HoldingScreen
-from dura_tui.live_table import LiveTable, Row
+from dura_tui.terminal.diff_output import HoldingScreen
+from dura_tui.widgets.live_table import LiveTable, Row
 from tui.harness import text
 
 

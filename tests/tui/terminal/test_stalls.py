@@ -7,7 +7,7 @@ import pytest
 from textual import _time
 
 from dura import DurableEngine
-from dura.base.display import short_id
+from dura.base.text.display import short_id
 from support.clocks import ManualClock
 from support.stores import Address
 from tui.harness import running, says, table

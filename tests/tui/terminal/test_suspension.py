@@ -8,9 +8,9 @@ from threading import Thread
 import pytest
 
 from dura import DurableEngine
-from dura_tui.actions.operators import Operator
-from dura_tui.inputs import JsonEditor
-from dura_tui.store_uses import STORE_USES
+from dura_tui.actions.writer import Operator
+from dura_tui.terminal.open_transaction_count import STORE_USES
+from dura_tui.widgets.inputs import JsonEditor
 from support.clocks import ManualClock
 from support.stores import Address
 from tui.harness import running, says, text

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dura import DurableEngine
-from dura_tui.hangup import HUNG_UP
+from dura_tui.terminal.hangup import HUNG_UP
 from support.stores import Address
 from support.waiting import wait_until
 from tui.far_end import Terminal

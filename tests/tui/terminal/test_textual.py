@@ -1,4 +1,4 @@
-"""The private parts of Textual that the monitor uses: those in `drawing.py`, and its driver.
+"""The private parts of Textual that the monitor uses: those in `dura_tui/terminal/diff_output.py`, and its driver.
 
 A release of Textual may change them at any time. Then one of the first tests here fails and names what has changed. The others show that
 the monitor still works, and only sends more bytes.
@@ -20,8 +20,8 @@ from textual.screen import Screen
 
 import dura_tui
 from dura import DurableEngine
-from dura_tui import drawing
 from dura_tui.app import DuraApp
+from dura_tui.terminal import diff_output
 from support.stores import Address
 from support.waiting import wait_until
 from tui.far_end import Terminal
@@ -40,13 +40,13 @@ def test_a_screen_renders_with_the_method_that_drawing_holds_back() -> None:
 
 def test_updates_of_a_region_hold_what_drawing_reads() -> None:
     update = LayoutUpdate([], Region())
-    assert vars(update).keys() >= drawing._LAYOUT
+    assert vars(update).keys() >= diff_output._LAYOUT
     assert callable(update.render_segments)
 
 
 def test_updates_of_parts_of_lines_hold_what_drawing_reads() -> None:
     update = ChopsUpdate([], [], [])
-    assert vars(update).keys() >= drawing._CHOPS
+    assert vars(update).keys() >= diff_output._CHOPS
     assert callable(update.render_segments)
 
 
@@ -54,7 +54,7 @@ def test_updates_of_parts_of_lines_hold_what_drawing_reads() -> None:
 def test_the_driver_for_linux_has_the_methods_and_signal_handlers_that_ours_builds_on() -> None:
     from textual.drivers.linux_driver import LinuxDriver
 
-    from dura_tui.driver import Driver
+    from dura_tui.terminal.driver import Driver
 
     assert DuraApp("shop.db").driver_class is Driver
     replaced = {name for name in vars(Driver) if not name.startswith("_")}

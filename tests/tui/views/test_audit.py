@@ -7,7 +7,7 @@ from dura.errors import InvalidValue
 from dura.filters import parse
 from dura.monitor import Monitor
 from dura.records import AuditPage, AuditQuery, Condition, Want
-from dura_tui.view_specs import VIEW_FILTERS
+from dura_tui.settings.view_registry import VIEW_FILTERS
 from support.clocks import ManualClock
 from support.stores import Address, plain
 from tui.harness import gone, monitor, rows_shown, running, says, table, until
@@ -128,7 +128,7 @@ async def test_the_audit_is_filtered_and_leads_to_the_task(
 async def test_older_entries_are_a_page_away(
     path: Address, acted: list[str], clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dura_tui.views.lists.PAGE", 2)
+    monkeypatch.setattr("dura_tui.views.simple_lists.PAGE", 2)
     async with running(path, clock) as pilot:
         await pilot.press("a")
         await says(pilot, "1 to 2 and older ones", "n next page")

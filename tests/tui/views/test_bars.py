@@ -8,15 +8,15 @@ import pytest
 from dura import RetryStrategy
 from dura.db.settlement import Settlement
 from dura.monitor import Monitor
-from dura.monitor.cells import draining_bar, held_for, plain
-from dura.monitor.documents import document
-from dura.monitor.lists.runs import LEASES, LEASES_ON_NARROW_SCREEN, SLEEPING
-from dura.monitor.lists.tasks import steps_meter
-from dura.monitor.lists.waits import failed_attempt
-from dura.monitor.table import CellContext
+from dura.monitor.format.cells import draining_bar, held_for, plain
+from dura.monitor.format.json_output import document
+from dura.monitor.format.table import CellContext
+from dura.monitor.lists.tasks.describe_wait import failed_attempt
+from dura.monitor.lists.tasks.leases_and_sleepers import LEASES, LEASES_ON_NARROW_SCREEN, SLEEPING
+from dura.monitor.lists.tasks.tasks import steps_meter
 from dura.records import StepRetry, TaskQuery, Want
-from dura.store import turns
-from dura_tui.views.lists import MAX_LEASES_WITH_STEPS
+from dura.store.claims import settle_and_claim
+from dura_tui.views.simple_lists import MAX_LEASES_WITH_STEPS
 from monitor.monitored import park
 from support.claims import claim, started
 from tui.harness import running, says, text
@@ -114,7 +114,7 @@ async def test_a_run_that_resumes_is_not_shown_as_a_new_attempt(path, engine, cl
     failed_twice(engine, clock)
     clock.advance(600)
     # A worker does this with a task that needs newer code.
-    turns.settle(engine.database, Settlement.interruption(claim(engine), 600))
+    settle_and_claim.settle(engine.database, Settlement.interruption(claim(engine), 600))
     async with running(path, clock) as pilot:
         await pilot.press("3")
         await says(pilot, "its time to resume", " due ")

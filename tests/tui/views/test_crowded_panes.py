@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
+from dura.monitor.format.cells import plain
 from dura.records import Want
 from support.claims import started
 from tui.company import CREDIT_NOTE, INVOICE, KEYS, REFUND
@@ -56,7 +56,7 @@ async def test_a_problem_names_or_counts_all_its_task_names(path, engine, clock)
 
 
 async def test_the_newest_namespace_is_highlighted_only_if_that_is_certain(path, engine, clock, monkeypatch):
-    monkeypatch.setattr("dura.monitor.lists.state._MAX_DATED_KEYS", 4)
+    monkeypatch.setattr("dura.monitor.lists.store.state._MAX_DATED_KEYS", 4)
     for namespace in "feeds.rss", "prices", "feeds.api":
         engine.set_state(namespace=namespace, key="a", value=1)
         clock.advance(60)

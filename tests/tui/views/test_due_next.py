@@ -6,9 +6,9 @@ import pytest
 
 from dura import DurableEngine, RetryStrategy
 from dura.monitor import Monitor
-from dura.monitor.text import NOTHING
+from dura.monitor.format.format_values import NOTHING
 from dura.records import TaskRow, Want
-from dura_tui.preload import OVERVIEW
+from dura_tui.first_read import OVERVIEW
 from support.claims import at_once, started
 from support.clocks import ManualClock
 from support.stores import Address

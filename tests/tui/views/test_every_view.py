@@ -6,7 +6,7 @@ import pytest
 from textual.widgets import Input
 
 from dura import DurableEngine
-from dura_tui.view_specs import VIEW_SPECS, ViewSpec
+from dura_tui.settings.view_registry import VIEW_SPECS, ViewSpec
 from dura_tui.views.list_view import ListView
 from support.clocks import ManualClock
 from support.scheduling import scheduled

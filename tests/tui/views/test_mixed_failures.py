@@ -6,12 +6,12 @@ import pytest
 
 from dura import RetryStrategy
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
-from dura.monitor.lists.failures import counted_errors
-from dura.monitor.problems.symptoms import MANY_RETRIES
-from dura.monitor.problems.verdict import problems, with_verdict
+from dura.monitor.format.cells import plain
+from dura.monitor.lists.tasks.failures import counted_errors
+from dura.monitor.problems.anomalies import MANY_RETRIES
+from dura.monitor.problems.collect import problems, with_verdict
 from dura.records import FailureKey, Want
-from dura.records.health import count_errors
+from dura.records.monitor.health import count_errors
 from dura.redaction import Redaction
 from support.claims import claim
 from tui.harness import running, says, text, unbroken, until
@@ -133,7 +133,7 @@ def test_the_verdict_is_the_same_without_the_descriptions_of_the_groups(path, en
 
 
 def test_failed_tasks_are_found_behind_many_attempts_that_have_recovered(path, engine, clock, monkeypatch):
-    monkeypatch.setattr("dura.monitor.lists.failures._DESCRIBED", 2)
+    monkeypatch.setattr("dura.monitor.lists.tasks.failures._DESCRIBED", 2)
     failed = fail(engine, clock, "sync", "OSError: down", count=3)
     for _ in range(2):
         recover(engine, clock, "sync", "OSError: slow")

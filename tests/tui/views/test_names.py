@@ -4,16 +4,16 @@ import pytest
 
 from dura import Context, Dura, Limit, Step, process_task
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
-from dura.monitor.lists.events import APPROVALS
-from dura.monitor.lists.runs import SLEEPING
-from dura.monitor.lists.workers import lease_cells, lost_cells
-from dura.monitor.naming import task_name
-from dura.monitor.problems.verdict import problems
-from dura.monitor.table import CellContext
+from dura.monitor.format.cells import plain
+from dura.monitor.format.table import CellContext
+from dura.monitor.format.task_labels import task_name
+from dura.monitor.lists.store.workers import lease_cells, lost_cells
+from dura.monitor.lists.tasks.events_and_approvals import APPROVALS
+from dura.monitor.lists.tasks.leases_and_sleepers import SLEEPING
+from dura.monitor.problems.collect import problems
+from dura.monitor.task.explain import task_sentence
+from dura.monitor.task.header import summary, why_lines
 from dura.monitor.task.page import page_facts
-from dura.monitor.task.summary import summary, why_lines
-from dura.monitor.task.why import task_sentence
 from dura.records import AuditQuery, FailureKey, Want
 from dura.redaction import MARK, Redaction
 from support import stores

@@ -8,8 +8,8 @@ from typing import Final
 import pytest
 
 from dura import DurableEngine
-from dura.base.address import is_server
-from dura.monitor.text import compact
+from dura.base.store_address import is_server
+from dura.monitor.format.format_values import compact
 from support.clocks import ManualClock
 from support.searching import SOAK
 from support.stores import TABLES, Address, plain, rows

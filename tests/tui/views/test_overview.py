@@ -5,10 +5,10 @@ from datetime import timedelta
 
 from dura import DurableEngine
 from dura.monitor import Monitor
-from dura.monitor.problems.verdict import problems, with_verdict
+from dura.monitor.problems.collect import problems, with_verdict
 from dura.records import Want
-from dura_tui.config import Settings
-from dura_tui.keys import Keymap
+from dura_tui.settings.config import Settings
+from dura_tui.settings.keys import Keymap
 from dura_tui.views.problems import _target
 from support.claims import started
 from support.clocks import ManualClock

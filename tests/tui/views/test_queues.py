@@ -8,9 +8,9 @@ import pytest
 
 from dura import Dura, DurableEngine
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
-from dura.monitor.lists.queues import QUEUES, NameTotal, state_bar
-from dura.monitor.table import CellContext
+from dura.monitor.format.cells import plain
+from dura.monitor.format.table import CellContext
+from dura.monitor.lists.store.queues import QUEUES, NameTotal, state_bar
 from dura.records import Want
 from support import forked
 from support.claims import claim

@@ -9,15 +9,15 @@ import pytest
 from dura import Context, Dura, GiveUp, RetryStrategy
 from dura.base.clock import system_clock
 from dura.monitor import Monitor
-from dura.monitor.cells import plain
-from dura.monitor.documents import document
-from dura.monitor.lists.audit import AUDIT
-from dura.monitor.lists.runs import LEASES, SLEEPING
-from dura.monitor.lists.tasks import TASKS, tasks_with
-from dura.monitor.table import CellContext
+from dura.monitor.format.cells import plain
+from dura.monitor.format.json_output import document
+from dura.monitor.format.table import CellContext
+from dura.monitor.lists.store.audit import AUDIT
+from dura.monitor.lists.tasks.leases_and_sleepers import LEASES, SLEEPING
+from dura.monitor.lists.tasks.tasks import TASKS, tasks_with
 from dura.records import Want
-from dura.records.health import count_errors
-from dura.records.requests import DueQuery
+from dura.records.monitor.health import count_errors
+from dura.records.monitor.queries import DueQuery
 from support.claims import started
 from support.waiting import wait_until
 from tui.harness import ask, running, says, text
@@ -158,7 +158,7 @@ def test_no_row_names_a_step_that_has_finished_since_the_last_report(path, engin
 def test_a_row_without_a_reported_step_says_where_its_task_is(
     path, engine, clock, monkeypatch, declared, most_read, words
 ) -> None:
-    monkeypatch.setattr("dura.monitor.lists.progress._MAX_STEPS_PER_TASK", most_read)
+    monkeypatch.setattr("dura.monitor.lists.tasks.progress._MAX_STEPS_PER_TASK", most_read)
     task = started(engine, steps=declared)
     for number in (8, 9, 10):
         engine.checkpoint(task_id=task.task_id, step_name=f"chunk {number}", fn=lambda: 1)

@@ -4,7 +4,7 @@ import pytest
 
 from dura import Dura, DurableEngine, Monitor
 from dura.records import Want
-from dura_tui.bars import tabs
+from dura_tui.widgets.title_and_footer import tabs
 from support.clocks import ManualClock
 from support.scheduling import scheduled
 from support.stores import Address

@@ -73,7 +73,7 @@ def test_a_worker_s_rate_is_of_the_last_five_minutes_and_its_counts_of_the_hour(
 def test_a_sampled_rate_is_of_the_time_that_the_sample_reaches(
     path: Address, engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dura.monitor.lists.workers._SAMPLE", 4)
+    monkeypatch.setattr("dura.monitor.lists.store.workers._SAMPLE", 4)
     for _ in range(6):
         settle(engine, "a")
         clock.advance(10)

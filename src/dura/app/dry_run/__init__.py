@@ -1,1 +1,4 @@
-"""Dry runs: replays stored tasks against new code without calling steps or writing (`dura replay`)."""
+"""Dry runs, which replay stored tasks against new code without calling steps or writing, for `dura replay`.
+
+Begin at `check_deploy`.
+"""

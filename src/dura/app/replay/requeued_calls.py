@@ -5,10 +5,10 @@ from itertools import chain, islice
 from typing import Final
 
 from dura.base.states import OutcomeKind
-from dura.records.outcomes import (
+from dura.records.patch_positions import Place
+from dura.records.step_outcomes import (
     History,
 )
-from dura.records.places import Place
 
 _MAX_OPEN_CALLS: Final = 20
 """Maximum number of unfinished calls whose names are stored in `Owed.open`."""

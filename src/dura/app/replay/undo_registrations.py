@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from dura.records.outcomes import (
+from dura.records.step_outcomes import (
     History,
     UndoChanges,
     UndoKind,

@@ -1,4 +1,7 @@
-"""The PostgreSQL backend. This package and psycopg are only imported when a PostgreSQL URL is opened."""
+"""The PostgreSQL backend.
+
+This package and psycopg are only imported when a PostgreSQL URL is opened. Begin at `database`.
+"""
 
 from dura.errors import StoreError
 

@@ -1,1 +1,1 @@
-"""The SQLite file: opening, connections, the write queue, errors, and upgrading older files."""
+"""The SQLite backend: its connections, its group commits and its errors. Begin at `database`."""

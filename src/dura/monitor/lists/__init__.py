@@ -1,4 +1,4 @@
-"""Each module has one list: its query, and the `Table` that both programs show.
+"""The lists that both programs show.
 
-`pools`, `waits`, `progress` and `rates` have the parts that several lists share.
+A module has one list's query and its `Table`, or a part that several lists share. Begin at `tasks/tasks.py`.
 """

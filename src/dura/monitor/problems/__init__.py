@@ -1,1 +1,1 @@
-"""Works out what is wrong with a store, and words each problem with advice. Start reading at `verdict`."""
+"""Works out what is wrong with a store, and words each problem with advice. Begin at `collect`."""

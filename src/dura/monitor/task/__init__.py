@@ -1,1 +1,4 @@
-"""Reads and describes a single task: the parts of its page, and why it has not finished."""
+"""Reads and describes a single task: the parts of its page, and why it has not finished.
+
+Begin at `read_detail`, or at `explain` for `dura why`.
+"""

@@ -1,1 +1,1 @@
-"""What this app adds to `manage.py`."""
+"""What this app adds to `manage.py`. Django looks for it in the folder `commands`."""

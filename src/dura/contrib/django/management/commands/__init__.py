@@ -1,1 +1,1 @@
-"""The management commands, which Django discovers in this package."""
+"""The management commands, which Django discovers in this package. The only one is in `dura`."""

@@ -1,0 +1,338 @@
+"""Implements the calls of `Task` and `Handle` that the code of a task makes, and that its replays must not repeat.
+
+A program that only spawns never loads this module.
+"""
+
+# ruff: noqa: SLF001 - these functions implement methods of `Handle`
+
+import os
+from collections.abc import Callable, Collection
+from functools import partial
+from json import JSONDecodeError
+from typing import Any
+
+from dura.app.calls import send_message
+from dura.app.calls.once_only_writes import write_once, writing_run
+from dura.app.client.wait_for_result import read_end
+from dura.app.definitions.hooks import AroundSpawn
+from dura.app.definitions.task_definition import Application, Definition, Reference, Spawner
+from dura.app.execution import spawn_calls
+from dura.app.execution.blocking import Blocking
+from dura.app.execution.call_checks import (
+    allow_call,
+    begin_call,
+    decoded,
+    missing_parts,
+    placeholder_for,
+    reread_value,
+    skip_call,
+    stop_at_need,
+)
+from dura.app.execution.current_execution import (
+    context_of_run,
+    meta_of,
+    records_transactions,
+    run_in_context,
+    scope_in_context,
+)
+from dura.app.execution.execution import Execution, Write
+from dura.app.execution.spawn_calls import decide_spawns
+from dura.app.execution.wait_calls import wait_for
+from dura.app.replay.failure_policy import raised_by
+from dura.app.replay.placeholders import read_value
+from dura.app.replay.replay import SKIPPED, Stop
+from dura.app.replay.spawn_matching import Spawn
+from dura.base.reserved_names import WaitTarget, end_of_task, result_step
+from dura.db.connection import Connection
+from dura.db.transaction import Transaction
+from dura.engine import actor_of
+from dura.errors import EventTimeout, InvalidRunState, TaskFailed
+from dura.records.step_outcomes import Stored
+from dura.store.operators.task_with_run import Seen
+from dura.store.spawning.idempotency_keys import params_differ
+from dura.store.undo import cancel as cancelling
+from dura.store.waits.messages import NewMessage
+lazy from dura.app.client import run_off_loop
+
+type Send = Callable[[NewMessage], bool]
+
+calling_run, inherited_meta = run_in_context, meta_of
+
+# --- spawns ---------------------------------------------------------------------------------------------------
+
+
+def is_child(run: Execution, definition: Definition) -> bool:
+    """Whether a spawn of this task can be recorded as a child of `run`.
+
+    The task must be in the same store. Inside a step, it must also belong to the same application.
+    """
+    if run.executing() is None:
+        return definition.is_in(run.engine)
+    is_own = definition.app is run.definition.app
+    return is_own and (records_transactions(run) or not run.database.in_transaction())
+
+
+def spawn[H: Reference](
+    kind: type[H],
+    run: Execution,
+    task: Spawner,
+    args: tuple[Any, ...],
+    kwargs: dict[str, Any],
+    write: Write | None = None,
+    *,
+    of_writer: bool = False,
+) -> H | None:
+    """Spawn a child of `run`. Return None if the calling code has outlived the run, and must spawn as others do.
+
+    Args:
+        kind: The class `Handle`.
+        run: The run of the calling code.
+        task: What to spawn.
+        args: The task's positional arguments.
+        kwargs: Its keyword arguments.
+        write: The application's transaction, unless the call is in none, or in the function's own block.
+        of_writer: Whether the call is that of a `Writer`.
+    """
+    try:
+        with AroundSpawn(task.definition.app.hooks, meta_of(run)) as hooks:
+            if not run.is_replayed():
+                if run.executing() is None and not run.is_in_fork():
+                    allow_call(run, _step_name(task), "write" if write else "task")
+                spawn_calls.spawn_effect(run, call := _call(task, args, kwargs), hooks.begin, write)
+            elif write is not None or run.database.in_transaction():
+                allow_call(run, _step_name(task), "write" if write else "task", [*args, *kwargs.values()])
+                call = _call(task, args, kwargs)
+                # The name looks like a call, so that it does not collide with a step that has the task's name.
+                call.stem = f"spawn({_step_name(task)!r})" if of_writer else ""
+                spawn_calls.spawn_at_once(run, [call], hooks.begin, write)
+            else:
+                call = _request(run, task, args, kwargs, hooks)
+                if not call.task_id and run.collects_undos and run.spawns.is_due():
+                    skip_call(run, _step_name(task))
+                decide_spawns(run, everything=False, needed=call)
+            if call.new.idempotency_key is not None and (call.attempt or call.may_be_rolled_back):
+                _warn_of_reused_key(run, task, call)
+            hooks.spawned(call.task_id)
+    except Stop:
+        if run.is_outlived():
+            return None
+        raise
+    handle = _child(kind, run, task, call)
+    handle.created = call.task_id == call.new.task_id or not of_writer
+    return handle
+
+
+async def aspawn[H: Reference](
+    kind: type[H],
+    run: Execution,
+    task: Spawner,
+    blocking: Callable[[], H],
+    args: tuple[Any, ...],
+    kwargs: dict[str, Any],
+) -> H:
+    """Implement `Task.aspawn`. `blocking` makes the same call with `Task.spawn`."""
+    if run.loop is None and run.is_replayed() and is_child(run, task.definition):
+        return blocking()  # The task is not async, but runs its own event loop.
+    if run.loop is None or not _is_made_on_loop(run, task.definition):
+        return await run_off_loop.awaited(blocking)
+    with AroundSpawn(task.definition.app.hooks, meta_of(run)) as hooks:
+        requested = await run.loop.spawn(_step_name(task), partial(_request, run, task, args, kwargs, hooks))
+        hooks.spawned(requested.task_id)
+    return _child(kind, run, task, requested)
+
+
+def find(app: Application, key: str, query: Callable[[Connection], str], write: Write | None) -> str | None:
+    """Between steps, look up the task with a key once for all replays. Otherwise, return None."""
+    run = writing_run(app)
+    return None if run is None else write_once(run, "handle", key, lambda tx: query(tx.connection), write)
+
+
+def _is_made_on_loop(run: Execution, definition: Definition) -> bool:
+    """Whether an async function's `aspawn` can be decided without the store, and stored in a batch."""
+    if run.executing() is not None or run.is_in_fork() or not is_child(run, definition):
+        return False
+    return run.definition.takes_context or not run.effects.is_retry
+
+
+def _call(task: Spawner, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Spawn:
+    definition, new = task.definition, task.new(args, kwargs)
+    return spawn_calls.spawn_of(
+        new, definition.parameters.reread, definition.was, by_position=task.by_position
+    )
+
+
+def _request(
+    run: Execution, task: Spawner, args: tuple[Any, ...], kwargs: dict[str, Any], hooks: AroundSpawn
+) -> Spawn:
+    allow_call(run, _step_name(task), "task", [*args, *kwargs.values()])
+    # A replay that collects undo steps spawns nothing, so it skips the `spawning` hooks.
+    call = spawn_calls.request(
+        run, _call(task, args, kwargs), run.with_meta if run.collects_undos else hooks.begin
+    )
+    if call.new.idempotency_key is not None:
+        _warn_of_reused_key(run, task, call)
+    return call
+
+
+def _warn_of_reused_key(run: Execution, task: Spawner, call: Spawn) -> None:
+    """Warn as the store does of a key with other params. The store skips a key that the run has recorded."""
+    first = (run.spawns if run.is_replayed() else run.effects).first_with_key(call)
+    if first.task_id and params_differ(first.params, call.params):
+        run.database.note_reused_keys({task.definition.name: first.task_id})
+        run.database.log_warnings()
+
+
+def _step_name(task: Spawner) -> str:
+    """Return the name of the parent's step for this spawn: the current scope, then the key or the task's name."""
+    return f"{scope_in_context()}{task.key or task.definition.name}"
+
+
+def _child[H: Reference](kind: type[H], run: Execution, task: Spawner, requested: Spawn) -> H:
+    def decide() -> tuple[str, str]:
+        decide_spawns(run, needed=requested)
+        if not requested.task_id:
+            stop_at_need(run, result_step(task.definition.name))
+        return requested.step, requested.task_id
+
+    return kind(
+        task.definition,
+        requested.task_id,
+        step=requested.step,
+        decide=None if requested.task_id else decide,
+    )
+
+
+# --- results --------------------------------------------------------------------------------------------------
+
+
+def waiting_run(definition: Definition) -> Execution | None:
+    """Return the run of the calling code, if it must wait for such a task as a call that the store records.
+
+    That holds for a task of the same application and, between steps, for any task in the same store.
+    """
+    run = run_in_context()
+    if run is None or (not run.definition.takes_context and os.getpid() != run.pid):
+        return None  # A forked process has no worker to lend.
+    if definition.app is run.definition.app or (run.executing() is None and definition.is_in(run.engine)):
+        return run
+    return None
+
+
+def result(run: Execution, handle: Reference, seconds: float | None) -> Any:
+    """Implement `Handle.result`."""
+    if run.loop is not None:
+        raise InvalidRunState("in an async task, wait with `await handle.aresult()`")
+    if (blocking := _blocking_of(run)) is not None:
+        return read_in(run, handle, *blocking.result(handle._step, handle.task_id, seconds), seconds)
+    name, target = awaited(run, handle)
+    begin_call(run, name, "result", again=True)
+    return read_in(run, handle, name, wait_for(run, run.wanted(name, target, seconds)), seconds)
+
+
+async def aresult(run: Execution, handle: Reference, seconds: float | None) -> Any:
+    """Implement `Handle.aresult`."""
+    if (blocking := _blocking_of(run)) is not None:
+        name, stored = await blocking.aresult(handle._step, handle.task_id, seconds, run_off_loop.awaited)
+        return read_in(run, handle, name, stored, seconds)
+    if run.loop is None:  # The task is not async, but runs its own event loop.
+        return result(run, handle, seconds)
+    name, target = awaited(run, handle)
+    stored = await run.loop.wait("result", run.wanted(name, target, seconds), again=True)
+    return read_in(run, handle, name, stored, seconds)
+
+
+def awaited(run: Execution, handle: Reference) -> tuple[str, WaitTarget]:
+    """Return the step name and the target with which `run` waits for this task to end."""
+    return run.replay.waiting_again(result_step(handle._step)), end_of_task(handle.task_id)
+
+
+def read_in(
+    run: Execution,
+    handle: Reference,
+    name: str,
+    stored: Stored,
+    seconds: float | None,
+    gathered: Collection[str] = (),
+) -> Any:
+    """Return this task's result from `stored`, the outcome of the step `name` in which `run` waited for it.
+
+    If the wait timed out, this raises `EventTimeout`, and the next call of `result` begins a new wait.
+    For `ctx.gather`, `gathered` names all of its steps, because the first error is raised on behalf of
+    them all.
+    """
+    if stored is SKIPPED:
+        return placeholder_for(run, name)
+    if stored.value is None:
+        run.replay.note_timeout(name)
+    missing = partial(missing_parts, run, f"task {handle._definition.name}")
+    try:
+        value = read_value(
+            run.unfit_values, reread_value, run, partial(read_end, handle), stored, seconds, missing
+        )
+    except (TaskFailed, EventTimeout) as error:
+        raised_by(error, gathered or (name,))
+        raise
+    except JSONDecodeError:
+        decoded(run, stored.value, name)  # This ends the run if the stored JSON is damaged.
+        raise
+    return value
+
+
+def _blocking_of(run: Execution) -> Blocking | None:
+    """Return what carries out the waits of a task without a context, or None if the run is replayed.
+
+    A task that has lost its context in a deploy is still replayed for its undo steps.
+    """
+    if run.definition.takes_context or run.replay.ending is not None or run.policy is not None:
+        return None
+    return Blocking.of(run)
+
+
+# --- cancellations and messages -------------------------------------------------------------------------------
+
+
+def cancel(handle: Reference, *, children: bool) -> bool:
+    """Between steps, cancel a task once for all replays, and return True. Elsewhere, only return False."""
+    if (run := writing_run(handle._definition.app)) is None:
+        return False
+    if handle._decide is None or not run.stopped:
+        task_id, by = handle.task_id, actor_of(None, None)
+
+        def operation(tx: Transaction) -> None:
+            cancelling.cancel(tx, task_id, Seen(), by, children=children)
+
+        write_once(run, "cancel", task_id, operation, None)
+    return True
+
+
+def sending_run() -> Execution | None:
+    """Return the run of the calling code, if a message that it sends now is a step."""
+    run = run_in_context()
+    return run if run is not None and send_message.is_step(run) else None
+
+
+def send(run: Execution, handle: Reference, message: Any, topic: str, key: str | None, store: Send) -> bool:
+    """Implement `Handle.send`. `store` stores a message."""
+    new = send_message.new_message(run, handle.task_id, message, topic, key)
+    if not send_message.is_step(run):
+        sending = send_message.Sending(type(message), handle._by_position)
+        return send_message.send_now(run, new, sending, store, None, handle._definition.app.engine)
+    if run.loop is not None:
+        raise InvalidRunState("in an async task, send with `await handle.asend(...)`")
+    return send_message.sent(_send_as_step(run, handle, new, message, store))  # type: ignore[no-any-return]
+
+
+async def asend(
+    run: Execution, handle: Reference, message: Any, topic: str, key: str | None, store: Send
+) -> bool:
+    """Implement `Handle.asend` for the run that `sending_run` has returned."""
+    if run.loop is None:  # The task is not async, but runs its own event loop.
+        return send(run, handle, message, topic, key, store)
+    new = send_message.new_message(run, handle.task_id, message, topic, key)
+    return send_message.sent(await _send_as_step(run, handle, new, message, store))  # type: ignore[no-any-return]
+
+
+def _send_as_step(run: Execution, handle: Reference, new: NewMessage, message: Any, store: Send) -> Any:
+    sending = send_message.Sending(type(message), handle._by_position)
+    name, key = send_message.name_and_key(run, handle._step, new, sending)
+    return context_of_run.get().step(name, partial(send_message.send_in_step, store, key), new)

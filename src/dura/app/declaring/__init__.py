@@ -1,1 +1,0 @@
-"""What an application declares: its tasks and steps, their options, and its hooks."""

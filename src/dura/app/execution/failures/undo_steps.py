@@ -1,0 +1,599 @@
+"""The last run of a task that fails or is cancelled: which undo steps it calls, and how the task then ends.
+
+The store does not contain functions. So the task's function is replayed first, and registers them again.
+
+A finished irreversible step, such as shipping a parcel, cancels the undo steps that were registered before
+it. If the outcome of an irreversible or `once` step is unknown, the task asks an operator. Once an undo step may have
+been called, the decision is final, and is stored in `Ending.irreversible`.
+
+The `on_failure` steps wait until the task's family has stopped. `store/undo/cancel.py` decides what becomes of
+each member.
+"""
+
+import json
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, Final
+
+from dura.app.definitions.step_options import Undo
+from dura.app.execution.execution import Execution
+from dura.app.execution.failures.describe_failure import UndoFailed, in_one_line, reason_of
+from dura.app.execution.failures.timeouts import (
+    abandoned_in_other_task,
+    abandoned_steps,
+    held_back_until,
+    next_check,
+)
+from dura.app.execution.failures.to_settlement import settle_now
+from dura.app.execution.spawn_calls import decide_spawns
+from dura.app.execution.steps.retries import function_failed
+from dura.app.execution.steps.save_outcome import mark_irreversible
+from dura.app.replay.failure_policy import decisive, is_on_purpose, is_stored_as, passed_on
+from dura.app.replay.placeholders import GUESSES
+from dura.app.replay.replay import Stop
+from dura.app.replay.spawn_matching import Spawns
+from dura.base.clock import add_seconds
+from dura.base.log import log_failure, logger_of
+from dura.db.connection import Connection
+from dura.db.settlement import Settlement
+from dura.db.transaction import Transaction
+from dura.errors import StepFailed, TaskCancelledError, TaskFailed, Unfit
+from dura.records.discrepancy_kinds import DiscrepancyKind
+from dura.records.step_outcomes import Ending
+from dura.store.claims.settle import end_undone
+from dura.store.queries.engine_queries import failed_attempts, follows_unknown_outcome
+from dura.store.steps import failure_reasons, step_attempts
+from dura.store.steps.discrepancies import MAX_UNDO_STEPS_LEFT, NewDiscrepancy
+from dura.store.steps.failure_reasons import FINAL, HANDLED, PASSES_ON, Origin, of_origin, present
+from dura.store.steps.irreversible_steps import Begun, Effect, begun_or_unknown, with_effect
+from dura.store.steps.task_history import end_intact, read_history
+from dura.store.undo import stop_descendants, undo_answer
+from dura.store.undo.descendants import is_stopped_for_undoing
+from dura.store.undo.stop_descendants import ask_about_doubts
+from dura.values.stored_json import encode
+
+logger = logger_of("dura.app")
+
+_CHECK_AGAIN_SECONDS: Final = 1.0
+
+_TYPE: Final = TaskCancelledError.__name__
+
+_CANCELLED: Final = {"type": _TYPE, "message": "the task was cancelled"} | of_origin(Origin.OTHER_TASK, _TYPE)
+"""The failure reason that is stored when a cancelled task asks an operator about an irreversible step.
+
+The operator may answer `again`, which resumes the task. `Origin.OTHER_TASK` makes that answer requeue the
+failed children too, just as a requeue of the cancelled task would.
+"""
+
+
+def begin_again(run: Execution, error: BaseException | None) -> bool:
+    """Prepare another replay if the last one missed some undo steps, and return whether to replay again.
+
+    Another replay can help in two cases:
+
+    - A stored value did not match its declared type. The first replay gets that error, since an earlier run
+      may have caught it. The second replay gets a placeholder for the value.
+    - The function got an exception that was rebuilt from the store, and lacks some attributes. Each replay
+      tries another substitute for them from `GUESSES`.
+    """
+    unfit = run.unfit_values
+    assert unfit is not None
+    if run.stopped or not run.replay.is_behind():
+        return False
+    if error is not None and not unfit.hides_errors and isinstance(decisive(error), Unfit):
+        unfit.hides_errors = True
+
+    elif run.has_causes and run.guess + 1 < len(GUESSES):
+        run.guess += 1
+    else:
+        return False
+    run.replay.collect_again()
+    run.locals.clear()
+    run.known_spawns, run.exits = Spawns(run.replay), None
+    return True
+
+
+class Undoing:
+    """Chooses the undo steps to call after the replay of a failed or cancelled task, and then ends the task.
+
+    `error` is the exception that the function raised in the replay, if any.
+    """
+
+    def __init__(self, run: Execution, error: BaseException | None) -> None:
+        assert run.replay.skipping is not None
+        assert run.replay.ending is not None
+        assert run.unfit_values is not None
+        self.failures: list[StepFailed] = []
+        """The failures of the undo steps that this run has called."""
+        self._run, self._skipping = run, run.replay.skipping
+        self._unfit = run.unfit_values
+        self._held: dict[str, Unfit] = {}
+        """The undo steps that cannot run because one of their arguments is a stored value of the wrong type.
+
+        Maps each step's name to the validation error.
+        """
+        self._ending = run.replay.ending
+        self._unplaced: str | None = None
+        """A finished irreversible call that the replay has not passed, although it has undo steps left to run."""
+        self._follows_result = run.replay.follows_result()
+        self._error = error and decisive(error)
+        run.error = self._error
+        run.at_end.add(self._let_go)
+
+    def _let_go(self) -> None:
+        self._error, self.failures = None, []
+
+    def steps(self) -> list[Undo]:
+        """Return the undo steps that this version of the code can run, the latest first.
+
+        Raises:
+            Stop: The undo steps cannot run now, for example because an abandoned step is still executing.
+        """
+        run = self._run
+        decide_spawns(run)
+        run.misused, run.exits = False, None
+        registered, finished = run.replay.begin_undoing(), run.replay.history.outcomes
+        if run.new_steps is not None:
+            registered = run.new_steps.begun_first(registered)
+        _ask_after_accident(run, self._ending)
+        point = PointOfNoReturn(run, self._ending)
+        if point.calls:
+            self._waive_before(point.positions)
+            registered = [undo for undo in registered if undo.step not in run.replay.waived]
+        # Otherwise, the next run would mistake the outcomes of new undo steps for those of ordinary steps.
+        if (changes := run.replay.unstored_undos()) is not None:
+            run.change(step_attempts.note_undo_steps, changes)
+            run.replay.note_undos_stored(changes)
+        if not run.replay.has_returned and (step := point.passed()) is not None:
+            run.report_discrepancy(NewDiscrepancy(DiscrepancyKind.WORK_LEFT, step))
+        for undo in registered:
+            if undo.step not in finished and (unfit := self._unfit.passed_to(undo)):
+                self._held[undo.step] = unfit
+        self._ask_about_unreached()
+        undos = [undo for undo in registered if undo.step not in self._held]
+        reason = self._ending.reason
+        # After a deadline, a step may still be executing, so continue even if there are no undo steps yet.
+        # Its late result will be stored, and the function may then register an undo step for it.
+        if not (undos or failure_reasons.origin_in(reason) is Origin.DEADLINE):
+            point.settle_own_doubts()
+            return undos
+        if (until := held_back_until(run, None, run.replay.history)) is not None:
+            raise run.pause(until)
+        executing = abandoned_steps(run, run.replay.history)
+        for undo in registered:
+            if undo.options is not None and undo.options.timeout is not None:
+                # An undo step that has itself timed out is retried like any step.
+                executing.pop(undo.step, None)
+        if not executing:
+            family = FamilyStop(run, undos)
+            if overdue := family.wait():
+                raise self._fail_behind(overdue)
+            if undos:
+                point.settle_doubts()
+            else:
+                point.settle_own_doubts()
+            family.begin_undoing(point, is_first=bool(undos) and self._ending.is_intact)
+            return undos
+        if undos and (until := next_check(run, executing)) is not None:
+            raise run.pause(until)
+        message = (
+            f"{reason.get('message', 'the task was cancelled')}. Step {', '.join(map(repr, executing))} is "
+            "still running, so its outcome is unknown and no undo step has run. The task will run its undo "
+            "steps when that step returns, or when you requeue the task."
+        )
+        origin = Origin.UNDOING if undos else Origin.DEADLINE
+        raise run.stop(self._failure(origin, message, step=next(iter(executing)), unknown=list(executing)))
+
+    def _ask_about_unreached(self) -> None:
+        """Raise `Stop`, and wait for an operator, if the replay has not reached all `on_failure` steps.
+
+        No undo step runs meanwhile, since they would run out of order.
+        """
+        run, replay = self._run, self._run.replay
+        may_ask = run.definition.asks_before_undo and not run.is_dry
+        if not (may_ask and replay.takes_back_steps()) or self._ending.skips_unreached or self._unfit.first:
+            return
+        lost = [step for step in replay.lost() if step not in replay.history.outcomes]
+        missed = self._missed() or (f"the undo step {lost[0]!r}" if lost else None)
+        if missed is None and self._unplaced is None:
+            return
+        advice = ""
+        if self._unplaced is not None:
+            advice = (
+                f" The irreversible {self._unplaced!r} has finished. If that makes the later undo steps wrong, cancel "
+                "the task with --no-undo."
+            )
+        error = self._unreached(missed or repr(self._unplaced), advice, advice)
+        attempts = run.definition.app.attempts
+        # A new error between the steps may pass, as when the function reads from a database.
+        is_new = self._has_slipped() and not self._has_ended_as_before()
+        if is_new and 1 + run.read(partial(failed_attempts, task_id=run.task_id)) < attempts:
+            raise run.fail_attempt(error, attempts)
+        task = run.claim.task
+        log_failure(task.name, task.task_id, str(error), asks=True, exc_info=self._error)
+        reason = reason_of(task, error, {failure_reasons.FINAL: True})
+        run.write(partial(undo_answer.ask_about_unreached, holder=run.holder, reason=reason))
+        raise run.park()
+
+    def _unreached(self, missed: str, advice: str, advice_if_new: str) -> UndoFailed:
+        """Return the error of a replay that has ended before the place `missed`."""
+        needs = self._skipping.needs
+        facts = {"needs": needs} if needs in self._skipping.inserted else {}
+        message = (
+            f"the task was replayed to run its undo steps, but its function ended before it reached {missed}."
+        )
+        message += advice_if_new if facts else advice
+        if self._error is not None and (self._has_slipped() or not self._has_ended_as_before()):
+            message += f" It raised {in_one_line(self._error)}"
+        return UndoFailed(message, facts)
+
+    def _fail_behind(self, overdue: dict[str, str]) -> Stop:
+        """Fail the task, because these calls of its descendants have timed out and still execute."""
+        task_id, step = next(iter(overdue.items()))
+        message = (
+            f"{self._ending.reason.get('message', 'the task was cancelled')}. "
+            f"{f'Step {step!r}' if step else 'The function'} of its descendant {task_id} is still running, so its "
+            "outcome is unknown and no undo step has run. The task will run its undo steps when that call "
+            "returns, or when you requeue the task."
+        )
+        return self._run.stop(self._failure(Origin.UNDOING, message, descendant=task_id))
+
+    def _waive_before(self, positions: dict[str, int | None]) -> None:
+        """Drop the undo steps that were registered before the irreversible calls, and warn operators of that.
+
+        For example, a payment must not be refunded once the order has shipped.
+        """
+        replay, last = self._run.replay, list(positions)[-1]
+        self._unplaced = replay.waive_before(positions, can_ask=self._run.definition.asks_before_undo)
+        if None in positions.values() and self._was_diverted():
+            # Also drop the undo steps that this replay did not reach. Reporting them as left out might lead
+            # someone to refund an order that has shipped.
+            replay.waive_unregistered()
+        waived = replay.waived
+        left_out = encode(list(waived), "the undo steps") if waived else None
+        self._run.report_discrepancy(NewDiscrepancy(DiscrepancyKind.IRREVERSIBLE, last, left_out))
+        if waived and (reason := self._ending.reason):
+            cause = f"{last!r} is irreversible" if last else "A copy keeps its original's work"
+            advice = f"{cause}, so the task did not run these undo steps: {', '.join(map(repr, waived))}."
+            self._ending = self._ending._replace(reason=reason | {failure_reasons.ADVICE: advice})
+
+    def end(self) -> None:
+        """End the task after its undo steps have run.
+
+        If some of them could not run, the run fails instead, or is left to workers with other code.
+        """
+        run, needs = self._run, self._skipping.needs
+        facts = {"needs": needs} if needs in self._skipping.inserted else {}
+        runs_it = f"Requeue it to run {needs!r}, which is new to this task, and then the undo steps."
+        cancelled = self._ending.is_cancelled
+        reason = None if cancelled else json.dumps(self._ending.reason)
+        missed = self._missed()
+        if missed is not None and self._ending.skips_unreached:
+            if not self._left_out():
+                run.report_discrepancy(NewDiscrepancy(DiscrepancyKind.UNDO_UNKNOWN))
+            missed = None
+        elif missed is None and self._unfit.first is None:
+            self._report_crash()
+        if self._unfit.first is not None and (missed or self._held or self._may_hide_steps()):
+            run.leave_to_others(self._holdup(self._unfit.used or self._unfit.first))
+        elif missed is not None:
+            left = " Undo steps that it registers with `on_failure` from that point on did not run."
+            remedy = "Correct the function so that it reaches that point, and requeue the task."
+            error = self._unreached(missed, f"{left} {remedy}", f"{left} {runs_it}")
+            function_failed(run, error, run.definition.app.attempts)
+        elif self.failures:
+            message = (
+                f"{'; '.join(map(str, self.failures))}. The task "
+                f"{'was cancelled' if cancelled else 'had failed'}, and this should have "
+                f"undone its steps. {runs_it if facts else 'Requeue it to try that again.'}"
+            )
+            if self._was_diverted():
+                # The failed undo step may never succeed, so this report cannot wait for it.
+                self._report_left_out()
+            run.error = self.failures[0]
+            run.stop(self._failure(Origin.UNDOING, message, step=self.failures[0].step, **facts))
+        elif not (run.replay.has_undos() or run.replay.unregistered()):
+            settle_now(run, partial(end_intact, reason=reason))
+            run.stop()
+        else:
+            for step in run.replay.unregistered():
+                logger.warning(
+                    "%s: task %s no longer registers its undo step %r", run.claim.task.name, run.task_id, step
+                )
+            self._report_left_out()
+            steps, only_exits = run.replay.undone()
+            settle_now(run, partial(end_undone, reason=reason, undo_steps=steps, only_exits=only_exits))
+            run.stop()
+
+    def _was_diverted(self) -> bool:
+        """Whether a requeue is the reason why the replay took another path than the earlier runs.
+
+        A requeue deletes some outcomes, so an `except` block may no longer be entered. The result is False if
+        a bug or changed code cut the replay short.
+        """
+        skipping = self._skipping
+        is_cut = self._has_slipped() or self._unfit.first is not None or skipping.needs in skipping.inserted
+        return self._run.replay.history.requeued_from is not None and not is_cut
+
+    def _left_out(self) -> list[str]:
+        """Return the undo steps that only an earlier run has registered, and that have not run."""
+        replay = self._run.replay
+        steps = [step for step in replay.unregistered() if step not in replay.history.outcomes]
+        return steps[:MAX_UNDO_STEPS_LEFT]
+
+    def _report_left_out(self) -> None:
+        """Warn operators of the undo steps that an earlier run registered, but that will never run."""
+        if steps := self._left_out():
+            self._run.report_discrepancy(*(NewDiscrepancy(DiscrepancyKind.UNDO_LEFT, step) for step in steps))
+
+    def _report_crash(self) -> None:
+        """Warn operators if an unexpected exception in the replay may have kept an undo step from being registered.
+
+        A new exception always counts. The exception that originally failed the task only counts if it follows a
+        finished step directly, since the `on_failure` for that step may be on a later line. For that reason, a
+        step whose result could not be stored counts too.
+        """
+        run = self._run
+        is_suspect = not self._has_ended_as_before() or self._follows_result
+        has_crashed = run.definition.takes_context and self._has_slipped() and is_suspect
+        if has_crashed or run.replay.history.has_lost_result:
+            run.report_discrepancy(NewDiscrepancy(DiscrepancyKind.UNDO_UNKNOWN))
+
+    def _holdup(self, stopped_by: Unfit) -> Unfit:
+        """Return an error that says which undo step is blocked by which unreadable stored value.
+
+        `stopped_by` is the error that kept the function from registering its remaining undo steps.
+        """
+        waiting = self._held or dict.fromkeys(reversed(self._run.replay.unregistered()), stopped_by)
+        causes = [f"the undo step {step!r} waits, because of {error}" for step, error in waiting.items()]
+        holdup = Unfit(causes[0] if causes else f"the undo steps wait, because of {stopped_by}")
+        holdup.delays_undo = True
+        return holdup
+
+    def _may_hide_steps(self) -> bool:
+        """Whether an unreadable stored value stopped the replay, and the undo steps after it are unknown."""
+        was_stopped = self._unfit.used is not None or not self._has_ended_as_before()
+        return was_stopped and not self._run.replay.knows_owed_ahead()
+
+    def _missed(self) -> str | None:
+        """Describe the place in the function that the replay should have reached, for an error message.
+
+        Undo steps from that place on were not registered. Returns None if no undo step can be missing.
+        """
+        replay, skipping = self._run.replay, self._skipping
+        unregistered, unreached = replay.unregistered(), replay.unreached()
+        was_cut = skipping.needs is not None or self._unfit.used or not self._has_ended_as_before()
+        if self._was_diverted():
+            return None  # No corrected code would get there, so the undo steps on that path can only be reported.
+        if step := replay.missed() or (unregistered and unreached and unreached[-1]):
+            return f"{step!r}, which had finished earlier" + "".join(
+                f", and the undo step {each!r}" for each in unregistered[:1]
+            )
+        # An undo step only counts as missed if the replay was cut short. Otherwise, a deploy has removed it
+        # on purpose.
+        if unregistered and (was_cut or skipping.inserted or self._has_slipped()):
+            return f"the undo step {unregistered[0]!r}"
+        if skipping.is_unsure or (was_cut and replay.is_behind()):
+            return "the point where it had stopped earlier"
+        return None
+
+    def _has_slipped(self) -> bool:
+        """Whether the code between the steps has raised an exception by accident.
+
+        Such an exception may have kept the function from reaching an `on_failure`.
+        """
+        error = self._error
+        if error is None or isinstance(error, StepFailed | TaskFailed):
+            return False
+        return not is_on_purpose(error, self._run.definition.give_up_on)
+
+    def _has_ended_as_before(self) -> bool:
+        return self._error is None or is_stored_as(self._error, self._ending.reason)
+
+    def _failure(self, origin: Origin, message: str, **facts: Any) -> Settlement:
+        """Log that the task's undo steps could not be completed, and return the final failure for the worker to store.
+
+        `facts` are further fields for the stored failure reason.
+        """
+        kind = UndoFailed.__name__ if origin is Origin.UNDOING else self._ending.reason["type"]
+        reason = {"type": kind, "message": message, **facts} | failure_reasons.of_origin(origin, kind)
+        task, error = self._run.claim.task, next(iter(self.failures), None)
+        log_failure(task.name, task.task_id, message, exc_info=error)
+        text = encode(
+            reason | {failure_reasons.FINAL: True, failure_reasons.CAUSE: self._ending.reason or None},
+            "the failure reason",
+        )
+        return Settlement.final_failure(task, text, undone=True)
+
+
+class PointOfNoReturn:
+    """The state of the irreversible steps of a task and its descendants, read just before its undo steps run."""
+
+    def __init__(self, run: Execution, ending: Ending) -> None:
+        self._run, self._ending, replay = run, ending, run.replay
+        self._owes = replay.has_undos() or bool(replay.unregistered())
+        self._decides = ending.is_intact and not run.is_dry
+        if self._decides and self._owes:
+            self._mark_earlier_calls()
+        self._reads = not run.is_dry and bool(
+            (self._decides and self._owes) or replay.history.marked or replay.history.attempts
+        )
+        self._begun = run.read(self._steps) if self._reads else []
+        self._finished = {each.call: each.position for each in with_effect(self._begun, Effect.FINISHED)}
+        decided = self._finished if self._decides and self._owes else {}
+        self.positions = {call: self._finished.get(call) for call in ending.irreversible} | decided
+        """The task's irreversible steps that have finished, and its calls whose descendant has finished one.
+
+        Each has the position of the last undo step before it, if that is stored.
+        """
+        self.calls = list(self.positions)
+
+    def passed(self) -> str | None:
+        """Return the name of a finished irreversible step, or of a call whose descendant task finished one.
+
+        Returns None if there is none. Unlike the attribute `calls`, this also works for a task without undo
+        steps.
+        """
+        if self.calls or self._owes:
+            return self.calls[-1] if self.calls else None
+        return next(
+            (step for step in reversed(self._run.replay.history.outcomes) if step in self._finished), None
+        )
+
+    def settle_doubts(self) -> None:
+        """Raise `Stop` unless each irreversible or `once` step has finished, or is known to have had no effect.
+
+        The task waits for a step that is still executing, and asks an operator about a step that is in doubt.
+        """
+        self._settle(self._begun)
+
+    def settle_own_doubts(self) -> None:
+        """Do as `settle_doubts`, for a task without undo steps, to which its descendants' steps do not matter.
+
+        If an ancestor has stopped the task in order to undo, the question about an irreversible step is left to it.
+        """
+        run = self._run
+        own = [each for each in self._begun if each.task_id == run.task_id]
+        doubts = with_effect(own, Effect.IN_DOUBT)
+        is_passed_up = bool(doubts) and all(each.is_irreversible for each in doubts)
+        if not (is_passed_up and run.read(partial(is_stopped_for_undoing, task_id=run.task_id))):
+            self._settle(own)
+
+    def is_current(self, connection: Connection) -> bool:
+        """Whether the irreversible steps still stand as they were read.
+
+        A descendant may have begun or finished one just before it was cancelled.
+        """
+        return self._steps(connection) == self._begun
+
+    def _settle(self, steps: list[Begun]) -> None:
+        run = self._run
+        if not self._decides:
+            return
+        if with_effect(steps, Effect.EXECUTING):
+            raise run.pause(add_seconds(run.guarded(run.database.now), _CHECK_AGAIN_SECONDS))
+        if doubts := with_effect(steps, Effect.IN_DOUBT):
+            ask = partial(
+                ask_about_doubts, holder=run.holder, reason=json.dumps(self._reason_to_ask()),
+                seen=self._begun, of_family=self._owes,
+            )  # fmt: skip
+            if not run.write(ask):
+                raise run.pause()
+            logger.warning(
+                "%s: task %s has stopped, and waits for your answer (`dura answer`) on whether step %r took effect",
+                *(run.claim.task.name, run.task_id, doubts[0].step),
+            )
+            raise run.park()
+
+    def _reason_to_ask(self) -> dict[str, Any]:
+        """Return the failure reason to store while an operator is asked whether an irreversible step took effect.
+
+        The reason lists the failed steps whose errors the function re-raised in the replay. If the operator
+        answers `again` to resume the task, those steps are retried.
+        """
+        reason, handled = self._ending.reason or _CANCELLED, self._run.replay.handled_failures()
+        if (error := self._run.error) is not None:
+            reason = reason | present(
+                {HANDLED: dict(handled), PASSES_ON: list(passed_on(error, set(handled.values())))}
+            )
+        return reason | {FINAL: True}
+
+    def _mark_earlier_calls(self) -> None:
+        """Mark steps as irreversible in the store if they were called before a deploy added `irreversible=True`."""
+        history = self._run.replay.history
+        for name, step in self._run.replay.irreversible.items():
+            was_called = name in history.outcomes or step.first_name in history.attempts
+            if was_called and step.first_name not in history.marked:
+                mark_irreversible(self._run, step)
+
+    def _steps(self, connection: Connection) -> list[Begun]:
+        of_family = self._decides and self._owes
+        return begun_or_unknown(connection, self._run.task_id, of_family=of_family) if self._reads else []
+
+
+class FamilyStop:
+    """Stops the family of a task that is about to run the undo steps `undos`.
+
+    It does nothing if all of them belong to `on_exit` blocks.
+    """
+
+    def __init__(self, run: Execution, undos: Sequence[Undo]) -> None:
+        self._run = run
+        self._applies = not (run.is_dry or all(run.replay.is_exit(undo.step) for undo in undos))
+        self._cancels = self._applies and run.definition.undo_cancels_children
+
+    def wait(self) -> dict[str, str]:
+        """Cancel the family, and raise `Stop` while a member, or a call of a member that has timed out, goes on.
+
+        Returns the calls that have not returned in time, as a map from each member's id to the step's name.
+        """
+        if not self._cancels:
+            return {}
+        run = self._run
+        if not run.write(partial(stop_descendants.stop_or_sleep, holder=run.holder)):
+            raise run.park()
+        overdue = {}
+        for task_id, run_id in run.read(partial(stop_descendants.with_abandoned_calls, task_id=run.task_id)):
+            history = run.read(partial(read_history, task_id=task_id, run_id=run_id))
+            until, executing = abandoned_in_other_task(run, task_id, history)
+            if until is not None:
+                awaited = stop_descendants.Awaited(task_id, until)
+                run.write(partial(stop_descendants.sleep_for, holder=run.holder, awaited=awaited))
+                raise run.park()
+            if executing:
+                overdue[task_id] = next(iter(executing))
+        if not overdue:
+            return {}
+        # A requeue after such a failure says that the calls need not be waited for.
+        was_requeued = run.read(partial(follows_unknown_outcome, task_id=run.task_id))
+        return {} if was_requeued else overdue
+
+    def begin_undoing(self, point: PointOfNoReturn, *, is_first: bool) -> None:
+        """Record that the undo steps begin, or raise `Stop` if the family has changed since `point` was read.
+
+        `is_first` says that no earlier run has recorded this. One transaction makes the checks and the records,
+        so that no requeue of a member can come between them.
+        """
+        run, holder = self._run, self._run.holder
+
+        def operation(tx: Transaction) -> Callable[[], Stop] | None:
+            task_id = run.held(tx)
+            if self._cancels and not stop_descendants.stop_or_sleep(tx, holder):
+                return run.park
+            if is_first and not point.is_current(tx.connection):
+                return run.pause
+            if self._applies:
+                stop_descendants.note_undo_begins(tx, task_id)
+            if is_first:
+                stop_descendants.note_undo_call(tx, task_id, point.calls)
+            return None
+
+        if (self._applies or is_first) and not run.is_dry and (end_run := run.write(operation)):
+            raise end_run()
+
+
+@contextmanager
+def variables_of(undo: Undo) -> Iterator[None]:
+    """For the duration of the block, restore the context variables that were set when `undo` was registered."""
+    tokens = [variable.set(value) for variable, value in (undo.variables or {}).items()]
+    try:
+        yield
+    finally:
+        for token in tokens:
+            token.var.reset(token)
+
+
+def _ask_after_accident(run: Execution, ending: Ending) -> None:
+    """Let the task ask, if the replay has found `on_failure` steps that were unknown when it failed by accident.
+
+    That happens after too many crashes, or if a step has finished while the function was already failing.
+
+    Raises:
+        Stop: The task waits for the answer.
+    """
+    is_undecided = ending.is_accident and ending.is_intact and not run.is_dry
+    if is_undecided and run.definition.asks_before_undo and run.replay.takes_back_steps():
+        ask = partial(undo_answer.ask_instead, holder=run.holder, reason=json.dumps(ending.reason))
+        if run.write(ask):
+            raise run.park()

@@ -1,0 +1,288 @@
+"""Keeps changed code from calling a new step ahead of a finished one, since it may be that step under another name.
+
+A finished step is "ahead" of the function until the function has called it, or has passed the task's "place".
+The place is the calls that the task had begun, or else its last outcome. So a step that was removed or moved
+stops nothing beyond that place. A step whose checksum is that of today's code is never ahead.
+
+Changed code may store calls in the task's past, such as a wait or a step with `new=True`, and those would look
+like the place in the next run. So before it does, the place is stored with the finished steps that are ahead.
+
+A step is only compared with those of its own `StepRole`. For example, the alert of an `except` block is passed
+by in the next attempt, and may itself be called before the replay has come to the finished steps.
+"""
+
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property, partial
+from threading import get_ident
+from time import sleep
+from typing import Any, Final, Protocol
+
+from dura.app.definitions.step_options import StepCall, Undo
+from dura.app.definitions.task_definition import Definition
+from dura.app.execution.execution_observer import Policy
+from dura.app.replay.replay import UNDOING, Replay
+from dura.app.replay.spawn_matching import ByParams, Spawn
+from dura.base.reserved_names import UNDO_QUESTION
+from dura.db.connection import Connection
+from dura.errors import EventTimeout, StepFailed, TaskFailed, Unfit
+from dura.records.constants import NOT_STEPS
+from dura.records.step_outcomes import Numbered, StepRole, child_in
+from dura.store.steps.task_history import keep_place, name_and_key
+from dura.store.waits.messages import NewMessage
+
+_PAUSE_SECONDS: Final = 0.01
+
+_MAX_PAUSES: Final = 200
+"""How long a step on another thread waits for the function's other threads to call their finished steps."""
+
+_ADVICE: Final = (
+    "If you renamed the step, pass `Step(..., was=...)`, or restore the name of its scope. If this task must run the "
+    "step, pass `Step(..., new=True)`, and if it must not, put the step under `ctx.patched`. If you removed the "
+    "finished step, the steps after it look renamed: restore it until such tasks have ended, or give them `new=True`."
+)
+
+_UNDO_ADVICE: Final = (
+    "If you renamed or removed the finished undo step, restore it until such tasks have ended. If this task must run "
+    "the new one too, pass `Step(..., new=True)`."
+)
+
+_SPAWN_ADVICE: Final = (
+    "If you renamed the task, give it `was=`, and if you changed the call's scope or key, restore it. If this task "
+    "must make the call too, make it in a step with `Step(..., new=True)`. Otherwise, put it under `ctx.patched`."
+)
+
+
+class Awaiting(Protocol):
+    """The calls of an async function."""
+
+    def is_awaited(self, name: str) -> bool:
+        """Whether the function has made the call `name`, and is still waiting for its outcome."""
+
+
+class Checked(Protocol):
+    """What the check needs of its `Execution`, which documents these names."""
+
+    definition: Definition
+    replay: Replay
+    policy: Policy | None
+    is_dry: bool
+    sends: dict[str, Numbered | None]
+
+    def read[R](self, query: Callable[[Connection], R]) -> R:
+        """Run a query."""
+
+    def change(self, operation: Callable[..., object], *args: Any) -> None:
+        """Commit a change under the claim."""
+
+    def leave_to_others(self, why: Exception) -> BaseException:
+        """End the execution."""
+
+
+@dataclass(slots=True, eq=False)
+class _Finished:
+    """Finished steps of other code that have the same role and the same place."""
+
+    role: str | None
+    place: set[str]
+    is_place_stored: bool
+    steps: list[str] = field(default_factory=list)
+    called: int = 0
+    """How many of the first `steps` the function is known to have called."""
+
+
+class NewSteps:
+    """Checks the new calls of one execution, in a task that has finished steps.
+
+    A call is noted when the function makes it, and checked just before it takes effect. In between, the other
+    branches of an async function catch up with their finished steps.
+    """
+
+    def __init__(self, run: Checked) -> None:
+        self.unchecked: dict[str, list[_Finished]] = {}
+        """The new calls that were made before the task's place, each with the steps that may be ahead of it."""
+        self._run, self._replay = run, run.replay
+        self._after_failure: set[str] = set()
+        """Those of the calls that handle a stored failure. Unlike other handlers, they recur in every replay."""
+        self._thread: int | None = None if run.definition.is_async else get_ident()
+
+    def note_call(self, name: str, step: StepCall | None, loop: Awaiting | None) -> None:
+        """Note that the function makes a call which has no outcome."""
+
+        def has_passed(call: str) -> bool:
+            return self._has_reached(call) and not (loop and loop.is_awaited(call))
+
+        names, ahead = [name] if step is None else step.names, []
+        for finished in self._finished:
+            if not finished.place.isdisjoint(names):
+                finished.place = finished.place | {name}
+            elif self._first_uncalled(finished) is not None and not any(map(has_passed, finished.place)):
+                ahead.append(finished)
+        if ahead:
+            self.unchecked[name] = ahead
+            self._replay.note_check(name, is_passed=False)
+            if isinstance(sys.exception(), StepFailed | TaskFailed | EventTimeout):
+                self._after_failure.add(name)
+
+    def has_steps_ahead(self) -> bool:
+        """Whether a further new step of the function might have to wait for corrected code."""
+        return any(
+            self._first_uncalled(each) is not None and not any(map(self._has_reached, each.place))
+            for each in self._finished
+            if each.role is None
+        )
+
+    def begun_first(self, undos: list[Undo]) -> list[Undo]:
+        """Return the undo steps in their order, but those that have begun first if the others may have to wait."""
+        if not any(each.role == StepRole.UNDO and self._first_uncalled(each) for each in self._finished):
+            return undos
+        return sorted(undos, key=lambda undo: undo.step not in self._replay.history.attempts)
+
+    def check_step(self, step: StepCall) -> None:
+        """Let a step in `unchecked` be called, or else leave the task to other code and raise `Stop`."""
+        is_new = step.options is not None and step.options.new
+        if step.args and type(step.args[0]) is NewMessage:
+            self._check_send(step)
+        elif is_new or step.poll is not None or step.first_name in self._replay.history.attempts:
+            self.note_places([step.name])
+        else:
+            self.check(step.name, step.role)
+
+    def check(self, name: str, role: str | None) -> None:
+        """Let an undeclared step or map be called, or else leave the task to other code and raise `Stop`."""
+        roles = (role, None) if role == StepRole.HANDLER and name in self._after_failure else (role,)
+        ahead = [each for each in self.unchecked.get(name, ()) if each.role in roles]
+        for _ in range(0 if self._thread in (None, get_ident()) else _MAX_PAUSES):
+            if self._replay.phase is not UNDOING and any(map(self._first_uncalled, ahead)):
+                sleep(_PAUSE_SECONDS)
+        self.note_places([name])
+        for finished in filter(None, map(self._first_uncalled, ahead)):
+            advice = _ADVICE if role in (None, StepRole.HANDLER) else _UNDO_ADVICE
+            self._thread = None
+            self._refuse(name, finished, f"calls the new step {name!r} ahead of {finished!r}", advice)
+            return
+        if (
+            role is None
+        ):  # The task moves on, so no replay comes back to the handlers and exits that it has passed.
+            self._finished = [each for each in self._finished if each.role is None]
+
+    def check_spawns(self, spawns: Sequence[Spawn], loop: Awaiting | None, *, may_write: bool) -> None:
+        """Leave the task to other code if a new spawn repeats a finished one that had another scope, key or name."""
+        for spawn in spawns:
+            self.note_call(spawn.step, None, loop)
+            for step in self._equal_calls(spawn.step, spawn.params):
+                if self._is_same_job(spawn, step):
+                    self._refuse_call(spawn.step, step, may_write=may_write)
+        if may_write:
+            self.note_places([spawn.step for spawn in spawns])
+
+    def note_places(self, calls: Sequence[str]) -> None:
+        """Let these calls be stored, after storing the task's place with the finished steps that are ahead of them."""
+        for finished in {each for call in calls for each in self.unchecked.get(call, ())}:
+            if finished.role is None and not finished.is_place_stored:
+                if steps := [step for step in finished.steps[finished.called :] if not self._is_called(step)]:
+                    self._run.change(keep_place, steps, finished.place)
+                finished.is_place_stored = True
+        for call in calls:
+            self.unchecked.pop(call, None)
+            self._replay.note_check(call, is_passed=True)
+
+    @cached_property
+    def _finished(self) -> list[_Finished]:
+        """The steps of other code that the function had not called at its first new call."""
+        found: dict[tuple[str | None, tuple[str, ...] | None], _Finished] = {}
+        history, checksums = self._replay.history, self._run.definition.step_checksums
+        for name, (code, role, place) in history.steps.items():
+            if name in history.outcomes and not self._is_called(name) and code != checksums.of(name):
+                if (role, place) not in found:
+                    calls = self._place(role) if place is None else place
+                    renamed = {history.later_names.get(call, call) for call in calls}
+                    found[role, place] = _Finished(role, renamed.union(calls), place is not None)
+                found[role, place].steps.append(name)
+        return list(found.values())
+
+    def _place(self, role: str | None) -> list[str]:
+        """Return the calls that came after all the finished steps with this role, as far as the history tells."""
+        history = self._replay.history
+        if role == StepRole.UNDO:
+            return []  # Undo steps run in reverse, after the function has made its calls.
+        waits = self._replay.waits().intersection(history.reached_waits()) - {UNDO_QUESTION}
+        begun = dict.fromkeys([*history.attempts, *history.in_progress])
+        for stopped in (history.owed, history.requeued_from):
+            begun |= dict.fromkeys(() if stopped is None else stopped.open)
+        place = [
+            *waits,
+            *(each for each in begun if history.later_names.get(each, each) not in history.outcomes),
+        ]
+        for name, outcome in () if waits else reversed(history.outcomes.items()):
+            step = history.steps.get(name)
+            if outcome.kind not in NOT_STEPS and (step is None or step.role in (None, role)):
+                return [*place, name]
+        return place
+
+    def _has_reached(self, call: str) -> bool:
+        """Whether the function has come to a call of a place. One that it gives up, as in a race, proves nothing."""
+        replay, history = self._replay, self._replay.history
+        return (
+            call in history.outcomes or call in history.waits or call in replay.finished
+        ) and replay.has_reached(call)
+
+    def _first_uncalled(self, finished: _Finished) -> str | None:
+        steps, called = finished.steps, finished.called
+        while called < len(steps) and self._is_called(steps[called]):
+            called += 1
+        finished.called = called
+        return steps[called] if called < len(steps) else None
+
+    def _is_called(self, step: str) -> bool:
+        replay = self._replay
+        is_registered = replay.phase is UNDOING and replay.allows(step)
+        return replay.has_asked(step) or is_registered or replay.has_reached(step)
+
+    def _check_send(self, step: StepCall) -> None:
+        if (record := self._run.sends.get(step.name)) is not None and record.params is not None:
+            for earlier in self._equal_calls(step.name, record.params):
+                self._refuse_call(step.name, earlier, may_write=True)
+        self.note_places([step.name])
+
+    def _equal_calls(self, name: str, params: str) -> list[str]:
+        """Return the finished spawns and sends that are ahead of the call `name`, and have the same arguments."""
+        if not (ahead := self.unchecked.get(name)):
+            return []
+        equal = next(self._calls_by_params.equal_to(params, None), [])
+        return [step for step, finished in equal if finished in ahead and not self._is_called(step)]
+
+    @cached_property
+    def _calls_by_params(self) -> ByParams[tuple[str, _Finished]]:
+        groups = {step: each for each in self._finished if each.role is None for step in each.steps}
+        records = (each for series in self._replay.history.series.values() for each in series)
+        return ByParams(
+            [
+                (each.params, (each.step, groups[each.step]))
+                for each in records
+                if each.params and each.step in groups
+            ]
+        )
+
+    def _is_same_job(self, spawn: Spawn, step: str) -> bool:
+        """Whether the child of `step` has the spawn's name or one that the application has lost, and another key."""
+        if (outcome := self._replay.history.outcomes[step]).kind != spawn.kind:
+            return False
+        child = self._run.read(partial(name_and_key, task_id=child_in(step, outcome)))
+        if child is None or (child[1] is not None and child[1] == spawn.new.idempotency_key):
+            return False
+        return child[0] == spawn.new.task_name or child[0] not in self._run.definition.app.tasks
+
+    def _refuse_call(self, name: str, finished: str, *, may_write: bool) -> None:
+        if may_write:
+            self.note_places([name])
+        self._refuse(name, finished, f"calls {name!r} with the arguments of {finished!r}", _SPAWN_ADVICE)
+
+    def _refuse(self, name: str, finished: str, what: str, advice: str) -> None:
+        if self._run.policy is not None and self._run.is_dry:
+            self._run.policy.note_held(name, finished)  # A dry run goes on, to find the other steps too.
+            return
+        self._replay.note_check(name, is_passed=False)
+        why = Unfit(f"the code has changed, and {what}, which this task has finished. {advice}")
+        raise self._run.leave_to_others(why)

@@ -1,0 +1,1 @@
+"""Files, their locks and the standard streams, on each operating system. Begin at `files`."""

@@ -1,0 +1,327 @@
+"""The two features that need a dedicated session: LISTEN, and the lock that shows that a worker pool is alive.
+
+There are no dedicated sessions behind a pooler such as PgBouncer, or beyond the process's `max_connections`.
+Commits are then found by polling, and the runs of a dead pool wait until their leases expire.
+
+A server restart or failover releases the locks of all pools. So a pool without its lock counts as dead only
+if it has held the lock since the server started, or has had enough time to take it again. The table
+`pool_locks` records both.
+"""
+
+import math
+import threading
+from collections.abc import Callable, Collection
+from contextlib import ExitStack, closing, suppress
+from time import monotonic
+from typing import Final
+
+import psycopg
+
+from dura.db.concurrency.pool_ids import lock_kind, new_pool_number
+from dura.db.connection import Connection
+from dura.db.postgres.connect import Server
+from dura.db.postgres.connection import ServerConnection
+from dura.db.postgres.connection_pool import MAX_BACKOFF_SECONDS, ConnectionPool, Permits, give_back
+from dura.db.postgres.notify_payloads import ANYTHING, ITEMS, ONCE, is_work
+from dura.errors import StoreBusy, StoreError
+lazy from dura.db.concurrency.poll_backoff import Pace
+
+NOTIFY_SECONDS: Final = 0.05
+"""Minimum seconds between two notifications with the same payload from one process (see `notify_payloads`)."""
+
+RECONNECT_SECONDS: Final = 30.0
+"""Seconds that worker pools get to retake their locks after a server restart, counted from the first pool.
+
+Noticing that the old server's machine has vanished can take half of this time.
+"""
+
+_BUSY_PAUSE: Final = 0.025
+"""Seconds between two polls after a notification, to find the commits that follow without notifying."""
+
+_SHORTEST_PAUSE: Final = 0.005
+"""Seconds between two polls while an answer is expected soon. A poll costs far more than on SQLite."""
+
+_POLL_PAUSE: Final = 0.2
+"""Seconds between two polls when there is no LISTEN session."""
+
+_RELEASE_SECONDS: Final = 0.2
+
+_ASK_SECONDS: Final = 2.0
+"""Seconds between two health checks of the session that holds a worker pool's lock."""
+
+_ASK_LISTENER_SECONDS: Final = 5.0
+"""Seconds between two health checks of a LISTEN session. Losing it only delays work until the next poll."""
+
+_REPLY_SECONDS: Final = 2.5
+"""Seconds that a health check may take. It can be short: replacing a slow session only costs new logins."""
+
+_SINCE_START: Final = "pool_locks WHERE server_started_at = pg_postmaster_start_time()"
+
+_ALL_HAD_TIME: Final = f"EXISTS (SELECT FROM {_SINCE_START} AND taken_at < now() - make_interval(secs => ?))"
+
+
+_HELD: Final = """
+    SELECT objid::bigint FROM pg_locks
+    WHERE locktype = 'advisory' AND classid = hashtext(current_schema() || ' pools')::oid AND objsubid = 2
+        AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+"""
+
+
+def covered_seconds() -> float:
+    """Return how long listeners keep polling after a notification."""
+    return NOTIFY_SECONDS + _BUSY_PAUSE
+
+
+class _Session:
+    """An otherwise idle connection that checks every `every` seconds that the server still accepts writes.
+
+    TCP keepalives are not enough: a proxy answers them even after it has lost the server, and a former
+    primary may keep its sessions. The check never blocks, since the caller may have leases to renew.
+    """
+
+    def __init__(self, connection: ServerConnection, pool: ConnectionPool, every: float) -> None:
+        self.connection = connection
+        self.is_asking = False
+        """Whether a health check is pending or has failed. After a failure, other connections may be dead too."""
+        self._pool, self._every = pool, every
+        self._asked_at = monotonic()
+
+    def receive(self, timeout: float) -> list[str]:
+        """Wait up to `timeout` seconds for the server to send something. Returns the payloads of its notifications.
+
+        Raises:
+            psycopg.Error: The session has ended or failed its check. It stays open, with any locks that it still has.
+        """
+        libpq, now = self.connection.driver.pgconn, monotonic()
+        if not self.is_asking and (
+            now - self._asked_at >= self._every or self._pool.broken_at > self._asked_at
+        ):
+            self.is_asking, self._asked_at = True, now
+            libpq.send_query(b"SHOW transaction_read_only")
+        if self.connection.wait(timeout):
+            libpq.consume_input()
+        elif self.is_asking and now - self._asked_at > _REPLY_SECONDS:
+            raise psycopg.OperationalError(f"the server has not answered within {_REPLY_SECONDS:g} s")
+        while self.is_asking and not libpq.is_busy():
+            if (answer := libpq.get_result()) is None:
+                self.is_asking = False
+            elif not answer.ntuples:
+                raise psycopg.OperationalError(answer.error_message.decode(errors="replace").strip())
+            elif answer.get_value(0, 0) != b"off":
+                raise psycopg.OperationalError("the server only accepts reads")
+        return [each.extra.decode() for each in iter(libpq.notifies, None)]
+
+
+def _open_session(
+    server: Server, pool: ConnectionPool, every: float, set_up: Callable[[ServerConnection], object]
+) -> _Session | None:
+    """A session on which the statements of `set_up` have run; None behind a pooler."""
+    with ExitStack() as on_failure:
+        connection = on_failure.enter_context(closing(server.connect()))
+        if not connection.keeps_session:
+            return None
+        connection.execute_script("SET idle_session_timeout = 0")
+        set_up(connection)
+        connection.send()
+        on_failure.pop_all()
+    return _Session(connection, pool, every)
+
+
+class Listener:
+    """Waits for notifications of commits. Callers also poll regularly, so a lost notification only delays them."""
+
+    def __init__(self, server: Server, pool: ConnectionPool, pace: Pace, *, for_items: bool) -> None:
+        """Set `for_items` if a notification of new stream items should end a pause between polls early."""
+        self._server, self._pool, self._for_items = server, pool, for_items
+        self._pace = pace
+        self._permit: list[Permits] = []
+        self._session: _Session | None = None
+        self._has_failed_check = False
+        self._polls_until = 0.0
+        self._busy_until = 0.0
+        self._looked_at = 0.0
+        self._heard: dict[str, float] = {}
+        """Maps each payload received for a worker pool to the time until which it covers later commits."""
+
+    def may_have_work(self, queues: Collection[str] | None) -> bool:
+        """Whether a recent notification may mean work in `queues`. Always True without a LISTEN session."""
+        heard = self._heard
+        self._heard = {payload: until for payload, until in heard.items() if until > self._looked_at}
+        return self._session is None or any(is_work(payload, queues) for payload in heard)
+
+    def wait(self, timeout: float) -> bool:
+        """Wait up to `timeout` seconds. Returns whether there may have been a commit since the last call.
+
+        Raises:
+            StoreError: The server cannot be reached.
+        """
+        if self._session is not None and self._session.connection.opened_at < self._pool.moved_at:
+            self.close()
+        now = monotonic()
+        polls = now < self._polls_until
+        # Poll once more after the time that a notification covers, however late the caller comes back.
+        pause = _POLL_PAUSE if polls else _BUSY_PAUSE if self._looked_at < self._busy_until else 0.0
+        left = self._looked_at + pause - now
+        try:
+            if left > 0:
+                found = self._wait_for_items(min(left, timeout)) or left <= timeout
+            else:
+                found = pause > 0 or self._wait_for_any(timeout)
+            if found and pause and not self._for_items and self._session is not None:
+                self._wait_for_any(0)
+        except (StoreError, psycopg.Error) as error:
+            self._has_failed_check |= self._session is not None and self._session.is_asking
+            self.close()
+            # Poll for a while instead of reconnecting: other connections may work, and the caller has leases
+            # to renew.
+            self._polls_until = monotonic() + MAX_BACKOFF_SECONDS
+            raise StoreError(str(error), path=self._server.path) from None
+        if found:
+            self._looked_at = monotonic()
+        return found
+
+    def _wait_for_any(self, timeout: float) -> bool:
+        if self._session is not None:
+            return self._hear(self._session.receive(timeout))
+        self._listen()
+        return self._hear([ANYTHING])
+
+    def _hear(self, payloads: Collection[str]) -> bool:
+        """Record received payloads, which extends the time of fast polling. Return whether there were any."""
+        if payloads:
+            self._busy_until = monotonic() + covered_seconds()
+        if not self._for_items:
+            self._heard |= {each: 0.0 if each.startswith(ONCE) else self._busy_until for each in payloads}
+        return bool(payloads)
+
+    def _wait_for_items(self, seconds: float) -> bool:
+        """Pause for up to `seconds`, and return True early if new stream items are announced.
+
+        Other notifications only extend the time of fast polling.
+        """
+        if self._session is None or not self._for_items:
+            self._pace.sleep(seconds, _SHORTEST_PAUSE)
+            return False
+        until = monotonic() + self._pace.pause(seconds, _SHORTEST_PAUSE)
+        while (left := until - monotonic()) > 0:
+            self._hear(payloads := self._session.receive(left))
+            if ITEMS in payloads:
+                return True
+        return False
+
+    def _listen(self) -> None:
+        if not self._pool.shares.take_session(self._permit):
+            self._polls_until = monotonic() + MAX_BACKOFF_SECONDS
+            return
+        listen = f'LISTEN "{self._server.schema}"'
+        self._session = _open_session(
+            self._server, self._pool, _ASK_LISTENER_SECONDS, lambda new: new.execute_script(listen)
+        )
+        if self._session is None:
+            give_back(self._permit)
+            self._polls_until = math.inf
+        elif self._has_failed_check:
+            self._has_failed_check, self._pool.moved_at = False, self._session.connection.opened_at
+
+    def close(self) -> None:
+        """Stop listening."""
+        session, self._session = self._session, None
+        if session is not None:
+            session.connection.close()
+        give_back(self._permit)
+
+
+class SessionLock:
+    """An advisory lock that shows that a worker pool is alive. The server releases it when the process ends.
+
+    A background thread takes the lock again if its session fails.
+    """
+
+    def __init__(self, server: Server, pool: ConnectionPool) -> None:
+        self.suffix = ""
+        self._permit: list[Permits] = []
+        self._server, self._pool = server, pool
+        self._number = new_pool_number()
+        self._released = threading.Event()
+        self._thread: threading.Thread | None = None
+        session = None
+        try:
+            if pool.shares.take_session(self._permit):
+                session = self._take(ignored=StoreBusy)  # Other errors must keep the pool from starting.
+        finally:
+            if session is None:
+                give_back(self._permit)
+        if session is not None:
+            self.suffix = f"~{self._number}"
+            self._thread = threading.Thread(
+                target=self._keep, args=(session,), name="dura-pool-lock", daemon=True
+            )
+            self._thread.start()
+
+    def release(self) -> None:
+        """Release the lock. Calling this twice is harmless."""
+        self._released.set()
+        if self._thread is not None:
+            self._thread.join(MAX_BACKOFF_SECONDS)
+
+    def _take(self, ignored: type[StoreError] = StoreError) -> _Session | None:
+        with suppress(ignored):
+            return _open_session(self._server, self._pool, _ASK_SECONDS, self._lock)
+        return None
+
+    def _lock(self, connection: ServerConnection) -> None:
+        number = int(self._number, 16)
+        # Take the lock in shared mode, since the server may not have noticed yet that our previous session is
+        # gone.
+        connection.execute(
+            "SELECT pg_advisory_lock_shared(hashtext(? || ' pools'), ?)", (self._server.schema, number)
+        )
+        connection.execute(f'SET search_path = "{self._server.schema}"')
+        connection.execute("DELETE FROM pool_locks WHERE server_started_at != pg_postmaster_start_time()")
+        connection.execute(
+            f"INSERT INTO pool_locks SELECT ? WHERE NOT {_ALL_HAD_TIME}", (number, RECONNECT_SECONDS)
+        )
+
+    def _keep(self, session: _Session) -> None:
+        while not self._released.is_set():
+            try:
+                session.receive(_RELEASE_SECONDS)
+            except psycopg.Error:
+                session = self._replace(session)
+        session.connection.close()
+        give_back(self._permit)
+
+    def _replace(self, failed: _Session) -> _Session:
+        """Take the lock on a new session. The old one stays open until then, since it may only be slow."""
+        pause = _BUSY_PAUSE
+        while (session := self._take()) is None:
+            if self._released.wait(pause):
+                return failed
+            pause = min(2 * pause, MAX_BACKOFF_SECONDS)
+        failed.connection.close()
+        if failed.is_asking:
+            self._pool.moved_at = session.connection.opened_at
+        return session
+
+
+def held_locks(connection: Connection) -> set[int]:
+    """Return the numbers of the worker pools whose liveness locks are held."""
+    return {number for (number,) in connection.execute(_HELD).fetchall()}
+
+
+def living(connection: Connection, numbers: Collection[str]) -> dict[str, bool]:
+    """Return a dict that says, for each worker pool's number, whether a session holds its liveness lock.
+
+    Pools that may still be reconnecting after a server restart are left out. On a replica, the dict is empty.
+    """
+    if connection.execute("SELECT pg_is_in_recovery()").fetchone()[0]:
+        return {}
+    held, taken, all_had_time = connection.execute(
+        f"""
+        SELECT ARRAY({_HELD}), ARRAY(SELECT number FROM {_SINCE_START}), {_ALL_HAD_TIME}
+        """,  # noqa: S608 - constants
+        (RECONNECT_SECONDS,),
+    ).fetchone()
+    # Skip the numbers that refer to lock files, which occur in rows copied from a SQLite store.
+    own = [number for number in numbers if not lock_kind(number)]
+    return {number: int(number, 16) in held for number in own if all_had_time or int(number, 16) in taken}

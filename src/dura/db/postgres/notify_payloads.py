@@ -1,0 +1,113 @@
+"""The payloads of NOTIFY, which let an idle worker pool query the store only when it may have work.
+
+PostgreSQL serialises the commits of transactions that notify, so a process sends few notifications. A
+notification also "covers" the sender's commits of the same kind for a short time
+(`listen_and_liveness.covered_seconds`). Those commits send nothing, and listeners poll until that time is over.
+
+An idle pool ignores a notification about queues that it does not serve, unless one of its own tasks is locked
+or waits for its queue's concurrency limit.
+"""
+
+from collections.abc import Collection
+from typing import Final
+
+from dura.db.postgres.row_locks import ServerTransaction
+
+ANYTHING: Final = ""
+"""The payload that says that there may be work in any queue."""
+NO_WORK: Final = "-"
+"""The payload of a commit that made no run due. It may have ended a task or wait, or freed a lock or slot."""
+ITEMS: Final = "items"
+"""The payload for new items in a stream.
+
+No other payload covers it, since a task's first items often follow just after the commit of its claim.
+"""
+QUEUE: Final = "q:"
+"""The payload prefix before the name of a queue that has new work."""
+ONCE: Final = "1:"
+"""A prefix like `QUEUE`, but it covers no later commits, so a listener has to check only once."""
+
+UNKNOWN_QUEUE: Final = ""
+"""The entry in `queues_with_work` for an operation that wakes workers without naming a queue."""
+
+NOTIFY: Final = "SELECT pg_notify(current_schema(), ?) WHERE pg_current_xact_id_if_assigned() IS NOT NULL"
+"""Notifies only if the transaction has written. Otherwise pools that find no work would wake each other."""
+
+_MAX_QUEUES: Final = 4
+"""Maximum number of queues that notifications name at a time. Beyond that, a process sends `ANYTHING`."""
+
+_MAX_QUEUE_NAME_CHARS: Final = 1000
+"""Maximum characters of a queue name in a payload. The server rejects a payload of 8,000 bytes."""
+
+
+def of_commit(tx: ServerTransaction, *, has_items: bool = False) -> list[str]:
+    """Return the payloads to send for a transaction that dura commits itself."""
+    items = [ITEMS] if has_items else []
+    return items + _of_work(tx, QUEUE) or [NO_WORK]
+
+
+def of_joined(tx: ServerTransaction) -> list[str]:
+    """Return the payloads to send for an operation in a transaction that the application commits.
+
+    They cover no later commits, because dura does not know when the application will commit.
+    """
+    return _of_work(tx, ONCE) or ([NO_WORK] if tx.frees_room or tx.ends_waits else [])
+
+
+def is_work(payload: str, queues: Collection[str] | None) -> bool:
+    """Whether the payload may mean work for a pool that serves `queues`. None means all queues."""
+    if payload.startswith((QUEUE, ONCE)):
+        return queues is None or payload.partition(":")[2] in queues
+    return payload not in (NO_WORK, ITEMS)
+
+
+class Announcer:
+    """Remembers a process's recent notifications, so that it can skip redundant ones.
+
+    It needs no lock: a race between threads only causes extra notifications.
+    """
+
+    def __init__(self) -> None:
+        self._sent: dict[str, float] = {}
+        """Maps each recently sent payload to the monotonic time at which its commit began."""
+
+    def uncovered(self, payloads: Collection[str], since: float) -> list[str]:
+        """Return the payloads that must be sent, because no notification after `since` covers them."""
+        covered = self._after(since)
+        if covered:
+            covered.add(NO_WORK)
+        return [
+            each for each in payloads if each not in covered and (each == ITEMS or ANYTHING not in covered)
+        ]
+
+    def wording(self, payload: str, since: float) -> str:
+        """Return the form in which to send a payload that no recent notification covers.
+
+        A queue keeps the prefix `QUEUE`, which makes listeners poll, only if it was also announced after
+        `since`. Otherwise it gets `ONCE`, or becomes `ANYTHING` if too many queues are busy.
+        """
+        if not payload.startswith(QUEUE):
+            return payload
+        queue = payload.removeprefix(QUEUE)
+        recent = self._after(since)
+        busy = {each.partition(":")[2] for each in recent if each.startswith((QUEUE, ONCE))}
+        if queue in busy:
+            return payload
+        return ONCE + queue if len(busy) < _MAX_QUEUES else ANYTHING
+
+    def note(self, payload: str, at: float, since: float) -> None:
+        """Record that `payload` was sent at the time `at`, and forget the notifications up to `since`."""
+        self._sent = {each: sent for each, sent in self._sent.items() if sent > since} | {payload: at}
+
+    def _after(self, since: float) -> set[str]:
+        return {payload for payload, at in self._sent.items() if at > since}
+
+
+def _of_work(tx: ServerTransaction, prefix: str) -> list[str]:
+    if not tx.workers_to_wake:
+        return []
+    queues = set(tx.queues_with_work)
+    is_known = tx.workers_to_wake <= len(tx.queues_with_work) and UNKNOWN_QUEUE not in queues
+    if is_known and len(queues) <= _MAX_QUEUES and max(map(len, queues)) <= _MAX_QUEUE_NAME_CHARS:
+        return [prefix + queue for queue in sorted(queues)]
+    return [ANYTHING]

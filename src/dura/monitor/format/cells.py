@@ -1,0 +1,243 @@
+"""Builds cells: the pieces of styled text that tables and pages are made of.
+
+A cell is a plain tuple, so that the monitor can compare it with what is on the screen and redraw only what
+differs. Styles use the sixteen standard terminal colours. A state is always shown by a glyph and a word, and
+never by colour alone.
+"""
+
+from collections.abc import Sequence
+from datetime import datetime
+from itertools import groupby
+from math import ceil
+from typing import Final
+
+from dura.base.reserved_names import WaitKind
+from dura.base.states import SleepCause, State
+from dura.base.text.display import of_limit, printable
+from dura.monitor.format.format_values import NOTHING, ago, ago_at_most, bar, compact, countdown
+from dura.records import Lease, TaskRow
+
+Cell = tuple[tuple[str, str], ...]
+"""A sequence of (text, style) pairs. The text must already be free of control characters."""
+
+EMPTY: Final[Cell] = ()
+FAINT: Final = "bright_black"
+ALARM: Final = "bold red"
+
+GLYPHS: Final[dict[str, str]] = {
+    State.PENDING: "○",
+    State.RUNNING: "●",
+    State.SLEEPING: "◐",
+    State.COMPLETED: "✓",
+    State.FAILED: "✗",
+    State.CANCELLED: "⊘",
+}
+STYLES: Final[dict[str, str]] = {
+    State.PENDING: "yellow",
+    State.RUNNING: "blue",
+    State.SLEEPING: "magenta",
+    State.COMPLETED: "green",
+    State.FAILED: "red",
+    State.CANCELLED: FAINT,
+}
+CAUSE_GLYPHS: Final[dict[str, str]] = {
+    SleepCause.EVENT: "◆",
+    SleepCause.BACKOFF: "↻",
+    SleepCause.DELAY: "◷",
+    SleepCause.SLEEP: "◐",
+    SleepCause.DEFERRED: "?",
+}
+
+LIMITED: Final = "‖"
+"""The glyph of a wait for a limit or a rate."""
+
+PRESENCE: Final = {
+    "alive": ("● alive", "green"),
+    "gone": ("✗ gone", "bold red"),
+    "unknown": ("? unknown", FAINT),
+}
+"""The label and style that show whether a worker's process is alive."""
+
+_BARS: Final = " ▁▂▃▄▅▆▇█"
+_DRAIN_SECONDS: Final = 120
+_MAX_URGENT_SECONDS: Final = 30
+
+
+class Name(str):
+    """Marks a piece of a cell as the name of a queue, step, event, worker or key.
+
+    If the monitor has to cut the cell, it keeps the part that tells this name from those of the other rows.
+    """
+
+    __slots__ = ()
+
+
+def cell(text: str, style: str = "") -> Cell:
+    return ((text, style),)
+
+
+def plain(pieces: Cell) -> str:
+    """A cell's text without its styles."""
+    return "".join(piece for piece, _ in pieces)
+
+
+def state(name: str) -> Cell:
+    """A state by glyph and word, for example `● running`."""
+    return cell(f"{GLYPHS.get(name, '·')} {printable(name)}", STYLES.get(name, ""))
+
+
+def task_state(task: TaskRow) -> Cell:
+    """A task's state. A task that waits to be tried again is `retrying`, and one that a requeue replaced says so."""
+    if task.replaced_by:
+        return cell("⊘ replaced", FAINT)
+    if task.sleep_cause == SleepCause.BACKOFF and task.activity.wait_kind != WaitKind.RATE:
+        return cell(f"{CAUSE_GLYPHS[SleepCause.BACKOFF]} retrying", STYLES[State.SLEEPING])
+    return state(task.state)
+
+
+def presence(name: str) -> Cell:
+    """Show whether a worker's process is alive, for example `✗ gone`."""
+    return cell(*PRESENCE.get(name, (printable(name), "")))
+
+
+def lease_countdown(expires_at: datetime | None, now: datetime) -> Cell:
+    """Show the time left on a lease: yellow in the last 30 seconds, red in the last 10 and after it expires."""
+    text = countdown(expires_at, now)
+    left = (expires_at - now).total_seconds() if expires_at is not None else 3600.0
+    return cell(text, "bold red" if left <= 10 else "bold yellow" if left <= _MAX_URGENT_SECONDS else "")
+
+
+def is_about_to_expire(expires_at: datetime | None, now: datetime) -> bool:
+    """Whether a lease has so little time left that its countdown is yellow or red."""
+    return expires_at is not None and (expires_at - now).total_seconds() <= _MAX_URGENT_SECONDS
+
+
+def held_for(lease: Lease, now: datetime) -> Cell:
+    """How long a worker has held a run."""
+    return cell(ago_at_most(lease.held_since, now, lease.held_exact))
+
+
+def waited(due_at: datetime | None, now: datetime, style: str = "") -> Cell:
+    """Show how long due work has waited for a worker: yellow after one minute, red after five."""
+    if due_at is None:
+        return cell(NOTHING, FAINT)
+    seconds = (now - due_at).total_seconds()
+    return cell(ago(due_at, now), "bold red" if seconds >= 300 else "bold yellow" if seconds >= 60 else style)
+
+
+def due_countdown(due_at: datetime | None, now: datetime) -> Cell:
+    """How long until a sleeping run is due; yellow once it is overdue, because then no worker has claimed it."""
+    overdue = due_at is not None and (now - due_at).total_seconds() >= 1
+    return cell(countdown(due_at, now), "bold yellow" if overdue else "")
+
+
+def task_countdown(task: TaskRow, now: datetime) -> Cell:
+    """The time until the task's lease ends if the task is running, and otherwise until the task is due."""
+    return (lease_countdown if task.state == State.RUNNING else due_countdown)(task.due_at, now)
+
+
+def progress_bar(done: int, total: int, width: int, style: str, *, thin: bool = False) -> Cell:
+    """A bar whose filled part has this style. Thin bars on neighbouring rows do not merge into one block."""
+    filled = bar(done, total, width).count("█")
+    full, empty = ("━", "─") if thin else ("█", "░")
+    return ((full * filled, style), (empty * (width - filled), FAINT))
+
+
+def draining_bar(
+    deadline: datetime | None, now: datetime, width: int, style: str, since: datetime | None = None
+) -> Cell:
+    """Return a bar that shrinks as time passes from `since` to `deadline`, and is empty after the deadline.
+
+    Without `since`, the bar stays full until the last two minutes, and shrinks during those.
+    """
+    if deadline is None or deadline <= now:
+        return EMPTY
+    left = (deadline - now).total_seconds()
+    span = (deadline - since).total_seconds() if since else _DRAIN_SECONDS
+    whole, half = divmod(ceil(2 * width * (left / max(span, left))), 2)
+    return (("━" * whole + "╸" * half, style), ("·" * (width - whole - half), FAINT))
+
+
+def progress(task: TaskRow, width: int = 6, *, thin: bool = False) -> Cell:
+    """Show a task's finished steps: `2/5` with a declared total, `2 of ~5` with an estimate, or else `2 done`.
+
+    A declared total gets a progress bar that is `width` columns wide. An estimate gets one only if `thin` is
+    set.
+    """
+    done, total = task.steps_done, task.steps_total
+    if task.state == State.COMPLETED:
+        return cell(f"{done} done" if done else NOTHING, FAINT)
+    # An estimate of one step says nothing that the task's state does not say.
+    if not total or (not task.steps_declared and (total <= max(done, 1) or task.activity.steps_vary)):
+        return cell(f"{done} done", "") if done else cell(NOTHING, FAINT)
+    meter = progress_bar(done, total, width, STYLES.get(task.state, "blue"), thin=thin)
+    if task.steps_declared:
+        return (*meter, (f" {done}/{total}", ""))
+    # The total is only an estimate, based on completed tasks with the same name.
+    estimate = ((str(done), ""), (f" of ~{total}", FAINT))
+    return (*meter, (" ", ""), *estimate) if thin else estimate
+
+
+def attempts(value: int, limit: int | None, round_number: int = 1) -> Cell:
+    """Show the attempt number and its limit, in yellow on the last attempt.
+
+    A task that has restarted itself shows its round number instead.
+    """
+    if round_number > 1:
+        return (("round ", FAINT), (compact(round_number), ""))
+    return cell(
+        of_limit(value, limit), "yellow" if limit is not None and limit > 1 and value >= limit else ""
+    )
+
+
+def bars(values: Sequence[int | None], height: int, peak: int = 0) -> list[str]:
+    """Return the lines of a bar chart, top line first, with one column per value and `·` for an unknown value.
+
+    `peak` is the value that fills a whole column. It defaults to the largest value.
+    """
+    peak = peak or max((value for value in values if value), default=0)
+    lines = []
+    for level in range(height - 1, -1, -1):
+        line = ""
+        for value in values:
+            if value is None:
+                line += "·" if level == 0 else " "
+                continue
+            # A value that is not zero is never invisible.
+            eighths = max(round(value / peak * height * 8), 1) if value else 0
+            line += _BARS[min(max(eighths - level * 8, 0), 8)]
+        lines.append(line)
+    return lines
+
+
+def settled_bars(completed: Sequence[int | None], failed: Sequence[int | None], height: int) -> list[Cell]:
+    """Return a stacked bar chart, top line first, with completions in green below failures in red.
+
+    A bar that is one line high and contains both is red if at least half are failures, and otherwise yellow.
+    """
+    pairs = list(zip(completed, failed, strict=True))
+    totals = [None if done is None or lost is None else done + lost for done, lost in pairs]
+    lines = bars(totals, height)
+    columns = []
+    for place, (done, lost) in enumerate(pairs):
+        filled = sum(line[place] != " " for line in lines)
+        known = done is not None and lost is not None
+        styles = _settled_styles(done or 0, lost or 0, filled) if known else [""] * filled
+        columns.append([""] * (height - filled) + styles)
+    return [
+        tuple(
+            ("".join(line[place] for place in places), style)
+            for style, places in groupby(range(len(line)), key=lambda place: columns[place][level])
+        )
+        for level, line in enumerate(lines)
+    ]
+
+
+def _settled_styles(completed: int, failed: int, cells: int) -> list[str]:
+    """Return the colour of each line of one stacked bar, from the top down."""
+    if not completed or not failed:
+        return ["red" if failed else "green"] * cells
+    if cells == 1:
+        return ["red" if failed >= completed else "yellow"]
+    lost = min(max(round(failed / (completed + failed) * cells), 1), cells - 1)
+    return ["red"] * lost + ["green"] * (cells - lost)

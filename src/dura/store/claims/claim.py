@@ -1,0 +1,569 @@
+"""Defines `Claim`, a worker's hold on a run, and tracks the claim that the calling code belongs to.
+
+`process_task` sets the claim, so that a handler's calls need not pass a claim token. The claim is kept in a
+context variable. Threads that a handler starts do not inherit it, and must pass `claim_token=` or run under
+`contextvars.copy_context()`. The same is true on free-threaded Python: see `_keep_threads_from_inheriting`.
+
+A claim has a step cache, which saves the read before a step that has not run yet. A cache is valid for a
+short time, and only while the "claims version" is unchanged. That number changes whenever this process may
+have ended a claim, or stored a step for another claim.
+
+The protocols in this module describe objects of higher layers, which this module must not import.
+"""
+
+import sys
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterable
+from contextlib import suppress
+from contextvars import Context, ContextVar
+from dataclasses import dataclass, field
+from enum import StrEnum, auto
+from functools import partial, wraps
+from math import inf
+from os import getpid
+from threading import Thread, get_ident
+from time import monotonic
+from typing import Any, ClassVar, Final, NamedTuple, Protocol
+from weakref import ref
+lazy import asyncio
+lazy from concurrent.futures import Future
+
+from dura.db.backend import Backend
+from dura.db.concurrency.current_claim import claim_variable
+from dura.records import ClaimedTask, TaskRef
+from dura.records.step_outcomes import Provenance
+from dura.store.claims.claim_runs import ClaimRow
+from dura.store.claims.fencing import next_renewal
+from dura.store.spawning.new_task import NewTask
+from dura.store.steps.checkpoints import Holder, Result
+
+CACHE_SECONDS: Final = 0.05
+"""Seconds for which a step cache is valid, unless this process changes the claims version earlier."""
+
+
+class Supervised(Protocol):
+    """The interface through which a run uses the supervision of its process (`supervisor_protocol`)."""
+
+    seconds_to_end: float
+    is_too_large: bool
+    overtime_until: float
+    begun: Counter[str]
+
+    def note_abandoned(self, key: Hashable, task: ClaimedTask, step: str | None) -> None:
+        """Record that dura has stopped waiting for a task's code, which is still executing."""
+
+    def note_return(self, key: Hashable) -> None:
+        """Record that the abandoned code with this key has returned."""
+
+    def note_timeout(self, key: Hashable, task: ClaimedTask, step: str | None, seconds: float | None) -> None:
+        """Record that a call with a timeout of `seconds` begins or, if `seconds` is None, that it has ended."""
+
+    def ignores_timeout(self, task: ClaimedTask) -> bool:
+        """Whether the process is being replaced while a call of this task ignores its timeout."""
+
+
+class Lender(Protocol):
+    """The interface through which a waiting task lends its place in a pool (`workers/lending.py`)."""
+
+    is_closed: bool
+    """Whether the pool has stopped, so that the waits have to be interrupted."""
+
+    def lend(self, claim: Claim, task_id: str) -> None:
+        """Let other tasks use the claim's place while it waits for a task."""
+
+    def take_back(self, claim: Claim, task_id: str) -> Future[None]:
+        """End that wait, and return a future that is done when the function may continue."""
+
+    def leave(self, claim: Claim) -> None:
+        """Forget the waits of a run that has ended."""
+
+    def awaits(self, task_id: str) -> bool:
+        """Whether a task of the pool waits for this task."""
+
+
+class Pool(Protocol):
+    """The interface through which a handler uses the worker pool that runs it."""
+
+    supervision: Supervised | None
+
+    @property
+    def lender(self) -> Lender | None:
+        """What lends the places of waiting tasks, or None if the pool cannot start further threads."""
+
+    def is_stopping(self) -> bool:
+        """Return whether the pool is shutting down gracefully."""
+
+    def is_full(self) -> bool:
+        """Return whether an async run is waiting for a free concurrency slot."""
+
+    def event_loop(self) -> asyncio.AbstractEventLoop | None:
+        """Return the event loop for the pool's async runs, or None if the pool cannot have one."""
+
+    def seconds_to_stay(self) -> float:
+        """Return how many seconds a sync run may hold its worker while it waits; 0 if the pool needs the worker."""
+
+    def stay(self, seconds: float, is_over: Callable[[], bool]) -> None:
+        """Block the worker for at most `seconds`, until `is_over()` is true or the pool needs the worker.
+
+        `is_over` is called after commits.
+        """
+
+
+class Run(Protocol):
+    """The interface through which a worker uses the current run of an `@app.task` function."""
+
+    def keyed(self, new: NewTask) -> NewTask:
+        """Return `new` with an idempotency key, if the same call in a later run must not spawn the task again."""
+
+    def spawn_by_name(self, engine: Any, tasks: list[NewTask], insert: Any) -> list[TaskRef] | None:
+        """Make the spawns of `engine` between steps, or return None if the calling code is anywhere else."""
+
+    def is_replayed(self) -> bool:
+        """Whether the calling code is between the steps of a task with a context."""
+
+    def require_step(self, call: str) -> None:
+        """Raise `InvalidValue` if the calling code is between steps, where each replay would repeat `call`."""
+
+    @property
+    def stopped(self) -> bool:
+        """Whether this execution has ended, so that any further call of the context raises `Stop`."""
+
+    @property
+    def is_released(self) -> bool:
+        """Whether the task's function has ended."""
+
+    def pause(self) -> BaseException:
+        """End the run so that a worker resumes it. Returns the exception that ends the function."""
+
+    def expire(self) -> None:
+        """End the run, because its deadline has passed. It does not block, and may be called again."""
+
+    def report(self) -> None:
+        """Call the final hooks, if the task has ended. It raises nothing."""
+
+
+class ExecutingStep(Protocol):
+    """A call of a step's function, as the pool's main thread sees it."""
+
+    step: Any
+    """The `StepCall` that describes the step."""
+    began: float
+    """When the call began, in seconds on the engine's stopwatch."""
+    thread: int
+    async_task: asyncio.Task[Any] | None
+    has_returned: bool
+    is_abandoned: bool
+    is_poll: bool
+
+    def first_name(self) -> str:
+        """Return the step's name from before any rename. The step's idempotency key is derived from it."""
+
+    def count(self) -> tuple[int, int]:
+        """Return the number of this attempt, counted from 1, and the number of attempts that the step is allowed."""
+
+    def provenance(self) -> Provenance | None:
+        """Return what is stored with the step's outcome about its code, or None for a poll."""
+
+    def result_form(self) -> str | None:
+        """Return the JSON Schema of the step's result, which is stored with a failed call."""
+
+
+class Listening(NamedTuple):
+    """The steps in which an async run waits without being suspended.
+
+    The pool notifies the run when a message or an event arrives for one of these steps.
+    """
+
+    steps: frozenset[str]
+    notify: Callable[[], object]
+    """Tells the run that a message or an event has arrived. Any thread may call it."""
+
+
+class ClaimEnd(StrEnum):
+    """Why a claim has ended while its handler was executing."""
+
+    PARKED = auto()
+    """The run waits for an event, a time, a rate or a limit."""
+    SETTLED = auto()
+    """The end of the run was stored, by a call in the handler or by the thread that saw it time out."""
+    DEFERRED = auto()
+    """The run was returned to the queue, for a worker with another version of the code."""
+    LOST = auto()
+    """The task was cancelled, or another worker has taken the run."""
+
+
+@dataclass(slots=True)
+class StepCache:
+    """The names of all steps that a task had used when a transaction last found its claim valid."""
+
+    steps: set[str]
+    version: int
+    """The claims version before the transaction that filled this cache."""
+    until: float
+    """When the cache expires, on the monotonic clock."""
+
+
+@dataclass(slots=True, weakref_slot=True, eq=False, repr=False)
+class Claim:
+    """A worker's hold on one run: what the store said when it made the claim, and the state of its handler.
+
+    None of this is stored. The defaults describe a claim that another process has made. `claim_of` returns
+    the claim for a handler to execute under, which the handler may share with other threads.
+    """
+
+    process_is_exiting: ClassVar[bool] = False
+    """Whether Python has begun to exit. Only `workers/processes/exit_despite_threads.py` sets it."""
+
+    # --- what the store has said ----------------------------------------------------------------------------
+    lease_seconds: float | None = None
+    """The length of the lease, or None if another process made the claim."""
+    expires_at: str = ""
+    """When the lease was to expire at the time of the claim. Renewals do not update it."""
+    deadline_at: str = ""
+    """The task's deadline, or an empty string if it has none."""
+    ending: str = ""
+    """JSON of the outcome that the task gets once this run has executed its undo steps; empty for a normal run."""
+    fresh: bool = False
+    """Whether the task had no history when it was claimed."""
+    undoes: int = 1
+    by_name: int = 0
+    meta: str = ""
+    """The task's metadata as JSON, or an empty string if it has none."""
+    has_refusals: int = 0
+    """Whether the task has ever set a message aside because its code rejected the message's type."""
+    scheduled_for: str | None = None
+    """See `ClaimRow.scheduled_for`. It is None unless this process has made the claim."""
+    defaults: str = ""
+    """See `ClaimRow.defaults`."""
+    limit_count: int = 0
+    """See `ClaimRow.limit_count`."""
+    cache: StepCache | None = None
+    has_called: bool = True
+    """Whether the task's function may have been called.
+
+    Only the process that made the claim can deny that.
+    """
+
+    # --- what `claim_of` sets -------------------------------------------------------------------------------
+    database: Backend = field(init=False)
+    task: ClaimedTask = field(init=False)
+    pid: int = field(init=False)
+    """The process that executes the handler. A fork of that process inherits the claim."""
+
+    # --- the steps ------------------------------------------------------------------------------------------
+    renew_at: str = ""
+    """The time from which storing a step also renews the lease; empty until the first step is stored."""
+    in_checkpoint: str = ""
+    """The step whose function `engine.checkpoint` is calling. It is empty if there is none, or it is unknown."""
+    moved_at: float = 0.0
+    """The engine's stopwatch time at which the handler began, or last looked up or stored a step."""
+    last_kept: object = None
+    """A marker that is replaced whenever a step result is stored, so that `cache_steps` can detect a race."""
+    may_cache: bool = True
+    """Whether to use the step cache. False for runs of a `Dura` app, which track their steps themselves."""
+    stored: dict[str, None] = field(default_factory=dict)
+    """The names of the steps stored under this claim that a failover could lose. The dict is an ordered set."""
+    steps: dict[str, ExecutingStep] = field(default_factory=dict)
+    """The latest call of each step that has begun and has no outcome yet, by step name."""
+    returned: dict[str, str | None] = field(default_factory=dict)
+    """The steps whose outcomes the engine has returned to the handler, each with the event that it waited for."""
+
+    # --- the handler ----------------------------------------------------------------------------------------
+    has_handler: bool = False
+    """Whether this process has called a handler under this claim, unlike a program that claims tasks by hand."""
+    owes_nothing: bool = False
+    """Whether the task's function has returned without registering an undo step."""
+    is_unwanted: bool = False
+    """Whether the pool has seen that the claim of this async run has ended, or that its task is to be cancelled."""
+    abandon: Callable[[], None] | None = None
+    """Starts a replacement thread for the worker, if the claim has ended and the handler's thread hangs."""
+    pool: Pool | None = None
+    has_outlived_pool: bool = False
+    """Whether the pool stopped while the handler was still executing."""
+    is_renewed: bool = False
+    """Whether the pool renews the lease in the background, as the pools of a `Dura` application do."""
+    policy: Any = None
+    """The `Policy` of a dry run or of a test's replay check. None for an ordinary run."""
+    run: Run | None = None
+    """The run of the `@app.task` function, from its start until its final hooks have been called; else None."""
+    at_end: Callable[[], None] | None = None
+    """The callback that `let_go` calls. It is set when an `@app.task` function has ended."""
+    ended: bool = False
+    """Whether the claim ended while its handler was still executing. Only `end` sets it."""
+    end_reason: ClaimEnd | None = None
+    signalled: bool = False
+    """Whether `WorkflowSuspended` was raised."""
+    check_at: float = 0.0
+    """The monotonic time from which `raise_if_cancelled` may read the store again for a handler of the engine."""
+    began: float = inf
+    """When the handler began, in seconds on the engine's stopwatch."""
+    thread: int = 0
+    """The id of the thread that runs the handler or its event loop; 0 unless a pool is executing the handler."""
+    async_task: asyncio.Task[Any] | None = None
+    """The asyncio task that runs the task's function, if the function is async."""
+    driver: asyncio.Task[None] | None = None
+    """The asyncio task in which a pool executes the async handler. Cancelling it returns the run to the queue."""
+    listening: Listening | None = None
+    outer_atomics: int = 0
+    """How many of Django's `atomic()` blocks were open before the handler began, as those of a test are."""
+    transactions: int = 0
+    """How many of the handler's transactions may hold a lock of the store; see `note_transaction`."""
+    logged_at: float | None = None
+    """When the handler last logged a line, by the engine's stopwatch."""
+
+    def is_having_effects(self) -> bool:
+        """Whether the calling code is part of the handler, and an error in it would make a retry repeat its effects."""
+        if not self.thread or self.ended or self.has_outlived_pool or self.policy is not None:
+            return False
+        return self.run is None or not (self.run.stopped or self.run.is_replayed())
+
+    def is_cut_off(self) -> bool:
+        """Whether the run has outlived its pool, and Python has begun to exit.
+
+        The exit shuts down executors and removes temporary folders while the run still uses them. So nothing
+        that the run returns, raises or writes from now on may be stored.
+        """
+        return self.process_is_exiting and self.has_outlived_pool
+
+    def end(self, why: ClaimEnd) -> None:
+        """Record that the claim has ended, so that its worker stores no result. Only the first reason is kept."""
+        self.end_reason, self.ended = self.end_reason or why, True
+
+    def enter(self, executing: set[Claim], began: float) -> None:
+        """Record that the handler starts on the calling thread, and add the claim to the pool's `executing` set."""
+        self.thread, self.began, self.moved_at = get_ident(), began, began
+        self.has_handler = True
+        executing.add(self)
+
+    def leave(self, executing: set[Claim]) -> None:
+        """Record that the handler has ended, and remove the claim from the pool's `executing` set.
+
+        This also drops the steps and asyncio tasks, which refer back to the claim. With those reference
+        cycles, only the garbage collector could free the claim.
+        """
+        executing.discard(self)
+        self.thread, self.async_task, self.driver, self.listening = 0, None, None, None
+        self.steps.clear()
+        self.cache = None
+        if self.at_end is not None and self.run is None:
+            self.let_go()
+
+    def let_go(self) -> None:
+        """Call `at_end` once, so that the run drops its references to the application's objects.
+
+        This happens after the handler and the final hooks have ended.
+        """
+        at_end, self.at_end = self.at_end, None
+        if at_end is not None:
+            at_end()
+
+    def knows_unused(self, step: str, version: int) -> bool:
+        """Return whether the step cache is still valid and shows that `step` has not been used."""
+        cache = self.cache
+        return (
+            cache is not None
+            and version == cache.version
+            and step not in cache.steps
+            and monotonic() < cache.until
+        )
+
+    def cache_steps(self, steps: Iterable[str], *, version: int, last_kept: object) -> None:
+        """Cache the used steps that a read has found, unless a step result was stored since the read began."""
+        if self.may_cache and last_kept is self.last_kept:
+            self.cache = StepCache(set(steps), version, monotonic() + CACHE_SECONDS)
+        # Check again instead of holding a lock, because a process forked at this moment would inherit the
+        # held lock.
+        if last_kept is not self.last_kept:
+            self.cache = None
+
+    def add_step(self, step: str, *, version: int) -> None:
+        """Add a stored step to the cache, and extend the cache's life, since the write proved the claim valid."""
+        self.last_kept = object()
+        cache = self.cache
+        if cache is not None:
+            cache.steps.add(step)
+            if version == cache.version:
+                cache.until = monotonic() + CACHE_SECONDS
+
+    def forget_steps(self) -> None:
+        """Discard the step cache, so that the next step reads the store."""
+        self.cache = None
+
+    def result_of(
+        self,
+        database: Backend,
+        task_id: str,
+        holder: Holder,
+        step: str,
+        value: str,
+        began: float | None,
+        code: str | None = None,
+        role: str | None = None,
+        *,
+        cached: bool = True,
+    ) -> Result:
+        """Build the `Result` that `keep_all` needs to store a step's JSON result.
+
+        `began` is the engine's stopwatch time at which the step's function was called, or None if it is unknown.
+        `code` and `role` are those of the step's `Provenance`.
+        """
+        self.moved_at = now = database.stopwatch()
+        took = None if began is None else round((now - began) * 1e6)
+        if self.lease_seconds is not None and not self.renew_at:
+            self.renew_at = next_renewal(self.expires_at, self.lease_seconds)
+        run_id, token, _ = holder
+        return Result(
+            step, value, run_id, task_id, token, cached, self.lease_seconds, self.renew_at, took, code, role
+        )
+
+    def note_stored(self, database: Backend, steps: Iterable[str]) -> None:
+        """Remember committed steps that a database failover could lose, so that the run does not end without them."""
+        if (
+            database.may_lose_commits and not database.in_transaction()
+        ):  # An open transaction may be rolled back.
+            self.stored.update(dict.fromkeys(steps))
+
+
+_claims: Final[dict[tuple[str, int | None], ref[Claim]]] = {}
+"""The claims that this process has made, by run id and token, for the calls that name a claim by those."""
+
+_untaken: Final[dict[tuple[str, int | None], tuple[Claim, ref[ClaimedTask]]]] = {}
+"""Keeps each claim alive as long as its `ClaimedTask`. After `claim_of`, the claim keeps the task."""
+
+current: Final[ContextVar[Claim | None]] = claim_variable
+
+CUT_OFF: Final = "the process is exiting, so this run stores nothing more and another worker resumes it"
+"""The message of the `SystemExit` that ends a plain handler whose claim `is_cut_off`."""
+
+
+_checked_start: object = None if getattr(sys.flags, "thread_inherit_context", False) else Thread.start
+"""The `Thread.start` that is known not to pass a task's context variables on to new threads.
+
+Libraries replace that method, in which case the next claim checks it again.
+"""
+
+
+def remember(task: ClaimedTask, row: ClaimRow, version: int) -> None:
+    """Create the `Claim` that this process has just made.
+
+    `version` is the claims version from before its commit.
+    """
+    claim = Claim(
+        row.lease_seconds, row.expires_at, row.deadline_at, row.ending,
+        row.fresh and not row.ending,  # Undo steps may be recorded without any other history.
+        row.undoes, row.by_name, row.meta, row.has_refusals, row.scheduled_for, row.defaults, row.limit_count,
+        StepCache(set(), version, monotonic() + CACHE_SECONDS) if row.fresh else None, has_called=False,
+    )  # fmt: skip
+    # The callbacks are not Python code, in which a Ctrl-C would be swallowed.
+    key = row.run_id, row.claim_token
+    _claims[key] = ref(claim, partial(_claims.pop, key))
+    _untaken[key] = claim, ref(task, partial(_untaken.pop, key))
+
+
+def claim_of(database: Backend, task: ClaimedTask) -> Claim:
+    """Return the claim under which a handler is to execute a claimed task."""
+    key = task.run_id, task.claim_token
+    claim = taken[0] if (taken := _untaken.pop(key, None)) else find_claim(*key)
+    claim.database, claim.task, claim.pid = database, task, getpid()
+    if Thread.start is not _checked_start:
+        _keep_threads_from_inheriting(claim)
+    return claim
+
+
+def leave_for_next_handler(claim: Claim) -> None:
+    """Keep what the store has said about a claim, in case its `ClaimedTask` is given to another handler.
+
+    The claim itself dies with its handler. With the defaults, the next one would skip the task's undo steps, and
+    lack its metadata and deadline. That handler gets a new `Claim`, for which the task may have a history.
+    """
+    task = claim.task
+    spare = Claim(
+        claim.lease_seconds, claim.expires_at, claim.deadline_at, claim.ending, undoes=claim.undoes,
+        by_name=claim.by_name, meta=claim.meta, has_refusals=claim.has_refusals, scheduled_for=claim.scheduled_for,
+        defaults=claim.defaults, limit_count=claim.limit_count, has_called=claim.has_called, stored=claim.stored,
+    )  # fmt: skip
+    key = task.run_id, task.claim_token
+    _claims[key] = ref(spare, partial(_claims.pop, key))
+    _untaken[key] = spare, ref(task, partial(_untaken.pop, key))
+
+
+def find_claim(run_id: str, token: int | None) -> Claim:
+    """Return this process's claim on a run, or a claim with the defaults if another process has made it."""
+    reference = _claims.get((run_id, token))
+    return (reference and reference()) or Claim()
+
+
+def is_received(run_id: str, token: int) -> bool:
+    """Whether a claim that the store has made for this process has reached it."""
+    return (run_id, token) in _claims
+
+
+def claim_on(database: Backend, run_id: str) -> Claim | None:
+    """Return the executing handler's claim if it holds this run through this backend, and otherwise None."""
+    claim = current.get()
+    return claim if claim is not None and claim.database is database and claim.task.run_id == run_id else None
+
+
+def end_claim(database: Backend, run_id: str, why: ClaimEnd = ClaimEnd.SETTLED) -> None:
+    """Mark the current claim as ended by its own handler, unless an open transaction could still roll back."""
+    claim = claim_on(database, run_id)
+    if claim is not None and not database.in_transaction():
+        claim.end(why)
+
+
+def is_dry_run() -> bool:
+    """Return whether the calling code is part of a dry run, which calls no steps and writes nothing."""
+    claim = current.get()
+    return claim is not None and claim.policy is not None and claim.policy.is_dry
+
+
+def stop_if_cut_off() -> None:
+    """Raise an exception that ends the calling handler if it has outlived its pool and Python is exiting.
+
+    dura's own writes after the handler has ended are allowed, since they return the run to the queue.
+    """
+    if (claim := current.get()) is not None and claim.is_cut_off():
+        if claim.run is not None and not claim.run.is_released:
+            raise claim.run.pause()
+        if claim.run is None and claim.thread and not claim.has_called:
+            raise SystemExit(CUT_OFF)  # A plain handler has no run to pause.
+
+
+def once(tasks: list[NewTask]) -> list[NewTask]:
+    """Return the tasks with idempotency keys, so that a replay of the calling task does not spawn them again.
+
+    Outside an `@app.task` function, the tasks are returned unchanged.
+    """
+    claim = current.get()
+    return tasks if claim is None or claim.run is None else list(map(claim.run.keyed, tasks))
+
+
+def _keep_threads_from_inheriting(claim: Claim) -> None:
+    """Keep the threads that tasks start from inheriting context variables.
+
+    New threads inherit them by default on free-threaded Python, for example. A shared executor starts its
+    thread in the task that first uses it. If the thread inherited that task's variables, everything that
+    later tasks spawn on the thread would become a child of the first task. Once a thread runs, an inherited
+    context looks like one that was passed on purpose, so `Thread.start` has to be wrapped. The wrapper
+    changes nothing outside tasks, or for a thread that was given a `context=`.
+    """
+    global _checked_start
+    start, inherited = Thread.start, []
+
+    @wraps(start)
+    def start_empty(thread: Thread) -> None:
+        # Calling `start` in an empty context would hide the task from libraries that trace threads.
+        if current.get() is not None and getattr(thread, "_context", None) is None:
+            vars(thread)["_context"] = Context()
+        start(thread)
+
+    in_task = Context()
+    in_task.run(current.set, claim)
+    probe = Thread(target=lambda: inherited.append(current.get()), name="dura-probe", daemon=True)
+    with suppress(RuntimeError):  # No thread can be started. The next claim tries again.
+        in_task.run(probe.start)
+        probe.join()
+        if not any(inherited):
+            _checked_start = start
+        elif Thread.start is start:  # If `Thread.start` has changed, another thread has wrapped it first.
+            Thread.start = _checked_start = start_empty  # type: ignore[method-assign,assignment]

@@ -1,0 +1,357 @@
+"""A worker's "turn": one transaction that settles its last run, makes due runs pending, and claims the next run.
+
+The turns of several workers share a transaction and a few statements. An idle worker checks by reading whether a
+turn would find anything, so that an idle pool takes no write lock.
+"""
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from itertools import repeat
+from threading import Thread
+from typing import Final, NamedTuple
+
+from dura.base.log import logger_of
+from dura.base.states import State
+from dura.db.backend import Backend
+from dura.db.concurrency.cleanup_after_interrupt import start_clean_up
+from dura.db.connection import Connection
+from dura.db.settlement import Settlement
+from dura.db.tables.moved_marker import STORED_MARK
+from dura.db.transaction import Transaction, claims_version
+from dura.errors import UNREADABLE, DamagedValue, EngineError, StoreError, raised_by_dura
+from dura.records import ClaimedTask
+from dura.store.claims import claim_runs
+from dura.store.claims.claim import find_claim, is_received, remember
+from dura.store.claims.claim_runs import ClaimRequest, ClaimRow, has_pending, kind_of, read_params
+from dura.store.claims.fencing import NO_LONGER_HELD, require_held
+from dura.store.claims.settle import complete, complete_all, defer, fail_settled, give_back
+from dura.store.claims.wake_due_runs import IS_ANYTHING_DUE, check_due, make_due, seconds_until_due
+from dura.store.waits import wake_runs
+from dura.values.stored_json import decode
+lazy from dura.store.maintenance.integrity_check import fail_damaged_runs, find_damaged_runs
+
+logger = logger_of("dura")
+
+_MIN_UNREAD_SECONDS: Final = 60.0
+"""How long a task is deferred whose params a worker could not read. SQLite rewrites them at each change of state."""
+
+
+class Turn(NamedTuple):
+    """What a worker asks for in one transaction: to settle its last run, to claim the next, or both."""
+
+    settlement: Settlement | None
+    """How the worker's last run ended, or None if there is no run to settle."""
+    request: ClaimRequest | None
+    """The request for the next run, or None if the worker wants no further run."""
+
+
+class TurnResult(NamedTuple):
+    """What a worker gets back from the transaction that settles its last run and claims the next."""
+
+    lost: EngineError | None
+    """The error if the worker no longer held the run that it tried to settle. The next run is still claimed."""
+    claim: ClaimRow | None
+    more: bool
+    """Whether more runs may be due than this transaction made pending, so that asking again may find one."""
+
+
+type ClaimAlike = Callable[[Transaction, Sequence[ClaimRequest]], list[ClaimRow]]
+"""The type of `claim_runs.claim`, which PostgreSQL replaces."""
+
+
+def take_turns(
+    tx: Transaction,
+    turns: Sequence[Turn],
+    claim_alike: ClaimAlike = claim_runs.claim,
+    is_nothing_due: Callable[[], bool] | None = None,
+) -> list[TurnResult]:
+    """Settle each worker's last run and claim its next one. Return one outcome per turn.
+
+    Args:
+        tx: The write transaction.
+        turns: What each worker asks for.
+        claim_alike: What claims runs for requests of one kind.
+        is_nothing_due: Returns True if no lease has expired and no sleeping run is due, so that those checks
+            can be skipped. Only PostgreSQL passes it.
+
+    Raises:
+        RetryIndividually: One of several workers has lost its run.
+    """
+    settlements, requests = zip(*turns, strict=True)
+    lost = _settle_all(tx, settlements) if any(settlements) else [None] * len(turns)
+    claims: list[ClaimRow | None] = [None] * len(turns)
+    may_be_due = any(requests) and not (is_nothing_due is not None and is_nothing_due())
+    # Due runs are made pending when the timer says so, or else when a worker is left without a run.
+    checks_first = may_be_due and not tx.checked_due and tx.due_timer.is_due(tx.now)
+    more = checks_first and check_due(tx) and _make_due(tx, requests)
+    _claim_lacking(tx, requests, claims, claim_alike)
+    if may_be_due and not checks_first and None in claims:
+        is_due = check_due(tx)
+        more = is_due and _make_due(tx, requests)
+        # Another worker's claim may have removed the run at which a claim by `names` had stopped.
+        if is_due or any(claims):
+            _claim_lacking(tx, requests, claims, claim_alike)
+    return list(map(TurnResult, lost, claims, repeat(more)))
+
+
+def _settle_all(tx: Transaction, settlements: Sequence[Settlement | None]) -> list[EngineError | None]:
+    """Record the end of each run. Return, per settlement, the error if the run was no longer held, or None."""
+    if tx.is_remote:
+        tx.lock_runs([one.run_id for one in settlements if one is not None])
+    completed = [one for one in settlements if one is not None and one.result is not None]
+    if len(completed) > 1:
+        complete_all(tx, completed)
+    lost: list[EngineError | None] = [None] * len(settlements)
+    for number, one in enumerate(settlements):
+        if one is None:
+            continue
+        try:
+            if one.result is None:
+                fail_settled(tx, require_held(tx, one.run_id, one.token), one)
+            elif len(completed) == 1:
+                complete_all(tx, completed)
+        except NO_LONGER_HELD as error:
+            wake_runs.note_return(tx, one.run_id, one.token)
+            lost[number] = error
+    return lost
+
+
+def _make_due(tx: Transaction, requests: Sequence[ClaimRequest | None]) -> bool:
+    return make_due(tx, (each.spare for each in requests if each is not None and each.spare is not None))
+
+
+def _claim_lacking(
+    tx: Transaction,
+    requests: Sequence[ClaimRequest | None],
+    claims: list[ClaimRow | None],
+    claim_alike: ClaimAlike,
+) -> None:
+    """Fill the empty entries of `claims` with preferred runs, and the rest with the best pending runs."""
+    alike: dict[object, dict[int, ClaimRequest]] = {}
+    for number, request in enumerate(requests):
+        if request is not None and claims[number] is None:
+            only = () if request.first is None else request.first.runs(tx, request)
+            if only and (preferred := claim_runs.claim(tx, [replace(request, only=only)])):
+                claims[number] = preferred[0]
+            else:
+                alike.setdefault(kind_of(request), {})[number] = request
+    for group in alike.values():
+        for number, made in zip(group, claim_alike(tx, list(group.values())), strict=False):
+            claims[number] = made
+
+
+def take_turn(database: Backend, turn: Turn) -> tuple[EngineError | None, ClaimedTask | None, bool]:
+    """Settle the previous run, if there is one, and claim the next run, in one transaction.
+
+    Return the error that prevented the settlement (or None), the claimed task (or None), and whether it
+    is worth trying again at once if no task was claimed.
+    """
+    before = claims_version.value
+    lost, claim, more = database.write(
+        take_turns, turn, undo=lambda outcome: return_claim(database, outcome.claim)
+    )
+    if claim is None:
+        return lost, None, more
+    try:
+        task = claimed_task(database, claim, before)
+    except BaseException:
+        start_clean_up(return_claim, (database, claim))
+        raise
+    return lost, task, task is None
+
+
+def settle(database: Backend, settlement: Settlement) -> EngineError | None:
+    """Complete or fail a run. Return None, or the error if the caller no longer holds the run.
+
+    The task's name and queue are read from the store, since an application may have made the
+    `ClaimedTask` itself.
+    """
+
+    def operation(tx: Transaction) -> None:
+        done = database.checked(tx, with_steps(database, settlement))
+        if done.result is not None:
+            complete(tx, done.run_id, done.token, done.result, undone=done.undone)
+        else:
+            fail_settled(tx, require_held(tx, done.run_id, done.token), done)
+
+    try:
+        despite_damage(database, lambda: database.write(operation))
+    except NO_LONGER_HELD as error:
+        return error
+    return None
+
+
+def with_steps(database: Backend, settlement: Settlement) -> Settlement:
+    """Add the names of the steps that this claim has stored to the settlement, if a failover could lose commits.
+
+    The store then checks that these steps still exist before it settles the run.
+    """
+    if database.may_lose_commits and (stored := find_claim(settlement.run_id, settlement.token).stored):
+        return settlement._replace(steps=tuple(stored))
+    return settlement
+
+
+def claimed_task(database: Backend, claim: ClaimRow, version: int) -> ClaimedTask | None:
+    """Decode a claim into a `ClaimedTask`. Return None if this process cannot read its values.
+
+    Damaged JSON fails the task. A task that is too large is deferred, since another worker may have more memory.
+    `version` is the value of `claims_version` from before the claim, which `remember` needs.
+    """
+    try:
+        params = decode(claim.params or database.read(partial(read_params, task_id=claim.task_id)))
+        if claim.ending:
+            decode(claim.ending)
+    except raised_by_dura(*UNREADABLE, DamagedValue):
+        # Do not raise, because other runs may have been claimed in the same batch. If this write fails, the
+        # run becomes due again when its lease expires.
+        with suppress(EngineError):
+            fail_damaged(database)
+        return None
+    except (MemoryError, StoreError) as error:
+        _defer_unread(database, claim, error)
+        return None
+    task = ClaimedTask(
+        run_id=claim.run_id, task_id=claim.task_id, attempt=claim.attempt, name=claim.name, params=params,
+        claim_token=claim.claim_token, queue=claim.queue, reclaims=claim.reclaims, deferrals=claim.deferrals,
+        linked=claim.linked,
+    )  # fmt: skip
+    remember(task, claim, version)
+    return task
+
+
+def return_claim(database: Backend, claim: ClaimRow | ClaimedTask | None) -> None:
+    """Give back a claim whose holder was interrupted, for example by Ctrl-C. A new thread does the work.
+
+    Call this through `start_clean_up` while handling the interrupt, so that a second interrupt cannot
+    prevent it. If the store cannot be written, or the process ends at once, the run is due again when its
+    lease expires.
+    """
+
+    def write() -> None:
+        if claim is not None:
+            with suppress(EngineError):
+                database.write(partial(give_back, run_id=claim.run_id, token=claim.claim_token))
+            database.close()
+
+    with suppress(RuntimeError):
+        # Use a real `Thread`. The thread of `start_clean_up` is unknown to `threading`, so a connection
+        # that it opened would never be closed.
+        Thread(target=write, name="dura-give-back").start()
+
+
+def unreceived_claims(connection: Connection, worker_id: str) -> list[tuple[str, int]]:
+    """Return the run id and the token of each claim of a worker that this process has not received yet."""
+    held = connection.execute(
+        "SELECT run_id, claim_token FROM runs INDEXED BY runs_running WHERE state = 'running' AND claimed_by = ?",
+        (worker_id,),
+    ).fetchall()
+    return [(run_id, token) for run_id, token in held if not is_received(run_id, token)]
+
+
+def give_back_unreceived(tx: Transaction, claims: Sequence[tuple[str, int]]) -> None:
+    """Make pending again the runs of those `claims` that have still not reached this process.
+
+    The caller must first wait for every reply from the store that may carry one of the claims, or that run
+    would execute twice.
+    """
+    for run_id, token in claims:
+        if not is_received(run_id, token):
+            with suppress(*NO_LONGER_HELD):
+                wake_runs.make_pending(tx, require_held(tx, run_id, token), State.RUNNING)
+
+
+def despite_damage[R](database: Backend, call: Callable[[], R]) -> R:
+    """Return `call()`. If it meets a damaged row of another task, fail that task and repeat the call."""
+    before: list[str] | None = None
+    while True:
+        try:
+            return call()
+        except DamagedValue:
+            found = fail_damaged(database)
+            if found == before:
+                raise
+            before = found
+
+
+def fail_damaged(database: Backend) -> list[str]:
+    """Fail the unfinished runs that have damaged values, and their tasks. Return the ids of the runs found."""
+    found = database.read(find_damaged_runs)
+    for run in database.write(lambda tx: fail_damaged_runs(tx, found)):
+        logger.error(
+            "%s: run %s failed because of damaged values: %s",
+            database.path,
+            run.run_id,
+            "; ".join(run.faults),
+        )
+    return [run.run_id for run in found]
+
+
+def _defer_unread(database: Backend, claim: ClaimRow, error: MemoryError | StoreError) -> None:
+    why = (
+        "its arguments do not fit into the worker's memory" if isinstance(error, MemoryError) else str(error)
+    )
+    log = logger.debug if claim.deferrals else logger.warning
+    log("%s: task %s returns to the queue, and other tasks go first: %s", claim.name, claim.task_id, why)
+    with suppress(EngineError):
+        database.write(
+            lambda tx: defer(
+                tx, claim.run_id, claim.claim_token, why, not_called=True, min_seconds=_MIN_UNREAD_SECONDS
+            )
+        )
+
+
+def anything_due(connection: Connection, now: str, request: ClaimRequest) -> bool:
+    """Return whether a claim would find something to do. This only reads, so it takes no write lock."""
+    # The mark of a copy counts, so that idle workers try to write, and learn where the store has moved.
+    due, pending, restricted = connection.execute(
+        f"""
+        SELECT {IS_ANYTHING_DUE} OR EXISTS ({STORED_MARK}),
+            EXISTS (SELECT 1 FROM runs WHERE state = 'pending'),
+            EXISTS (SELECT 1 FROM dura_queues)
+        """,  # noqa: S608 - constants
+        (now, now),
+    ).fetchone()
+    if due or not pending:
+        return bool(due)
+    if request.only is not None:
+        return bool(request.only) or (
+            request.first is not None and request.first.has_work(connection, request)
+        )
+    if request.queues is None and request.max_priority is None and not restricted:
+        return True
+    return has_pending(connection, request)
+
+
+_UNPAUSED: Final = "(SELECT paused_at FROM dura_queues WHERE queue = name) IS NULL"
+
+
+_PENDING_IN_QUEUE: Final = f"""
+    SELECT 1 FROM (SELECT min(queue) AS name FROM runs WHERE state = 'pending' AND queue = ?) found
+    WHERE name IS NOT NULL AND {_UNPAUSED}
+"""  # noqa: S608 - a constant
+
+
+_PENDING_ANYWHERE: Final = f"""
+    WITH RECURSIVE found (name) AS (
+        SELECT max(queue) FROM runs WHERE state = 'pending'
+        UNION ALL
+        SELECT (SELECT max(queue) FROM runs WHERE state = 'pending' AND queue < name) FROM found WHERE name IS NOT NULL
+    )
+    SELECT 1 FROM found WHERE name IS NOT NULL AND {_UNPAUSED} LIMIT 1
+"""  # noqa: S608 - a constant
+"""Checks whether any unpaused queue has a pending run, by reading only one index entry per queue."""
+
+
+def outlook(connection: Connection, now: str, queues: Sequence[str] | None) -> tuple[float | None, bool]:
+    """Return the result of `seconds_until_due`, and whether an unpaused queue in `queues` has a pending run.
+
+    If `queues` is None, all queues count.
+    """
+    # These results are fetched last, so that the statements need no round trip of their own.
+    if queues is None:
+        pending = [connection.execute(_PENDING_ANYWHERE)]
+    else:
+        pending = [connection.execute(_PENDING_IN_QUEUE, (queue,)) for queue in queues]
+    return seconds_until_due(connection, now), any(each.fetchall() for each in pending)

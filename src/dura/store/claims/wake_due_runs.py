@@ -1,0 +1,301 @@
+"""Makes runs pending when their leases expire or their sleep ends.
+
+A run whose lease has expired does not use up an attempt. It fails after more than `max_reclaims` crashes (see
+`store/claims/crash_blame.py`).
+
+While there are pending runs, workers check for due runs only every 50 ms, so a sleeping run of a higher
+priority may start that much later. Each check wakes one batch. If more runs are due, a busy pool wakes them
+in `workers/background/periodic_jobs.py`.
+"""
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from dura.base.clock import FOREVER, from_text, seconds_between
+from dura.base.states import State
+from dura.db.connection import Connection
+from dura.db.statement import with_fragments
+from dura.db.transaction import Transaction
+from dura.errors import NotStorable
+from dura.store.claims.crash_blame import ExpiredLease, Spare, note_deaths
+from dura.store.claims.fencing import has_begun
+from dura.store.claims.settle import fail, undo_first
+from dura.store.maintenance.resumable_jobs import Chore
+from dura.store.operators.task_with_run import find_task
+from dura.store.scheduling import concurrency_limits
+from dura.store.scheduling.concurrency_limits import drop_limit, overtaking, take_slots
+from dura.store.waits.events import finish_wake
+from dura.store.waits.wake_runs import RUN_COLUMNS, Run, free_held, make_pending
+
+_TASK_ID_COLUMN: Final = 1
+"""Index of the task id in the rows that this module reads with `locked_rows`."""
+
+_BATCH: Final = 200
+"""Maximum number of expired leases, and of sleeping runs, that one call makes pending."""
+
+_MAX_LOCKED_TRIES: Final = 20
+"""Maximum number of `_UNFINISHED` rows, and of batches of sleeping runs, that one call tries.
+
+A call tries the next one when another transaction has locked what the previous one needs.
+"""
+
+_UNFINISHED: Final = f"""
+    SELECT subject FROM dura_chores WHERE kind = '{Chore.WAKE}'
+    UNION ALL SELECT NULL FROM dura_slots WHERE kind = '{concurrency_limits.SlotKind.RESERVED}'
+"""  # noqa: S608 - constants
+"""Selects the work that claims have to continue: the event of each unfinished emit, and NULL for a reserved slot."""
+
+IS_ANYTHING_DUE: Final = f"""EXISTS (
+    SELECT 1 FROM runs WHERE state = 'running' AND claim_expires_at <= ?)
+    OR EXISTS (SELECT 1 FROM runs WHERE state = 'sleeping' AND available_at <= ?)
+    OR EXISTS ({_UNFINISHED})
+"""  # noqa: S608 - a constant
+"""SQL for whether `make_due` has work. Both parameters are the time. `hot_path.sql` repeats it."""
+
+_TAKE_BACK: Final = """
+    UPDATE runs SET reclaims = reclaims + 1,
+        lost = '{"at":"' || :now || '","worker":' || json_quote(substr(claimed_by, 1, 500)) || '}',
+        available_at = min(min(claim_expires_at, :now), COALESCE((
+            SELECT p.available_at FROM runs p INDEXED BY runs_pending
+            WHERE p.state = 'pending' AND p.queue = runs.queue AND p.priority = runs.priority
+                ORDER BY p.available_at LIMIT 1
+        ), :now))
+    WHERE run_id = :run
+"""
+"""Records a reclaim, and backdates the run so that it is claimed first within its queue and priority."""
+
+_NEEDED_KEY: Final = "CASE WHEN t.has_place IS NULL THEN t.limit_key END"
+
+_SLEEPING: Final = f"""
+    SELECT {RUN_COLUMNS}, r.available_at, {_NEEDED_KEY}
+    FROM runs r INDEXED BY runs_sleeping @join_to_lock tasks t ON t.task_id = r.task_id
+    WHERE r.state = 'sleeping' AND r.available_at <= ? %s
+    ORDER BY r.available_at, r.rowid LIMIT +? @skip_locked
+"""  # noqa: S608 - constants
+
+_DUE: Final = with_fragments(_SLEEPING % "")
+
+_DUE_EXCEPT: Final = with_fragments(_SLEEPING % f"AND COALESCE({_NEEDED_KEY} != ALL (?), true)")
+"""PostgreSQL's variant of `_DUE`, which leaves out the runs that need a slot of one of the given limit keys."""
+
+_IS_A_TIME_DAMAGED: Final = f"""EXISTS (
+    SELECT 1 FROM runs WHERE state = 'running' AND claim_expires_at IS NULL)
+    OR EXISTS (SELECT 1 FROM runs WHERE state = 'running' AND claim_expires_at > '{FOREVER}')
+    OR EXISTS (SELECT 1 FROM runs WHERE state = 'sleeping' AND available_at IS NULL)
+    OR EXISTS (SELECT 1 FROM runs WHERE state = 'sleeping' AND available_at > '{FOREVER}')
+"""  # noqa: S608 - a constant
+
+_DAMAGED_TIME: Final = "the end of a lease, or a due time, is not a time"
+
+
+def check_due(tx: Transaction) -> bool:
+    """Return whether `make_due` has work, and let the commit restart the timer of these checks.
+
+    Raises:
+        ValueError: A lease's end or a sleeping run's due time is damaged, and would never be reached.
+    """
+    tx.due_timer.check_began = tx.due_timer.stopwatch()
+    never, is_due = tx.execute(f"SELECT {_IS_A_TIME_DAMAGED}, {IS_ANYTHING_DUE}", (tx.now, tx.now)).fetchone()
+    if never:
+        raise ValueError(_DAMAGED_TIME)
+    tx.checked_due = True
+    return bool(is_due)
+
+
+def make_due(tx: Transaction, spares: Iterable[Spare] = ()) -> bool:
+    """Reclaim expired leases, wake due runs, and continue an unfinished emit or pass on a reserved slot.
+
+    Return whether there may be more to do.
+    """
+    reclaimed, promoted = reclaim_expired(tx, spares), promote_due(tx)
+    return _continue(tx) or reclaimed == _BATCH or promoted >= _BATCH
+
+
+def _continue(tx: Transaction) -> bool:
+    """Do the next batch of one unfinished emit, or pass on one reserved slot, and return whether any work was done."""
+    events = [event for (event,) in tx.execute(f"{_UNFINISHED} LIMIT {_MAX_LOCKED_TRIES}").fetchall()]
+    slots = concurrency_limits.held_slots(tx.connection) if None in events else []
+    reserved = [slot for slot in slots if slot.kind == concurrency_limits.SlotKind.RESERVED][
+        :_MAX_LOCKED_TRIES
+    ]
+    # The slot of a locked run would only be reserved again.
+    for slot in reserved:
+        if not tx.lock_free_runs([slot.holder]) and tx.unless_locked(partial(free_held, tx, slot)):
+            return True
+    return any(tx.unless_locked(partial(finish_wake, tx, event)) for event in events if event is not None)
+
+
+def seconds_until_due(connection: Connection, now: str) -> float | None:
+    """Return the seconds until the next sleeping run is due or the next lease expires.
+
+    The result is negative if that time has passed, and None if no run is sleeping or running.
+    """
+    never, due = connection.execute(
+        f"""
+        SELECT {_IS_A_TIME_DAMAGED}, min(at) FROM (
+            SELECT (SELECT min(claim_expires_at) FROM runs WHERE state = 'running') AS at
+            UNION ALL SELECT (SELECT min(available_at) FROM runs WHERE state = 'sleeping')) found
+        """  # noqa: S608 - a constant
+    ).fetchone()
+    if never:
+        raise ValueError(_DAMAGED_TIME)
+    return None if due is None else seconds_between(now, due)
+
+
+def reclaim_expired(tx: Transaction, spares: Iterable[Spare] = ()) -> int:
+    """Make one batch of runs with expired leases pending, earliest first, and return how many were handled.
+
+    A run that has crashed more than `max_reclaims` times fails instead.
+    """
+    expired = tx.locked_rows(
+        with_fragments(
+            f"""
+        SELECT {RUN_COLUMNS}, r.claimed_by, r.claim_expires_at, r.reclaims, t.max_reclaims
+        FROM runs r INDEXED BY runs_running @join_to_lock tasks t ON t.task_id = r.task_id
+        WHERE r.state = 'running' AND r.claim_expires_at <= ?
+        ORDER BY r.claim_expires_at, r.rowid LIMIT +? @skip_locked
+        """  # noqa: S608 - constants
+        ),
+        (tx.now, _BATCH),
+        task=_TASK_ID_COLUMN,
+        skip=True,
+    )
+    leases = [ExpiredLease(run_id, worker, end, reclaims) for run_id, *_, worker, end, reclaims, _ in expired]
+    if leases and (spared := {run_id for spare in set(spares) for run_id in spare(tx, leases)}):
+        expired = [row for row in expired if row[0] not in spared]
+        leases = [lease for lease in leases if lease.run_id not in spared]
+    tx.invalidates_claims |= bool(expired)
+    crashes = note_deaths(tx, leases) if leases else {}
+    left = 0
+    for *facts, worker, _, _, max_reclaims in expired:
+        run = Run(*facts)
+        run.check_types()
+        if max_reclaims is not None and crashes.get(run.run_id, 0) > max_reclaims:
+            reason = _poison_reason(crashes[run.run_id], max_reclaims, worker)
+            left += not tx.unless_locked(partial(_fail_expired, tx, run, reason))
+        else:
+            count_reclaim(tx, run)
+            make_pending(tx, run, State.RUNNING)
+    return len(expired) - left
+
+
+def count_reclaim(tx: Transaction, run: Run) -> None:
+    """Record that a run is taken from its worker, and move it ahead of the other pending runs.
+
+    Call this before making the run pending or failing it.
+    """
+    tx.execute(_TAKE_BACK, {"now": tx.now, "run": run.run_id})
+
+
+def promote_due(tx: Transaction) -> int:
+    """Make a batch of due sleeping runs pending, earliest first, and return how many."""
+    promoted, passed = 0, set[str]()
+    for _ in range(_MAX_LOCKED_TRIES):
+        sql, values = (_DUE_EXCEPT, (tx.now, sorted(passed), _BATCH)) if passed else (_DUE, (tx.now, _BATCH))
+        due = tx.locked_rows(sql, values, task=_TASK_ID_COLUMN, skip=True)
+        keys: dict[Run, str] = {}
+        for *facts, available_at, key in due:
+            run = Run(*facts)
+            run.check_types()
+            # This raises for damaged text that sorts before the current time but is not a time.
+            from_text(available_at)
+            if not tx.is_remote:
+                make_pending(tx, run, State.SLEEPING)
+            elif key is None:
+                make_pending(tx, run._replace(linked=0), State.SLEEPING)
+            else:
+                keys[run] = key
+        left = _wake_with_limits(tx, keys) if keys else ()
+        promoted += len(due) - len(left)
+        if not left or len(due) < _BATCH or promoted >= _BATCH:
+            break
+        passed.update(keys[run] for run in left)
+    return promoted
+
+
+def is_more_than_a_batch_due(connection: Connection, now: str) -> bool:
+    """Whether more sleeping runs are due than one call of `promote_due` makes pending."""
+    found = connection.execute(
+        f"""
+        SELECT 1 FROM runs INDEXED BY runs_sleeping WHERE state = 'sleeping' AND available_at <= ?
+        ORDER BY available_at LIMIT 1 OFFSET {_BATCH}
+        """,  # noqa: S608 - a constant
+        (now,),
+    )
+    return bool(found.fetchall())
+
+
+def _fail_expired(tx: Transaction, run: Run, reason: str) -> None:
+    count_reclaim(tx, run)
+    fail(tx, run, reason, retryable=False)
+
+
+def _poison_reason(reclaims: int, max_reclaims: int, worker: str) -> str:
+    return json.dumps(
+        {
+            "type": "PoisonRun",
+            "message": f"the lease of this attempt ran out {reclaims} time(s), more than max_reclaims={max_reclaims} "
+            f"allows; the last worker to hold it was {worker}. Its process was killed or hung each time: look for "
+            "out-of-memory kills, crashes and calls that have overrun their time there, then requeue the task. "
+            "If it has run undo steps, that repeats all its steps.",
+        }
+    )
+
+
+def _wake_with_limits(tx: Transaction, keys: Mapping[Run, str]) -> list[Run]:
+    """Wake sleeping runs on PostgreSQL and request their slots. Return the runs that have to be woken later.
+
+    A limit key that another transaction has locked, or that the server cannot store, must not delay the runs of
+    other keys. So if waking all runs together fails, they are woken key by key.
+
+    `keys` maps each run to its limit key, in wake-up order. The caller must have locked the runs.
+    """
+    later = overtaking(tx, {run.run_id: key for run, key in keys.items()})
+    left = [run for run in keys if run.run_id in later]
+    ready = [run for run in keys if run.run_id not in later]
+    by_key: dict[str, list[Run]] = {}
+    for run in ready:
+        by_key.setdefault(keys[run], []).append(run)
+    with suppress(NotStorable):
+        if len(by_key) > 1 and tx.unless_locked(partial(_wake, tx, ready)):
+            return left
+    for runs in by_key.values():
+        left += _wake_one_key(tx, runs)
+    return left
+
+
+def _wake_one_key(tx: Transaction, runs: Sequence[Run]) -> Sequence[Run]:
+    """Wake runs that share one limit key, and return those that stay asleep because the key is locked."""
+    try:
+        return () if tx.unless_locked(partial(_wake, tx, runs)) else runs
+    except NotStorable as error:
+        if len(runs) == 1:
+            return () if tx.unless_locked(partial(_refuse, tx, runs[0], error)) else runs
+    # Try each run alone: a long key may fit the index of slot holders, but not the index of waiting tasks.
+    for number, run in enumerate(runs):
+        if _wake_one_key(tx, [run]):
+            return runs[number:]
+    return ()
+
+
+def _wake(tx: Transaction, runs: Sequence[Run]) -> None:
+    for run in runs:
+        make_pending(tx, run._replace(linked=0), State.SLEEPING)
+    take_slots(tx, [run.task_id for run in runs])
+
+
+def _refuse(tx: Transaction, run: Run, error: NotStorable) -> None:
+    """Fail a task whose limit key cannot be stored. Any undo steps run first, without the limit."""
+    reason = json.dumps({"type": "NotStorable", "message": f"the key of its limit cannot be used: {error}"})
+    task = find_task(tx, run.task_id)
+    if task.ending is not None:
+        drop_limit(tx, run.task_id)
+        make_pending(tx, run, State.SLEEPING)
+    elif task.undoes and has_begun(tx.connection, run.task_id):
+        drop_limit(tx, run.task_id)
+        undo_first(tx, run, State.SLEEPING, State.FAILED, reason)
+    else:
+        fail(tx, run, reason, retryable=False, undone=True, before=State.SLEEPING)

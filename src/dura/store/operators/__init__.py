@@ -1,0 +1,4 @@
+"""What operators do to tasks, such as a requeue, with the previews and the audit log.
+
+Begin at `simple_actions`.
+"""

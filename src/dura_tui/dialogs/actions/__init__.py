@@ -1,0 +1,1 @@
+"""The dialogs in which an operator fills in and confirms an action. Begin at `confirm`."""

@@ -1,0 +1,229 @@
+"""The inputs of the actions' dialogs. Each has a method `parsed`, which returns its value or raises `Fault`.
+
+A form describes the valid values in a subset of JSON Schema. `field_for` chooses the input that suits a form.
+"""
+
+import json
+import re
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime
+from itertools import pairwise
+from typing import Any, ClassVar, Final, cast
+
+from rich.cells import cell_len
+from textual.binding import Binding, BindingType
+from textual.containers import Horizontal, Vertical
+from textual.widget import Widget
+from textual.widgets import Input
+
+from dura.base.text.display import printable
+from dura.base.text.display_zone import as_typed
+from dura.monitor.format.cells import FAINT, cell
+from dura.monitor.format.print_tables import to_text
+from dura.values.json_schema import check_answer, describe, shown_answer, shown_choices
+from dura.values.parse_typed_input import fit_answer, read_answer
+from dura_tui.actions.json_payload import PayloadError, parse_payload
+from dura_tui.dialogs.dialog import Dialog, Menu, Paragraph
+from dura_tui.widgets.inputs import Entry, JsonEditor
+
+type Form = Mapping[str, Any]
+
+_NAME_CELLS, _HINT_CELLS = 14, 28
+"""The widths that the style sheet gives to the name and the hint of a row."""
+_MIN_INPUT_CELLS: Final = 16
+
+
+class Fault(ValueError):  # noqa: N818
+    """Says what is wrong with the input in `field`, or in another `style` than red what is still missing."""
+
+    def __init__(self, text: str, field: Widget | None = None, style: str = "red") -> None:
+        super().__init__(text)
+        self.field, self.is_wrong = field, style == "red"
+        self.shown = cell(printable(f"✗ {text}" if self.is_wrong else text), style)
+
+
+def field_for(form: Form, noun: str) -> Choices | Line | Rows | Json:
+    """Return a list of choices, one line, a line for each field, or a JSON editor. `noun` names the value."""
+    one = f"an {noun}" if noun[0] in "aeiou" else f"a {noun}"
+    if form.get("type") == "boolean":
+        return YesOrNo()
+    if form.get("enum"):
+        return Choices(shown_choices(form), f"Choose {one}.")
+    if form.get("type") == "object" and form.get("properties"):
+        return Rows.of_form(form)
+    is_json = not form.keys() & {"type", "anyOf", "oneOf", "const"} or {"object", "array"} & _types(form)
+    return Json(form) if is_json else FormLine(form, f"the {noun}", f"Type {one}.")
+
+
+def _types(form: Form) -> set[str]:
+    """Return the names of all JSON types that a form allows, including those in `anyOf` and `oneOf`."""
+    named = form.get("type", [])
+    parts = [*form.get("anyOf", ()), *form.get("oneOf", ())]
+    return {named} if isinstance(named, str) else {*named, *(each for part in parts for each in _types(part))}
+
+
+class Choices(Menu):
+    """A list of possible values. None is selected at first, so that Enter alone chooses nothing."""
+
+    def __init__(self, choices: Mapping[str, Any], missing: str) -> None:
+        super().__init__(*map(printable, choices), id="answers", marks=True)
+        self.names, self._values = [*map(printable, choices)], list(choices.values())
+        self.missing = missing
+        self.highlighted = None
+
+    @property
+    def chosen(self) -> str:
+        """The label of the selected choice, or "" if none is selected."""
+        return "" if self.highlighted is None else self.names[self.highlighted]
+
+    def parsed(self) -> Any:
+        if self.highlighted is None:
+            raise Fault(self.missing, self, FAINT)
+        return self._values[self.highlighted]
+
+
+class YesOrNo(Choices):
+    """The choices yes and no, which their first letters select."""
+
+    BINDINGS: ClassVar[list[BindingType]] = [
+        Binding("y", "choose(0)", show=False),
+        Binding("n", "choose(1)", show=False),
+    ]
+
+    def __init__(self) -> None:
+        super().__init__({"yes": True, "no": False}, "Press y or n.")
+
+    def action_choose(self, place: int) -> None:
+        """Select "yes" (0) or "no" (1). The focus stays here, so that a second `y` does not confirm."""
+        self.highlighted = place
+
+
+class Json(JsonEditor):
+    """An editor for a value that is too complex for the other inputs."""
+
+    def __init__(self, form: Form | None = None, *, id: str = "payload") -> None:  # noqa: A002
+        super().__init__(id=id)
+        self._form = form
+
+    def parsed(self) -> Any:
+        try:
+            value = parse_payload(self.text)
+            return value if self._form is None else fit_answer(self._form, value)
+        except ValueError as error:
+            is_unfinished = isinstance(error, PayloadError) and error.unfinished
+            raise Fault(str(error), self, "yellow" if is_unfinished else "red") from error
+
+
+class Line(Entry):
+    """A one-line input. Each text is parsed only once, so that `in 5m` stays the same moment."""
+
+    def __init__(self, parse: Callable[[str], Any], missing: str = "", **options: Any) -> None:
+        """`missing` is the fault of an empty line. Without it, the value of an empty line is None."""
+        super().__init__(compact=True, **options)
+        self._parse, self.missing = parse, missing
+        self._parsed: tuple[str, Any] = "", None
+
+    def parsed(self) -> Any:
+        if self.missing and not self.value:
+            raise Fault(self.missing, self, FAINT)
+        if self._parsed[0] != self.value:
+            try:
+                self._parsed = self.value, self._parse(self.value) if self.value else None
+            except (ValueError, OverflowError) as error:
+                raise Fault(str(error), self) from error
+        return self._parsed[1]
+
+    def reading(self) -> str:
+        """Return a hint such as "read as ..." if the value is valid, and is shown differently than it was typed."""
+        return ""
+
+
+class FormLine(Line):
+    """A line whose value must match a form. `what` names the value in messages."""
+
+    def __init__(self, form: Form, what: str, missing: str) -> None:
+        # A number with a format, such as a duration, may be typed with words.
+        is_number = _types(form) - {"null"} in ({"integer"}, {"number"}) and "format" not in json.dumps(form)
+        default = printable(shown_answer(form, form["default"])) if "default" in form else ""
+        super().__init__(self._read, missing, is_number=is_number, placeholder=default)
+        self._form, self._what = form, what
+
+    def _read(self, text: str) -> Any:
+        try:
+            value = read_answer(self._form, text)
+        except ValueError as error:
+            raise ValueError(str(error).replace("the answer", self._what, 1)) from error
+        # A time without a zone is in the monitor's zone, unless it was typed exactly as it is stored.
+        if isinstance(value, str) and value not in text and re.fullmatch(r"\d{4}-\d\d-\d\dT[\d:.]+", value):
+            return as_typed(datetime.fromisoformat(value)).isoformat()
+        return value
+
+    def reading(self) -> str:
+        try:
+            shown = shown_answer(self._form, self.parsed())
+        except Fault:
+            return ""
+        return "" if shown.strip().lower() == self.value.strip().lower() else f"read as {printable(shown)}"
+
+
+class Row(Horizontal):
+    """The line for one field, between its label and a hint that describes the valid values."""
+
+    def __init__(self, field: str, label: str, line: Line, wanted: str, if_empty: str = "") -> None:
+        self.label = Paragraph(printable(label), classes="name", markup=False)
+        self._hint = Paragraph(classes="hint")
+        super().__init__(self.label, line, self._hint, classes="row")
+        self.field, self.line = field, line
+        self._wanted, self._if_empty = printable(wanted), if_empty
+
+    def check(self) -> Fault | None:
+        """Update the hint, and return the fault of the line, if it has one."""
+        hint, fault = cell(f"✓ {self.line.reading() or self._wanted}", FAINT), None
+        try:
+            self.line.parsed()
+        except Fault as error:
+            hint, fault = cell(f"✗ {self._wanted}", "red"), error
+        self._hint.update(to_text(hint if self.line.value else cell(self._wanted + self._if_empty, FAINT)))
+        return fault
+
+
+class Rows(Vertical):
+    """The lines for the fields of an object. An empty line leaves its field out. Enter moves to the next line."""
+
+    def __init__(self, rows: Sequence[Row], form: Form | None = None) -> None:
+        super().__init__(*rows, id="rows")
+        self.rows, self._form = rows, form
+
+    @classmethod
+    def of_form(cls, form: Form, optional: str = ", optional") -> Rows:
+        """Return the rows for a form's properties. `optional` ends the hint of each that may stay empty."""
+        rows = []
+        for name, own in form["properties"].items():
+            field, is_needed = {**own, "$defs": form.get("$defs", {})}, name in form.get("required", ())
+            line = FormLine(field, name, f"{name} is required." if is_needed else "")
+            rows.append(Row(name, name, line, describe(field), "" if is_needed else optional))
+        return cls(rows, form)
+
+    def on_mount(self) -> None:
+        """Widen the dialog for the longest label and the longest default, and the labels' column with it."""
+        names = max(_NAME_CELLS, *(cell_len(str(row.label.content)) + 1 for row in self.rows))
+        # An input has a cell of padding on each side.
+        inputs = max(_MIN_INPUT_CELLS, *(cell_len(row.line.placeholder) + 2 for row in self.rows))
+        room = cast("Dialog[Any]", self.screen).make_room(names + inputs + _HINT_CELLS)
+        for row in self.rows:
+            row.label.styles.width = max(min(names, room - _MIN_INPUT_CELLS - _HINT_CELLS), _NAME_CELLS)
+
+    def on_input_submitted(self, event: Input.Submitted) -> None:
+        for row, following in pairwise(self.rows):
+            if row.line is event.input:
+                event.stop()
+                following.line.focus()
+
+    def parsed(self) -> dict[str, Any]:
+        if faults := [fault for row in self.rows if (fault := row.check())]:
+            # A wrong value is reported before a missing one.
+            raise max(faults, key=lambda fault: fault.is_wrong)
+        found = {row.field: row.line.parsed() for row in self.rows if row.line.value}
+        if self._form is not None:
+            check_answer(self._form, found)
+        return found

@@ -1,0 +1,170 @@
+"""Measures the cells of a table, and chooses its columns' widths, so that no name is cut while there is room.
+
+A column needs the width of the longest text that it has had, and so never shrinks while the list changes.
+Columns that need more than the table has get equal shares. A name that is still too long may then take the
+blank cells to its right, in its own row.
+"""
+
+from collections.abc import Mapping, Sequence
+from itertools import pairwise, takewhile
+from typing import Final
+
+from rich.cells import cell_len
+
+from dura.monitor.format.cells import Cell, plain
+from dura.monitor.format.clipping import names_in
+from dura.monitor.format.table import Column, widen
+
+BEFORE_BAR: Final = len("23h 59m ")
+MIN_BAR_CELLS: Final = 4
+WHOLE_BAR: Final = 10
+"""The cells of a countdown, and of the shortest and the longest bar after it."""
+
+_USUAL_WIDTH: Final = 80
+"""A column that asks for a wider table than this, or that gives way, is shown only if it cuts no name."""
+
+_ENOUGH_TEXT_CELLS: Final = 36
+"""The width to which such a column may cut a text that is not a name."""
+
+_TEXT_SHARE: Final = 0.29
+_FREE_TEXT_SHARE: Final = 0.25
+"""The part of a table's width up to which a long text competes with the names. It is smaller for a
+text that can take the blank cells of its label."""
+
+_MIN_TEXT_CELLS: Final = 8
+_MAX_PADDING_CELLS: Final = 6
+"""Maximum padding that is added to each column, so that columns stay close enough to read across."""
+
+
+class ColumnNeeds:
+    """How much width the cells seen so far need."""
+
+    def __init__(self, columns: Sequence[Column]) -> None:
+        self._columns = columns
+        self._longest = [0] * len(columns)
+        self._latest: dict[str, Sequence[Cell]] = {}
+        self._needs: dict[int, int] = {}
+        """The width that each column needs, by its index, without the columns that tell the reader nothing."""
+
+    def measure(
+        self, titles: Sequence[str], keys: Sequence[str], changed: Mapping[str, Sequence[Cell]]
+    ) -> bool:
+        """Measure the `changed` rows, and return whether the needs have changed. `keys` lists all rows."""
+        self._latest = {key: changed.get(key) or self._latest[key] for key in keys}
+        before, self._needs = self._needs, {}
+        for index, column in enumerate(self._columns):
+            lengths = (cell_len(plain(row[index])) for row in changed.values())
+            self._longest[index] = max(self._longest[index], len(titles[index]), *lengths)
+            if self._is_pointless(index):
+                continue
+            need = column.reserved if _is_drawn(column) else self._longest[index]
+            self._needs[index] = max(need, BEFORE_BAR + MIN_BAR_CELLS if column.deadline else 1)
+        return self._needs != before
+
+    def _is_pointless(self, index: int) -> bool:
+        column = self._columns[index]
+        if column.usual is None and not column.only_if_different:
+            return False
+        different = {row[index] for row in self._latest.values()}
+        return different <= {column.usual} or (column.only_if_different and len(different) == 1)
+
+    @property
+    def whole_width(self) -> int:
+        """The width at which all columns are shown, and nothing is cut."""
+        return _taken(self._roomy(self._needs))
+
+    def widths(self, width: int) -> dict[int, int]:
+        """Return the width of each column that a table of this width shows, by the column's index."""
+        needs = self._shown(width)
+        columns = {index: self._columns[index] for index in needs}
+        widths = {index: min(needs[index], each.width or _MIN_TEXT_CELLS) for index, each in columns.items()}
+        filling = [
+            index for index, each in columns.items() if each.fills or (each.reserved and not each.width)
+        ]
+        # Names come first, then what keeps columns of a fixed width still, and then the rest of long texts.
+        texts = [index for index in filling if not (columns[index].named or _is_drawn(columns[index]))]
+        shares = {index: _TEXT_SHARE if columns[index].reserved else _FREE_TEXT_SHARE for index in texts}
+        first = needs | {index: min(needs[index], int(width * share)) for index, share in shares.items()}
+        left = widen(widths, first, width - _taken(widths))
+        for index, each in columns.items():
+            if index not in filling:
+                left = widen(widths, {index: max(each.reserved, len(each.label) + 1)}, left)
+        left = widen(widths, needs, left)
+        left = widen(
+            widths, self._roomy({index: needs[index] for index in needs if index not in filling}), left
+        )
+        # A right-aligned first column gets no padding, since it would look indented.
+        for index in filling or [index for index, each in columns.items() if index or not each.right]:
+            widths[index] += left // len(filling) if filling else min(left // len(widths), _MAX_PADDING_CELLS)
+        return widths
+
+    def _shown(self, width: int) -> dict[int, int]:
+        """Return the needs of the columns that a table of this width shows."""
+        shown: dict[int, int] = {}
+        for index in sorted(self._needs, key=lambda index: self._columns[index].min_width):
+            more, column = shown | {index: self._needs[index]}, self._columns[index]
+            if width < column.min_width:
+                fits = width > _USUAL_WIDTH and _taken(self._roomy(more)) <= width
+            else:
+                is_extra = column.min_width > _USUAL_WIDTH or column.gives_way
+                fits = not is_extra or _taken(self._enough(more)) <= width
+            if not fits:
+                break
+            shown = more
+        return dict(sorted(shown.items()))
+
+    def _enough(self, needs: Mapping[int, int]) -> dict[int, int]:
+        return {
+            index: need if self._columns[index].named else min(need, _ENOUGH_TEXT_CELLS)
+            for index, need in needs.items()
+        }
+
+    def _roomy(self, needs: Mapping[int, int]) -> dict[int, int]:
+        """Return the widths with whole bars, and with room for a sort arrow and for texts that may come."""
+        return {
+            index: max(
+                need, len(column.label) + 1, BEFORE_BAR + WHOLE_BAR if column.deadline else column.reserved
+            )
+            for index, need in needs.items()
+            for column in (self._columns[index],)
+        }
+
+    def row_widths(self, widths: Mapping[int, int], cells: Sequence[Cell]) -> dict[int, int]:
+        """Return the widths for one row, in which a name takes the blank cells to its right if it needs them.
+
+        That shifts the cells in between. So it is done only if the name is then whole, or if the next column
+        has free text anyway. Such a text in turn takes what a short label before it has not reserved.
+        """
+        found = dict(widths)
+        blank = {index: width - cell_len(plain(cells[index])) for index, width in widths.items()}
+
+        def lend(lender: int, taker: int, most: int) -> None:
+            lent = max(min(blank[lender], -blank[taker], most), 0)
+            for index, change in ((taker, lent), (lender, -lent)):
+                found[index] += change
+                blank[index] += change
+
+        for label, text in pairwise(widths):
+            if self._columns[text].fills and (reserved := self._columns[label].reserved):
+                lend(label, text, widths[label] - reserved)
+        for index in widths:
+            if blank[index] >= 0 or not names_in(cells[index], self._columns[index]):
+                continue
+            later = [other for other in widths if other > index]
+            # Numbers must stay aligned, so a right-aligned column lends only to its neighbour.
+            lenders = [*takewhile(lambda other: not self._columns[other].right, later)] or later[:1]
+            lenders = [other for other in lenders if blank[other] > 0]
+            if sum(blank[other] for other in lenders) < -blank[index]:
+                lenders = [other for other in lenders if other == later[0] and self._columns[other].fills]
+            for other in lenders:
+                lend(other, index, blank[other])
+        return found
+
+
+def _is_drawn(column: Column) -> bool:
+    """Whether the column's cells are drawn to its width, as charts are, and so say nothing of its need."""
+    return column.fills and bool(column.reserved)
+
+
+def _taken(widths: Mapping[int, int]) -> int:
+    return sum(widths.values()) + 2 * len(widths)
