@@ -65,7 +65,7 @@ class Pool:
 
         @app.task(queue=self._queues[1])
         def occupy() -> None:
-            options, may_go_on = current.get().pool._options, self._may_go_on
+            options, may_go_on = current.get().pool._pool_state, self._may_go_on
             self._stop = options.stop_event
             # Async runs need no worker, so the pool would otherwise go on claiming them while it is busy.
             patch.object(options.async_runs.claims, "_widest_worker", lambda: None).__enter__()

@@ -14,7 +14,7 @@ from dura.app.definitions.code_checksums import fingerprint_of, reached_by
 from dura.base.clock import seconds_between
 from dura.store.claims.pool_registry import SILENT_SECONDS
 from dura.workers.background.pool_heartbeat import Registration
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from support.clocks import ManualClock
 from support.kinds import both_kinds, task_of
 from support.pools import hurry
@@ -214,7 +214,7 @@ def test_the_old_pool_takes_the_task_when_the_new_one_has_died(shop: Shop, has_l
         with shop.pool(2) as new:
             shop.pay_with(new)
         lock = shop.engine.database.pool_lock()
-        options = WorkerOptions(engine=shop.engine, handlers=new.app.handlers())
+        options = PoolState(engine=shop.engine, handlers=new.app.handlers())
         registration = Registration(options, ["w"], lock.suffix if has_lock else "")
         wait_until(lambda: registration.start() or len(rows(shop.path, "SELECT 1 FROM dura_pools")) == 3)
         old.free()

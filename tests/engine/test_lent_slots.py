@@ -2,14 +2,14 @@
 
 import pytest
 
-from dura.store.claims.settle_and_claim import Turn, take_turns
+from dura.store.claims.settle_and_claim import Turn, settle_and_claim
 from support.blocking import REQUEST, begin_wait, end_wait
 
 CLAIMS = {
     # On PostgreSQL, the first of these takes the hot path, and the second the general operation.
-    "in one statement": lambda engine: engine.database.write(take_turns, Turn(None, REQUEST)).claim,
+    "in one statement": lambda engine: engine.database.write(settle_and_claim, Turn(None, REQUEST)).claim,
     "in a transaction": lambda engine: engine.database.write(
-        lambda tx: take_turns(tx, [Turn(None, REQUEST)])[0].claim
+        lambda tx: settle_and_claim(tx, [Turn(None, REQUEST)])[0].claim
     ),
 }
 

@@ -8,7 +8,7 @@ import pytest
 from dura import DurableEngine, RetryStrategy
 from dura.base.ids import new_id
 from dura.store.operators.rerun import REPLACEMENT_INHERITS, RERUN_INHERITS
-from dura.store.spawning.insert_tasks import spawn
+from dura.store.spawning.insert_tasks import insert_for_callers
 from dura.store.spawning.new_task import NewTask, Rules
 from support.stores import Address, rows
 
@@ -38,7 +38,7 @@ def spawn_unusual(engine: DurableEngine, *, by_name: int) -> NewTask:
         by_name=by_name, limit_only_running=1, priority=5, kept_for=parent_id, meta='{"tenant": "a"}',
         defaults='{"fee": 5}',
     )  # fmt: skip
-    engine.database.write(spawn, [new])
+    engine.database.write(insert_for_callers, [new])
     return new
 
 

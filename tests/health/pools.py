@@ -6,7 +6,7 @@ from functools import partial
 
 from dura.store.claims.pool_registry import PoolFacts, register
 from dura.workers.background.pool_heartbeat import Registration
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from health.workloads import BATCH
 
 
@@ -30,7 +30,7 @@ class Pools:
         lock, held = self._engine.database.pool_lock(), ExitStack()
         held.callback(lock.release)
         workers = tuple(f"host:1:worker_{number}{lock.suffix}" for number in range(size))
-        options = WorkerOptions(engine=self._engine, handlers=self._handlers)
+        options = PoolState(engine=self._engine, handlers=self._handlers)
         registration = Registration(options, workers, lock.suffix)
         registration.start()
         pool = Pool(workers=workers, facts=registration._facts, lock=held)

@@ -7,7 +7,7 @@ from typing import Final
 from dura import DurableEngine
 from dura.base.ids import new_ids
 from dura.engine import new_task
-from dura.store.spawning.insert_tasks import spawn
+from dura.store.spawning.insert_tasks import insert_for_callers
 
 COUNTS: Final = {"one": 1, "two": 2}
 """By key."""
@@ -27,7 +27,9 @@ def spawn_limited(
         available_after=delay,
         max_attempts=100,
     )
-    engine.database.write(spawn, [new._replace(limit_key=key or None, limit_count=COUNTS.get(key or ""))])
+    engine.database.write(
+        insert_for_callers, [new._replace(limit_key=key or None, limit_count=COUNTS.get(key or ""))]
+    )
     return new.task_id
 
 

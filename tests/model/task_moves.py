@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from dura import ClaimedTask, EngineError, InvalidValue, NotStorable
 from dura.base.ids import new_ids
 from dura.engine import new_task
-from dura.store.spawning.insert_tasks import spawn
+from dura.store.spawning.insert_tasks import insert_for_callers
 from model import tasks
 from model.choices import SPAWNS, VALUES, WANTED, Who, callers
 from model.rows import Run, Task
@@ -59,7 +59,7 @@ class TaskMoves(SideBySide):
                 with database.transaction():
                     return ending([self.engine.spawn_task(**each) for each in wanted])
             with closing(own_connection(self.path)) as own, own:
-                return ending(database.write_on(own, lambda tx: spawn(tx, [new])[0]))
+                return ending(database.write_on(own, lambda tx: insert_for_callers(tx, [new])[0]))
 
         def rules() -> None:
             tasks.check_keys(self.store, wanted)

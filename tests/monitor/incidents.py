@@ -122,7 +122,7 @@ class Shop:
 
     def start_pool(self, workers=4, queues=None):
         stop, before = threading.Event(), len(self.look().pools)
-        options = start_pools.worker_options(
+        options = start_pools.new_pool_state(
             self.app,
             stop_event=stop,
             concurrency=5,

@@ -69,7 +69,7 @@ def test_the_notice_has_a_filter_for_its_tasks_and_no_ids_in_its_advice(engine, 
         ids.insert(0, engine.spawn_task(name="transfer", params={}).task_id)
         for step in ("first", "second"):
             new = NewDiscrepancy(DiscrepancyKind.ANSWER, step, "{}")
-            engine.database.write(partial(discrepancies.note, task_id=ids[0], new=new))
+            engine.database.write(partial(discrepancies.record, task_id=ids[0], new=new))
         clock.advance(1)
     sound = engine.spawn_task(name="transfer", params={}).task_id
     [notice] = notices(engine)

@@ -14,7 +14,7 @@ from dura.records import Want
 from dura.records.monitor.pools import lost_lately
 from dura.store.claims import pool_registry
 from dura.workers.background.pool_heartbeat import Registration
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from support.clocks import ManualClock
 from support.pools import seen
 from support.waiting import wait_until
@@ -26,7 +26,7 @@ class Process:
     def __init__(self, engine: DurableEngine, pid: int, *, locks: bool = True) -> None:
         self.engine, self.pid = engine, pid
         self.lock = engine.database.pool_lock() if locks else None
-        self.options = WorkerOptions(engine=engine, handlers={"job": print})
+        self.options = PoolState(engine=engine, handlers={"job": print})
         self.registration = Registration(self.options, [f"w{pid}"], self.lock.suffix if self.lock else "")
         self.registration._facts = self.registration._facts._replace(host="web", pid=pid)
         self.registration.start()

@@ -14,7 +14,7 @@ from dura.monitor.problems import worker_problems
 from dura.monitor.problems.collect import problems, with_verdict
 from dura.records import Want
 from dura.workers.background.pool_heartbeat import Registration
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from support.clocks import ManualClock
 from support.pools import seen
 
@@ -46,7 +46,7 @@ def start(
     app = Dura("unused.db", name=name)
     app.use(engine)
     app.task(function)
-    options = WorkerOptions(engine=engine, handlers=app.handlers(), queues=[queue])
+    options = PoolState(engine=engine, handlers=app.handlers(), queues=[queue])
     registration = Registration(options, [f"w{pid}"], "")
     registration._facts = registration._facts._replace(host="web", pid=pid)
     registration.renew()

@@ -12,7 +12,7 @@ from dura import DurableEngine, RetryStrategy, WorkflowSuspended
 from dura.errors import InvalidValue
 from dura.monitor import Monitor
 from dura.records import TASK_SORTS, TaskDetail, TaskPage, TaskQuery, TaskRow, Want
-from dura.store.claims.fencing import note_activity
+from dura.store.claims.fencing import record_activity
 from monitor import monitored
 from monitor.monitored import park
 from support.claims import claim, started
@@ -443,7 +443,7 @@ def test_the_page_of_an_ended_task_reads_no_queues(engine: DurableEngine, monito
 def test_a_step_that_finished_after_its_pools_last_report_is_not_in_progress(engine, monitor):
     task = started(engine)
     report = json.dumps({"claim": task.claim_token, "steps": [{"name": "load"}, {"name": "scale"}]})
-    engine.database.write(lambda tx: note_activity(tx, task.run_id, task.claim_token, report))
+    engine.database.write(lambda tx: record_activity(tx, task.run_id, task.claim_token, report))
     engine.checkpoint(task_id=task.task_id, step_name="load", fn=dict, owner_run_id=task.run_id)
     detail = monitor.snapshot(Want(task_id=task.task_id)).task
     assert [step.step_name for step in detail.in_progress] == ["scale"]
@@ -453,6 +453,6 @@ def test_a_field_of_a_wrong_type_in_a_pools_report_is_left_out(engine, monitor):
     task = started(engine)
     steps = [{"name": "load", "attempt": "2", "attempts": 3, "sleeps": 60}]
     report = json.dumps({"claim": task.claim_token, "steps": steps})
-    engine.database.write(lambda tx: note_activity(tx, task.run_id, task.claim_token, report))
+    engine.database.write(lambda tx: record_activity(tx, task.run_id, task.claim_token, report))
     [step] = monitor.snapshot(Want(task_id=task.task_id)).task.in_progress
     assert (step.attempt, step.attempts, step.sleep_seconds) == (None, 3, 60)

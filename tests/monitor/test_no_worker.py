@@ -11,7 +11,7 @@ from dura.monitor.problems.collect import problems, verdict, with_verdict
 from dura.records import Snapshot, Want
 from dura.store.claims.pool_registry import SILENT_SECONDS
 from dura.workers.background.pool_heartbeat import Registration
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from support.claims import claim
 from support.clocks import ManualClock
 from support.pools import seen
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.core
 
 def register(engine: DurableEngine, worker: str, *queues: str, task: str = "job") -> Registration:
     """A pool without a lock, which is dead once it has been silent for long enough."""
-    options = WorkerOptions(engine=engine, handlers={task: print}, queues=queues or None)
+    options = PoolState(engine=engine, handlers={task: print}, queues=queues or None)
     registration = Registration(options, [worker], "")
     registration.renew()
     return registration
@@ -156,7 +156,7 @@ def test_the_stop_of_the_only_pool_of_a_queue_or_a_name_is_a_notice_at_first(
 
 
 def test_a_pool_that_drains_is_no_alarm_for_two_minutes(engine: DurableEngine, clock: ManualClock) -> None:
-    options = WorkerOptions(engine=engine, handlers={"job": print})
+    options = PoolState(engine=engine, handlers={"job": print})
     registration = Registration(options, ["a"], "")
     options.stop_event.set()
     registration.renew()

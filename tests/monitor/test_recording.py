@@ -16,7 +16,7 @@ from dura.records import Want
 from dura.store.statistics import time_series
 from dura.workers.background.periodic_jobs import Recorder
 from dura.workers.background.pool_heartbeat import Registration
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from support.claims import claim
 from support.pools import seen
 from support.sandboxes import sandbox_on
@@ -67,7 +67,7 @@ class Site:
 @contextmanager
 def registered_pool(engine):
     """A pool that lives and serves `mail`, and whose work the test does."""
-    options = WorkerOptions(engine=engine, handlers={"mail": print}, stop_event=Event())
+    options = PoolState(engine=engine, handlers={"mail": print}, stop_event=Event())
     lock = engine.database.pool_lock()
     try:
         Registration(options, ["worker"], lock.suffix).start()

@@ -60,7 +60,7 @@ def test_leases_are_renewed_while_all_other_connections_are_taken(path):
         assert done.wait(60)
 
     handle, shares = job.spawn(), app.engine.database._pool.shares
-    options = start_pools.worker_options(
+    options = start_pools.new_pool_state(
         app, stop_event=(stop := threading.Event()), concurrency=1, claim_timeout_secs=2
     )
     thread = threading.Thread(target=prepare_pool(options, 1, handle_signals=False))

@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dura import DurableEngine
 from dura.db.settlement import Settlement
 from dura.store.claims.claim_runs import ClaimRequest
-from dura.store.claims.settle_and_claim import Turn, take_turns
+from dura.store.claims.settle_and_claim import Turn, settle_and_claim
 from model.families import PARTS, Program
 from support.claims import claim
 from support.stores import rows
@@ -24,6 +24,6 @@ def test_a_parent_wakes_when_its_last_children_end_at_the_same_time(engine: Dura
     with ThreadPoolExecutor() as threads, engine.database.transaction():
         for other in others:
             engine.complete_run(run_id=other.run_id, claim_token=other.claim_token, result=1)
-        taken = threads.submit(engine.database.write, take_turns, turn)
+        taken = threads.submit(engine.database.write, settle_and_claim, turn)
         wait_until(lambda: taken.done() or rows(path, "SELECT 1 FROM pg_locks WHERE NOT granted"))
     assert taken.result().claim is not None

@@ -25,7 +25,7 @@ from dura.monitor.lists.tasks.tasks import StepTotals
 from dura.records import Want
 from dura.records.step_outcomes import Stored
 from dura.store.claims.claim_runs import ClaimRequest
-from dura.store.claims.settle_and_claim import Turn, take_turns
+from dura.store.claims.settle_and_claim import Turn, settle_and_claim
 from dura.store.waits.wake_runs import wake_waiting
 from model.families import QUESTIONS, Program
 from postgres import bulk_rows
@@ -117,7 +117,7 @@ def work(engine: DurableEngine, clock: ManualClock) -> None:
     # Not by a pool, which would close the connection at its end.
     request = ClaimRequest(worker_id="w", lease_seconds=60, queues=("parts",), max_priority=None)
     done = None
-    while run := engine.database.write(take_turns, Turn(done, request)).claim:
+    while run := engine.database.write(settle_and_claim, Turn(done, request)).claim:
         done = Settlement(run.run_id, run.task_id, run.queue, run.name, run.claim_token, run.linked, "1")
     assert program.work("parents") == 1
     engine.cancel_task(parent)

@@ -102,7 +102,7 @@ def test_a_requeue_of_a_child_and_the_undoing_of_its_parent_see_each_other(
 
     def begin(tx: Transaction) -> None:
         if stop_descendants.stop_or_sleep(tx, holder):
-            stop_descendants.note_undo_begins(tx, undoing.task_id)
+            stop_descendants.record_undo_begins(tx, undoing.task_id)
             outcomes.add("undo")
 
     def undo(engine: DurableEngine) -> None:

@@ -19,7 +19,7 @@ def test_a_reserved_slot_wakes_no_worker_until_its_task_is_unlocked(engine, path
     app.use(engine)
     job = app.task(name="job", limit=Limit("crm", 1))(lambda: None)
     holder, *line = [job.spawn() for _ in range(3)]
-    keeper = SlotKeeper(start_pools.worker_options(app))
+    keeper = SlotKeeper(start_pools.new_pool_state(app))
     with closing(own_connection(path)) as own:
         app.using(own).cancel(line[0])
         holder.cancel()

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from dura.base.log import logger_of
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from dura.workers.worker import Worker
 
 
@@ -29,7 +29,7 @@ def test_a_worker_logs_a_full_disk_once_each_time_that_it_fills(engine, caplog):
                 options.stop_event.set()
 
     spawned = [engine.spawn_task(name="fill", params={}).task_id for _ in range(2)]
-    options = WorkerOptions(
+    options = PoolState(
         engine=engine, handlers={"fill": fill}, heartbeat=SimpleNamespace(beat=beat), poll_interval=0.001
     )
     Worker(options, worker_id="worker", max_priority=None).work()

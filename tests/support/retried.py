@@ -8,7 +8,7 @@ from dura.db.settlement import Settlement
 from dura.db.transaction import Transaction
 from dura.records.step_outcomes import Attempts
 from dura.store.claims import settle_and_claim
-from dura.store.claims.fencing import note_progress
+from dura.store.claims.fencing import record_progress
 from dura.store.steps import step_attempts
 from dura.store.steps.checkpoints import Holder
 from support import stalled
@@ -52,7 +52,7 @@ def fail(
     """Let a call of `flight` fail now, and its run with it."""
     reason = _fail_call(engine, task, "flight", number, error, took=took, delay=delay)
     line = f"{engine.now():%H:%M:%S} INFO asking airline {number}\n"
-    engine.database.write(lambda tx: note_progress(tx, task.run_id, None, line))
+    engine.database.write(lambda tx: record_progress(tx, task.run_id, None, line))
     settle_and_claim.settle(
         engine.database, Settlement.failure(task, json.dumps(reason | {"step": "flight"}), delay=delay)
     )

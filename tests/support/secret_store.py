@@ -4,7 +4,7 @@ import json
 from contextlib import suppress
 
 from dura import DurableEngine, WorkflowSuspended
-from dura.store.claims.fencing import note_progress
+from dura.store.claims.fencing import record_progress
 from support.claims import started
 
 SECRET = "hunter2-qX7"
@@ -23,7 +23,7 @@ def fill(engine: DurableEngine) -> str:
         "traceback": f'  File "pay.py", line 1\n    pay(token="{SECRET}")\nRefused: password={SECRET}',
     }
     said = json.dumps({"done": 1, "total": 2, "note": f"token={SECRET}", "at": engine.database.now()})
-    engine.database.write(lambda tx: note_progress(tx, failed.run_id, said, f"password={SECRET}\n"))
+    engine.database.write(lambda tx: record_progress(tx, failed.run_id, said, f"password={SECRET}\n"))
     engine.fail_run(run_id=failed.run_id, reason=reason)
     waiting = started(engine, name="approve", params={"session": {"id": SECRET}})
     with suppress(WorkflowSuspended):

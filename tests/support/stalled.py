@@ -60,7 +60,7 @@ def with_changed_question(engine: DurableEngine) -> tuple[str, Callable[[str], N
     def note(to: str) -> None:
         asked = json.dumps({"question": "Ship it?", "details": {"token": "hunter2", "to": to}})
         new = NewDiscrepancy(DiscrepancyKind.ANSWER, "ok", asked)
-        engine.database.write(partial(discrepancies.note, task_id=task_id, new=new))
+        engine.database.write(partial(discrepancies.record, task_id=task_id, new=new))
 
     task_id, _ = begin(engine, confirm)
     note("bob")

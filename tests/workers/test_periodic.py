@@ -16,7 +16,7 @@ from dura.errors import StoreBusy, StoreError
 from dura.store.statistics import recorder
 from dura.workers import leases
 from dura.workers.background import job_runner, periodic_jobs
-from dura.workers.background.job_runner import JOBS, Runner, Turn
+from dura.workers.background.job_runner import JOBS, JobFunction, Runner
 from support.clocks import ManualClock
 from support.pools import hurry
 from support.stores import Address, rows
@@ -46,7 +46,7 @@ def now(monkeypatch: pytest.MonkeyPatch) -> list[float]:
 def before_turns(monkeypatch: pytest.MonkeyPatch, call: Callable[[str], object]) -> None:
     add = Runner.add
 
-    def add_watched(runner: Runner, name: str, turn: Turn) -> None:
+    def add_watched(runner: Runner, name: str, turn: JobFunction) -> None:
         def watched() -> float | None:
             call(name)
             return turn()

@@ -13,7 +13,7 @@ from dura.store.claims import deadlines
 from dura.workers import leases
 from dura.workers.background.pool_heartbeat import Registration
 from dura.workers.leases import Leases
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from dura.workers.worker import Worker
 from support.clocks import ManualClock
 from support.stores import Address, rows
@@ -96,11 +96,11 @@ class Neighbours:
 
     def __init__(self, engine: DurableEngine, handlers: Mapping[str, Any]) -> None:
         self.engine = engine
-        self.holder = Registration(WorkerOptions(engine=engine, handlers=handlers), ["holder"], "")
+        self.holder = Registration(PoolState(engine=engine, handlers=handlers), ["holder"], "")
         self.holder.start()
         engine.spawn_task(name="job", params={})
         assert engine.claim_task(worker_id="holder", timeout_secs=120) is not None
-        self.options = WorkerOptions(engine=engine, handlers=handlers)
+        self.options = PoolState(engine=engine, handlers=handlers)
         self._request = Worker(self.options, worker_id="other", max_priority=None).request
 
     def takes_run(self) -> bool:

@@ -280,7 +280,7 @@ def supervised(app, hanging):
             reports.append(list(health.abandoned))
 
     supervision = Supervision(30, note)
-    options = start_pools.worker_options(
+    options = start_pools.new_pool_state(
         app, stop_event=stopped, poll_interval=0.02, concurrency=5, supervision=supervision
     )
     thread = threading.Thread(target=prepare_pool(options, 1, handle_signals=False))
@@ -409,13 +409,15 @@ def test_a_pool_without_a_supervisor_waits_for_a_process_that_holds_no_lock(app,
     engine.database.write(lambda tx: step_attempts.abandon(tx, holder, "call", 3600))
     settle_and_claim.return_claim(engine.database, claimed)
     with app.workers(1):
-        engine.database.write(lambda tx: step_attempts.note_death(tx, handle.task_id, "call", "host:70:"))
+        engine.database.write(lambda tx: step_attempts.record_death(tx, handle.task_id, "call", "host:70:"))
         wait_until_held_back(engine, path, clock)
         assert hanging.events == []
         if end == "the time is over":
             clock.advance(3600)
         else:
-            engine.database.write(lambda tx: step_attempts.note_death(tx, handle.task_id, "call", "host:7:"))
+            engine.database.write(
+                lambda tx: step_attempts.record_death(tx, handle.task_id, "call", "host:7:")
+            )
         assert ends(handle, clock) == "completed"
 
 

@@ -8,7 +8,7 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from dura import Context, Dura, run_worker
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from dura.workers.processes.supervisor import partition
 from dura.workers.run_handler import wrap_handler
 
@@ -48,7 +48,7 @@ def test_a_worker_runs_any_callable(engine, handler):
 
 
 def test_a_plain_handler_is_pickled_as_it_is(engine):
-    [share] = partition(WorkerOptions(engine=engine, handlers={"job": answer}), [None], 1, 0)
+    [share] = partition(PoolState(engine=engine, handlers={"job": answer}), [None], 1, 0)
     assert pickle.loads(share).handlers == {"job": answer}
 
 

@@ -32,7 +32,7 @@ from dura.store.spawning.task_rules import Declaration, Rules
 from dura.workers.background.job_runner import Runner
 from dura.workers.background.periodic_jobs import Offering
 from dura.workers.pool import prepare_pool
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 lazy from dura.app import scheduler as scheduling
 lazy from dura.workers.aio.async_store_calls import on_new_thread
 lazy from dura.workers.aio.event_loop import borrowing
@@ -76,8 +76,8 @@ def register_rules(app: Application) -> None:
         database.write(partial(task_rules.register, app=app.name, declared=declared))
 
 
-def worker_options(app: Application, **options: Any) -> WorkerOptions:
-    """Return the `WorkerOptions` for a pool that runs all tasks of the application.
+def new_pool_state(app: Application, **options: Any) -> PoolState:
+    """Return the `PoolState` for a pool that runs all tasks of the application.
 
     This also writes the queue limits and the tasks' rules to the store, so that they apply from the first claim.
     """
@@ -85,7 +85,7 @@ def worker_options(app: Application, **options: Any) -> WorkerOptions:
         raise InvalidValue(f"{app!r} has no tasks. Make some with @app.task, and import their modules.")
     handlers = _PoolHandlers(app.handlers())
     app._pools[id(handlers)] = handlers  # noqa: SLF001
-    checked = WorkerOptions(engine=app.engine, handlers=handlers, schedules=app.schedules.keys(), **options)
+    checked = PoolState(engine=app.engine, handlers=handlers, schedules=app.schedules.keys(), **options)
     for queue, concurrency in app.queue_limits.items():
         app.engine.limit_queue(queue, concurrency)
     app.register_rules()
@@ -94,11 +94,11 @@ def worker_options(app: Application, **options: Any) -> WorkerOptions:
 
 @contextmanager
 def in_background(app: Application, count: int, grace: Duration, **given: Any) -> Iterator[None]:
-    """Implement `Dura.workers`. `given` has further fields of `WorkerOptions`."""
+    """Implement `Dura.workers`. `given` has further fields of `PoolState`."""
     if is_patched_late():
         raise EngineError(f"workers in the background would freeze this process: {LATE_PATCH}")
     stop, failure = threading.Event(), []
-    options = worker_options(app, stop_event=stop, **given)
+    options = new_pool_state(app, stop_event=stop, **given)
     pool = prepare_pool(
         options, count, count_name="count", handle_signals=False, shutdown_grace_secs=_grace_seconds(grace)
     )
@@ -163,7 +163,7 @@ def run(
             f'max_memory must be a number of bytes, or a size such as "500M" or "2G", not {shown(max_memory)}'
         ) from None
     pool = prepare_pool(
-        worker_options(app, **given),
+        new_pool_state(app, **given),
         workers,
         count_name="workers",
         processes=processes,

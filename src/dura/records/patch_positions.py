@@ -10,7 +10,7 @@ from dura.errors import UNREADABLE, raised_by_dura
 from dura.values.stored_json import decode
 
 
-class Place(NamedTuple):
+class PatchPosition(NamedTuple):
     """The column `tasks.requeued_from`. Calls are known by their names."""
 
     open: Mapping[str, str | None]
@@ -22,7 +22,7 @@ class Place(NamedTuple):
     """For each call in an `except` or `finally` block: the call whose deleted failure had led there."""
 
     @classmethod
-    def read(cls, stored: str | None) -> Place | None:
+    def read(cls, stored: str | None) -> PatchPosition | None:
         """Parse the column. Return None if it is NULL or damaged."""
         try:
             begun, handled = cls(**decode(stored))

@@ -13,7 +13,7 @@ from dura.base.reserved_names import FAILURE_KEY, GROUP_KEY
 from dura.base.states import OutcomeKind, State
 from dura.errors import UNREADABLE, StepFailed, Unfit, raised_by_dura
 from dura.records.constants import NOT_STEPS
-from dura.records.patch_positions import Place
+from dura.records.patch_positions import PatchPosition
 from dura.values import json_text
 from dura.values.stored_json import decode, encode
 
@@ -245,7 +245,7 @@ class History:
 
     A renamed step is listed by its original name.
     """
-    requeued_from: Place | None = None
+    requeued_from: PatchPosition | None = None
     published: int | None = None
     """How many items the function has published between its steps; None if the task has no items at all."""
     questions: dict[str, str] = field(default_factory=dict)

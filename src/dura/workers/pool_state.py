@@ -60,7 +60,7 @@ class PoolWorker(Protocol):
     def is_free_for(self, max_priority: int | None, /) -> bool: ...
 
 
-class Loop(Protocol):
+class AsyncRunner(Protocol):
     """What a worker needs of its pool's `AsyncRuns`."""
 
     slots: Slots
@@ -111,7 +111,7 @@ class Places(Lender, Protocol):
 
 
 @dataclass(kw_only=True, eq=False)
-class WorkerOptions:
+class PoolState:
     """The settings and the state that all workers of a pool share."""
 
     engine: DurableEngine
@@ -171,7 +171,7 @@ class WorkerOptions:
         """The pool's workers that are inside `Worker.work`."""
         self.lender: Places | None = None
         """Passes the places of workers to other threads. The pool sets it before it creates its workers."""
-        self.async_runs: Loop | None = None
+        self.async_runs: AsyncRunner | None = None
         """Executes async handlers, in a pool that has a `concurrency`."""
         self.shut_out: StoreError | None = None
         """The error that has stopped the pool, if its store was moved or upgraded to a newer format."""

@@ -52,11 +52,11 @@ from dura.store.claims.deadlines import Ended
 from dura.store.claims.fencing import NO_LONGER_HELD
 from dura.store.claims.outage_retry import (
     LastingError,
-    Tries,
+    OutageRetries,
     is_final,
     is_outage,
-    may_last,
-    may_pass,
+    may_be_temporary,
+    may_recur,
 )
 from dura.store.claims.settle import give_back
 from dura.store.queries.engine_queries import is_cancelled
@@ -183,7 +183,7 @@ def process_task(
             settlement: Settlement | None = _failure(task, reason, retryable=False)
         else:
             settlement = run_handler(engine, claim, handler)
-        if settlement is not None and Settling(claim, settlement).write():
+        if settlement is not None and SettlementWriter(claim, settlement).write():
             logger.debug("%s: the outcome of task %s was stored by %s", task.name, task.task_id, worker_id)
     except BaseException:
         leave_for_next_handler(claim)  # The run may still be held, so the caller can try again.
@@ -192,14 +192,14 @@ def process_task(
     write_journals(engine)
 
 
-class Settling:
+class SettlementWriter:
     """A run's outcome that has yet to be stored. A failed write is retried without rerunning the handler."""
 
     __slots__ = ("_give_up_at", "claim", "settlement", "tries")
 
     def __init__(self, claim: Claim, settlement: Settlement) -> None:
         self.claim, self.settlement = claim, settlement
-        self.tries: Tries | None = None
+        self.tries: OutageRetries | None = None
         """The failed attempts to write the outcome, which `reconsider` records, or None if there was none."""
         self._give_up_at: float | None = None
 
@@ -214,7 +214,7 @@ class Settling:
         # Release the run's limit slot only if the handler has returned. A run that has timed out is settled
         # while its thread is still executing.
         if lost is not None and not self.claim.thread:
-            database.write(partial(wake_runs.note_return, run_id=task.run_id, token=task.claim_token))
+            database.write(partial(wake_runs.record_return, run_id=task.run_id, token=task.claim_token))
         if lost is not None:
             self.note_refusal(lost)
         return lost is None
@@ -244,7 +244,9 @@ class Settling:
                 )
                 return True
             pool = self.claim.pool
-            waits = may_pass(error) if pool is not None and not pool.is_stopping() else may_last(error)
+            waits = (
+                may_be_temporary(error) if pool is not None and not pool.is_stopping() else may_recur(error)
+            )
             if time.monotonic() > self._give_up_at and not (waits or isinstance(error, StoreMoved)):
                 raise
             return not self.reconsider(error)
@@ -268,15 +270,15 @@ class Settling:
             self.settlement, self.tries = _failure(task, reason, retryable=False), self._new_tries()
         return True
 
-    def _new_tries(self) -> Tries:
+    def _new_tries(self) -> OutageRetries:
         database, task = self.claim.database, self.claim.task
-        return Tries(database, task.run_id, task.claim_token, "its outcome")
+        return OutageRetries(database, task.run_id, task.claim_token, "its outcome")
 
 
 def settle(claim: Claim, settlement: Settlement | None) -> None:
-    """Store a run's outcome, if any, and call the final hooks. See `Settling.try_once` for retries and errors."""
+    """Store a run's outcome, if any, and call the final hooks. `SettlementWriter.try_once` handles errors."""
     if settlement is not None:
-        settling = Settling(claim, settlement)
+        settling = SettlementWriter(claim, settlement)
         while not settling.try_once():
             time.sleep(RETRY_SECONDS)
     report_end(claim)
@@ -351,11 +353,11 @@ def run_handler(
         return _failure(task, {"type": "WorkflowSuspended", "message": message})
     except KeyboardInterrupt as interrupt:
         if threading.current_thread() is not threading.main_thread():
-            return failed(claim, interrupt, may_read=True)
+            return failure_settlement(claim, interrupt, may_read=True)
         give_back_runs(engine, [task], GIVE_BACK_SECONDS)
         raise
     except BaseException as error:  # noqa: BLE001 - whatever a handler raises fails its attempt, not the worker
-        return failed(claim, error, may_read=True)
+        return failure_settlement(claim, error, may_read=True)
 
 
 def give_back_runs(
@@ -382,13 +384,13 @@ def give_back_runs(
         was_undoing = find_claim(task.run_id, task.claim_token).ending
         try:
             if have_begun:
-                fencing.note_stop(tx, task.run_id, task.claim_token)
+                fencing.record_stop(tx, task.run_id, task.claim_token)
             give_back(tx, task.run_id, task.claim_token, keeps_place=not have_begun)
             if not have_begun:
-                fencing.note_not_called(tx, task.task_id, task.claim_token)
+                fencing.record_not_called(tx, task.task_id, task.claim_token)
         except NO_LONGER_HELD as error:
             if not still_execute:
-                wake_runs.note_return(tx, task.run_id, task.claim_token)
+                wake_runs.record_return(tx, task.run_id, task.claim_token)
             return error, False
         return None, not was_undoing and is_cancelled(tx.connection, task.task_id)
 
@@ -426,7 +428,7 @@ def _report_swallowed(claim: Claim) -> None:
         )
 
 
-def failed(claim: Claim, error: BaseException, *, may_read: bool = False) -> Settlement | None:
+def failure_settlement(claim: Claim, error: BaseException, *, may_read: bool = False) -> Settlement | None:
     """Log a handler's exception, and return the run's outcome, or None if its claim has already ended.
 
     Args:

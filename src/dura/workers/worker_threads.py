@@ -35,9 +35,9 @@ from dura.db.sqlite.guards.drop_analyze_stats import forget_statistics
 from dura.db.transaction import Transaction
 from dura.errors import StoreBusy, StoreError
 from dura.records import ClaimedTask
-from dura.store.claims.crash_blame import excuse_blocking, note_shared
+from dura.store.claims.crash_blame import excuse_blocking, record_shared
 from dura.store.claims.fencing import NO_LONGER_HELD
-from dura.workers.background.job_runner import Runner, Turn
+from dura.workers.background.job_runner import JobFunction, Runner
 from dura.workers.background.periodic_jobs import (
     DeadlineWatch,
     Offering,
@@ -51,7 +51,7 @@ from dura.workers.background.progress_and_log_buffer import start_storing, stop_
 from dura.workers.background.slow_task_report import Activity
 from dura.workers.leases import end_leases_of_dead_pools
 from dura.workers.lending import Lending
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from dura.workers.processes.exit_despite_threads import abandon_threads
 from dura.workers.processes.log_setup import stop_logger
 from dura.workers.processes.stop_signals import SignalCounter
@@ -100,12 +100,19 @@ def preload() -> None:
 class WorkerThreads:
     """The workers of one pool in this process. `jobs` may already hold an application's periodic jobs."""
 
-    def __init__(self, options: WorkerOptions, jobs: Runner, grace: float) -> None:
-        self._options, self._database, self._jobs, self._grace = options, options.engine.database, jobs, grace
+    def __init__(self, pool_state: PoolState, jobs: Runner, grace: float) -> None:
+        self._pool_state, self._database, self._jobs, self._grace = (
+            pool_state,
+            pool_state.engine.database,
+            jobs,
+            grace,
+        )
         self._pid, self._lock = os.getpid(), Lock()
         self._threads: dict[Worker, threading.Thread] = {}
         """Other threads read this dict, so it is replaced and never changed."""
-        self._lending = options.lender = Lending(options, lambda worker: self._start(worker.successor()))
+        self._lending = pool_state.lender = Lending(
+            pool_state, lambda worker: self._start(worker.successor())
+        )
 
     def run(self, priorities: Sequence[int | None], signals: SignalCounter, lock: PoolLock) -> None:
         """Run a worker with each highest priority on a thread, until the pool is told to stop. Then drain them.
@@ -115,70 +122,70 @@ class WorkerThreads:
         Raises:
             SystemExit: A second stop signal arrived.
         """
-        options, database, jobs = self._options, self._database, self._jobs
+        pool_state, database, jobs = self._pool_state, self._database, self._jobs
         earlier = set(threading.enumerate())
         # The ids end with the lock's suffix, so that other processes can check whether this pool is alive.
         ids = [default_worker_id(f"worker_{number}") + lock.suffix for number in range(len(priorities))]
-        async_runs = None if options.concurrency is None else self._add_loop()
+        async_runs = None if pool_state.concurrency is None else self._add_loop()
         registration, claimer = self._add_jobs(ids, lock.suffix, async_runs), None
-        database.work_signals.append(options.signal)
+        database.work_signals.append(pool_state.signal)
         try:
             registration.start()
             for worker_id, max_priority in zip(ids, priorities, strict=True):
-                self._start(Worker(options, worker_id=worker_id, max_priority=max_priority))
-            if async_runs is not None and 0 < len(options.async_names) < len(options.runnable_names):
+                self._start(Worker(pool_state, worker_id=worker_id, max_priority=max_priority))
+            if async_runs is not None and 0 < len(pool_state.async_names) < len(pool_state.runnable_names):
                 claimer = new_thread("dura-async-claims", async_runs.claims.work)
                 claimer.start()
             jobs.start()
             logger.info("%d workers on %s", len(ids), database.path)
-            self.watch(lambda: options.stop_event.is_set() or signals.poll_count() > 0)
-            options.stop()
+            self.watch(lambda: pool_state.stop_event.is_set() or signals.poll_count() > 0)
+            pool_state.stop()
             deadline = time.monotonic() + self._grace
             if claimer is not None:
                 claimer.join(GIVE_BACK_SECONDS)  # The drain has to see a run that is being claimed.
-            with database.reconnecting_until(options.stop_event.is_set), database.keeping_leases():
+            with database.reconnecting_until(pool_state.stop_event.is_set), database.keeping_leases():
                 has_finished = self._drain(signals)
             self._leave_behind(earlier, deadline, None if has_finished else GIVE_BACK_SECONDS)
         except BaseException:
             # A second signal, Ctrl-C in an application that handles signals itself, or a thread that cannot start.
-            options.stop()
+            pool_state.stop()
             self._leave_behind(earlier, time.monotonic(), _HURRIED_GIVE_BACK_SECONDS)
             raise
         finally:
             self._lending.close()
-            database.work_signals.remove(options.signal)
+            database.work_signals.remove(pool_state.signal)
             if async_runs is not None:
                 async_runs.close()
             for wait in database.at_pool_end:
                 wait()
             stop_storing(self)
-            with database.reconnecting_until(options.stop_event.is_set):
-                write_journals(options.engine)
+            with database.reconnecting_until(pool_state.stop_event.is_set):
+                write_journals(pool_state.engine)
             jobs.close()
             registration.stop(_HURRIED_GIVE_BACK_SECONDS if signals.poll_count() > 1 else STOP_SECONDS)
             # Keep the pool's lock while any task code still runs. Tasks that wait for an abandoned call treat its
             # release as proof that the process has ended.
-            if not (self._is_busy() or (options.supervision and options.supervision.abandoned)):
+            if not (self._is_busy() or (pool_state.supervision and pool_state.supervision.abandoned)):
                 lock.release()
-            options.engine.close()
+            pool_state.engine.close()
 
     def run_one(self, worker_id: str, max_priority: int | None) -> None:
         """Run a single worker on the calling thread until the pool is told to stop, and the jobs on another one."""
-        options, ended = self._options, threading.Event()
+        pool_state, ended = self._pool_state, threading.Event()
         watcher = new_thread("dura-pool", self._watch_one, worker_id, ended)
 
         def end() -> None:
             ended.set()
             self._lending.close()
             if self._is_busy():
-                options.stop_event.set()
+                pool_state.stop_event.set()
             with suppress(ValueError):
-                self._database.work_signals.remove(options.signal)
+                self._database.work_signals.remove(pool_state.signal)
 
         try:
-            self._database.work_signals.append(options.signal)
+            self._database.work_signals.append(pool_state.signal)
             watcher.start()
-            Worker(options, worker_id=worker_id, max_priority=max_priority).work()
+            Worker(pool_state, worker_id=worker_id, max_priority=max_priority).work()
             while successors := self._alive():
                 successors[0].join()
         except BaseException:
@@ -191,27 +198,27 @@ class WorkerThreads:
             raise
         end()
         watcher.join()
-        write_journals(options.engine)
-        options.engine.close()
+        write_journals(pool_state.engine)
+        pool_state.engine.close()
 
     def watch(self, stopped: Callable[[], bool]) -> None:
         """Run the main loop of the pool until `stopped` returns true.
 
         The loop wakes an idle worker when another process may have queued work, and runs the periodic jobs.
         """
-        options, database, trouble, has_news = self._options, self._database, "", False
+        pool_state, database, trouble, has_news = self._pool_state, self._database, "", False
         with (
             database.reconnecting_until(stopped),
             database.keeping_leases(),
-            database.watcher(options.pace) as watcher,
+            database.watcher(pool_state.pace) as watcher,
         ):
             while not stopped():
                 try:
                     if watcher.wait(_STOP_CHECK_SECONDS):
-                        has_news |= watcher.may_have_work(options.queues) or options.note_commit()
-                    if has_news and not options.is_saturated():
+                        has_news |= watcher.may_have_work(pool_state.queues) or pool_state.note_commit()
+                    if has_news and not pool_state.is_saturated():
                         has_news = False
-                        options.signal.notify()
+                        pool_state.signal.notify()
                     trouble = ""
                 except StoreBusy:
                     pass
@@ -221,8 +228,8 @@ class WorkerThreads:
                         logger.warning("cannot check for tasks that other processes have queued: %s", error)
                     time.sleep(_STOP_CHECK_SECONDS)
                 self._jobs.run_due()
-        options.signal.notify_all()
-        options.engine.close()
+        pool_state.signal.notify_all()
+        pool_state.engine.close()
         self._jobs.begin_drain()
 
     def give_back(self, patience: float = GIVE_BACK_SECONDS) -> None:
@@ -243,18 +250,18 @@ class WorkerThreads:
                 # Wait for a claim that is being made.
                 if worker.claim_lock.acquire(timeout=left()):
                     worker.claim_lock.release()
-            if tasks := self._options.held(self._threads):
+            if tasks := self._pool_state.held(self._threads):
                 with self._database.reconnecting_until(lambda: not left()):
                     tasks = self._without_crashes(tasks, left())
-                    give_back_runs(self._options.engine, tasks, left(), still_execute=True)
+                    give_back_runs(self._pool_state.engine, tasks, left(), still_execute=True)
         finally:
             signal.signal(signal.SIGINT, signal.SIG_DFL if before is None else before)
 
     def _add_loop(self) -> AsyncRuns:
         """Add what the pool of an application has besides: async runs, renewed leases, and the tasks' logs."""
-        async_runs = self._options.async_runs = AsyncRuns(self._options)
-        self._jobs.add("run watch", RunWatch(self._options, async_runs).turn)
-        self._jobs.add("lease renewal", self._options.leases.renew)
+        async_runs = self._pool_state.async_runs = AsyncRuns(self._pool_state)
+        self._jobs.add("run watch", RunWatch(self._pool_state, async_runs).turn)
+        self._jobs.add("lease renewal", self._pool_state.leases.renew)
         start_storing(self)
         return async_runs
 
@@ -262,23 +269,23 @@ class WorkerThreads:
         self, ids: Sequence[str], lock_suffix: str, async_runs: AsyncRuns | None = None
     ) -> Registration:
         """Add the periodic jobs of every pool. Return its `Registration`, which the caller must start and stop."""
-        options, engine, after = self._options, self._options.engine, ""
-        registration = Registration(options, ids, lock_suffix)
+        pool_state, engine, after = self._pool_state, self._pool_state.engine, ""
+        registration = Registration(pool_state, ids, lock_suffix)
 
         def take_over() -> None:
             nonlocal after
             after = end_leases_of_dead_pools(engine, after)
 
-        turns: dict[str, Turn] = {
-            "move check": options.stop_if_shut_out,
-            "slow steps": Activity(options).turn,
+        turns: dict[str, JobFunction] = {
+            "move check": pool_state.stop_if_shut_out,
+            "slow steps": Activity(pool_state).turn,
             "journals": partial(write_journals, engine),
             "registration": lambda: registration.renew(None if async_runs is None else async_runs.blockage()),
-            "offering": Offering(engine, frozenset(options.runnable_names)).turn,
-            "deadline watch": DeadlineWatch(engine, options.handlers, options.leases).turn,
-            "slot keeper": SlotKeeper(options).turn,
+            "offering": Offering(engine, frozenset(pool_state.runnable_names)).turn,
+            "deadline watch": DeadlineWatch(engine, pool_state.handlers, pool_state.leases).turn,
+            "slot keeper": SlotKeeper(pool_state).turn,
             "takeover": take_over,
-            "waker": Waker(options).turn,
+            "waker": Waker(pool_state).turn,
             "recorder": Recorder(engine).turn,
             "statistics": partial(forget_statistics, engine.database),
             "write-ahead log": engine.database.shorten_log,
@@ -303,18 +310,18 @@ class WorkerThreads:
             return list(filter(methodcaller("is_alive"), self._threads.values()))
 
     def _is_busy(self) -> bool:
-        return bool(self._alive() or self._options.held(()))
+        return bool(self._alive() or self._pool_state.held(()))
 
     def _watch_one(self, worker_id: str, ended: threading.Event) -> None:
         """Register a single worker as a pool, and run its periodic jobs until it has ended."""
-        options, database = self._options, self._database
+        pool_state, database = self._pool_state, self._database
         # Take no pool lock on PostgreSQL: each lock needs a connection, and a program may call `run_worker` on
         # many threads.
         lock = None if is_server(database.path) else database.pool_lock()
         registration = self._add_jobs([worker_id], "" if lock is None else lock.suffix)
         try:
             registration.start()
-            self.watch(lambda: ended.is_set() or options.stop_event.is_set())
+            self.watch(lambda: ended.is_set() or pool_state.stop_event.is_set())
             deadline = time.monotonic() + self._grace
             with database.reconnecting_until(ended.is_set):
                 while not ended.wait(_STOP_CHECK_SECONDS):
@@ -326,7 +333,7 @@ class WorkerThreads:
             registration.stop()
             if lock is not None:
                 lock.release()
-            options.engine.close()
+            pool_state.engine.close()
 
     def _drain(self, signals: SignalCounter) -> bool:
         """Wait until all threads and async runs have ended, or the grace period is over. Return whether they have.
@@ -334,11 +341,11 @@ class WorkerThreads:
         Raises:
             SystemExit: A second stop signal arrived.
         """
-        own, began = self._options.supervision, time.monotonic()
+        own, began = self._pool_state.supervision, time.monotonic()
         deadline, report_at = began + self._grace, began
         who = "the workers" if own is None else f"the workers of process {self._pid}"
         while self._is_busy():
-            now, tasks = time.monotonic(), self._options.held(self._threads)
+            now, tasks = time.monotonic(), self._pool_state.held(self._threads)
             end = deadline if own is None else max(deadline, own.overtime_until)
             if now >= end and self._lending.close():
                 deadline = end = now + _INTERRUPT_SECONDS
@@ -377,13 +384,13 @@ class WorkerThreads:
         if has_had_others:  # Another task may have leaked the memory, and ended since.
             with suppress(StoreError):
                 self._database.write(
-                    lambda tx: note_shared(tx, [task.run_id for task in tasks]), patience=GIVE_BACK_SECONDS
+                    lambda tx: record_shared(tx, [task.run_id for task in tasks]), patience=GIVE_BACK_SECONDS
                 )
         os._exit(1)
 
     def _leave_behind(self, earlier: set[threading.Thread], deadline: float, patience: float | None) -> None:
         """Prepare the process's exit. `patience` is for `give_back`, or None if all runs have finished."""
-        for claim in self._options.executing.copy():
+        for claim in self._pool_state.executing.copy():
             claim.has_outlived_pool = True  # It stores nothing more once Python starts to exit.
         abandon_threads(earlier, deadline, unfinished=patience is not None)
         if patience is not None:
@@ -396,7 +403,7 @@ class WorkerThreads:
 
         Those stay claimed, so the exit of the process counts as a crash for them.
         """
-        supervision = self._options.supervision
+        supervision = self._pool_state.supervision
         overdue = [task for task in tasks if supervision is not None and supervision.ignores_timeout(task)]
 
         def unexcused(tx: Transaction) -> list[str]:
@@ -408,7 +415,7 @@ class WorkerThreads:
             if (
                 found and len(overdue) > 1
             ):  # Any of them may have kept the others from noticing their timeouts.
-                note_shared(tx, found)
+                record_shared(tx, found)
             return found
 
         crashed = [task.run_id for task in overdue]

@@ -15,7 +15,7 @@ from dura.store.queries.engine_queries import has_ended_in
 from dura.workers.background import periodic_jobs
 from dura.workers.background.periodic_jobs import DeadlineWatch
 from dura.workers.background.pool_heartbeat import Registration
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from support.claims import claim
 from support.clocks import ManualClock
 from support.kinds import both_kinds, task_of
@@ -56,7 +56,7 @@ def end_pool(engine: DurableEngine) -> None:
 def registered(app: Dura) -> Iterator[None]:
     """A pool that lives, but takes no turns."""
     lock = app.engine.database.pool_lock()
-    registration = Registration(WorkerOptions(engine=app.engine, handlers=app.handlers()), ["w"], lock.suffix)
+    registration = Registration(PoolState(engine=app.engine, handlers=app.handlers()), ["w"], lock.suffix)
     try:
         wait_until(lambda: registration.start() or deadlines.names_of_living_pools(app.engine.database))
         yield

@@ -8,7 +8,7 @@ from itertools import product
 import pytest
 
 from dura import AsyncContext, Context, GiveUp
-from dura.app.execution.execution import Way
+from dura.app.execution.execution import StopKind
 from dura.app.replay.replay import Stop
 from dura.errors import Unfit
 from dura.store.claims.claim import claim_of, current
@@ -17,11 +17,11 @@ from support.stores import rows
 from support.waiting import wait_until
 
 ENDS = {
-    Way.WRITTEN: lambda end, why: end.stop(),
-    Way.RESUME: lambda end, why: end.pause(),
-    Way.DEFER: lambda end, why: end.leave_to_others(Unfit(why)),
-    Way.RETRY: lambda end, why: end.fail_attempt(OSError(why), attempts=5),
-    Way.FAIL: lambda end, why: end.fail_for_good(OSError(why)),
+    StopKind.WRITTEN: lambda end, why: end.stop(),
+    StopKind.RESUME: lambda end, why: end.pause(),
+    StopKind.DEFER: lambda end, why: end.leave_to_others(Unfit(why)),
+    StopKind.RETRY: lambda end, why: end.fail_attempt(OSError(why), attempts=5),
+    StopKind.FAIL: lambda end, why: end.fail_for_good(OSError(why)),
 }
 
 
@@ -55,26 +55,26 @@ def test_three_facts_decide_whether_a_task_fails_asks_or_undoes(app, facts):
     assert settlement.asks == (facts == (True, False, True))
 
 
-@pytest.mark.parametrize("second", Way)
-@pytest.mark.parametrize("first", Way)
+@pytest.mark.parametrize("second", StopKind)
+@pytest.mark.parametrize("first", StopKind)
 def test_the_first_end_counts(app, caplog, first, second):
     settlement, is_deferred, error = execute(
         app, lambda end: (ENDS[first](end, "the first"), ENDS[second](end, "the second"))
     )
-    assert is_deferred == (first is Way.DEFER)
-    assert (error and str(error)) == ("the first" if first is Way.FAIL else None)
+    assert is_deferred == (first is StopKind.DEFER)
+    assert (error and str(error)) == ("the first" if first is StopKind.FAIL else None)
     assert "the second" not in caplog.text
-    if first in (Way.RETRY, Way.FAIL):
+    if first in (StopKind.RETRY, StopKind.FAIL):
         assert json.loads(settlement.reason)["message"] == "the first"
-        assert (settlement.retryable, settlement.asks) == (first is Way.RETRY, True)
-    elif first is Way.RESUME:
+        assert (settlement.retryable, settlement.asks) == (first is StopKind.RETRY, True)
+    elif first is StopKind.RESUME:
         assert settlement.interrupted
     else:
         assert settlement is None
 
 
 @pytest.mark.parametrize("is_first", [False, True])
-@pytest.mark.parametrize("way", Way)
+@pytest.mark.parametrize("way", StopKind)
 def test_the_deadline_wins_over_any_other_end(app, way, is_first):
     calls = [lambda end: ENDS[way](end, "another end"), lambda end: end.fail_late(in_step=True)]
     settlement, is_deferred, error = execute(

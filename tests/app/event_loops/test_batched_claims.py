@@ -17,7 +17,7 @@ from dura.store.claims.claim import claim_of
 from dura.store.claims.settle_and_claim import Turn, claimed_task
 from dura.workers.aio.async_runs import AsyncRuns
 from dura.workers.aio.async_store_calls import StoreCalls
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from dura.workers.worker import Worker, default_worker_id
 from support.pools import hurry
 from support.stores import rows
@@ -197,7 +197,7 @@ def test_a_successor_is_given_back_only_if_its_answer_is_lost(backlog, engine, p
         if not tokens:
             tokens.append(requests[0].result.claim.claim_token)
             workers[0].note_unknown_claim()  # As after an earlier answer that was lost.
-            workers[0]._options.signal.notify()
+            workers[0]._pool_state.signal.notify()
             wait_until(lambda: may_answer.is_set() or held_tokens() != tokens)
             if is_lost:
                 requests[0].error = CommitUnknown("no answer", path=str(path))
@@ -218,7 +218,7 @@ def test_a_successor_is_given_back_only_if_its_answer_is_lost(backlog, engine, p
 
 @pytest.mark.parametrize("mishap", ["another answer is lost", "the store is busy"])
 def test_a_worker_looks_for_unreceived_claims_again(engine, path, monkeypatch, mishap):
-    options = WorkerOptions(engine=engine, handlers={})
+    options = PoolState(engine=engine, handlers={})
     worker, looks = Worker(options, worker_id=default_worker_id("w"), max_priority=None), []
 
     def look(connection, worker_id):
@@ -242,7 +242,7 @@ def test_a_worker_leaves_a_claim_that_is_on_its_way_to_another_pool_with_its_id(
     handlers = {"job": lambda *_: stop.set()}
     first, second = (
         Worker(
-            WorkerOptions(engine=engine, handlers=handlers, stop_event=stop),
+            PoolState(engine=engine, handlers=handlers, stop_event=stop),
             worker_id=same_id,
             max_priority=None,
         )
@@ -280,7 +280,7 @@ def test_a_server_gets_the_writes_of_many_runs_in_halves(engine, monkeypatch, sl
 
 
 def test_a_commit_without_new_work_is_signalled_only_beside_an_ordinary_run(engine):
-    options = WorkerOptions(engine=engine, handlers={})
+    options = PoolState(engine=engine, handlers={})
     options.workers.add(worker := Worker(options, worker_id="w", max_priority=None))
     engine.spawn_task(name="job", params=None)
     task = engine.claim_task(worker_id="w")

@@ -8,7 +8,7 @@ import pytest
 
 from dura import AsyncContext
 from dura.errors import CommitUnknown
-from dura.store.claims.settle_and_claim import take_turns
+from dura.store.claims.settle_and_claim import settle_and_claim
 from support.pools import hurry
 from support.waiting import wait_until
 
@@ -84,7 +84,7 @@ def test_a_run_that_was_claimed_without_a_reply_does_not_wait_for_its_lease(real
 
     def lose_replies(operation, *args, **options):
         reply = write(operation, *args, **options)
-        if operation is take_turns and reply.claim and len(lost) < losses:
+        if operation is settle_and_claim and reply.claim and len(lost) < losses:
             lost.append(reply)
             raise CommitUnknown("no answer", path=str(path))
         return reply

@@ -75,7 +75,7 @@ class Site:
     @contextmanager
     def hanging(self, supervision: Supervision | None = None) -> Iterator[None]:
         """Run a pool, in which the first call hangs."""
-        options = start_pools.worker_options(
+        options = start_pools.new_pool_state(
             self._app, stop_event=self.stop, poll_interval=0.02, concurrency=5, supervision=supervision
         )
         pool = threading.Thread(
@@ -101,7 +101,7 @@ def held(app: Dura) -> list[concurrency_limits.HeldSlot]:
 
 
 def look_as_another_pool(app: Dura) -> None:
-    SlotKeeper(start_pools.worker_options(app)).turn()
+    SlotKeeper(start_pools.new_pool_state(app)).turn()
 
 
 @pytest.mark.parametrize("kind", ["ordinary", "context", "async"])
@@ -179,7 +179,7 @@ def test_the_slot_is_free_when_the_process_has_ended(app: Dura, engine: DurableE
 
 def test_a_worker_with_an_id_of_its_own_holds_the_slot_too(app: Dura, engine: DurableEngine) -> None:
     site = Site(app)
-    Registration(start_pools.worker_options(app), ["mine é"], "").renew()
+    Registration(start_pools.new_pool_state(app), ["mine é"], "").renew()
     old, new = site.publish.spawn(1), site.publish.spawn(2)
     task = claim(engine, worker_id="mine é")
     old.cancel()

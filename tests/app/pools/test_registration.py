@@ -20,7 +20,7 @@ from dura.records import PoolRow, Want
 from dura.store.claims import pool_registry
 from dura.values.json_schema import check_answer
 from dura.workers.background.pool_heartbeat import Registration
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from support.clocks import ManualClock
 from support.pools import hurry, seen
 from support.stores import Address, refusing, rows
@@ -64,9 +64,7 @@ def listed(engine: DurableEngine) -> list[str]:
 
 def without_lock(engine: DurableEngine, queue: str = "default") -> Registration:
     """A pool behind PgBouncer."""
-    registration = Registration(
-        WorkerOptions(engine=engine, handlers={"job": print}, queues=[queue]), ["w"], ""
-    )
+    registration = Registration(PoolState(engine=engine, handlers={"job": print}, queues=[queue]), ["w"], "")
     registration.renew()
     return registration
 
@@ -137,7 +135,7 @@ def test_a_pool_with_a_lock_writes_only_if_its_row_is_lost(
     engine: DurableEngine, clock: ManualClock, path: Address
 ) -> None:
     lock = engine.database.pool_lock()
-    registration = Registration(WorkerOptions(engine=engine, handlers={"job": print}), ["w"], lock.suffix)
+    registration = Registration(PoolState(engine=engine, handlers={"job": print}), ["w"], lock.suffix)
     try:
         registration.start()
         before, [pool] = rows(path, "SELECT * FROM dura_pools"), registered(engine)

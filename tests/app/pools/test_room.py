@@ -65,7 +65,7 @@ def test_a_pool_that_has_ignored_commits_for_lack_of_slots_notices_them_again(en
         await asyncio.to_thread(release.wait, 60)
 
     first, second = fetch.spawn(), fetch.spawn()
-    options = start_pools.worker_options(app, stop_event=threading.Event(), poll_interval=3600, concurrency=1)
+    options = start_pools.new_pool_state(app, stop_event=threading.Event(), poll_interval=3600, concurrency=1)
     with closing(DurableEngine(path)) as other, ThreadPoolExecutor() as threads:
         threads.submit(prepare_pool(options, 2, handle_signals=False, shutdown_grace_secs=60))
         try:

@@ -11,7 +11,7 @@ import pytest
 
 from dura import Context, Dura, DurableEngine, InvalidValue, Step, StepFailed, TaskFailed, run_worker
 from dura.workers.pool import prepare_pool
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from support import forked
 from support.clocks import ManualClock
 from support.stores import Address, plain, rows
@@ -100,7 +100,7 @@ def test_a_step_may_take_longer_than_the_lease(app: Dura, drains: bool) -> None:
         return str(rows(app.path, "SELECT claim_expires_at FROM runs WHERE state = 'running'")[0][0])
 
     handle = job.spawn()
-    options = WorkerOptions(
+    options = PoolState(
         engine=app.engine, handlers=app.handlers(), concurrency=1, stop_event=stop, claim_timeout_secs=1
     )
     run = prepare_pool(options, 1, handle_signals=False)

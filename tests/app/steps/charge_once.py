@@ -16,7 +16,7 @@ from pathlib import Path
 import dura.app.async_handler  # noqa: F401 - loaded once for all workers
 from dura import AlreadyAnswered, AsyncContext, Dura, Step
 from dura.app.execution.steps.retries import postpone
-from dura.app.execution.steps.save_outcome import keep_outcomes
+from dura.app.execution.steps.save_outcome import save_outcomes
 from dura.app.execution.steps.step_attempt import begin_once, permit_call
 from dura.app.execution.wait_calls import _look
 from dura.store.claims import crash_blame
@@ -54,7 +54,7 @@ def work(number: int, *, dies: bool) -> None:
 
         return call
 
-    for function in (begin_once, postpone, _look, permit_call, keep_outcomes):
+    for function in (begin_once, postpone, _look, permit_call, save_outcomes):
         replace_function(function, between_points(function))
 
     def charge() -> str:

@@ -20,7 +20,7 @@ from dura.store.claims.claim import Claim, claim_of
 from dura.testing import Sandbox
 from dura.workers.background import progress_and_log_buffer, slow_task_report
 from dura.workers.background.read_stack import stack_of
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from dura.workers.run_handler import run_handler
 from support.claims import started
 from support.clocks import ManualClock
@@ -243,7 +243,7 @@ def test_a_blocked_loop_names_its_task_until_it_runs_again(
 def test_a_handler_costs_a_write_when_it_hangs_and_none_while_it_moves_or_stays(
     engine: DurableEngine, clock: ManualClock, path: Address, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    options, written = WorkerOptions(engine=engine, handlers={"job": print}), list[int]()
+    options, written = PoolState(engine=engine, handlers={"job": print}), list[int]()
     watch = slow_task_report.Activity(options)
 
     def counted(claim: Claim, text: str) -> None:
@@ -282,7 +282,7 @@ def test_many_slow_runs_are_written_a_part_at_a_time(
     engine: DurableEngine, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     options, task, written = (
-        WorkerOptions(engine=engine, handlers={"job": print}),
+        PoolState(engine=engine, handlers={"job": print}),
         started(engine),
         dict[object, str](),
     )

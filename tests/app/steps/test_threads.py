@@ -11,7 +11,7 @@ import pytest
 from dura import Context, Dura, DurableEngine, Step
 from dura.testing import Sandbox
 from dura.workers.pool import prepare_pool
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from support.stores import Address, lock_out
 from support.waiting import wait_until
 
@@ -286,7 +286,7 @@ def test_a_result_is_kept_when_the_store_was_locked_for_longer_than_the_lease(
         threading.Timer(1.5, lock_out(path).close).start()
 
     handle = job.spawn()
-    options = WorkerOptions(
+    options = PoolState(
         engine=app.engine, handlers=app.handlers(), concurrency=1, stop_event=stop, claim_timeout_secs=0.2
     )
     run = prepare_pool(options, 1, handle_signals=False)

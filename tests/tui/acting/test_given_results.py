@@ -8,7 +8,7 @@ from dura import Context, DurableEngine
 from dura.base.store_address import without_password
 from dura.base.text.shell_quoting import quoted
 from dura.workers.background.pool_heartbeat import Registration
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from support import stalled
 from support.clocks import ManualClock
 from support.stores import Address, rows
@@ -60,7 +60,7 @@ async def test_the_debug_command_names_the_application_once_a_pool_has_registere
         await pilot.press("d")
         await until(pilot, lambda: pilot.app.clipboard == f"dura replay MODULE:APP {rest}")
         monkeypatch.setattr(sys.modules[__name__], "shop", app, raising=False)
-        Registration(WorkerOptions(engine=engine, handlers=app.handlers()), ["w"], "").renew()
+        Registration(PoolState(engine=engine, handlers=app.handlers()), ["w"], "").renew()
         await until(pilot, lambda: view(pilot).shown_task().app)
         await pilot.press("d")
         await until(pilot, lambda: pilot.app.clipboard == f"dura replay {__name__}:shop {rest}")

@@ -7,7 +7,7 @@ import pytest
 from dura import ClaimedTask, DurableEngine
 from dura.monitor import Monitor
 from dura.records import Want
-from dura.store.claims.fencing import MAX_LOG_CHARS, note_progress
+from dura.store.claims.fencing import MAX_LOG_CHARS, record_progress
 from dura_tui.views.task_page import DetailView
 from dura_tui.widgets.live_table import LiveTable
 from monitor.monitored import finish_step
@@ -23,7 +23,7 @@ def note(engine: DurableEngine, task: ClaimedTask, log: str = "", done: int | No
     """Write what a run says, as a pool does."""
     progress = {"done": done, "total": 3000, "note": "reading prices", "at": engine.database.now()}
     said = None if done is None else json.dumps(progress)
-    engine.database.write(lambda tx: note_progress(tx, task.run_id, said, log))
+    engine.database.write(lambda tx: record_progress(tx, task.run_id, said, log))
 
 
 def begin(engine: DurableEngine, name: str = "load", steps: tuple[str, ...] = ()) -> ClaimedTask:
@@ -167,7 +167,7 @@ async def test_a_task_that_says_nothing_has_no_line_for_it(
 )
 def test_damaged_progress_is_not_shown(path: Address, engine: DurableEngine, progress: str) -> None:
     task = begin(engine)
-    engine.database.write(lambda tx: note_progress(tx, task.run_id, progress, ""))
+    engine.database.write(lambda tx: record_progress(tx, task.run_id, progress, ""))
     with Monitor(path, redaction=None) as monitor:
         detail = monitor.snapshot(Want(task_id=task.task_id)).task
     assert detail is not None

@@ -206,7 +206,7 @@ class Reader:
         engine, pool = self._app.engine, run.claim.pool
         try:
             with engine.database.reconnecting_until(lambda: True):
-                if pool is None or not (pool.is_full() if run.loop else pool.seconds_to_stay() == 0):
+                if pool is None or not (pool.is_full() if run.loop else pool.seconds_to_wait_in_place() == 0):
                     return  # The pool has a free worker, or has nothing for the reader's worker to do.
                 info = engine.database.read(partial(full_info, task_id=self._task_id))
                 long_ago = engine.now() - timedelta(seconds=_HINT_SECONDS)

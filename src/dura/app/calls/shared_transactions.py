@@ -43,10 +43,10 @@ from dura.errors import InvalidValue, TransactionError, shown
 from dura.parsing.durations import Duration
 from dura.records import FullTaskInfo, OpenQuestion
 from dura.records.step_outcomes import Stored
-from dura.store.claims.claim import once
+from dura.store.claims.claim import with_replay_keys
 from dura.store.operators.task_with_run import Seen
 from dura.store.queries.task_info import full_info
-from dura.store.spawning.insert_tasks import spawn
+from dura.store.spawning.insert_tasks import insert_for_callers
 from dura.store.undo import cancel as cancelling
 from dura.store.waits import events
 from dura.store.waits.messages import send
@@ -135,12 +135,12 @@ class Writer:
         with AroundSpawn(task.definition.app.hooks, meta_of(run)) as hooks:
             new = hooks.begin(task.new(args, kwargs))
             if parent is None:
-                [new] = once([new])
+                [new] = with_replay_keys([new])
                 if refuse := self._app.engine._refuse_tests:  # noqa: SLF001
                     refuse()
             else:
                 new = new._replace(parent_id=parent[0].task_id, parent_step=parent[1])
-            [[ref]], reused_keys = self._write(lambda tx: (spawn(tx, [[new]]), tx.reused_keys))
+            [[ref]], reused_keys = self._write(lambda tx: (insert_for_callers(tx, [[new]]), tx.reused_keys))
             if reused_keys:  # Warn now, since dura does not see the commit of the application's connection.
                 self._app.engine.database.note_reused_keys(reused_keys)
                 self._app.engine.database.log_warnings()
@@ -433,4 +433,4 @@ def _in_transaction(run: Execution, step: StepCall, /, *args: Any, **kwargs: Any
         outcome = Stored(encode(result, f"the result of step {step.name!r} of task {run.task_id}"))
         return outcome, transaction._children  # noqa: SLF001
 
-    return save_outcome.keep_with_changes(run, step, call)
+    return save_outcome.save_with_changes(run, step, call)

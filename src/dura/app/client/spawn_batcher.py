@@ -29,7 +29,7 @@ from dura.db.transaction import Transaction
 from dura.db.write_queue import WriteRequest
 from dura.errors import CommitUnknown, StoreBusy
 from dura.records import TaskRef
-from dura.store.spawning.insert_tasks import place
+from dura.store.spawning.insert_tasks import insert_tasks
 from dura.store.spawning.new_task import NewTask
 
 type Prepare = Callable[[], tuple[Backend, NewTask] | Handle[Any]]
@@ -138,7 +138,7 @@ class _Batch:
             try:
                 if call.prepared is not None:
                     database, new = call.prepared
-                    taker = call.variables.run(database.write, place, new)
+                    taker = call.variables.run(database.write, insert_tasks, new)
                     self._ended.append((call, handle_of(call.definition, new, taker)))
                 elif isinstance(prepared := call.variables.run(call.prepare), tuple):
                     call.prepared = prepared
@@ -174,7 +174,7 @@ class _Batch:
 
 
 def _place_all(tx: Transaction, batches: Sequence[Sequence[NewTask]]) -> list[list[TaskRef | None]]:
-    return [place(tx, tasks) for tasks in batches]
+    return [insert_tasks(tx, tasks) for tasks in batches]
 
 
 def _take_all[T](items: deque[T]) -> list[T]:

@@ -39,7 +39,7 @@ from dura.store.claims.crash_blame import (
     Deaths,
     deaths_of,
     lost_by,
-    note_trial,
+    record_trial,
 )
 from dura.store.claims.fencing import renew_lease
 from dura.store.scheduling.rate_limits import Demand
@@ -138,7 +138,7 @@ _told: Final[deque[tuple[str, int]]] = deque(maxlen=1_000)
 """The (run id, number of crashes) pairs that were recently warned of, so that the warning is not repeated."""
 
 
-class Admission:
+class Preconditions:
     """Makes the checks before one run's function is called, and loads the function's arguments."""
 
     __slots__ = ("_args", "_checks", "_demand", "_kwargs", "_rules", "_run", "_stored_defaults")
@@ -167,22 +167,22 @@ class Admission:
         has_other_defaults = claim.defaults != (own_defaults or "")
         self._stored_defaults: dict[str, Any] = {}
         """The task's stored defaults, unless they are those of this code."""
-        self._checks: tuple[tuple[object, Callable[[Admission], None], bool], ...] = (
-            (history.patched_by, Admission._leave_to_newer, True),
-            (UNDO_QUESTION in history.waits, Admission._wait_for_answer, True),
+        self._checks: tuple[tuple[object, Callable[[Preconditions], None], bool], ...] = (
+            (history.patched_by, Preconditions._leave_to_newer, True),
+            (UNDO_QUESTION in history.waits, Preconditions._wait_for_answer, True),
             # This check comes before the arguments are read, since reading them may kill the process.
-            (crashes, Admission._admit_suspect, True),
-            (not claim.fresh, Admission._check_bookkeeping, False),
-            (has_other_defaults, Admission._read_defaults, False),
-            (True, Admission._read_arguments, False),
-            (works and has_other_defaults, Admission._keep_defaults, True),
-            (lacks_rules, Admission._fill_in, True),
-            (works and (claim.deadline_at or lacks_rules), Admission._check_deadline, False),
-            (works and may_lack_limit, Admission._follow_limit, True),
+            (crashes, Preconditions._admit_suspect, True),
+            (not claim.fresh, Preconditions._check_bookkeeping, False),
+            (has_other_defaults, Preconditions._read_defaults, False),
+            (True, Preconditions._read_arguments, False),
+            (works and has_other_defaults, Preconditions._keep_defaults, True),
+            (lacks_rules, Preconditions._fill_in, True),
+            (works and (claim.deadline_at or lacks_rules), Preconditions._check_deadline, False),
+            (works and may_lack_limit, Preconditions._follow_limit, True),
             # This check comes before the rate, since it may be repeated each second.
-            (works and BETWEEN_STEPS in history.attempts, Admission._wait_for_timed_out_call, True),
-            (works and task.rate, Admission._wait_for_rate, True),
-            (not (task.takes_context or claim.fresh), Admission._begin_again, True),
+            (works and BETWEEN_STEPS in history.attempts, Preconditions._wait_for_timed_out_call, True),
+            (works and task.rate, Preconditions._wait_for_rate, True),
+            (not (task.takes_context or claim.fresh), Preconditions._begin_again, True),
         )
         """The checks, in order. Each row holds whether the check applies to this run, its method, and whether
         it waits for the store.
@@ -283,7 +283,7 @@ class Admission:
             since = _enter(run, trial)
         if since is None:
             if allowed is not None:
-                run.write(partial(note_trial, run_id=run.holder.run_id, token=run.holder.token))
+                run.write(partial(record_trial, run_id=run.holder.run_id, token=run.holder.token))
             if not run.collects_undos and (told := (task.run_id, deaths.in_a_row)) not in _told:
                 _told.append(told)
                 logger.warning(

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from dura.app.execution.execution import Execution, ends_run
-from dura.app.execution.failures.to_settlement import note_unreached
+from dura.app.execution.failures.to_settlement import record_unreached
 from dura.app.execution.spawn_calls import recorded
 from dura.app.replay.replay import SKIP, Stop
 from dura.base.clock import FOREVER, seconds_between, system_clock
@@ -92,7 +92,7 @@ def resolve_or_park(
         return run.dry.resolve_waits(wanted, parks=parks)
     found = _look(run, wanted, parks, until, first_only=first_only)
     if found.parked:
-        note_unreached(run)
+        record_unreached(run)
         raise run.stop()
     return found
 
@@ -209,8 +209,8 @@ def _look(
         if found.parked:
             if run.definition.takes_context and run.replay.ending is None:
                 # A cancellation or a deadline needs to know that the stored undo steps are complete.
-                step_attempts.note_owed(tx, run.task_id, run.replay.owed())
-            task_history.note_unreached_waits(tx, run.task_id, run.replay.unreached_waits())
+                step_attempts.record_owed(tx, run.task_id, run.replay.owed())
+            task_history.record_unreached_waits(tx, run.task_id, run.replay.unreached_waits())
         is_held_up = found.parked or not found.outcomes
         if may_be_finishing and is_held_up and cancel.cancel_if_finishing(tx, run.task_id):
             return found if found.parked else None
@@ -242,7 +242,7 @@ def _stay_or_park(run: Execution, wanted: Sequence[Wait]) -> Look:
     is_long = len(replay.history.outcomes) + len(replay.finished) >= _LONG_HISTORY
     if pool is not None and is_long:
         with suppress(StoreError):  # The write below gets the same error, and handles it.
-            seconds = pool.seconds_to_stay()
+            seconds = pool.seconds_to_wait_in_place()
     if pool is None or not seconds or not all(_may_end_within(each, seconds) for each in wanted):
         return run.alone(resolve_or_park, run, wanted)
     first = run.alone(partial(resolve_or_park, run, wanted, parks=None))
@@ -251,7 +251,7 @@ def _stay_or_park(run: Execution, wanted: Sequence[Wait]) -> Look:
     with suppress(StoreError):
         if first.due_at != FOREVER:
             seconds = min(seconds, seconds_between(run.database.now(), first.due_at))
-        pool.stay(seconds, partial(_is_stay_over, run, left.copy(), first.due_at))
+        pool.wait_in_place(seconds, partial(_is_stay_over, run, left.copy(), first.due_at))
     last = run.alone(resolve_or_park, run, left)
     return last._replace(outcomes=first.outcomes | last.outcomes)
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dura.errors import EventTimeout, StepFailed, TaskFailed, context_of
 
 
-class Handlers:
+class ExceptBlocks:
     """Records which failure each call of a run was made to handle. It is created when the first call fails."""
 
     def __init__(self) -> None:

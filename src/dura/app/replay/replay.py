@@ -23,10 +23,10 @@ from typing import Final
 lazy from ast import literal_eval
 
 from dura.app.definitions.step_options import StepCall, Undo, called_twice
-from dura.app.replay.except_blocks import Handlers
+from dura.app.replay.except_blocks import ExceptBlocks
 from dura.app.replay.placeholders import Placeholder
-from dura.app.replay.requeued_calls import _MAX_OPEN_CALLS, Requeued
-from dura.app.replay.undo_registrations import Registrations
+from dura.app.replay.requeued_calls import _MAX_OPEN_CALLS, RequeuedCalls
+from dura.app.replay.undo_registrations import UndoRegistrations
 from dura.base.reserved_names import RATE_STEP, next_result_step
 from dura.base.runtime.lazy_attribute import on_first_use
 from dura.base.states import OutcomeKind
@@ -195,9 +195,11 @@ class Replay:
 
         A call is new if no earlier run had begun it.
         """
-        self._requeued = None if history.requeued_from is None else Requeued(history, history.requeued_from)
-        self._handlers: Handlers | None = None
-        self.registrations: Registrations | None = None
+        self._requeued = (
+            None if history.requeued_from is None else RequeuedCalls(history, history.requeued_from)
+        )
+        self._handlers: ExceptBlocks | None = None
+        self.registrations: UndoRegistrations | None = None
         """What the store has yet to learn about the undo steps. It is None until the function registers one."""
         self.has_late_result = False
         """Whether a call has finished after the execution had ended, so that the function could not act on it."""
@@ -482,13 +484,13 @@ class Replay:
                 self._note_passing(step, kind, moves_on=is_new)
 
     def _note_passing(self, step: str, kind: str | None, *, moves_on: bool) -> None:
-        """Tell `Handlers` if the call `step` has failed, and tell `Requeued` that the call has ended.
+        """Tell `ExceptBlocks` if the call `step` has failed, and tell `RequeuedCalls` that the call has ended.
 
         `moves_on` says whether this outcome shows that the function has gone on to other work, beyond the
         calls that a requeue made it repeat.
         """
         if has_failed := kind in _RAISING:
-            self._handlers = self._handlers or Handlers()
+            self._handlers = self._handlers or ExceptBlocks()
             self._handlers.latest_failure = step
         if self._requeued is not None:
             self._requeued.note(
@@ -641,7 +643,7 @@ class Replay:
             self._exits.add(undo.step)
         if self.skipping is None or self._is_owed(undo, self.skipping):
             self._undos[undo.step] = undo
-            self.registrations = self.registrations or Registrations(self.history)
+            self.registrations = self.registrations or UndoRegistrations(self.history)
             self.registrations.add(undo.step, UndoKind.ON_EXIT if is_exit else UndoKind.ON_FAILURE)
         if self.has_all_undos():
             raise Stop

@@ -5,7 +5,7 @@ from itertools import chain, islice
 from typing import Final
 
 from dura.base.states import OutcomeKind
-from dura.records.patch_positions import Place
+from dura.records.patch_positions import PatchPosition
 from dura.records.step_outcomes import (
     History,
 )
@@ -14,18 +14,18 @@ _MAX_OPEN_CALLS: Final = 20
 """Maximum number of unfinished calls whose names are stored in `Owed.open`."""
 
 
-class Requeued:
+class RequeuedCalls:
     """Tracks which requeued calls one run has repeated, and which calls it should still reach.
 
     `ctx.patched` reads from the order of the stored outcomes whether an earlier run got further than this
     one. A requeue disturbs that order. If `sms` failed and `mail` then succeeded, and the requeue deletes the
     outcome of `sms`, the new outcome of `sms` is stored after that of `mail`.
 
-    `Place.open` therefore maps each call that was left without an outcome (a "requeued call") to the outcome
+    `PatchPosition.open` therefore maps each call that was left without an outcome (a "requeued call") to the outcome
     before it. A "position" is an index into `History.outcomes`; a requeued call has that of its predecessor.
     """
 
-    def __init__(self, history: History, place: Place) -> None:
+    def __init__(self, history: History, place: PatchPosition) -> None:
         self._history, self._place = history, place
         self._positions: dict[str | None, int] = {step: at for at, step in enumerate(history.outcomes)}
         self._passed: int | None = None

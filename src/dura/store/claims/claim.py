@@ -99,10 +99,10 @@ class Pool(Protocol):
     def event_loop(self) -> asyncio.AbstractEventLoop | None:
         """Return the event loop for the pool's async runs, or None if the pool cannot have one."""
 
-    def seconds_to_stay(self) -> float:
+    def seconds_to_wait_in_place(self) -> float:
         """Return how many seconds a sync run may hold its worker while it waits; 0 if the pool needs the worker."""
 
-    def stay(self, seconds: float, is_over: Callable[[], bool]) -> None:
+    def wait_in_place(self, seconds: float, is_over: Callable[[], bool]) -> None:
         """Block the worker for at most `seconds`, until `is_over()` is true or the pool needs the worker.
 
         `is_over` is called after commits.
@@ -443,7 +443,7 @@ Libraries replace that method, in which case the next claim checks it again.
 """
 
 
-def remember(task: ClaimedTask, row: ClaimRow, version: int) -> None:
+def register_claim(task: ClaimedTask, row: ClaimRow, version: int) -> None:
     """Create the `Claim` that this process has just made.
 
     `version` is the claims version from before its commit.
@@ -529,7 +529,7 @@ def stop_if_cut_off() -> None:
             raise SystemExit(CUT_OFF)  # A plain handler has no run to pause.
 
 
-def once(tasks: list[NewTask]) -> list[NewTask]:
+def with_replay_keys(tasks: list[NewTask]) -> list[NewTask]:
     """Return the tasks with idempotency keys, so that a replay of the calling task does not spawn them again.
 
     Outside an `@app.task` function, the tasks are returned unchanged.

@@ -179,7 +179,7 @@ def deaths_of(connection: Connection, run_id: str) -> Deaths:
     return deaths
 
 
-def note_trial(tx: Transaction, run_id: str, token: int) -> None:
+def record_trial(tx: Transaction, run_id: str, token: int) -> None:
     """Record that a run suspected of killing its process starts executing, so that a crash is blamed on it.
 
     A suspect that is only claimed, and waits for another suspect, is not blamed for the other's crash.
@@ -200,9 +200,9 @@ def excuse_blocking(tx: Transaction, run_id: str, token: int | None) -> bool:
     return before.blocked < MAX_BLOCKED_PROCESSES
 
 
-def note_deaths(tx: Transaction, leases: Sequence[ExpiredLease]) -> dict[str, int]:
+def record_deaths(tx: Transaction, leases: Sequence[ExpiredLease]) -> dict[str, int]:
     """Record a lost process for each expired lease, and return the total crashes of each run not excused."""
-    _note_neighbours(tx, [lease.run_id for lease in leases])
+    _record_neighbours(tx, [lease.run_id for lease in leases])
     crashes = {}
     for lease in leases:
         before = deaths_of(tx.connection, lease.run_id)
@@ -219,7 +219,7 @@ def note_deaths(tx: Transaction, leases: Sequence[ExpiredLease]) -> dict[str, in
     return crashes
 
 
-def note_shared(tx: Transaction, run_ids: Sequence[str]) -> None:
+def record_shared(tx: Transaction, run_ids: Sequence[str]) -> None:
     """Record that these running runs shared their process with other runs, so none is blamed as the only one."""
     busy = tx.lock_free_runs(run_ids)
     tx.executemany(
@@ -228,7 +228,7 @@ def note_shared(tx: Transaction, run_ids: Sequence[str]) -> None:
     )
 
 
-def _note_neighbours(tx: Transaction, run_ids: Sequence[str]) -> None:
+def _record_neighbours(tx: Transaction, run_ids: Sequence[str]) -> None:
     """Mark all runs that share a process with one of `run_ids` as not having been alone.
 
     The leases of a dead process expire at different times, so its last run would otherwise seem alone.
@@ -244,7 +244,7 @@ def _note_neighbours(tx: Transaction, run_ids: Sequence[str]) -> None:
         by_process[pool_number(worker) or worker.rpartition(":")[0]][run_id] = bool(is_marked)
     shared = [runs for runs in by_process.values() if len(runs) > 1 and not runs.keys().isdisjoint(run_ids)]
     if unmarked := [run_id for runs in shared for run_id, is_marked in runs.items() if not is_marked]:
-        note_shared(tx, unmarked)
+        record_shared(tx, unmarked)
 
 
 def _write(tx: Transaction, run_id: str, deaths: Deaths) -> None:

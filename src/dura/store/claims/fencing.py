@@ -129,7 +129,7 @@ def next_renewal(expires_at: str, seconds: float) -> str:
     return add_seconds(expires_at, (_RENEWAL_PART - 1) * seconds)
 
 
-def note_stop(tx: Transaction, run_id: str, token: int | None) -> None:
+def record_stop(tx: Transaction, run_id: str, token: int | None) -> None:
     """Record that the stop of its worker has cut a run short, if the claim is still held."""
     tx.lock_runs([run_id])
     tx.execute(
@@ -142,12 +142,12 @@ def note_stop(tx: Transaction, run_id: str, token: int | None) -> None:
     )
 
 
-def note_unreached(tx: Transaction, run_id: str, token: int, steps: str | None) -> None:
+def record_unreached(tx: Transaction, run_id: str, token: int, steps: str | None) -> None:
     """Store the finished steps (JSON) that the run's function no longer calls."""
     tx.execute("UPDATE runs SET unreached = ? WHERE run_id = ? AND claim_token = ?", (steps, run_id, token))
 
 
-def note_progress(tx: Transaction, run_id: str, progress: str | None, lines: str) -> None:
+def record_progress(tx: Transaction, run_id: str, progress: str | None, lines: str) -> None:
     """Store a run's progress (JSON) and append `lines` to its log, of which only the end is kept."""
     tx.lock_runs([run_id])
     tx.execute(
@@ -163,7 +163,7 @@ def note_progress(tx: Transaction, run_id: str, progress: str | None, lines: str
     )
 
 
-def note_activity(tx: Transaction, run_id: str, token: int | None, activity: str) -> None:
+def record_activity(tx: Transaction, run_id: str, token: int | None, activity: str) -> None:
     """Store the slow steps that a run is executing (JSON, or empty for none), unless it was claimed again."""
     tx.lock_runs([run_id])
     tx.execute(
@@ -187,7 +187,7 @@ def is_first_claim(connection: Connection, task_id: str, token: int | None) -> b
     return bool(connection.execute(sql, (task_id, token)).fetchall())
 
 
-def note_not_called(tx: Transaction, task_id: str, token: int | None) -> bool:
+def record_not_called(tx: Transaction, task_id: str, token: int | None) -> bool:
     """Record that a live claim ends without having called the task's function.
 
     Returns True if no earlier claim has called the function either.

@@ -34,7 +34,7 @@ class LastingError(NotStorable):
     """The same write failed repeatedly while other writes succeeded."""
 
 
-def may_last(error: BaseException) -> bool:
+def may_recur(error: BaseException) -> bool:
     """Return whether an error may be caused by the write itself, and so may recur on every retry.
 
     A locked store or a full disk does not count.
@@ -42,9 +42,9 @@ def may_last(error: BaseException) -> bool:
     return isinstance(error, RefusedError) or (isinstance(error, StoreError) and error.disconnected)
 
 
-def may_pass(error: StoreError) -> bool:
+def may_be_temporary(error: StoreError) -> bool:
     """Return whether a write that has failed with this error may succeed if it is simply tried again later."""
-    return error.is_full or isinstance(error, StoreBusy | CommitUnknown) or may_last(error)
+    return error.is_full or isinstance(error, StoreBusy | CommitUnknown) or may_recur(error)
 
 
 def is_final(error: BaseException) -> bool:
@@ -79,7 +79,7 @@ def is_outage(database: Backend, error: BaseException, run_id: str, progress: ob
     return True
 
 
-class Tries:
+class OutageRetries:
     """Retries one write of a claimed run, and gives up if only this write keeps failing."""
 
     def __init__(self, database: Backend, run_id: str, token: int | None, what: str) -> None:
@@ -94,7 +94,7 @@ class Tries:
         Raises:
             LastingError: The write has failed too often while test writes succeeded.
         """
-        if not may_last(error):
+        if not may_recur(error):
             return False
         try:
             with suppress(*NO_LONGER_HELD):  # A lost claim also shows that the store responds.

@@ -158,7 +158,7 @@ def register(tx: Transaction, pool: PoolFacts, *, stopped: bool = False) -> None
         tx.execute(_REGISTER, (*pool, tx.now, stopped_at))
 
 
-def note_stop(tx: Transaction, host: str, pids: Sequence[int]) -> None:
+def record_stop(tx: Transaction, host: str, pids: Sequence[int]) -> None:
     """Record that the pools in these supervised processes were asked to stop."""
     tx.lock_name("dura_pools")
     tx.executemany(

@@ -27,7 +27,7 @@ from dura.db.write_queue import WriteRequest
 from dura.records.step_outcomes import Stored
 from dura.store.claims import claim_runs
 from dura.store.claims.claim_runs import ClaimRequest, ClaimRow, kind_of
-from dura.store.claims.settle_and_claim import Turn, TurnResult, take_turns
+from dura.store.claims.settle_and_claim import Turn, TurnResult, settle_and_claim
 from dura.store.steps.checkpoints import Result, keep_all
 from dura.store.waits.streams import append_all
 from dura.store.waits.wake_runs import LIMITED
@@ -39,7 +39,7 @@ _UNLESS_LOST: Final = f" WHERE NOT EXISTS ({failover.LOST_STEPS})"
 
 def _frees_slot(request: WriteRequest[Any]) -> bool:
     """Whether a request settles the run of a task with a limit."""
-    done = request.argument.settlement if request.operation is take_turns else None
+    done = request.argument.settlement if request.operation is settle_and_claim else None
     return done is not None and done.linked == LIMITED
 
 
@@ -90,7 +90,7 @@ def _take_turns(tx: Transaction, turns: Sequence[Turn]) -> list[TurnResult]:
     # This query is sent with the first exchange. It saves four round trips that would otherwise be made while
     # holding the locks of limit keys.
     due = tx.execute("SELECT is_anything_due(COALESCE(?, time_text(clock_timestamp())))", (tx.given_now,))
-    return take_turns(tx, checked, _claim, lambda: not due.fetchone()[0])
+    return settle_and_claim(tx, checked, _claim, lambda: not due.fetchone()[0])
 
 
 def _claim(tx: Transaction, requests: Sequence[ClaimRequest]) -> list[ClaimRow]:
@@ -133,8 +133,8 @@ def _claims(answer: str, requests: Sequence[ClaimRequest]) -> tuple[list[ClaimRo
 
 
 OPERATIONS: Final = Operations(
-    in_one_statement={take_turns: _send_turns, keep_all: _send_results},
-    replaced={take_turns: _take_turns},
+    in_one_statement={settle_and_claim: _send_turns, keep_all: _send_results},
+    replaced={settle_and_claim: _take_turns},
     frees_slot=_frees_slot,
     idempotent=keep_all,
     appends_items=append_all,

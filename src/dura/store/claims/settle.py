@@ -32,15 +32,15 @@ from dura.db.transaction import RetryIndividually, Transaction
 from dura.errors import raised_by_dura
 from dura.records.step_outcomes import SQL_ENDING_CLAIM, Ending
 from dura.retry import UNREADABLE_STRATEGY_DELAY, deferral_seconds, next_delay
-from dura.store.claims.fencing import RUN_BY_ID, note_not_called, note_stop, require_held
+from dura.store.claims.fencing import RUN_BY_ID, record_not_called, record_stop, require_held
 from dura.store.queries.engine_queries import readable
 from dura.store.scheduling.concurrency_limits import SLOT_TO_GIVE_UP, free_slots, leave_line, take_slot
 from dura.store.spawning.spawn_notifications import report_failure
-from dura.store.steps.discrepancies import HAS_UNREAD, note_unread
+from dura.store.steps.discrepancies import HAS_UNREAD, record_unread
 from dura.store.steps.failure_reasons import columns_of
-from dura.store.undo.descendants import finishes_for, note_reactions
+from dura.store.undo.descendants import finishes_for, record_reactions
 from dura.store.undo.undo_question import ask
-from dura.store.waits.saved_sleeps import note_sleeps
+from dura.store.waits.saved_sleeps import record_sleeps
 from dura.store.waits.wake_runs import (
     LIMITED,
     Run,
@@ -113,7 +113,7 @@ def complete_all(tx: Transaction, settlements: Sequence[Settlement]) -> None:
         if not tx.changes(_COMPLETE_TASK, tasks[0]):
             _return_cancelled(tx, special.run_id, undone=special.undone)
             return
-        note_unread(tx, special.task_id, special.name)
+        record_unread(tx, special.task_id, special.name)
     # A task that others wait for has a row in `waits`.
     may_be_awaited = tx.executemany("DELETE FROM waits WHERE task_id = ?", waits).rowcount
     for done in settlements:
@@ -175,7 +175,7 @@ def fail(
         asks: Whether to ask an operator before running the undo steps.
         on_purpose: Whether the failure is a decision, such as a `GiveUp`. See `Ending.is_accident`.
         before: The run's current state. It is not `running` if the run fails permanently without a worker.
-        reactions: The calls that have handled the failure (see `descendants.note_reactions`).
+        reactions: The calls that have handled the failure (see `descendants.record_reactions`).
     """
     rules = tx.execute(_TASK_RULES, (run.task_id,)).fetchone()
     strategy, max_attempts, undoes, deadline, ends, cancelled_since, has_unread = rules
@@ -192,7 +192,7 @@ def fail(
             delay = UNREADABLE_STRATEGY_DELAY
     # From here on, a delay of None means that no attempt follows.
     if delay is None:
-        note_reactions(tx, run.task_id, reactions)
+        record_reactions(tx, run.task_id, reactions)
     may_owe = delay is None and undoes and not undone and (asks or not ends)
     if may_owe and not asks:
         undo_first(tx, run, State.RUNNING, State.FAILED, reason)
@@ -213,21 +213,21 @@ def fail(
             "UPDATE tasks SET state = 'failed', terminal_at = ?, last_attempt_run = ? WHERE task_id = ?",
             (tx.now, run.run_id, run.task_id),
         )
-        note_sleeps(tx, run.task_id)
+        record_sleeps(tx, run.task_id)
         end_waits(tx, run)
         tx.count_transition(run.queue, run.name, before, State.FAILED)
         report_failure(tx, run.task_id, run.name, reason)
         if has_unread:
-            note_unread(tx, run.task_id, run.name)
+            record_unread(tx, run.task_id, run.name)
     count_failure(tx, run.run_id)
 
 
 def fail_settled(tx: Transaction, run: Run, settlement: Settlement) -> None:
     """Fail a running run as its settlement says, or let it resume later if it was only interrupted."""
-    never_called = settlement.not_called and note_not_called(tx, run.task_id, settlement.token)
+    never_called = settlement.not_called and record_not_called(tx, run.task_id, settlement.token)
     if settlement.interrupted:
         if settlement.stopped:
-            note_stop(tx, run.run_id, settlement.token)
+            record_stop(tx, run.run_id, settlement.token)
         _pause(tx, run, settlement.delay)
         return
     # An ancestor that waits to undo has already taken the decision.
@@ -337,7 +337,7 @@ def defer(
     """
     run = require_held(tx, run_id, token)
     if not_called:
-        note_not_called(tx, run.task_id, token)
+        record_not_called(tx, run.task_id, token)
     delay = max(deferral_seconds(run.deferrals), min_seconds)
     put_to_sleep(tx, run, SleepCause.DEFERRED, add_seconds(tx.now, delay))
     tx.execute(
@@ -354,13 +354,13 @@ def cancel(tx: Transaction, run: Run, before: str) -> None:
         (tx.now, run.task_id),
     ).fetchall()
     if has_unread:
-        note_unread(tx, run.task_id, run.name)
+        record_unread(tx, run.task_id, run.name)
     tx.execute(
         "UPDATE runs SET state = 'cancelled', claim_expires_at = NULL, sleep_cause = NULL, wake_event = NULL "
         "WHERE task_id = ? AND state IN ('pending', 'running', 'sleeping')",
         (run.task_id,),
     )
-    note_sleeps(tx, run.task_id)
+    record_sleeps(tx, run.task_id)
     end_waits(tx, run)
     tx.count_transition(run.queue, run.name, before, State.CANCELLED)
 

@@ -23,7 +23,7 @@ from dura.db.transaction import Transaction, claims_version
 from dura.errors import UNREADABLE, DamagedValue, EngineError, StoreError, raised_by_dura
 from dura.records import ClaimedTask
 from dura.store.claims import claim_runs
-from dura.store.claims.claim import find_claim, is_received, remember
+from dura.store.claims.claim import find_claim, is_received, register_claim
 from dura.store.claims.claim_runs import ClaimRequest, ClaimRow, has_pending, kind_of, read_params
 from dura.store.claims.fencing import NO_LONGER_HELD, require_held
 from dura.store.claims.settle import complete, complete_all, defer, fail_settled, give_back
@@ -61,7 +61,7 @@ type ClaimAlike = Callable[[Transaction, Sequence[ClaimRequest]], list[ClaimRow]
 """The type of `claim_runs.claim`, which PostgreSQL replaces."""
 
 
-def take_turns(
+def settle_and_claim(
     tx: Transaction,
     turns: Sequence[Turn],
     claim_alike: ClaimAlike = claim_runs.claim,
@@ -113,7 +113,7 @@ def _settle_all(tx: Transaction, settlements: Sequence[Settlement | None]) -> li
             elif len(completed) == 1:
                 complete_all(tx, completed)
         except NO_LONGER_HELD as error:
-            wake_runs.note_return(tx, one.run_id, one.token)
+            wake_runs.record_return(tx, one.run_id, one.token)
             lost[number] = error
     return lost
 
@@ -142,7 +142,9 @@ def _claim_lacking(
             claims[number] = made
 
 
-def take_turn(database: Backend, turn: Turn) -> tuple[EngineError | None, ClaimedTask | None, bool]:
+def settle_and_claim_one(
+    database: Backend, turn: Turn
+) -> tuple[EngineError | None, ClaimedTask | None, bool]:
     """Settle the previous run, if there is one, and claim the next run, in one transaction.
 
     Return the error that prevented the settlement (or None), the claimed task (or None), and whether it
@@ -150,7 +152,7 @@ def take_turn(database: Backend, turn: Turn) -> tuple[EngineError | None, Claime
     """
     before = claims_version.value
     lost, claim, more = database.write(
-        take_turns, turn, undo=lambda outcome: return_claim(database, outcome.claim)
+        settle_and_claim, turn, undo=lambda outcome: return_claim(database, outcome.claim)
     )
     if claim is None:
         return lost, None, more
@@ -197,7 +199,7 @@ def claimed_task(database: Backend, claim: ClaimRow, version: int) -> ClaimedTas
     """Decode a claim into a `ClaimedTask`. Return None if this process cannot read its values.
 
     Damaged JSON fails the task. A task that is too large is deferred, since another worker may have more memory.
-    `version` is the value of `claims_version` from before the claim, which `remember` needs.
+    `version` is the value of `claims_version` from before the claim, which `register_claim` needs.
     """
     try:
         params = decode(claim.params or database.read(partial(read_params, task_id=claim.task_id)))
@@ -217,7 +219,7 @@ def claimed_task(database: Backend, claim: ClaimRow, version: int) -> ClaimedTas
         claim_token=claim.claim_token, queue=claim.queue, reclaims=claim.reclaims, deferrals=claim.deferrals,
         linked=claim.linked,
     )  # fmt: skip
-    remember(task, claim, version)
+    register_claim(task, claim, version)
     return task
 
 
@@ -344,7 +346,7 @@ _PENDING_ANYWHERE: Final = f"""
 """Checks whether any unpaused queue has a pending run, by reading only one index entry per queue."""
 
 
-def outlook(connection: Connection, now: str, queues: Sequence[str] | None) -> tuple[float | None, bool]:
+def next_due(connection: Connection, now: str, queues: Sequence[str] | None) -> tuple[float | None, bool]:
     """Return the result of `seconds_until_due`, and whether an unpaused queue in `queues` has a pending run.
 
     If `queues` is None, all queues count.

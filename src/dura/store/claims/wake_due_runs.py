@@ -20,7 +20,7 @@ from dura.db.connection import Connection
 from dura.db.statement import with_fragments
 from dura.db.transaction import Transaction
 from dura.errors import NotStorable
-from dura.store.claims.crash_blame import ExpiredLease, Spare, note_deaths
+from dura.store.claims.crash_blame import ExpiredLease, Spare, record_deaths
 from dura.store.claims.fencing import has_begun
 from dura.store.claims.settle import fail, undo_first
 from dura.store.maintenance.resumable_jobs import Chore
@@ -168,7 +168,7 @@ def reclaim_expired(tx: Transaction, spares: Iterable[Spare] = ()) -> int:
         expired = [row for row in expired if row[0] not in spared]
         leases = [lease for lease in leases if lease.run_id not in spared]
     tx.invalidates_claims |= bool(expired)
-    crashes = note_deaths(tx, leases) if leases else {}
+    crashes = record_deaths(tx, leases) if leases else {}
     left = 0
     for *facts, worker, _, _, max_reclaims in expired:
         run = Run(*facts)

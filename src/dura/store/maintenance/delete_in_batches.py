@@ -37,7 +37,7 @@ from dura.store.queries.engine_queries import UNACKNOWLEDGED, readable
 from dura.store.statistics.recorder import record
 from dura.store.statistics.time_series import REMOVED_BY_HOUR, REMOVED_LATELY, RemovedCounts
 from dura.store.steps import irreversible_steps
-lazy from dura.store.scheduling.schedules import note_failures
+lazy from dura.store.scheduling.schedules import record_failures
 
 BATCH: Final = 100
 """Number of tasks, events, rows or pages that one transaction removes, which takes one or two milliseconds."""
@@ -199,11 +199,11 @@ def remove(tx: Transaction, rows: Sequence[int], *, ended_before: str) -> int:
         if ended_before > (oldest := add_seconds(tx.now, -counted.kept_seconds)):
             _count_removed(tx, chosen, counted, oldest)
     uncount_failures_of(tx, chosen)
-    _note_scheduled_failures(tx, chosen)
+    _record_scheduled_failures(tx, chosen)
     tx.execute(f"DELETE FROM waits WHERE task_id IN ({CHOSEN})", (chosen,))  # noqa: S608 - constants
     for table in _BELONGINGS:
         if _remove_of(tx, table, CHOSEN, chosen, _MAX_DEPENDENT_ROWS) == _MAX_DEPENDENT_ROWS:
-            _note_rest(tx, table, chosen)
+            _record_rest(tx, table, chosen)
     with any_text(tx.connection):
         # Count what was removed, not what was found: a damaged index can name rows that do not exist.
         removed = tx.execute(
@@ -239,14 +239,14 @@ def erase_rows(tx: Transaction, rows: Mapping[str, int]) -> None:
     remove(tx, [*rows.values()], ended_before=tx.now)
 
 
-def note_parents(tx: Transaction, removed: Collection[str]) -> None:
+def record_parents(tx: Transaction, removed: Collection[str]) -> None:
     """Add a chore for each of these removed tasks that still has children, which any later cleanup removes."""
     sql = (
         "SELECT pick.value FROM json_each(?) pick WHERE (SELECT 1 FROM tasks t WHERE t.parent_id = "
         "pick.value LIMIT 1) IS NOT NULL"
     )
     parents = tx.execute(sql, (json.dumps(sorted(removed)),)).fetchall()
-    resumable_jobs.note(tx, Chore.FAMILY, [task_id for (task_id,) in parents])
+    resumable_jobs.record(tx, Chore.FAMILY, [task_id for (task_id,) in parents])
 
 
 def _resume(tx: Transaction, most: int) -> bool:
@@ -265,7 +265,7 @@ def _remove_children(tx: Transaction, parents: Sequence[str], most: int) -> bool
         task_id: row for row, task_id in tx.locked_rows(sql, (json.dumps(parents), most), task=ROWID_COLUMN)
     }:
         erase_rows(tx, ready)
-        note_parents(tx, ready)
+        record_parents(tx, ready)
         return True
     return resumable_jobs.finish(tx, Chore.FAMILY, parents)
 
@@ -275,11 +275,11 @@ def _remove_rate_slots(tx: Transaction, most: int) -> int:
     return tx.changes((f"DELETE FROM dura_rate_slots WHERE rowid IN ({FREE_SLOTS})"), (tx.now, most))  # noqa: S608 - a constant
 
 
-def _note_scheduled_failures(tx: Transaction, chosen: str) -> None:
+def _record_scheduled_failures(tx: Transaction, chosen: str) -> None:
     """Record in the declared schedules which of the chosen tasks have failed without anybody dealing with that."""
     rows = fetch(tx.connection, _SCHEDULED_FAILURES, (chosen,))
     for name in sorted({name for name, _, _ in rows if type(name) is str}):
-        note_failures(tx, name, {task_id: str(at) for _, task_id, at in rows})
+        record_failures(tx, name, {task_id: str(at) for _, task_id, at in rows})
 
 
 def _count_removed(tx: Transaction, chosen: str, counted: RemovedCounts, oldest: str) -> None:
@@ -319,7 +319,7 @@ def _remove_of(tx: Transaction, table: str, tasks: str, chosen: str | int, most:
     return tx.changes(removal, (chosen, most))
 
 
-def _note_rest(tx: Transaction, table: str, chosen: str) -> None:
+def _record_rest(tx: Transaction, table: str, chosen: str) -> None:
     """Add a chore for each chosen task that still has rows in `table`."""
     tx.execute(
         f"""

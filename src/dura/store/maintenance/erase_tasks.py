@@ -218,7 +218,7 @@ def _remove_members(tx: Transaction, runs: Mapping[str, str], *, with_descendant
         delete_in_batches.erase_rows(tx, ready)
         removed |= ready.keys()
     if with_descendants:
-        delete_in_batches.note_parents(tx, removed)
+        delete_in_batches.record_parents(tx, removed)
     return len(removed)
 
 

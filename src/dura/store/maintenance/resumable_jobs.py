@@ -29,7 +29,7 @@ type Batch = Callable[[Transaction, Sequence[str]], bool]
 """Does one transaction's share of the chores with these subjects, and returns whether it did anything."""
 
 
-def note(tx: Transaction, kind: Chore, subjects: Iterable[str], cursor: int = 0) -> None:
+def record(tx: Transaction, kind: Chore, subjects: Iterable[str], cursor: int = 0) -> None:
     """Add a chore for each subject, or move the cursor of the one that exists."""
     tx.executemany(
         "INSERT INTO dura_chores (kind, subject, cursor) VALUES (?, ?, ?) "

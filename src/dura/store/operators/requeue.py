@@ -17,7 +17,7 @@ from dura.db.tables.task_counters import recounting, uncount_failed_tasks
 from dura.db.transaction import Transaction
 from dura.errors import ActionRefused, TaskNotFound
 from dura.records import TaskRef
-from dura.records.patch_positions import Place
+from dura.records.patch_positions import PatchPosition
 from dura.records.step_outcomes import Ending, Entry, Owed, Provenance, of_spawn
 from dura.store.claims.settle import add_attempt, change_ending
 from dura.store.operators import action_preview, requeue_checks
@@ -27,7 +27,7 @@ from dura.store.operators.rerun import as_spawned
 from dura.store.operators.task_with_run import Seen, Task, find_as_seen, find_task, read_successor
 from dura.store.queries.engine_queries import task_info
 from dura.store.spawning import idempotency_keys
-from dura.store.spawning.insert_tasks import spawn
+from dura.store.spawning.insert_tasks import insert_for_callers
 from dura.store.steps import failure_reasons, irreversible_steps, once_steps, step_attempts
 from dura.store.steps.checkpoint_rows import write
 from dura.store.steps.discrepancies import forget_end, forget_unread, undo_steps_left
@@ -56,7 +56,7 @@ _TRACES: Final = """
 """
 
 _OUTSIDE_THE_ORDER: Final = (OutcomeKind.WRITE, OutcomeKind.TIMER, OutcomeKind.STEP_SPAWN)
-"""The kinds of outcomes by which no `Place` tells where a call was."""
+"""The kinds of outcomes by which no `PatchPosition` tells where a call was."""
 
 _PICKED: Final = "task_id IN (SELECT value FROM json_each(?))"
 
@@ -171,7 +171,7 @@ def resume_waiting(tx: Transaction, past: Past, rewind: Rewind) -> None:
         )
 
 
-def note_late_return(
+def record_late_return(
     tx: Transaction,
     task_id: str,
     row: str,
@@ -185,7 +185,7 @@ def note_late_return(
     `row` is the step's name in `dura_calls`.
     """
     task = find_task(tx, task_id)
-    if not step_attempts.note_return(tx, task_id, row, is_supervised=is_supervised):
+    if not step_attempts.record_return(tx, task_id, row, is_supervised=is_supervised):
         return
     if late.outcome is not None:
         write(tx, task_id, late.step, late.outcome, task.run.run_id, late.was, provenance=provenance)
@@ -212,7 +212,7 @@ def _replace(tx: Transaction, past: Past, ending: Ending, rewind: Rewind) -> Tas
     idempotency_keys.take_back(tx, task_id, past.task.run.name)
     new = as_spawned(tx.connection, task_id)._replace(task_id=new_id(), last_attempt_run=new_id())
     tx.execute("UPDATE tasks SET idempotency_key = NULL WHERE task_id = ?", (task_id,))
-    [[ref]] = spawn(tx, [[new]])
+    [[ref]] = insert_for_callers(tx, [[new]])
     messages.hand_over(tx, task_id, ref.task_id)
     forget_unread(tx, task_id)
     once_steps.hand_over(tx, task_id, ref.task_id)
@@ -290,7 +290,7 @@ def _forget(tx: Transaction, pasts: Sequence[Past], rewind: Rewind) -> dict[str,
         if its.has_calls or rewind.goes_back:
             irreversible_steps.before_requeue(tx, task_id, goes_back=rewind.goes_back)
         owed = step_attempts.owed(tx.connection, task_id) if its.has_calls else None
-        earlier = Place.read(its.requeued_from) or Place({}, {})
+        earlier = PatchPosition.read(its.requeued_from) or PatchPosition({}, {})
         if rewind.goes_back:
             place = _place_behind(past, dropped, earlier)
         else:
@@ -302,7 +302,7 @@ def _forget(tx: Transaction, pasts: Sequence[Past], rewind: Rewind) -> dict[str,
         is_complete = (owed is not None and owed.after == past.last_finished()) or (
             has_failed and not (its.has_calls and step_attempts.undo_steps(tx.connection, task_id))
         )
-        step_attempts.note_owed(
+        step_attempts.record_owed(
             tx, task_id, Owed(past.last_finished(without=dropped)) if is_complete else None
         )
         tx.executemany(
@@ -365,11 +365,11 @@ def _place(
     tx: Transaction,
     past: Past,
     dropped: Container[CheckpointHead],
-    earlier: Place,
+    earlier: PatchPosition,
     traces: _Traces,
     owed: Owed | None,
-) -> Place:
-    """Return a task's `Place`, which keeps the original order of its calls for `ctx.patched`."""
+) -> PatchPosition:
+    """Return a task's `PatchPosition`, which keeps the original order of its calls for `ctx.patched`."""
     deleted: dict[str, str | None] = {}
     writes: dict[str, str | None] = {}
     last = None  # The name of the latest outcome that is kept. A cancelled call counts too.
@@ -394,11 +394,11 @@ def _place(
     # A call that is requeued a second time keeps its original position.
     known = {call: deleted.get(before or "", before) for call, before in earlier.open.items()}
     handled = {call: of for call, of in failure_reasons.handled_in(past.reason).items() if of in deleted}
-    return Place(deleted | writes | unfinished | known, {**earlier.handled, **handled})
+    return PatchPosition(deleted | writes | unfinished | known, {**earlier.handled, **handled})
 
 
-def _place_behind(past: Past, dropped: Collection[CheckpointHead], earlier: Place) -> Place:
-    """Return a task's `Place` after a step back.
+def _place_behind(past: Past, dropped: Collection[CheckpointHead], earlier: PatchPosition) -> PatchPosition:
+    """Return a task's `PatchPosition` after a step back.
 
     The last remaining outcome usually shows the position. But an earlier requeue may have stored a call after the
     handlers of its own failure, which a replay passes by if the call succeeds. Such a call stays open.
@@ -408,4 +408,4 @@ def _place_behind(past: Past, dropped: Collection[CheckpointHead], earlier: Plac
     moved = {
         call: before for call, before in earlier.open.items() if call in unfinished and before in followed
     }
-    return Place(moved, {call: of for call, of in earlier.handled.items() if of in moved})
+    return PatchPosition(moved, {call: of for call, of in earlier.handled.items() if of in moved})

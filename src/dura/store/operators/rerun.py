@@ -25,7 +25,7 @@ from dura.store.operators.audit_log import Actor, record
 from dura.store.operators.outcomes_to_forget import Past, Rewind
 from dura.store.operators.task_with_run import read_task
 from dura.store.queries.engine_queries import readable
-from dura.store.spawning.insert_tasks import spawn
+from dura.store.spawning.insert_tasks import insert_for_callers
 from dura.store.spawning.new_task import RULE_COLUMNS, NewTask
 from dura.store.steps.discrepancies import undo_steps_left
 from dura.store.undo.descendants import undone_ancestors
@@ -342,7 +342,7 @@ def rerun(tx: Transaction, old: NewTask, new: NewTask, by: Actor, plan: RerunPla
     """
     task_id = old.task_id
     tx.lock_tasks([task_id, *(plan.children + plan.children_of_steps if plan else ())])
-    [[ref]] = spawn(tx, [[new._replace(**{field: getattr(old, field) for field in _FIXED})]])
+    [[ref]] = insert_for_callers(tx, [[new._replace(**{field: getattr(old, field) for field in _FIXED})]])
     if ref.created:
         # The copy gets the original's scheduled time, but does not belong to the schedule.
         tx.execute(

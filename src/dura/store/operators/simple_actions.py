@@ -20,7 +20,7 @@ from dura.store.claims.wake_due_runs import count_reclaim
 from dura.store.operators.audit_log import Actor, record, record_bulk
 from dura.store.operators.task_with_run import Seen, find_as_seen, other_claim
 from dura.store.scheduling import concurrency_limits, rate_limits
-from dura.store.spawning.insert_tasks import spawn
+from dura.store.spawning.insert_tasks import insert_for_callers
 from dura.store.spawning.new_task import NewTask
 from dura.store.steps import step_attempts
 from dura.store.steps.discrepancies import steps_with, undo_steps_left
@@ -291,7 +291,7 @@ def shortened(value: str, length: int) -> str:
 
 def spawn_audited(tx: Transaction, tasks: Sequence[NewTask], by: Actor) -> list[TaskRef]:
     """Spawn tasks, and write one audit entry that covers all newly created ones."""
-    [refs] = spawn(tx, [tasks])
+    [refs] = insert_for_callers(tx, [tasks])
     created = [ref.task_id for ref in refs if ref.created]
     if not created or by.actor is None:
         return refs

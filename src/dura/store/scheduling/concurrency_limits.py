@@ -219,7 +219,7 @@ def take_slot(tx: Transaction, task_id: str) -> None:
             "WHERE run_id = ?",
             (tx.now, task.run_id),
         )
-        _note_asleep(tx, task)
+        _record_asleep(tx, task)
 
 
 def take_slots(tx: Transaction, task_ids: Sequence[str]) -> None:
@@ -432,10 +432,10 @@ def _add_to_wait_list(tx: Transaction, task: _Pending, priority: int = 0) -> Non
         "UPDATE runs SET state = 'sleeping', sleep_cause = 'event', wake_event = ?, available_at = ? WHERE run_id = ?",
         (f"{LIMIT_EVENT}{task.key}", task.needs_slot_until or FOREVER, task.run_id),
     )
-    _note_asleep(tx, task)
+    _record_asleep(tx, task)
 
 
-def _note_asleep(tx: Transaction, task: _Pending) -> None:
+def _record_asleep(tx: Transaction, task: _Pending) -> None:
     tx.execute("UPDATE tasks SET state = 'sleeping', has_place = NULL WHERE task_id = ?", (task.task_id,))
     tx.count_transition(task.queue, task.name, State.PENDING, State.SLEEPING)
 
@@ -640,7 +640,7 @@ def is_held_slot_wanted(connection: Connection, slot: HeldSlot) -> bool:
     return bool(found.fetchall()) or bool(slot.has_skipped)
 
 
-def note_wanted(tx: Transaction, task_id: str) -> None:
+def record_wanted(tx: Transaction, task_id: str) -> None:
     """If an ended task's function still holds a slot, record that the task's schedule waits for it."""
     tx.execute(
         "UPDATE dura_slots SET has_skipped = 1 WHERE kind IN ('held', 'ancestors') AND task_id = ? AND has_skipped = 0",

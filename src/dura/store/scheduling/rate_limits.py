@@ -24,7 +24,7 @@ from dura.base.reserved_names import ANY_EVENT, RATE_EVENT, RATE_STEP, WaitKind,
 from dura.base.states import SleepCause
 from dura.db.connection import Connection
 from dura.db.transaction import Transaction
-from dura.store.claims.fencing import RUN_BY_ID, note_not_called, require_held
+from dura.store.claims.fencing import RUN_BY_ID, record_not_called, require_held
 from dura.store.claims.settle import put_to_sleep
 from dura.store.queries.engine_queries import refuse_ending
 from dura.store.steps.checkpoints import Holder
@@ -291,7 +291,7 @@ def start_or_park(tx: Transaction, holder: Holder, demand: Demand, patience: flo
         if ending is not None:
             refuse_ending(tx.connection, run.task_id)
         put_to_sleep(tx, run, SleepCause.SLEEP, min(turn.at, deadline or FOREVER), wake_event=demand.event)
-        if note_not_called(tx, run.task_id, holder.token):
+        if record_not_called(tx, run.task_id, holder.token):
             tx.execute("UPDATE runs SET started_at = NULL WHERE run_id = ?", (run.run_id,))
             tx.execute("UPDATE tasks SET first_started_at = NULL WHERE task_id = ?", (run.task_id,))
     return turn

@@ -34,7 +34,7 @@ from dura.records import TaskRef
 from dura.store.operators.audit_log import Actor, record
 from dura.store.scheduling import concurrency_limits
 from dura.store.scheduling.schedule_overlap import unfinished_task, working_task
-from dura.store.spawning.insert_tasks import spawn
+from dura.store.spawning.insert_tasks import insert_for_callers
 from dura.store.spawning.new_task import NewTask
 from dura.timing import Cron, Every, Missed, Overlap, times_to_run
 from dura.timing.zones import zone_of
@@ -333,7 +333,7 @@ def spawn_due(tx: Transaction, *names: str) -> None:
             served += _serve(tx, schedule, times_of)
 
 
-def note_failures(tx: Transaction, name: str, failed_at: Mapping[str, str]) -> None:
+def record_failures(tx: Transaction, name: str, failed_at: Mapping[str, str]) -> None:
     """Record in a schedule when its tasks have failed, by their ids, so that the warning outlasts those tasks."""
     _lock(tx, name)
     if (schedule := read(tx.connection, name)) is not None:
@@ -487,7 +487,7 @@ def _earlier_task(tx: Transaction, schedule: Schedule) -> str | None:
         return None
     task_id = (working_task if overlap == "wait" else unfinished_task)(tx.connection, schedule.name, tx.now)
     if task_id is not None:
-        concurrency_limits.note_wanted(tx, task_id)
+        concurrency_limits.record_wanted(tx, task_id)
     return task_id
 
 
@@ -518,7 +518,7 @@ def _is_stuck(tx: Transaction, schedule: Schedule) -> bool:
 def _spawn(tx: Transaction, schedule: Schedule, run: str, due: str) -> TaskRef:
     task_id, run_id = new_ids(2)
     key = schedule_key(schedule.name, run)
-    [[ref]] = spawn(
+    [[ref]] = insert_for_callers(
         tx, [[schedule.task._replace(task_id=task_id, last_attempt_run=run_id, idempotency_key=key)]]
     )
     if ref.created:

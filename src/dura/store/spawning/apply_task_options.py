@@ -19,7 +19,7 @@ from dura.base.clock import add_seconds
 from dura.base.states import State
 from dura.db.connection import Connection
 from dura.db.transaction import Transaction
-from dura.store.claims.fencing import note_not_called, require_held
+from dura.store.claims.fencing import record_not_called, require_held
 from dura.store.scheduling import concurrency_limits
 from dura.store.spawning.new_task import RULE_COLUMNS, Rules
 from dura.store.steps.checkpoints import Holder
@@ -59,7 +59,7 @@ def put_back(tx: Transaction, holder: Holder) -> None:
     """Return a run whose function was not called to its place in the queue."""
     run = require_held(tx, holder.run_id, holder.token)
     make_pending(tx, run, State.RUNNING)
-    if note_not_called(tx, run.task_id, holder.token):
+    if record_not_called(tx, run.task_id, holder.token):
         tx.execute("UPDATE runs SET started_at = NULL WHERE run_id = ?", (run.run_id,))
 
 
@@ -82,7 +82,7 @@ def fill_in(tx: Transaction, holder: Holder, rules: Rules) -> str:
         rules._asdict() | {"deadline": deadline, "task": run.task_id},
     )
     if rules.limit_key is not None:
-        note_not_called(tx, run.task_id, holder.token)
+        record_not_called(tx, run.task_id, holder.token)
         make_pending(tx, run._replace(linked=LIMITED), State.RUNNING)
         wake_undoing_ancestors(tx, run.task_id)  # The task may need their lock.
     return deadline or ""
@@ -129,6 +129,6 @@ def apply_limit(tx: Transaction, holder: Holder, rules: Rules) -> bool:
         # `linked=0` skips the handling of the task's slot, which `step_back` does.
         make_pending(tx, run._replace(linked=0), State.RUNNING)
         concurrency_limits.step_back(tx, run.task_id, key)
-    if note_not_called(tx, run.task_id, holder.token):
+    if record_not_called(tx, run.task_id, holder.token):
         tx.execute("UPDATE tasks SET first_started_at = NULL WHERE task_id = ?", (run.task_id,))
     return True

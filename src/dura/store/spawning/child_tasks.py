@@ -20,13 +20,13 @@ from dura.records import TaskRef
 from dura.records.step_outcomes import Numbered, Provenance, Stored, child_in, group_in, of_group, of_spawn
 from dura.store.claims.fencing import require_held
 from dura.store.queries.engine_queries import ENDING, group_members, refuse_ending
-from dura.store.spawning.insert_tasks import spawn
+from dura.store.spawning.insert_tasks import insert_for_callers
 from dura.store.spawning.new_task import NewTask
 from dura.store.steps import checkpoints
 from dura.store.steps.checkpoint_rows import write
 from dura.store.steps.checkpoints import Holder
 from dura.store.steps.task_history import OF_STEPS, outcomes_in
-from dura.store.undo.cancel import note_children_of_step
+from dura.store.undo.cancel import record_children_of_step
 from dura.store.undo.descendants import pass_on_finishing
 
 _TASK_ID_COLUMN: Final = 0
@@ -121,7 +121,7 @@ def spawn_children(
                 )
     if insert is None:
         tasks = [each.task._replace(parent_id=parent_id, parent_step=step) for step, each in missing.items()]
-        [refs] = spawn(tx, [tasks])
+        [refs] = insert_for_callers(tx, [tasks])
     else:
         refs = insert(tx, [each.task for each in missing.values()])
     created, ids = [], {step: child_in(step, known[step]) for step in steps if step in known}
@@ -141,7 +141,7 @@ def spawn_children(
         if ref.created and each.task.debounce_key is None:
             created.append(ref.task_id)
     if in_step:
-        note_children_of_step(tx, parent_id, created, is_undo=holder.undoing or in_exit)
+        record_children_of_step(tx, parent_id, created, is_undo=holder.undoing or in_exit)
     elif created and may_have_parent:
         pass_on_finishing(tx, parent_id, created)
     return [(step, known[step], ids[step]) for step in steps]
@@ -187,7 +187,9 @@ def continue_group(tx: Transaction, group: Group, holder: Holder, more: Sequence
 
 
 def _add(tx: Transaction, group: Group, new: Sequence[NewTask]) -> None:
-    spawn(tx, [[each._replace(parent_id=group.parent_id, parent_step=group.step) for each in new]])
+    insert_for_callers(
+        tx, [[each._replace(parent_id=group.parent_id, parent_step=group.step) for each in new]]
+    )
 
 
 def members(connection: Connection, group: Group, failed: Container[str] = ()) -> list[str]:
@@ -305,7 +307,7 @@ def mark_repeated(tx: Transaction, task_id: str, steps: Iterable[str], attempt: 
     tx.executemany(_MARK, [(attempt, task_id, step, attempt) for step in steps])
 
 
-def note_fatal(tx: Transaction, task_id: str, steps: Iterable[str]) -> None:
+def record_fatal(tx: Transaction, task_id: str, steps: Iterable[str]) -> None:
     """Record that the exception which these calls have handled went on to end the attempt."""
     tx.executemany(
         "UPDATE checkpoints SET handling = ? WHERE task_id = ? AND checkpoint_name = ? AND series IS NOT NULL "

@@ -40,9 +40,9 @@ _RUNS: Final = Insert(
 )
 
 
-def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[records.TaskRef]]:
-    """Do what `place` does for the tasks of several callers, and return each caller's tasks, in order."""
-    takers = iter(place(tx, list(chain.from_iterable(calls))))
+def insert_for_callers(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[records.TaskRef]]:
+    """Do what `insert_tasks` does for the tasks of several callers, and return each caller's tasks, in order."""
+    takers = iter(insert_tasks(tx, list(chain.from_iterable(calls))))
     refs: list[list[records.TaskRef]] = []
     for call in calls:
         refs.append(own := [])
@@ -55,7 +55,7 @@ def spawn(tx: Transaction, calls: Sequence[Sequence[NewTask]]) -> list[list[reco
     return refs
 
 
-def place(tx: Transaction, tasks: Sequence[NewTask]) -> list[records.TaskRef | None]:
+def insert_tasks(tx: Transaction, tasks: Sequence[NewTask]) -> list[records.TaskRef | None]:
     """Insert the tasks that no earlier task takes.
 
     Returns:
@@ -71,18 +71,18 @@ def place(tx: Transaction, tasks: Sequence[NewTask]) -> list[records.TaskRef | N
         key = new.idempotency_key
         taker = None if key is None else idempotency_keys.holder_of_key(tx, key, new, by_key.get(key))
         if taker is None and new.debounce_key is not None:
-            taker = debounce.debounce(tx, new, insert)
+            taker = debounce.debounce(tx, new, insert_rows)
         if taker is None:
             inserted.append(new)
             if key is not None:
                 by_key[key] = new
         takers.append(taker)
     if inserted:
-        insert(tx, inserted)
+        insert_rows(tx, inserted)
     return takers
 
 
-def insert(tx: Transaction, new_tasks: Sequence[NewTask]) -> None:
+def insert_rows(tx: Transaction, new_tasks: Sequence[NewTask]) -> None:
     """Insert each task with its first run, which is pending, or sleeps until its delay has passed."""
     tasks: list[object] = []
     runs: list[object] = []
@@ -115,6 +115,6 @@ def insert(tx: Transaction, new_tasks: Sequence[NewTask]) -> None:
     if rare:
         tx.executemany("UPDATE tasks SET kept_for = ?, meta = ?, notice_of = ? WHERE task_id = ?", rare)
     for task_id, until in cut_delays:
-        saved_sleeps.note_delay(tx, task_id, until)
+        saved_sleeps.record_delay(tx, task_id, until)
     if limited:
         concurrency_limits.take_slots(tx, limited)

@@ -15,7 +15,7 @@ from dura.base.reserved_names import NOTICE_OF
 from dura.db.tables.catalog import MAX_KEY_BYTES
 from dura.db.transaction import Transaction
 from dura.store.queries.engine_queries import readable
-from dura.store.spawning.insert_tasks import spawn
+from dura.store.spawning.insert_tasks import insert_for_callers
 from dura.store.spawning.new_task import NewTask
 from dura.store.steps.failure_reasons import step_in
 from dura.values.stored_json import decode
@@ -90,7 +90,7 @@ def _spawn(
         priority=rule["priority"],
         meta=json.dumps(_object(meta) | {NOTICE_OF: task_id}),
     )
-    spawn(tx, [[new]])
+    insert_for_callers(tx, [[new]])
 
 
 def _refusal(tx: Transaction, rule: dict[str, Any]) -> str | None:

@@ -63,7 +63,7 @@ def write(
     )  # fmt: skip
 
 
-def note_checked(tx: Transaction, task_id: str, steps: Sequence[str]) -> None:
+def record_checked(tx: Transaction, task_id: str, steps: Sequence[str]) -> None:
     """Record that a run has accepted the payloads of these waits, so that no later code checks them again."""
     tx.executemany(
         "UPDATE checkpoints SET unchecked = NULL WHERE task_id = ? AND checkpoint_name = ?",

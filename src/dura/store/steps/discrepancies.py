@@ -43,7 +43,7 @@ def is_recorded(connection: Connection, task_id: str, new: NewDiscrepancy) -> bo
     return _recorded(connection, task_id, new) == [new.unused]
 
 
-def note(tx: Transaction, task_id: str, new: NewDiscrepancy) -> bool:
+def record(tx: Transaction, task_id: str, new: NewDiscrepancy) -> bool:
     """Record a discrepancy. Returns whether the task had none of this kind and step since its last restart."""
     tx.lock_tasks([task_id])
     before = _recorded(tx.connection, task_id, new)
@@ -68,12 +68,12 @@ def note(tx: Transaction, task_id: str, new: NewDiscrepancy) -> bool:
     return not before
 
 
-def note_unread(tx: Transaction, task_id: str, name: str) -> None:
+def record_unread(tx: Transaction, task_id: str, name: str) -> None:
     """Record that a task ended with unread messages, and log a warning after the commit.
 
     The store logs the warning because the task's function may not be running.
     """
-    if note(tx, task_id, NewDiscrepancy(DiscrepancyKind.UNREAD_MESSAGE)):
+    if record(tx, task_id, NewDiscrepancy(DiscrepancyKind.UNREAD_MESSAGE)):
         tx.warnings += (warning(name, task_id, DiscrepancyKind.UNREAD_MESSAGE),)
 
 

@@ -21,7 +21,7 @@ from dura.store.claims.claim import (
     end_claim,
     find_claim,
 )
-from dura.store.claims.outage_retry import Tries, may_pass
+from dura.store.claims.outage_retry import OutageRetries, may_be_temporary
 from dura.store.steps import checkpoints
 from dura.store.steps.checkpoints import Holder, Result, check_and_read_outcome
 from dura.store.waits.waits import Wait, resolve_waits_or_park
@@ -232,10 +232,13 @@ def _keep_with_retries(database: Backend, claim: Claim, result: Result) -> Store
     try:
         return _keep(database, claim, result)
     except StoreError as error:
-        if not ((result.cached or claim.has_handler) and may_pass(error)) or database.in_transaction():
+        if (
+            not ((result.cached or claim.has_handler) and may_be_temporary(error))
+            or database.in_transaction()
+        ):
             raise
-    tries = Tries(database, result.run_id, result.token, f"the result of step {result.step!r}")
-    return tries.repeat(lambda: _keep(database, claim, result), may_pass)
+    tries = OutageRetries(database, result.run_id, result.token, f"the result of step {result.step!r}")
+    return tries.repeat(lambda: _keep(database, claim, result), may_be_temporary)
 
 
 def _keep(database: Backend, claim: Claim, result: Result) -> Stored:

@@ -112,7 +112,7 @@ def mark(
     )
 
 
-def note_declined(tx: Transaction, task_id: str, step: str) -> None:
+def record_declined(tx: Transaction, task_id: str, step: str) -> None:
     """Record that the latest call of a marked step has said that it had no effect."""
     tx.execute(
         "UPDATE dura_calls SET effect = ? WHERE task_id = ? AND step_name = ? AND effect = ?",
@@ -120,7 +120,7 @@ def note_declined(tx: Transaction, task_id: str, step: str) -> None:
     )
 
 
-def note_question(tx: Transaction, steps: Sequence[Begun]) -> None:
+def record_question(tx: Transaction, steps: Sequence[Begun]) -> None:
     """Record that a person is asked whether these steps have happened."""
     tx.executemany(
         "UPDATE dura_calls SET doubt = ? WHERE task_id = ? AND step_name = ?",

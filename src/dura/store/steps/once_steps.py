@@ -76,7 +76,7 @@ def begin(tx: Transaction, holder: Holder, step: str, names: Sequence[str], resu
     return True
 
 
-def note_lost_result(tx: Transaction, task_id: str, step: str, begun_at: str, *, is_once: bool) -> None:
+def record_lost_result(tx: Transaction, task_id: str, step: str, begun_at: str, *, is_once: bool) -> None:
     """Put a step in doubt whose function has returned a result that cannot be stored. The step must have a row.
 
     If the step is irreversible, it counts as finished.

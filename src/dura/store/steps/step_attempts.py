@@ -92,7 +92,7 @@ def postpone(
     return counted._replace(due_at=due_at)
 
 
-def note_last_call(
+def record_last_call(
     tx: Transaction, task_id: str, run_id: str, call: Failure, result_form: str | None
 ) -> None:
     """Record the failed last attempt of a step. The caller must have locked the task.
@@ -100,7 +100,7 @@ def note_last_call(
     The step's result type is stored too, because an operator may still set its result.
     """
     record_failure(tx, task_id, run_id, call)
-    _note_form(tx, task_id, call.step, result_form)
+    _record_form(tx, task_id, call.step, result_form)
 
 
 def abandon(tx: Transaction, holder: Holder, step: str, seconds_to_end: float | None = None) -> None:
@@ -128,7 +128,7 @@ def abandon(tx: Transaction, holder: Holder, step: str, seconds_to_end: float | 
     )
 
 
-def note_death(tx: Transaction, task_id: str, step: str, process: str, seconds: float = 0.0) -> None:
+def record_death(tx: Transaction, task_id: str, step: str, process: str, seconds: float = 0.0) -> None:
     """Record that the supervised process of an abandoned call has ended.
 
     The call counts as over after `seconds`, when any programs that it started have ended too. `process` is
@@ -143,7 +143,7 @@ def note_death(tx: Transaction, task_id: str, step: str, process: str, seconds: 
     )
 
 
-def note_return(tx: Transaction, task_id: str, step: str, *, is_supervised: bool = False) -> bool:
+def record_return(tx: Transaction, task_id: str, step: str, *, is_supervised: bool = False) -> bool:
     """Record that an abandoned call has returned. Return False if a requeue or restart has deleted its record."""
     return bool(
         tx.changes(
@@ -187,7 +187,7 @@ def forget_step(tx: Transaction, task_id: str, step: str, result_form: str | Non
     """Forget the attempts of a step that an operator has given a result, and keep `result_form` for a correction."""
     _forget(tx, "task_id = ? AND step_name = ?", (task_id, step))
     if result_form is not None:
-        _note_form(tx, task_id, step, result_form)
+        _record_form(tx, task_id, step, result_form)
 
 
 def _forget(tx: Transaction, condition: str, values: tuple[str, ...]) -> None:
@@ -197,7 +197,7 @@ def _forget(tx: Transaction, condition: str, values: tuple[str, ...]) -> None:
     tx.execute(f"UPDATE dura_calls SET {_UNTRIED} WHERE {condition}", values)  # noqa: S608 - constants
 
 
-def _note_form(tx: Transaction, task_id: str, step: str, result_form: str | None) -> None:
+def _record_form(tx: Transaction, task_id: str, step: str, result_form: str | None) -> None:
     tx.execute(
         """
         INSERT INTO dura_calls (task_id, step_name, result_form) VALUES (?, ?, ?)
@@ -281,7 +281,7 @@ def undo_steps(connection: Connection, task_id: str) -> tuple[str, ...]:
     return tuple(step for step, _ in connection.execute(UNDO_STEPS, (task_id,)).fetchall())
 
 
-def note_undo_steps(tx: Transaction, task_id: str, changes: UndoChanges) -> None:
+def record_undo_steps(tx: Transaction, task_id: str, changes: UndoChanges) -> None:
     """Store the changes to the undo steps of a task that the caller has locked."""
     for step, row in changes.added.items():
         tx.execute(
@@ -315,7 +315,7 @@ class SlowStep(NamedTuple):
     """Whether the step was recorded under the run's latest claim."""
 
 
-def note_owed(tx: Transaction, task_id: str, owed: Owed | None) -> None:
+def record_owed(tx: Transaction, task_id: str, owed: Owed | None) -> None:
     """Store where a task's function was when its run ended, or with None that this is unknown."""
     if owed is None:
         tx.execute("UPDATE dura_calls SET open_calls = NULL WHERE task_id = ? AND step_name = ''", (task_id,))

@@ -19,7 +19,7 @@ from dura.db.damaged_values import fetch
 from dura.db.statement import with_fragments
 from dura.db.transaction import Transaction
 from dura.errors import LeaseLost, TaskCancelledError, TaskNotFound
-from dura.records.patch_positions import Place
+from dura.records.patch_positions import PatchPosition
 from dura.records.step_outcomes import (
     CANCELLED,
     OUTCOME_KINDS,
@@ -88,7 +88,7 @@ def read_history(connection: Connection, task_id: str, run_id: str) -> History:
     if activity:
         history.in_progress = [each.first_name for each in step_attempts.slow_steps_in(activity, token)]
     if requeued_from:
-        history.requeued_from = Place.read(requeued_from)
+        history.requeued_from = PatchPosition.read(requeued_from)
     outcomes = connection.execute(_OUTCOMES, (task_id,))
     apart = {OutcomeKind.STEP_SPAWN: history.step_spawns, OutcomeKind.WRITE: history.writes}
     for (
@@ -221,7 +221,7 @@ def append(
                 record=sends.get(step), provenance=provenances.get(step), call=CallKind.SEND if step in sends else None,
             )  # fmt: skip
             if sleep is not None:
-                saved_sleeps.note_cancelled_sleep(tx, task_id, step, sleep)
+                saved_sleeps.record_cancelled_sleep(tx, task_id, step, sleep)
     tx.invalidates_claims |= bool(lost)
     return lost or stored
 
@@ -246,7 +246,7 @@ def outcomes_in(rows: list[Any]) -> dict[str, Stored]:
     }
 
 
-def note_last_owed(
+def record_last_owed(
     tx: Transaction, task_id: str, holder: Holder, owed: Owed, changes: UndoChanges | None
 ) -> None:
     """Store the changes to a task's undo steps at the end of an execution, and where its function was.
@@ -264,8 +264,8 @@ def note_last_owed(
         if not (changes and tx.execute(sql, (holder.run_id, holder.token)).fetchall()):
             return
     if changes is not None:
-        step_attempts.note_undo_steps(tx, task_id, changes)
-    step_attempts.note_owed(tx, task_id, owed)
+        step_attempts.record_undo_steps(tx, task_id, changes)
+    step_attempts.record_owed(tx, task_id, owed)
 
 
 def end_intact(tx: Transaction, run: Run, reason: str | None) -> None:
@@ -280,7 +280,7 @@ def end_intact(tx: Transaction, run: Run, reason: str | None) -> None:
         fail(tx, run, reason, retryable=False, undone=True)
 
 
-def note_unreached_waits(tx: Transaction, task_id: str, waits: dict[str, bool]) -> None:
+def record_unreached_waits(tx: Transaction, task_id: str, waits: dict[str, bool]) -> None:
     """Record, for each of these waits, whether the suspended function failed to reach it, as after a code change.
 
     An unreached wait keeps its deadline and its answer, in case the function gets there later. An unreached

@@ -98,7 +98,7 @@ def _cancel(tx: Transaction, task: Task, cancellation: str | None, *, undo: bool
         "UPDATE tasks SET cancellation = COALESCE(cancellation, ?), keeps_children = NULLIF(?, 0) WHERE task_id = ?",
         (cancellation, int(not children and task.has_begun), task.task_id),
     )
-    saved_sleeps.note_cancellation(tx, task.task_id, task.sleep_cause, task.wake_event)
+    saved_sleeps.record_cancellation(tx, task.task_id, task.sleep_cause, task.wake_event)
     if not (undo and task.may_owe_undo):
         if task.state == State.RUNNING:
             concurrency_limits.hold_slots(tx, task.run.run_id)
@@ -122,14 +122,16 @@ def _cancel_descendants(tx: Transaction, task_id: str, cancellation: str, *, und
     return bool(members)
 
 
-def note_children_of_step(tx: Transaction, parent_id: str, children: Sequence[str], *, is_undo: bool) -> None:
+def record_children_of_step(
+    tx: Transaction, parent_id: str, children: Sequence[str], *, is_undo: bool
+) -> None:
     """Cancel the children that a step has just spawned, if their parent was cancelled during the step.
 
     `is_undo` says that it is an undo step or that of an `on_exit` block, whose children become independent instead.
     The caller must hold the parent's run.
     """
     if is_undo:
-        descendants.note_independent(tx, children)
+        descendants.record_independent(tx, children)
         return
     cancellation, is_cancelled, is_finishing = tx.execute(
         "SELECT cancellation, ending IS NOT NULL AND keeps_children IS NULL, finishes_for IS NOT NULL "

@@ -139,12 +139,12 @@ def pass_on_finishing(tx: Transaction, task_id: str, children: Sequence[str]) ->
     )
 
 
-def note_independent(tx: Transaction, task_ids: Iterable[str]) -> None:
+def record_independent(tx: Transaction, task_ids: Iterable[str]) -> None:
     """Record that these tasks are independent of their parents."""
     tx.executemany("UPDATE tasks SET independent = 1 WHERE task_id = ?", [(each,) for each in task_ids])
 
 
-def note_reactions(tx: Transaction, task_id: str, calls: Collection[str]) -> None:
+def record_reactions(tx: Transaction, task_id: str, calls: Collection[str]) -> None:
     """Make the children independent that a task has spawned to handle its final failure, unless it awaited them.
 
     `calls` names the spawns and steps in the `except` and `finally` blocks of that failure.

@@ -23,7 +23,7 @@ from dura.store.steps.checkpoints import Holder
 from dura.store.steps.irreversible_steps import Begun, begun_or_unknown
 from dura.store.undo import descendants
 from dura.store.undo.cancel import lock_family, wind_up
-from dura.store.waits.wake_runs import LIMITED, note_awaited
+from dura.store.waits.wake_runs import LIMITED, record_awaited
 
 _MAX_FUNCTION_WAIT_SECONDS: Final = 60.0
 """The longest sleep for the function of an ended member. Its return, or its worker's death, ends the sleep sooner."""
@@ -87,7 +87,7 @@ def with_abandoned_calls(connection: Connection, task_id: str) -> list[tuple[str
     return connection.execute(sql, {"tasks": json.dumps(members)}).fetchall() if members else []
 
 
-def note_undo_begins(tx: Transaction, task_id: str) -> None:
+def record_undo_begins(tx: Transaction, task_id: str) -> None:
     """Record that a locked task may call its `on_failure` steps from now on."""
     tx.execute(
         "UPDATE tasks SET undo_began_at = COALESCE(undo_began_at, ?) WHERE task_id = ?", (tx.now, task_id)
@@ -112,7 +112,7 @@ def _unfinished(tx: Transaction, task_id: str, members: Sequence[str]) -> Awaite
     locks = descendants.held_limit_keys(tx.connection, task_id) if rows else ()
     for member, only_undoes, needed_key in rows:
         if needed_key not in locks and (not only_undoes or may_have_undo_steps(tx, member)):
-            note_awaited(tx, member)
+            record_awaited(tx, member)
             return Awaited(member)
     return None
 
@@ -126,7 +126,7 @@ def _executing(tx: Transaction, members: Sequence[str]) -> Awaited | None:
     return None
 
 
-def note_undo_call(tx: Transaction, task_id: str, standing: Sequence[str] = ()) -> None:
+def record_undo_call(tx: Transaction, task_id: str, standing: Sequence[str] = ()) -> None:
     """Record that an undo step of a task may be called from now on. The caller holds the task's run."""
     change_ending(tx, task_id, is_intact=False, **({"irreversible": standing} if standing else {}))
 

@@ -33,7 +33,7 @@ lazy from dura.store.steps.irreversible_steps import (
     Effect,
     begun_or_unknown,
     names_of,
-    note_question,
+    record_question,
     with_effect,
 )
 
@@ -90,8 +90,8 @@ def ask(tx: Transaction, failed: Run, run_id: str, reason: str, *, is_undoing: b
             "undo steps that it reaches, and leaves the others to you."
         )
     elif doubts:
-        _note_doubts(tx, failed, run_id, why, doubts)
-        note_question(tx, doubts)
+        _record_doubts(tx, failed, run_id, why, doubts)
+        record_question(tx, doubts)
         what = "It is irreversible, and its" if any(each.is_irreversible for each in doubts) else "Its"
         again = (
             "may repeat the step with the same key"
@@ -188,7 +188,7 @@ def _may_still_happen(tx: Transaction, task_id: str, doubts: Sequence[Begun]) ->
     return ""
 
 
-def _note_doubts(
+def _record_doubts(
     tx: Transaction, failed: Run, run_id: str, why: dict[str, Any], doubts: Sequence[Begun]
 ) -> None:
     """Warn of the steps with unknown outcomes in the failure reason, and remove the task's deadline.

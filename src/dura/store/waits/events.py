@@ -174,5 +174,5 @@ def unfit_payload(connection: Connection, run_id: str) -> UnfitPayload | None:
 def _wake(tx: Transaction, name: str, outcome: Stored, emitted_at: str, after: int) -> Emission:
     woken, last_row = wake_waiting(tx, name, lambda: outcome, emitted_at, after=after, most=_WAKE_BATCH)
     if last_row is not None:
-        resumable_jobs.note(tx, Chore.WAKE, [name], last_row)
+        resumable_jobs.record(tx, Chore.WAKE, [name], last_row)
     return Emission(first=True, woken=woken, more=last_row is not None)

@@ -86,11 +86,11 @@ def take_sleep(tx: Transaction, task_id: str, step: str) -> str | None:
     if (span := _saved(tx.connection, task_id, step)) is None:
         return None
     tx.execute(f"{_FORGET} AND step_name = :step", {"task": task_id, "step": step})
-    _note_asleep(tx, task_id, None)
+    _record_asleep(tx, task_id, None)
     return span.until
 
 
-def note_delay(tx: Transaction, task_id: str, until: str) -> None:
+def record_delay(tx: Transaction, task_id: str, until: str) -> None:
     """Save the end of a new task's delay, which its run does not store because the deadline comes first."""
     _save(tx, task_id, _DELAY, Span(tx.now, until))
 
@@ -108,7 +108,7 @@ def move_delay(tx: Transaction, task_ids: Sequence[str], until: str) -> None:
     tx.execute(_DUE_FROM, (until, json.dumps(task_ids)))
 
 
-def note_cancellation(tx: Transaction, task_id: str, cause: str | None, wake_event: str | None) -> None:
+def record_cancellation(tx: Transaction, task_id: str, cause: str | None, wake_event: str | None) -> None:
     """Save the delay or sleep of a task that is about to be cancelled, so that a requeue can restore it.
 
     `cause` and `wake_event` are the `sleep_cause` and `wake_event` of the task's run.
@@ -133,10 +133,10 @@ def note_cancellation(tx: Transaction, task_id: str, cause: str | None, wake_eve
         if waits and only_sleeps and not tx.execute(backoff, (task_id, tx.now)).fetchall():
             first, since, until, _ = waits[0]
             _save(tx, task_id, first, _span(since, until))
-        _note_asleep(tx, task_id, first)
+        _record_asleep(tx, task_id, first)
 
 
-def note_sleeps(tx: Transaction, task_id: str) -> None:
+def record_sleeps(tx: Transaction, task_id: str) -> None:
     """Save the unfinished sleeps of a task that is about to fail or be cancelled, for a later requeue.
 
     This includes sleeps that the task's function has cancelled.
@@ -156,7 +156,7 @@ def open_sleep(connection: Connection, task_id: str, step: str) -> Span | None:
     return None if row is None else _span(row[1], row[2])
 
 
-def note_cancelled_sleep(tx: Transaction, task_id: str, step: str, span: Span) -> None:
+def record_cancelled_sleep(tx: Transaction, task_id: str, step: str, span: Span) -> None:
     """Store the start and end of a sleep that the function has cancelled, in the sleep's checkpoint.
 
     A `TaskGroup` cancels a sleep in this way when another branch fails.
@@ -212,7 +212,7 @@ def _save(tx: Transaction, task_id: str, step: str, span: Span | None) -> None:
         )
 
 
-def _note_asleep(tx: Transaction, task_id: str, step: str | None) -> None:
+def _record_asleep(tx: Transaction, task_id: str, step: str | None) -> None:
     """Record the sleep that would end first, if the task was only sleeping when it was cancelled."""
     tx.execute(
         "UPDATE dura_calls SET is_asleep = CASE WHEN step_name = ? THEN 1 END "

@@ -41,7 +41,7 @@ from dura.store.spawning.spawn_notifications import report_question
 from dura.store.steps.checkpoint_rows import OUTCOME, forget, peek, write
 from dura.store.waits import messages, saved_sleeps
 from dura.store.waits.question_json import is_same_question
-from dura.store.waits.wake_runs import ALL_ROWS, IS_STEP_WAIT, LIMITED, Run, note_awaited
+from dura.store.waits.wake_runs import ALL_ROWS, IS_STEP_WAIT, LIMITED, Run, record_awaited
 
 PRECEDES_CALL: Final = (WaitKind.POLL, WaitKind.RATE)
 """The kinds of waits after which the step's function is called, so that their end is not stored as its outcome."""
@@ -519,7 +519,7 @@ def _register(tx: Transaction, wanted: Wait, event: str, deadline: str | None) -
     An existing row only changes if a deploy has changed the expected type, or if the wait has left its `gather`.
     """
     if wanted.kind is WaitKind.TASK:
-        note_awaited(tx, wanted.subject)
+        record_awaited(tx, wanted.subject)
     asked_at = tx.now if _is_sleep(wanted) or wanted.question or wanted.kind is WaitKind.EVENT else None
     tx.execute(
         """

@@ -271,7 +271,7 @@ def _leave_to_parent(tx: Transaction, parent: str, event: str) -> bool:
     return True
 
 
-def note_awaited(tx: Transaction, task_id: str) -> None:
+def record_awaited(tx: Transaction, task_id: str) -> None:
     """Mark a locked task as awaited, so that its end wakes the runs that wait for it."""
     tx.execute(
         f"""
@@ -303,7 +303,7 @@ def free_held(tx: Transaction, slot: HeldSlot) -> None:
         fill_slots(tx, slot.limit_key)
 
 
-def note_return(tx: Transaction, run_id: str, token: int | None) -> None:
+def record_return(tx: Transaction, run_id: str, token: int | None) -> None:
     """Free the held slots of a run whose function has returned, unless `token` is from an earlier claim."""
     # Sorting puts the row for ancestors first. It locks the task, which must precede the lock of a limit.
     for slot in sorted(held_slots(tx.connection, run_id)):

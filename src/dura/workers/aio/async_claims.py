@@ -30,10 +30,10 @@ from dura.errors import CommitUnknown, StoreError
 from dura.records import ClaimedTask
 from dura.store.claims.claim_by_name import ShortSearch
 from dura.store.claims.claim_runs import ANY_PRIORITY, ClaimRequest, peek
-from dura.store.claims.settle_and_claim import Turn, claimed_task, take_turns
+from dura.store.claims.settle_and_claim import Turn, claimed_task, settle_and_claim
 from dura.workers.aio.async_store_calls import StoreCalls
 from dura.workers.capacity import Slots
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from dura.workers.worker import Worker
 
 logger = logger_of("dura.workers")
@@ -73,13 +73,13 @@ class Runs(Protocol):
 class AsyncClaims:
     """Makes the claims that the module describes, for one pool."""
 
-    def __init__(self, options: WorkerOptions, runs: Runs, calls: StoreCalls) -> None:
+    def __init__(self, pool_state: PoolState, runs: Runs, calls: StoreCalls) -> None:
         self.freed_at: deque[float] = deque(maxlen=_MAX_CLAIMS)
         """The monotonic times at which runs have recently ended without a successor."""
         self.answered_at: float | None = None
         """When the loop last claimed after a ring, or None if a worker has given it a run since."""
-        self._options, self._runs, self._calls = options, runs, calls
-        self._database = options.engine.database
+        self._pool_state, self._runs, self._calls = pool_state, runs, calls
+        self._database = pool_state.engine.database
         self._requests: dict[str, ClaimRequest] = {}
         self._bell: WatchedFile | None = None
         self._has_bell, self._idle_rings = True, _MAX_IDLE_RINGS
@@ -91,13 +91,13 @@ class AsyncClaims:
         stops, while the pool backs off from GIL contention, while a `serving` hook is failing, or while
         waiting tasks have a say in the next claim.
         """
-        backoff, request = self._options.backoff, worker.request
-        if worker.is_stopping() or (backoff is not None and backoff.is_busy) or self._options.outage.error:
+        backoff, request = self._pool_state.backoff, worker.request
+        if worker.is_stopping() or (backoff is not None and backoff.is_busy) or self._pool_state.outage.error:
             return None
         if worker.lender is not None and worker.lender.waiting and worker.lender.changes_claims():
             return None
         if request.worker_id not in self._requests:
-            self._requests[request.worker_id] = replace(request, names=self._options.async_names)
+            self._requests[request.worker_id] = replace(request, names=self._pool_state.async_names)
         return self._requests[request.worker_id]
 
     # --- batches ------------------------------------------------------------------------------------------------------
@@ -117,7 +117,7 @@ class AsyncClaims:
         The batch ends before the first synchronous run. It also ends before a run whose process has died, since
         that run could kill the others before they begin.
         """
-        room = (self._options.concurrency or 0) - len(self._runs.running)
+        room = (self._pool_state.concurrency or 0) - len(self._runs.running)
         if room <= 0 or (wanted := self.request_for(worker)) is None:
             return [], False
         freed_at = list(self.freed_at)
@@ -128,11 +128,11 @@ class AsyncClaims:
         except Exception:  # noqa: BLE001
             return [], False  # A worker meets the same error, and reports it.
         for claim in pending:
-            if claim.reclaims or claim.name not in self._options.async_names:
+            if claim.reclaims or claim.name not in self._pool_state.async_names:
                 break
             count += 1
         turn, reserved = Turn(None, wanted), self._runs.slots.reserve_free(min(count, most))
-        return [WriteRequest(take_turns, turn) for _ in range(reserved)], count > most
+        return [WriteRequest(settle_and_claim, turn) for _ in range(reserved)], count > most
 
     def start(self, requests: list[WriteRequest[Any]], worker: Worker, version: int) -> None:
         """Start the runs that a batch has claimed, and release its other slots."""
@@ -197,10 +197,10 @@ class AsyncClaims:
 
     def work(self) -> None:
         """Claim in place of busy workers, on the calling thread, until the pool is told to stop."""
-        options, logged = self._options, ""
-        search = ShortSearch(self._database, options.async_names, options.stop_event.is_set)
-        with self._database.reconnecting_until(options.stop_event.is_set):
-            while not options.stop_event.wait(_CHECK_SECONDS):
+        pool_state, logged = self._pool_state, ""
+        search = ShortSearch(self._database, pool_state.async_names, pool_state.stop_event.is_set)
+        with self._database.reconnecting_until(pool_state.stop_event.is_set):
+            while not pool_state.stop_event.wait(_CHECK_SECONDS):
                 try:
                     while (worker := self._busy_worker()) is not None and self._claim_for(worker, search):
                         logged = ""
@@ -208,12 +208,12 @@ class AsyncClaims:
                     if logged != (logged := str(error)):
                         trace = None if isinstance(error, StoreError) else error
                         logger.warning("cannot claim async tasks: %s", error, exc_info=trace)
-        options.engine.close()
+        pool_state.engine.close()
 
     def _widest_worker(self) -> Worker | None:
         """Return a worker that accepts the most priorities."""
         widest, highest = None, -ANY_PRIORITY - 2
-        for worker in cast("set[Worker]", self._options.workers.copy()):
+        for worker in cast("set[Worker]", self._pool_state.workers.copy()):
             if worker.has_place and not worker.abandoned:
                 if worker.max_priority is None:
                     return worker
@@ -223,13 +223,15 @@ class AsyncClaims:
 
     def _busy_worker(self) -> Worker | None:
         """Return the worker that accepts the most priorities, unless a worker like it is free to claim."""
-        options, widest = self._options, self._widest_worker()
-        if widest is None or options.stop_event.is_set() or options.outage.error:
+        pool_state, widest = self._pool_state, self._widest_worker()
+        if widest is None or pool_state.stop_event.is_set() or pool_state.outage.error:
             return None
-        if options.backoff is not None and options.backoff.remaining() > 0:
+        if pool_state.backoff is not None and pool_state.backoff.remaining() > 0:
             return None
         return (
-            None if any(each.is_free_for(widest.max_priority) for each in options.workers.copy()) else widest
+            None
+            if any(each.is_free_for(widest.max_priority) for each in pool_state.workers.copy())
+            else widest
         )
 
     def _claim_for(self, worker: Worker, search: ShortSearch) -> bool:
@@ -241,9 +243,9 @@ class AsyncClaims:
             # Even with no run to choose from, the claim makes the sleeping runs pending that are due.
             request = replace(worker.request, only=search.find(worker.request))
             if worker.lender is not None and worker.lender.waiting:
-                request = worker.lender.narrowed(request, self._options.async_names)
+                request = worker.lender.narrowed(request, self._pool_state.async_names)
             with worker.claim_lock:
-                if (task := self._options.engine.claim_next(request)) is not None:
+                if (task := self._pool_state.engine.claim_next(request)) is not None:
                     self._runs.start_all([task], worker)
         except CommitUnknown:
             worker.note_unknown_claim()

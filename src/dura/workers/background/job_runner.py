@@ -29,7 +29,7 @@ from dura.workers.exception_text import message_of
 
 logger = logger_of("dura.workers")
 
-type Turn = Callable[[], float | None]
+type JobFunction = Callable[[], float | None]
 """One execution of a periodic job. It may return the seconds until the next one is due."""
 
 type Thread = Literal["leases", "scheduler", "upkeep", "cleanup"]
@@ -105,7 +105,7 @@ class _Timer:
     All times are by the monotonic clock.
     """
 
-    turn: Turn
+    turn: JobFunction
     due: float = -math.inf
     """When the job runs next. It is infinite while the job is running."""
     progress_at: float = math.inf
@@ -152,7 +152,7 @@ class Runner:
         """The failing jobs in the stored report, each with whether it raises errors instead of hanging."""
         self.add("job report", self._report_troubles)
 
-    def add(self, name: str, turn: Turn) -> None:
+    def add(self, name: str, turn: JobFunction) -> None:
         """Register the function of the job in `JOBS` that has this name. Call this before `start`."""
         [job] = (job for job in JOBS if job.name == name)
         self._timers[job] = _Timer(turn)

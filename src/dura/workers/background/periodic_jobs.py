@@ -37,7 +37,7 @@ from dura.store.waits import messages, wake_runs
 from dura.store.waits.waits import arrived
 from dura.workers import django_connections
 from dura.workers.leases import Leases
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from dura.workers.run_handler import Handler, wrap_handler
 lazy from dura.workers.aio.async_runs import AsyncRuns
 
@@ -76,8 +76,8 @@ _SLOT_RENEWAL_SECONDS: Final = HELD_SECONDS / 4
 class RunWatch:
     """Notifies the running tasks whose claim was lost, whose wait is over, or whose deadline has passed."""
 
-    def __init__(self, options: WorkerOptions, async_runs: AsyncRuns) -> None:
-        self._engine, self._executing, self._async_runs = options.engine, options.executing, async_runs
+    def __init__(self, pool_state: PoolState, async_runs: AsyncRuns) -> None:
+        self._engine, self._executing, self._async_runs = pool_state.engine, pool_state.executing, async_runs
         self._seen: set[str] = set()
         """Ids of the async runs whose handlers were executing at the last turn."""
 
@@ -394,9 +394,9 @@ class SlotKeeper:
     `store/scheduling/concurrency_limits.py`.
     """
 
-    def __init__(self, options: WorkerOptions) -> None:
-        self._options = options
-        self._database = options.engine.database
+    def __init__(self, pool_state: PoolState) -> None:
+        self._pool_state = pool_state
+        self._database = pool_state.engine.database
         self._abandoned: set[Claim] = set()
         """The claims that were reported to the supervisor as abandoned."""
 
@@ -423,7 +423,7 @@ class SlotKeeper:
 
         Without a supervisor, only the slots for ancestors are renewed.
         """
-        claims, supervision = self._options.executing.copy(), self._options.supervision
+        claims, supervision = self._pool_state.executing.copy(), self._pool_state.supervision
         for claim in self._abandoned - claims:
             self._abandoned.remove(claim)
             assert supervision is not None
@@ -451,16 +451,16 @@ class Waker:
     In an idle pool the job reads nothing, since idle workers wake all due runs themselves.
     """
 
-    def __init__(self, options: WorkerOptions) -> None:
-        self._options = options
+    def __init__(self, pool_state: PoolState) -> None:
+        self._pool_state = pool_state
         self._has_woken = False
         """Whether the last call woke runs. If so, the next call checks for more even if no task is executing."""
 
     def turn(self) -> float | None:
         """Wake a batch of due runs if needed. Return the seconds until the next batch, or None if none was woken."""
-        if not (self._options.executing or self._has_woken):
+        if not (self._pool_state.executing or self._has_woken):
             return None
-        database, began = self._options.engine.database, monotonic()
+        database, began = self._pool_state.engine.database, monotonic()
         self._has_woken = False
         with suppress(DamagedValue):  # The next claim fails the damaged task.
             if database.read_without_snapshot(partial(is_more_than_a_batch_due, now=database.now())):
@@ -468,7 +468,7 @@ class Waker:
         if not self._has_woken:
             return None
         # SQLite has one write lock, so pause for as long as this batch took, to let other processes write.
-        return 0.0 if is_server(self._options.engine.db_path) else monotonic() - began
+        return 0.0 if is_server(self._pool_state.engine.db_path) else monotonic() - began
 
 
 class _Sweep:

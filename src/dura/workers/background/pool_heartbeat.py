@@ -24,7 +24,7 @@ from dura.records.monitor.write_faults import WriteCause
 from dura.store.claims import pool_registry
 from dura.store.claims.pool_registry import HEARTBEAT_SECONDS, PoolFacts
 from dura.workers.leases import prune_pools
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from dura.workers.run_handler import TaskHandler, first_line
 
 DURA_VERSION: Final = "4.0.0.dev0"
@@ -44,13 +44,13 @@ _SHOWN_SECONDS: Final = 30.0
 class Registration:
     """Writes and refreshes one pool's row in the store. `lock_suffix` is the `suffix` of its `PoolLock`."""
 
-    def __init__(self, options: WorkerOptions, worker_ids: Sequence[str], lock_suffix: str) -> None:
-        self._database = database = options.engine.database
-        self._schedules, self._is_draining = options.schedules, options.stop_event.is_set
-        self._supervision = options.supervision
-        self._outage = options.outage
-        handlers, queues = options.task_handlers, options.queues
-        definitions = {name: _definition(name, handlers[name], queues) for name in options.runnable_names}
+    def __init__(self, pool_state: PoolState, worker_ids: Sequence[str], lock_suffix: str) -> None:
+        self._database = database = pool_state.engine.database
+        self._schedules, self._is_draining = pool_state.schedules, pool_state.stop_event.is_set
+        self._supervision = pool_state.supervision
+        self._outage = pool_state.outage
+        handlers, queues = pool_state.task_handlers, pool_state.queues
+        definitions = {name: _definition(name, handlers[name], queues) for name in pool_state.runnable_names}
         self._facts = PoolFacts(
             pool_id=new_id(),
             host=socket.gethostname(),
@@ -59,14 +59,14 @@ class Registration:
             lock_number=lock_suffix.removeprefix("~") or None,
             file=None if is_server(database.path) else file_name(database.path),
             workers=json.dumps(list(worker_ids)),
-            concurrency=options.concurrency if options.async_names else None,
+            concurrency=pool_state.concurrency if pool_state.async_names else None,
             queues=None if queues is None else json.dumps(sorted(set(queues))),
-            tasks=json.dumps({name: name in options.async_names for name in options.runnable_names}),
-            schedules=json.dumps(sorted(options.schedules)),
+            tasks=json.dumps({name: name in pool_state.async_names for name in pool_state.runnable_names}),
+            schedules=json.dumps(sorted(pool_state.schedules)),
             definitions=json.dumps({name: each for name, each in definitions.items() if each is not None}),
-            fingerprints=json.dumps(_fingerprints(options)),
+            fingerprints=json.dumps(_fingerprints(pool_state)),
             # Only the handlers of applications describe themselves, and their pools renew leases.
-            renews_leases=int(any(handlers[name].describe for name in options.runnable_names)),
+            renews_leases=int(any(handlers[name].describe for name in pool_state.runnable_names)),
         )
         self._stored: PoolFacts | None = None
         """The facts that were last written."""
@@ -199,7 +199,7 @@ def register_stop(database: Backend, pids: Sequence[int]) -> bool:
     """
     with _briefly(database, 0):
         database.write(
-            partial(pool_registry.note_stop, host=socket.gethostname(), pids=pids), patience=PATIENCE
+            partial(pool_registry.record_stop, host=socket.gethostname(), pids=pids), patience=PATIENCE
         )
         return True
     return False
@@ -213,13 +213,13 @@ def _briefly(database: Backend, seconds: float) -> Iterator[None]:
         yield
 
 
-def _fingerprints(options: WorkerOptions) -> dict[str, str]:
+def _fingerprints(pool_state: PoolState) -> dict[str, str]:
     """Return the code fingerprint of each task that can have patches, by task name, including former names."""
     known: dict[int, Any] = {}
     return {
         name: fingerprint(known)
-        for name in options.runnable_names
-        if (fingerprint := options.task_handlers[name].fingerprint) is not None
+        for name in pool_state.runnable_names
+        if (fingerprint := pool_state.task_handlers[name].fingerprint) is not None
     }
 
 

@@ -192,9 +192,9 @@ def _write(engine: DurableEngine, taken: list[Journal]) -> None:
         for journal in taken:
             task = journal.claim.task
             if task.run_id not in busy and (journal.progress or journal.lines):
-                fencing.note_progress(tx, task.run_id, journal.progress, "\n".join([*journal.lines, ""]))
+                fencing.record_progress(tx, task.run_id, journal.progress, "\n".join([*journal.lines, ""]))
             if task.run_id not in busy and journal.activity is not None:
-                fencing.note_activity(tx, task.run_id, task.claim_token, journal.activity)
+                fencing.record_activity(tx, task.run_id, task.claim_token, journal.activity)
         return [journal for journal in taken if journal.claim.task.run_id in busy]
 
     try:

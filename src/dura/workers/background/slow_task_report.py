@@ -21,7 +21,7 @@ from dura.store.claims.crash_blame import stack_requests
 from dura.store.claims.pool_registry import StaleThread, ended_claims, report_stale
 from dura.workers.background.progress_and_log_buffer import note_activity
 from dura.workers.background.read_stack import STACK_SECONDS, next_stack_age, sleep_of, stack_of
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 
 logger = logger_of("dura")
 
@@ -79,8 +79,8 @@ class _Run:
 class Activity:
     """Watches the running handlers of one pool."""
 
-    def __init__(self, options: WorkerOptions) -> None:
-        self._options, self._database = options, options.engine.database
+    def __init__(self, pool_state: PoolState) -> None:
+        self._pool_state, self._database = pool_state, pool_state.engine.database
         self._runs: dict[Claim, _Run] = {}
         self._turned_at = self._database.stopwatch()
         self._watched: dict[Claim, str] = {}
@@ -95,7 +95,11 @@ class Activity:
         Raises:
             StoreError: The store cannot be used. The next turn catches up.
         """
-        claims, since, heartbeat = self._options.executing.copy(), self._turned_at, self._options.heartbeat
+        claims, since, heartbeat = (
+            self._pool_state.executing.copy(),
+            self._turned_at,
+            self._pool_state.heartbeat,
+        )
         self._turned_at, slow = self._database.stopwatch(), claims & self._runs.keys()
         # A finished step shows that its worker is not stuck. Async runs have no `abandon`, and show nothing: they
         # continue even if all workers hang.
@@ -157,7 +161,7 @@ class Activity:
                 has_news = True
             if place < _MAX_STACKS and (request is not None or age >= step.stack_age):
                 stack = self._stack(claim, executing)
-                if claim not in self._options.executing or key not in _executing(claim):
+                if claim not in self._pool_state.executing or key not in _executing(claim):
                     return True  # The step ended meanwhile, so the stack belongs to other code.
                 step.stack_age, has_news = next_stack_age(age), True
                 if request is not None or stack != step.stored.get("stack"):
@@ -170,7 +174,7 @@ class Activity:
         return has_news
 
     def _stack(self, claim: Claim, step: ExecutingStep | None) -> list[Any]:
-        packages = self._options.packages
+        packages = self._pool_state.packages
         if step is None:
             return stack_of(claim.thread, claim.async_task, packages)
         stack = stack_of(step.thread, step.async_task, packages)
@@ -181,7 +185,7 @@ class Activity:
 
     def _report_stale_threads(self, slow: set[Claim]) -> None:
         """Record the threads that have lost their claims, or have since left those runs."""
-        workers = {id(worker.task): worker.worker_id for worker in self._options.workers.copy()}
+        workers = {id(worker.task): worker.worker_id for worker in self._pool_state.workers.copy()}
         on_workers = {claim: workers[id(claim.task)] for claim in slow if id(claim.task) in workers}
         watched = self._watched | on_workers
         tasks = [claim.task for claim in watched.keys() - self._stale]
@@ -198,7 +202,7 @@ class Activity:
                 task_name=claim.task.name,
                 was_taken=int(was_taken[id(claim.task)]),
                 step_name=next(steps, claim.in_checkpoint),
-                stack=json.dumps(stack_of(claim.thread, None, self._options.packages)),
+                stack=json.dumps(stack_of(claim.thread, None, self._pool_state.packages)),
             )
         if entries:
             self._database.write(partial(report_stale, threads=entries), patience=PATIENCE)
@@ -215,7 +219,9 @@ class Activity:
             run.stopped_at = (run.stopped_at or now) if _is_stopping(claim) else None
             seconds = now - (run.stopped_at or now)
             if seconds >= _MAX_STOPPING_SECONDS and self._warned.is_first(claim.task.name):
-                own = [frame for frame in stack_of(claim.thread, None, self._options.packages) if frame.own]
+                own = [
+                    frame for frame in stack_of(claim.thread, None, self._pool_state.packages) if frame.own
+                ]
                 logger.warning(
                     "%s: dura stopped task %s %d seconds ago, but its function still holds a worker%s. If it "
                     "waits for a `multiprocessing` pool or a `Queue` whose threads call dura, it will wait for "

@@ -57,11 +57,11 @@ from dura.engine import DurableEngine
 from dura.errors import EngineError, InvalidValue, PoolFailed, StoreError
 from dura.health import Heartbeat
 from dura.parsing.numbers import memory_size
-from dura.store.steps.step_attempts import note_death
+from dura.store.steps.step_attempts import record_death
 from dura.workers.background.job_runner import Runner
 from dura.workers.background.pool_heartbeat import register_stop
 from dura.workers.capacity import GilBackoff
-from dura.workers.pool_state import WorkerOptions
+from dura.workers.pool_state import PoolState
 from dura.workers.processes.exit_despite_threads import begin_exit
 from dura.workers.processes.log_setup import LogSetup, stop_logger
 from dura.workers.processes.stop_signals import SignalCounter, catch, note_kill
@@ -158,17 +158,17 @@ class Share:
 
 
 def partition(
-    options: WorkerOptions, priorities: list[int | None], processes: int, grace: float
+    pool_state: PoolState, priorities: list[int | None], processes: int, grace: float
 ) -> list[bytes]:
     """Divide the workers, including each lane's, evenly among the processes. Return a pickled `Share` for each.
 
     Raises:
         InvalidValue: A handler, or the engine's clock, cannot be pickled.
     """
-    database = options.engine.database
-    open_engine = partial(type(options.engine), database.address, **database.options, create=False)
+    database = pool_state.engine.database
+    open_engine = partial(type(pool_state.engine), database.address, **database.options, create=False)
     credentials = registered_for(database.path)
-    for name, handler in options.handlers.items():
+    for name, handler in pool_state.handlers.items():
         _require_picklable(handler, f"the handler of {name!r}")
     _require_picklable(open_engine, "the engine's clock")
     _require_picklable(credentials, "the function passed to register_credentials")
@@ -176,18 +176,20 @@ def partition(
         Share,
         open_engine=open_engine,
         credentials=None if credentials is None else (database.path, credentials),
-        handlers=dict(options.handlers),
+        handlers=dict(pool_state.handlers),
         with_engine=[
-            name for name, each in options.task_handlers.items() if each.opened_engine() is options.engine
+            name
+            for name, each in pool_state.task_handlers.items()
+            if each.opened_engine() is pool_state.engine
         ],
-        claim_timeout_secs=options.claim_timeout_secs,
-        poll_interval=options.poll_interval,
-        queues=options.queues,
+        claim_timeout_secs=pool_state.claim_timeout_secs,
+        poll_interval=pool_state.poll_interval,
+        queues=pool_state.queues,
         grace=grace,
-        concurrency=options.concurrency and math.ceil(options.concurrency / processes),
-        schedules=tuple(options.schedules),
+        concurrency=pool_state.concurrency and math.ceil(pool_state.concurrency / processes),
+        schedules=tuple(pool_state.schedules),
         log_setup=LogSetup.of_this_process(),
-        decimal_context=options.decimal_context,
+        decimal_context=pool_state.decimal_context,
         is_alone=processes == 1,
     )
     return [pickle.dumps(share(priorities=priorities[number::processes])) for number in range(processes)]
@@ -330,13 +332,18 @@ class Supervisor:
 
     def __init__(
         self,
-        options: WorkerOptions,
+        pool_state: PoolState,
         shares: list[bytes],
         signals: SignalCounter,
         grace: float,
         max_memory: int | None,
     ) -> None:
-        self._options, self._signals, self._grace, self._max_memory = options, signals, grace, max_memory
+        self._pool_state, self._signals, self._grace, self._max_memory = (
+            pool_state,
+            signals,
+            grace,
+            max_memory,
+        )
         self._children = [Child(number, share) for number, share in enumerate(shares)]
         """The processes that are about to start, work or drain, oldest first."""
         self._measure_at = 0.0
@@ -354,7 +361,7 @@ class Supervisor:
         """
         atexit.register(self._stop_at_exit, os.getpid())
         try:
-            while not (self._options.stop_event.is_set() or self._signals.poll_count() or self._failure):
+            while not (self._pool_state.stop_event.is_set() or self._signals.poll_count() or self._failure):
                 self._start_due()
                 self._watch()
                 self._replace_unhealthy(time.monotonic())
@@ -368,7 +375,7 @@ class Supervisor:
                 child.kill()
             self._ended.set()
             atexit.unregister(self._stop_at_exit)
-            self._options.engine.close()
+            self._pool_state.engine.close()
         if self._failure is not None:
             raise self._failure
 
@@ -421,7 +428,7 @@ class Supervisor:
         if isinstance(message, Health):
             child.health = message
         elif isinstance(message, Ready):
-            for name in () if self._any_was_ready else _hooks_of(self._options) - message.hooks:
+            for name in () if self._any_was_ready else _hooks_of(self._pool_state) - message.hooks:
                 logger.warning(
                     "the hook %s will not be called, because it is not registered in the worker processes. Call "
                     "`app.hook` at the top level of the module that creates the application, not in a function or "
@@ -436,8 +443,8 @@ class Supervisor:
             self._failure = message
         elif isinstance(message, str):
             child.problem = message
-        elif self._options.heartbeat is not None:
-            self._options.heartbeat.beat()
+        elif self._pool_state.heartbeat is not None:
+            self._pool_state.heartbeat.beat()
 
     def _note_end(self, child: Child, end: str) -> None:
         """Log how a process has ended, and put its successor in its place."""
@@ -445,12 +452,14 @@ class Supervisor:
         child.close()
         self._children.remove(child)
         # Do not wait to reconnect: an unreachable database server must not stop this thread from supervising.
-        database = self._options.engine.database
+        database = self._pool_state.engine.database
         with suppress(EngineError), database.reconnecting_until(lambda: True):
             # This unblocks the tasks that wait for abandoned steps. If it fails, they continue later anyway.
             for _, task_id, step, _ in child.health.abandoned:
                 if step is not None:
-                    death = partial(note_death, task_id=task_id, step=step, process=process_prefix(child.pid))
+                    death = partial(
+                        record_death, task_id=task_id, step=step, process=process_prefix(child.pid)
+                    )
                     database.write(death, patience=PATIENCE)
         if child.replaced_at is not None:
             logger.log(
@@ -460,10 +469,10 @@ class Supervisor:
         self._children.append(successor := child.successor(now))
         if not self._is_stopping:
             with suppress(StoreError), database.reconnecting_until(lambda: True):
-                self._options.stop_if_shut_out()
+                self._pool_state.stop_if_shut_out()
         # On Windows, Ctrl-C ends a process that is still starting.
         is_stopping = self._is_stopping or (child.ready_at is None and self._signals.poll_count() > 0)
-        if is_stopping or self._options.shut_out or isinstance(self._failure, InvalidValue):
+        if is_stopping or self._pool_state.shut_out or isinstance(self._failure, InvalidValue):
             logger.info("%s %s", child, end)
         elif not self._any_was_ready or successor.failed_starts >= _FAILED_STARTS:
             self._failure = PoolFailed(f"{child} {end}")
@@ -547,7 +556,7 @@ class Supervisor:
             child.stop(message, until)
         asked = [each.pid for each in running if each.ready_at is not None and each.replaced_at is None]
         while self._running() and time.monotonic() < until + 2 * _EXIT_SECONDS:
-            if asked and register_stop(self._options.engine.database, asked):
+            if asked and register_stop(self._pool_state.engine.database, asked):
                 asked = []
             if not message.signal and self._signals.poll_count() > 1:
                 raise SystemExit(128 + self._signals.latest)
@@ -578,7 +587,7 @@ def run_child(connection: Connection, parent: int, share: bytes, max_memory: int
         lock.release()
         engine.close()
         raise SystemExit(1)
-    options = WorkerOptions(
+    pool_state = PoolState(
         engine=engine,
         handlers=own.handlers,
         heartbeat=Heartbeat(),
@@ -591,10 +600,10 @@ def run_child(connection: Connection, parent: int, share: bytes, max_memory: int
         schedules=own.schedules,
         decimal_context=own.decimal_context,
     )
-    threads, signals = WorkerThreads(options, Runner(engine), own.grace), SignalCounter()
-    _report(connection, Ready(_hooks_of(options)))
+    threads, signals = WorkerThreads(pool_state, Runner(engine), own.grace), SignalCounter()
+    _report(connection, Ready(_hooks_of(pool_state)))
     threading.Thread(
-        target=_obey, args=(connection, parent, options, signals, own.grace), daemon=True
+        target=_obey, args=(connection, parent, pool_state, signals, own.grace), daemon=True
     ).start()
     try:
         threads.run(own.priorities, signals, lock)
@@ -602,7 +611,7 @@ def run_child(connection: Connection, parent: int, share: bytes, max_memory: int
         # Give back the runs now instead of in `atexit`, because multiprocessing first waits for the processes
         # that handlers have started.
         atexit.unregister(threads.give_back)
-        if options.executing:
+        if pool_state.executing:
             note_kill()
             end_own_programs()
         threads.give_back()
@@ -653,19 +662,19 @@ def _report(connection: Connection, message: object) -> None:
         connection.send(message)
 
 
-def _hooks_of(options: WorkerOptions) -> Counter[str]:
+def _hooks_of(pool_state: PoolState) -> Counter[str]:
     """Count this process's hooks by class name. Only the handlers of a `Dura` application have hooks."""
     counts: Counter[str] = Counter()
-    for handler in options.task_handlers.values():
+    for handler in pool_state.task_handlers.values():
         counts |= Counter(handler.hook_names)
     return counts
 
 
 def _obey(
-    connection: Connection, parent: int, options: WorkerOptions, signals: SignalCounter, grace: float
+    connection: Connection, parent: int, pool_state: PoolState, signals: SignalCounter, grace: float
 ) -> None:
     """Act on the parent's messages and send it heartbeats. Start a drain if the parent disappears."""
-    reported, own, heartbeat = time.monotonic(), options.supervision, options.heartbeat
+    reported, own, heartbeat = time.monotonic(), pool_state.supervision, pool_state.heartbeat
     assert own is not None
     assert heartbeat is not None
     with suppress(EOFError, OSError):
@@ -675,19 +684,19 @@ def _obey(
                 own.note_stop(stop := connection.recv())
                 if stop.signal:
                     signals.note(stop.signal, times=2)
-                elif not (stop.is_of_pool or options.stop_event.is_set()):
+                elif not (stop.is_of_pool or pool_state.stop_event.is_set()):
                     # One of the tasks that this process has run is the cause of its replacement.
                     begun = ", ".join(f"{name} ({count})" for name, count in own.begun.copy().most_common())
                     logger.warning(
                         "process %d will return its tasks to the queue after their current steps, and then exit. "
                         "Runs that it has started, by task name: %s. Still running: %s",
-                        *(os.getpid(), begun or "none", names_of_runs(options.held())),
+                        *(os.getpid(), begun or "none", names_of_runs(pool_state.held())),
                     )
-                options.stop_event.set()
+                pool_state.stop_event.set()
             if heartbeat.seconds_since_beat() < time.monotonic() - reported:
                 reported = time.monotonic()
                 _report(connection, BEAT)
     own.note_stop(Stop(is_of_pool=True, overtime=grace))
-    if not options.stop_event.is_set():
+    if not pool_state.stop_event.is_set():
         logger.warning("the supervisor process %d is gone, so this worker process is shutting down", parent)
-        options.stop_event.set()
+        pool_state.stop_event.set()

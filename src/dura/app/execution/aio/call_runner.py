@@ -32,7 +32,13 @@ from dura.app.execution.aio.timers import Activity, ignore
 from dura.app.execution.execution import Execution
 from dura.app.execution.failures.timeouts import ABANDONED_SECONDS
 from dura.app.execution.steps.retries import Retry, pending_retry
-from dura.app.execution.steps.save_outcome import keep, keep_alone, keep_outcomes, note_kept, plain_result
+from dura.app.execution.steps.save_outcome import (
+    note_saved,
+    plain_result,
+    save_outcome,
+    save_outcome_alone,
+    save_outcomes,
+)
 from dura.app.execution.wait_calls import resolve_or_park
 from dura.base.clock import FOREVER, monotonic, seconds_between
 from dura.base.reserved_names import SLEEP, WaitKind
@@ -329,9 +335,9 @@ class Work:
             return False
         entries, self.unstored, self._committed = list(self.unstored.values()), {}, False
         if len(entries) == 1 and entries[0].outcome is not None:
-            await self._report({entries[0].step: await keep_async(self._run, self._call, entries[0])})
+            await self._report({entries[0].step: await save_outcome_async(self._run, self._call, entries[0])})
         else:
-            await self._report(await self._call(keep_outcomes, self._run, entries) if entries else {})
+            await self._report(await self._call(save_outcomes, self._run, entries) if entries else {})
         return True
 
     async def _report(self, outcomes: dict[str, Stored]) -> None:
@@ -538,9 +544,11 @@ def _is_receive(call: OpenCall) -> bool:
     return call.wait is not None and call.wait.kind is WaitKind.MESSAGE
 
 
-def keep_async(run: Execution, call: Call, entry: Entry) -> Awaitable[Stored]:
-    """Store a step's outcome as `save_outcome.keep` does, but without blocking the event loop."""
-    return keep_with_others(run, call, *entry, partial(keep_alone, run, entry)) or call(keep, run, *entry)
+def save_outcome_async(run: Execution, call: Call, entry: Entry) -> Awaitable[Stored]:
+    """Store a step's outcome as `save_outcome` does, but without blocking the event loop."""
+    return keep_with_others(run, call, *entry, partial(save_outcome_alone, run, entry)) or call(
+        save_outcome, run, *entry
+    )
 
 
 def keep_with_others(
@@ -567,7 +575,7 @@ def keep_with_others(
 
 
 def _if_kept(request: WriteRequest[Any], run: Execution, outcome: Stored, version: int) -> Stored | None:
-    is_kept = request.error is None and note_kept(run, request.argument, outcome, request.result, version)
+    is_kept = request.error is None and note_saved(run, request.argument, outcome, request.result, version)
     return outcome if is_kept else None
 
 

@@ -103,7 +103,7 @@ class TaskTimeout:
                 run.pause()
             elif not run.stopped:
                 error = TimeoutError(self._message).with_traceback(_stack_of(thread))
-                note_abandoned(run, BETWEEN_STEPS)
+                record_abandoned(run, BETWEEN_STEPS)
                 function_failed(run, error, run.definition.attempts)
                 _hold_slots(run, for_ancestors=False)
 
@@ -242,7 +242,7 @@ def free_slot(run: Execution) -> None:
     """Unblock the task's schedule and ancestors. If the write fails, a pool does it later."""
     task = run.claim.task
     with suppress(StoreError):
-        run.database.write(partial(wake_runs.note_return, run_id=task.run_id, token=task.claim_token))
+        run.database.write(partial(wake_runs.record_return, run_id=task.run_id, token=task.claim_token))
 
 
 def _expire(run: Execution) -> None:
@@ -274,7 +274,7 @@ def _hold_slots(run: Execution, *, for_ancestors: bool) -> None:
 # --- abandoned calls ----------------------------------------------------------------------------------------
 
 
-def note_abandoned(run: Execution, step: str) -> None:
+def record_abandoned(run: Execution, step: str) -> None:
     """Record that a call of the step was abandoned and is still executing. A store error is only logged."""
     run.has_abandoned, holder, seconds = True, run.holder, None
     if run.supervision is not None:
@@ -294,7 +294,7 @@ def note_late_return(run: Execution, step: str, late: Entry, provenance: Provena
     """
     supervision = run.supervision
     note = partial(
-        requeue.note_late_return,
+        requeue.record_late_return,
         task_id=run.task_id,
         row=step,
         late=late,
@@ -409,7 +409,7 @@ def _may_execute(run: Execution, task_id: str, step: str, counted: Attempts) -> 
     lives, now = _lives(run, counted), database.now()
     if lives is False and until > add_seconds(now, _PROGRAMS_SECONDS):
         # The process has died, so record that here. Its supervisor would do so too, but may also be dead.
-        database.write(lambda tx: step_attempts.note_death(tx, task_id, step, worker, _PROGRAMS_SECONDS))
+        database.write(lambda tx: step_attempts.record_death(tx, task_id, step, worker, _PROGRAMS_SECONDS))
     return lives or now < until
 
 
@@ -435,7 +435,7 @@ def _record(run: Execution, step: str, operation: Callable[[Transaction], None])
         if run.supervision is None:
             write()
         else:
-            run.insisting(step, write)
+            run.retry_during_outage(step, write)
     except EngineError as error:
         logger.warning(
             "%s: cannot record whether step %r of task %s is still running: %s",

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final
 
 from dura.app.definitions.hooks import is_tracker
-from dura.app.execution.execution import LOST, End, Execution, Way, ends_run
+from dura.app.execution.execution import LOST, End, Execution, StopKind, ends_run
 from dura.app.execution.failures.describe_failure import failure_of
 from dura.app.replay.replay import Replay, Stop
 from dura.base.log import logger_of
@@ -90,9 +90,9 @@ def settlement_of(run: Execution) -> Settlement | None:
         )
         return None
     if run.claim.has_called or end.hung:
-        may_be_cancelled = end.way is Way.RESUME or run.is_unwinding
+        may_be_cancelled = end.kind is StopKind.RESUME or run.is_unwinding
         if not (may_be_cancelled and spare_replay(run)):
-            note_owed(run)
+            record_owed(run)
     elif settlement is not None:
         settlement = settlement._replace(not_called=True)
     if settlement is None:
@@ -104,7 +104,7 @@ def settlement_of(run: Execution) -> Settlement | None:
         with suppress(StoreError):
             explain = partial(with_waits, task_id=run.task_id, reason=settlement.reason)
             settlement = settlement._replace(reason=run.database.read(explain))
-    if end.way is Way.RETRY:
+    if end.kind is StopKind.RETRY:
         # The store may find that a failed attempt was the last one, if the task was spawned with `max_attempts`.
         asks = not run.replay.owes_nothing() and run.would_ask(on_purpose=end.on_purpose)
         settlement = settlement._replace(asks=asks, on_purpose=end.on_purpose)
@@ -186,7 +186,7 @@ def report_refused(run: Execution) -> None:
 
     Nothing is stored if the task fails, since the failure already draws attention.
     """
-    if run.stopped_by.way is Way.FAIL:
+    if run.stopped_by.kind is StopKind.FAIL:
         return
     refused, run.refused = run.refused.copy(), {}
     for name, why in refused.items():
@@ -194,7 +194,7 @@ def report_refused(run: Execution) -> None:
         run.report_discrepancy(found, detail=f"The error was: {why}")
 
 
-def note_unreached(run: Execution) -> None:
+def record_unreached(run: Execution) -> None:
     """Store which finished steps the replay did not call, for the monitor.
 
     If one of them seems to have run again under another name, report a discrepancy.
@@ -206,7 +206,7 @@ def note_unreached(run: Execution) -> None:
             text = encode(unreached, "the names of steps") if unreached else None
             with suppress(StoreError):
                 run.database.write(
-                    lambda tx: fencing.note_unreached(tx, run.holder.run_id, run.holder.token, text)
+                    lambda tx: fencing.record_unreached(tx, run.holder.run_id, run.holder.token, text)
                 )
             if repeated := _repeated_step(replay, unreached):
                 old, new = repeated
@@ -214,7 +214,7 @@ def note_unreached(run: Execution) -> None:
                 run.report_discrepancy(found, detail=f"A replay skipped that step and ran {new!r} instead.")
 
 
-def note_owed(run: Execution) -> None:
+def record_owed(run: Execution) -> None:
     """Store the undo steps that the function has registered, and where it is, for the task's next run.
 
     This is for runs that end in another way than by being parked at a wait. Parking stores them
@@ -303,7 +303,7 @@ def _notes_that_nothing_is_owed(run: Execution) -> bool:
     The task may be cancelled or reach its deadline before its next run. With the empty list, it can then
     be ended without a replay, even by a pool that lacks its code.
     """
-    if not (run.definition.takes_context and run.stopped_by.way in (Way.RESUME, Way.RETRY)):
+    if not (run.definition.takes_context and run.stopped_by.kind in (StopKind.RESUME, StopKind.RETRY)):
         return False
     noted = run.replay.history.owed
     return bool(run.claim.deadline_at) or run.replay.owed().after != (noted and noted.after)
@@ -314,7 +314,7 @@ def _store_owed(run: Execution, owed: Owed) -> None:
     values = run.task_id, run.holder, owed, run.unstored_undos()
     if not run.is_dry:
         with suppress(*LOST):
-            run.database.write(lambda tx: task_history.note_last_owed(tx, *values))
+            run.database.write(lambda tx: task_history.record_last_owed(tx, *values))
 
 
 def _defer(run: Execution, why: Exception) -> float:
@@ -347,7 +347,7 @@ def _tells_trackers(run: Execution, end: End) -> bool:
     if run.replay.ending is None and any(map(is_tracker, run.definition.app.hooks.ended)):
         with suppress(StoreError):
             is_last = partial(is_last_attempt, task_id=run.task_id)
-            return end.way is Way.FAIL or run.database.read(is_last)
+            return end.kind is StopKind.FAIL or run.database.read(is_last)
     return False
 
 

@@ -143,7 +143,7 @@ class Undoing:
             registered = [undo for undo in registered if undo.step not in run.replay.waived]
         # Otherwise, the next run would mistake the outcomes of new undo steps for those of ordinary steps.
         if (changes := run.replay.unstored_undos()) is not None:
-            run.change(step_attempts.note_undo_steps, changes)
+            run.change(step_attempts.record_undo_steps, changes)
             run.replay.note_undos_stored(changes)
         if not run.replay.has_returned and (step := point.passed()) is not None:
             run.report_discrepancy(NewDiscrepancy(DiscrepancyKind.WORK_LEFT, step))
@@ -564,9 +564,9 @@ class FamilyStop:
             if is_first and not point.is_current(tx.connection):
                 return run.pause
             if self._applies:
-                stop_descendants.note_undo_begins(tx, task_id)
+                stop_descendants.record_undo_begins(tx, task_id)
             if is_first:
-                stop_descendants.note_undo_call(tx, task_id, point.calls)
+                stop_descendants.record_undo_call(tx, task_id, point.calls)
             return None
 
         if (self._applies or is_first) and not run.is_dry and (end_run := run.write(operation)):

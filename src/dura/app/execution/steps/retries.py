@@ -17,7 +17,7 @@ from dura.app.execution.failures.describe_failure import (
     with_type,
 )
 from dura.app.execution.spawn_calls import decide_spawns
-from dura.app.execution.steps.save_outcome import failed_call, note_declined, note_lost_result
+from dura.app.execution.steps.save_outcome import failed_call, record_declined, record_lost_result
 from dura.app.replay.failure_policy import Next, Verdict, classify, is_for_good, is_on_purpose, members
 from dura.app.replay.replay import Stop
 from dura.base.log import log_failure, logger_of
@@ -81,7 +81,7 @@ def step_failed(
     )
     on_purpose = verdict.next is Next.GIVE_UP and is_on_purpose(error, give_up_on)
     if on_purpose or verdict.next is Next.PAUSE or not was_called:
-        note_declined(run, step)
+        record_declined(run, step)
     if verdict.next is Next.PAUSE:
         seconds = _seconds(run, verdict)
         logger.info("%s: step %r of task %s %s: %s", *named, _after_pause(run, seconds), verdict.pause)
@@ -129,7 +129,7 @@ def result_lost(run: Execution, step: StepCall, error: NotStorable) -> Retry:
     """
     run.note_failure(step.name, error)
     log_failure(run.claim.task.name, run.task_id, with_type(error), step=step.name, exc_info=trace(error))
-    return Retry(note_lost_result(run, step, error))
+    return Retry(record_lost_result(run, step, error))
 
 
 def cancelled_step_failed(run: Execution, step: StepCall, error: BaseException) -> None:
@@ -232,14 +232,14 @@ def postpone(
         return step_attempts.postpone(tx, run.holder, name, counted, delay, reason, allowed, call, form)
 
     run.claim.moved_at = database.stopwatch()
-    stored = run.insisting(name, partial(database.write, operation))
+    stored = run.retry_during_outage(name, partial(database.write, operation))
     run.replay.record_attempts(name, stored)
     return stored.due_at or database.now()
 
 
 def _mark_fatal_calls(run: Execution, raised: BaseException) -> None:
     if steps := run.failure_path.fatal_calls(raised):
-        run.change(child_tasks.note_fatal, steps)
+        run.change(child_tasks.record_fatal, steps)
 
 
 def _times_out_beside_children(run: Execution, raised: BaseException) -> bool:

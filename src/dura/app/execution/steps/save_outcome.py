@@ -23,7 +23,7 @@ from dura.records.step_outcomes import CANCELLED, CallKind, Entry, Mark, Provena
 from dura.store.claims import fencing
 from dura.store.claims.claim import CACHE_SECONDS
 from dura.store.claims.fencing import NO_LONGER_HELD
-from dura.store.claims.outage_retry import LastingError, may_last
+from dura.store.claims.outage_retry import LastingError, may_recur
 from dura.store.queries import engine_queries
 from dura.store.steps import (
     checkpoint_rows,
@@ -85,7 +85,7 @@ def find_step(run: Execution, step: str) -> Stored | None:
     return found
 
 
-def keep(run: Execution, step: str, outcome: Stored, was: str | None) -> Stored:
+def save_outcome(run: Execution, step: str, outcome: Stored, was: str | None) -> Stored:
     """Store a step's outcome, and return the outcome that is now in the store.
 
     An ordinary result takes a fast path, on which one statement stores the results of several runs.
@@ -97,16 +97,16 @@ def keep(run: Execution, step: str, outcome: Stored, was: str | None) -> Stored:
                 run.outbox.write()
             kept = run.database.write(checkpoints.keep_all, result)
         except LOST:
-            pass  # `keep_alone` below gets the same error, and handles it.
+            pass  # `save_outcome_alone` below gets the same error, and handles it.
         else:
-            if note_kept(run, result, outcome, kept, version):
+            if note_saved(run, result, outcome, kept, version):
                 return outcome
-    return keep_alone(run, Entry(step, outcome, was))
+    return save_outcome_alone(run, Entry(step, outcome, was))
 
 
-def keep_alone(run: Execution, entry: Entry) -> Stored:
-    """Store one outcome without the fast path of `keep`, and return the outcome that is now in the store."""
-    if (stored := keep_outcomes(run, [entry]).get(entry.step)) is None:
+def save_outcome_alone(run: Execution, entry: Entry) -> Stored:
+    """Store one outcome without the fast path of `save_outcome`, and return the outcome that is now in the store."""
+    if (stored := save_outcomes(run, [entry]).get(entry.step)) is None:
         raise Stop
     return stored
 
@@ -137,7 +137,7 @@ def plain_result(run: Execution, step: str, outcome: Stored | None, was: str | N
     return result
 
 
-def note_kept(run: Execution, result: Result, outcome: Stored, kept: object, version: int) -> bool:
+def note_saved(run: Execution, result: Result, outcome: Stored, kept: object, version: int) -> bool:
     """Update the run after a batched write of step results, and return whether this step's result was stored.
 
     Args:
@@ -165,7 +165,7 @@ def note_kept(run: Execution, result: Result, outcome: Stored, kept: object, ver
 
 
 @ends_run
-def keep_outcomes(run: Execution, entries: Sequence[Entry]) -> dict[str, Stored]:
+def save_outcomes(run: Execution, entries: Sequence[Entry]) -> dict[str, Stored]:
     """Store the outcomes of steps in the given order, and return them by step name.
 
     The write is retried while the store is temporarily failing. If the store permanently rejects a
@@ -174,17 +174,17 @@ def keep_outcomes(run: Execution, entries: Sequence[Entry]) -> dict[str, Stored]
     if (dry := run.dry) is not None:
         return {step: dry.keep(step, outcome) for step, outcome, _ in entries if outcome is not None}
     try:
-        return run.insisting(entries[0].step, partial(_append, run, entries))
+        return run.retry_during_outage(entries[0].step, partial(_append, run, entries))
     except LastingError as error:
         if len(entries) > 1:
-            return {step: outcome for each in entries for step, outcome in keep_outcomes(run, [each]).items()}
+            return {step: outcome for each in entries for step, outcome in save_outcomes(run, [each]).items()}
         [entry] = entries
         if entry.outcome is None or entry.outcome.kind is not None:
             raise
         logger.warning("%s: task %s: %s", run.claim.task.name, run.task_id, error)
         refusal = NotStorable(str(error))
         if (step := _call_of(run, entry.step)) is not None:
-            note_lost_result(run, step, refusal)
+            record_lost_result(run, step, refusal)
             run.pause()
             return {}
         call = run.claim.steps.get(entry.step)
@@ -193,10 +193,10 @@ def keep_outcomes(run: Execution, entries: Sequence[Entry]) -> dict[str, Stored]
             None if call is None else call.result_form(),
         )
         failed = outcome_of_failure(refusal, 1, undoes=run.holder.undoing)
-        return keep_outcomes(run, [entry._replace(outcome=failed)])
+        return save_outcomes(run, [entry._replace(outcome=failed)])
 
 
-def keep_with_changes(
+def save_with_changes(
     run: Execution,
     step: StepCall,
     call: Callable[[Transaction], tuple[Stored, Sequence[str]]],
@@ -235,7 +235,7 @@ def keep_with_changes(
                 # If the task was cancelled before its row was locked, the cancellation missed these
                 # children, which are not committed yet. Handle them now.
                 database.write(
-                    lambda tx: cancel.note_children_of_step(
+                    lambda tx: cancel.record_children_of_step(
                         tx, run.task_id, spawned, is_undo=holder.undoing or step.is_exit
                     )
                 )
@@ -246,11 +246,11 @@ def keep_with_changes(
                 lambda tx: task_history.append(tx, run.task_id, holder, entries, took, {}, provenances)
             )
             if (changes := run.unstored_undos()) is not None:
-                database.write(partial(step_attempts.note_undo_steps, task_id=run.task_id, changes=changes))
+                database.write(partial(step_attempts.record_undo_steps, task_id=run.task_id, changes=changes))
     except StoreError as error:
         # It is safe to call the step again: its changes and its result were committed together, or not at
         # all.
-        if may_last(error):
+        if may_recur(error):
             raise  # The error counts as a failed attempt of the step, unless it is an outage.
         raise run.lose(error) from error
     if changes is not None:
@@ -290,13 +290,15 @@ def mark_irreversible(run: Execution, step: StepCall) -> None:
         raise TaskCancelledError(f"task {run.task_id} is being cancelled")
 
 
-def note_declined(run: Execution, step: StepCall) -> None:
+def record_declined(run: Execution, step: StepCall) -> None:
     """If the step is irreversible, record that its latest call had no effect."""
     if step.is_irreversible and not run.is_dry:
         # Ignore a failure of this write, so that the call's outcome is not lost. Without the record,
         # operators at worst get a needless question.
         with suppress(*LOST):
-            run.database.write(lambda tx: irreversible_steps.note_declined(tx, run.held(tx), step.first_name))
+            run.database.write(
+                lambda tx: irreversible_steps.record_declined(tx, run.held(tx), step.first_name)
+            )
 
 
 @ends_run
@@ -307,7 +309,7 @@ def failed_call(run: Execution, step: str, first_name: str, error: BaseException
     began, number = (ended, 1) if call is None else (min(call.began, ended), call.count()[0])
     # On PostgreSQL, reading the time is a query. It is retried, so that an outage does not leave the
     # failure uncounted.
-    now = run.insisting(step, database.now)
+    now = run.retry_during_outage(step, database.now)
     ended_at = add_seconds(now, min(ended - database.stopwatch(), 0.0))
     return step_attempts.Failure(
         first_name, number, add_seconds(ended_at, began - ended), ended_at, error_of_call(error)
@@ -315,7 +317,7 @@ def failed_call(run: Execution, step: str, first_name: str, error: BaseException
 
 
 @ends_run
-def note_lost_result(run: Execution, step: StepCall, refusal: NotStorable) -> str:
+def record_lost_result(run: Execution, step: StepCall, refusal: NotStorable) -> str:
     """Record that a step has returned a result which cannot be stored, and return the present time.
 
     The step is not called again until an operator decides. If it is irreversible, it counts as finished.
@@ -326,11 +328,11 @@ def note_lost_result(run: Execution, step: StepCall, refusal: NotStorable) -> st
 
     def operation(tx: Transaction) -> None:
         step_attempts.postpone(tx, run.holder, name, before, 0, reason, None, call, form)
-        once_steps.note_lost_result(tx, run.task_id, name, call.began_at, is_once=step.is_once)
+        once_steps.record_lost_result(tx, run.task_id, name, call.began_at, is_once=step.is_once)
         # The rejected result may be one that an operator entered, so discard the question that they answered.
         once_steps.withdraw_question(tx, run.task_id, step.name)
 
-    run.insisting(name, partial(database.write, operation))
+    run.retry_during_outage(name, partial(database.write, operation))
     run.replay.record_attempts(name, before._replace(due_at=None, begun_at=call.began_at))
     return database.now()
 
@@ -356,7 +358,7 @@ def _append(run: Execution, entries: Sequence[Entry]) -> dict[str, Stored]:
             fencing.renew_lease(tx, run.holder.run_id, run.holder.token, claim.lease_seconds)
         stored = task_history.append(tx, run.task_id, run.holder, entries, took, run.sends, provenances)
         for call, result_form in failed:
-            step_attempts.note_last_call(tx, run.task_id, run.holder.run_id, call, result_form)
+            step_attempts.record_last_call(tx, run.task_id, run.holder.run_id, call, result_form)
         # Clear the "in doubt" marks of the `once` steps that now have outcomes. If the claim was lost,
         # keep them, since they may be about another worker's call.
         for step, given_by in () if isinstance(stored, LeaseLost) else resolved:

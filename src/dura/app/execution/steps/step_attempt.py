@@ -24,8 +24,8 @@ from dura.app.execution.failures.timeouts import (
     end_hung_run,
     held_back_until,
     may_be_held_back,
-    note_abandoned,
     note_late_return,
+    record_abandoned,
     wait_for_abandoned,
 )
 from dura.app.execution.replay_log_filter import ReplayLog
@@ -36,7 +36,13 @@ from dura.app.execution.steps.retries import (
     result_lost,
     step_failed,
 )
-from dura.app.execution.steps.save_outcome import find_step, is_live, keep, mark_irreversible, note_declined
+from dura.app.execution.steps.save_outcome import (
+    find_step,
+    is_live,
+    mark_irreversible,
+    record_declined,
+    save_outcome,
+)
 from dura.app.execution.steps.uncommitted_guard import SessionWatch, refuse_inside_atomic
 from dura.app.execution.wait_calls import admit_step
 from dura.app.replay.placeholders import stop_at_texts
@@ -176,7 +182,7 @@ class Attempt:
             if outcome is None:
                 return self.next_poll()
             assert isinstance(outcome, Stored)
-            return outcome if self.is_stored else keep(run, step.name, outcome, step.was)
+            return outcome if self.is_stored else save_outcome(run, step.name, outcome, step.was)
         finally:
             run.busy.pop(thread, None)
             if not self.has_returned:
@@ -271,7 +277,7 @@ class Attempt:
             # Only a synchronous run stores the operator's outcome here. An async run stores it later, in
             # order with the outcomes of its concurrent steps.
             if isinstance(decided, Stored) and run.loop is None:
-                return keep(run, step.name, decided, step.was)
+                return save_outcome(run, step.name, decided, step.was)
             if decided is not None:
                 return decided
         if step.poll is not None:
@@ -300,7 +306,7 @@ class Attempt:
         run, step = self.run, self.step
         assert step.poll is not None
         reset_poll_failures(run, step)
-        note_declined(run, step)
+        record_declined(run, step)
         return run.wanted(step.name, POLL, **step.poll, polled_at=run.database.now())
 
     def call(self) -> Any:
@@ -368,7 +374,7 @@ class Attempt:
                 if isinstance(failed, Retry):
                     run.pause(*failed)
                 else:
-                    keep(run, step.name, failed, step.was)
+                    save_outcome(run, step.name, failed, step.was)
                     run.pause()  # The next run replays the stored failure as `StepFailed`.
             finally:
                 run.busy.pop(thread, None)
@@ -434,7 +440,7 @@ class Attempt:
             if self.has_returned or self.is_abandoned:
                 return False
             self.is_abandoned, self._keeps_result = True, keeps_result
-            note_abandoned(self.run, self.step.first_name)
+            record_abandoned(self.run, self.step.first_name)
         return True
 
     def note_return(self, outcome: Stored | None) -> None:
